@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { basename } from "node:path";
 import { dispatch } from "./cli/dispatch.ts";
-import { failureResult, type InterruptibleJob, type Service } from "./cli/shared/result.ts";
+import { failureResult, type InterruptibleJob, type LongRunningService } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
 import {
@@ -50,20 +50,20 @@ async function main(): Promise<void> {
 
 /** Runs the job, and returns its exit code. A termination signal asks the job to stop early. */
 async function runJob(job: InterruptibleJob, asJson: boolean): Promise<number> {
-  const signal = abortOnTerminationSignal();
+  const signal = createAbortSignalForTermination();
   const { output, exitCode } = await job.run(signal).catch(failureResult);
   await print(output, asJson);
   return signal.aborted && job.ownsExitCode !== true ? Number(signal.reason) : exitCode;
 }
 
 /** Runs the service until a signal arrives or it ends by itself. Returns the exit code. */
-async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
+async function serve(service: LongRunningService, asJson: boolean): Promise<0 | 1> {
   const log = createLogger(service.name);
   exitOnUncaughtErrors((error) => logFatal(log, "stopping because of a bug", error));
   const socketName = process.env["NOTIFY_SOCKET"];
   const notifySocket = takeSystemdNotifierFromEnv();
   if (lacksJit()) log.warn(NO_JIT_WARNING);
-  const signal = abortOnTerminationSignal();
+  const signal = createAbortSignalForTermination();
   let running;
   try {
     using _ = extendStartTimeout(notifySocket);
@@ -124,7 +124,7 @@ function logFatal(log: Logger, message: string, error: unknown): void {
  * Returns an AbortSignal that the first SIGINT, SIGTERM or SIGHUP aborts. The abort reason is the exit code for that
  * signal. A second signal ends the process at once.
  */
-function abortOnTerminationSignal(): AbortSignal {
+function createAbortSignalForTermination(): AbortSignal {
   const controller = new AbortController();
   for (const name of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
     if (name === "SIGHUP" && isHangupIgnored()) continue;

@@ -13,7 +13,7 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import { findMemberById } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
-import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
+import type { PeerWithUrls, PeerUrlSelector } from "../net/peer-urls.ts";
 import type { MemberAddressBook } from "../net/member-addresses.ts";
 import { etcdMemberIdOf, serverIdForEtcdMemberId } from "../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
@@ -28,7 +28,7 @@ export const UNSTARTED_MEMBER_ATTRIBUTES: PublishedAttributes = { name: "", clie
  * to all other peers.
  */
 interface PeerTlsSettings {
-  readonly urls: PeerUrls | null;
+  readonly urls: PeerUrlSelector | null;
   readonly isTls: boolean;
 }
 
@@ -78,7 +78,7 @@ export class Members {
 
   /** Returns the "host:port" at which this server calls a member. */
   dialAddressOf(member: Member): string {
-    return this.#addresses.dialAddress(member);
+    return this.#addresses.addressToDial(member);
   }
 
   /** Converts a RaftKV server id to the 64-bit member id that etcd's API uses. */
@@ -88,7 +88,7 @@ export class Members {
 
   /** Converts an etcd member id to the server id of a current or former member. Returns null for an unknown id. */
   fromEtcdMemberId(memberId: bigint): MemberId | null {
-    return serverIdForEtcdMemberId(this.clusterIdentity, this.#currentAndFormerIds(), memberId);
+    return serverIdForEtcdMemberId(this.clusterIdentity, this.#currentAndFormerMemberIds(), memberId);
   }
 
   /** Returns all members with their peer URLs. */
@@ -124,7 +124,7 @@ export class Members {
    * recorded.
    */
   unusedId(): MemberId {
-    return Math.max(...this.#currentAndFormerIds()) + 1;
+    return Math.max(...this.#currentAndFormerMemberIds()) + 1;
   }
 
   /** Runs membership changes one at a time. Otherwise, two concurrently added members could get the same id. */
@@ -136,7 +136,7 @@ export class Members {
 
   /**
    * Returns the name and client URLs that this member must send to the leader, or null if no request is needed. The
-   * same request also asks for promotion (see `publishAttributesOrPromote`). So a member that waits to become a voter
+   * same request also asks for promotion (see `recordAttributesOrPromoteLearner`). So a member that waits to become a voter
    * keeps sending it, even after its attributes are recorded.
    */
   attributesToPublish(self: Member): PublishedAttributes | null {
@@ -151,7 +151,7 @@ export class Members {
    *
    * The member repeats its request until its own state shows that neither step is needed.
    */
-  async publishAttributesOrPromote(id: MemberId, description: PublishedAttributes): Promise<void> {
+  async recordAttributesOrPromoteLearner(id: MemberId, description: PublishedAttributes): Promise<void> {
     const member = findMemberById(this.#node.status().configuration, id);
     if (member === null) return;
     if (!this.#matchesRecordedAttributes(member, description)) {
@@ -164,7 +164,7 @@ export class Members {
     }
   }
 
-  #currentAndFormerIds(): readonly MemberId[] {
+  #currentAndFormerMemberIds(): readonly MemberId[] {
     return [
       ...this.#node.status().configuration.map(({ id }) => id),
       ...this.#machine.clusterInfo.members.keys(),

@@ -4,7 +4,7 @@ import { OS_NETWORK } from "../net/dialing/os-network.ts";
 import { resolveAndListen } from "../net/dialing/own-hosts.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
 import type { CallerClass } from "../net/grpc/server/connection-limit.ts";
-import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
@@ -13,7 +13,7 @@ import type { RateGate } from "./limits/rate-gate.ts";
 import { recordListenStart } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, type ServiceName } from "../net/wire/definition.ts";
 import type { AuthGuard } from "../auth/guard.ts";
-import type { IdentifiableCall } from "../auth/identity.ts";
+import type { CallWithCallerInfo } from "../auth/identity.ts";
 import { METHODS, methodPathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_CONFIGURABLE_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import type { MessageToSend, RpcTypes, ServiceRpcs } from "../net/wire/wire.ts";
@@ -28,7 +28,7 @@ import {
 } from "./calls/pipeline.ts";
 
 /** What a handler knows about its call besides the request. */
-export interface CallContext extends IdentifiableCall {
+export interface CallContext extends CallWithCallerInfo {
   /** The milliseconds until the call's deadline, or null if it has no deadline. */
   readonly remainingMs: number | null;
   readonly record: CallRecord;
@@ -118,9 +118,9 @@ export interface RpcServerOptions {
 
 /** Serves RPCs of raft.proto on a set of addresses, and other HTTP requests on the same port. */
 export class RpcServer {
-  readonly #methods = new Map<string, Method>();
+  readonly #methods = new Map<string, GrpcMethodImplementation>();
   readonly queue: FairScheduler;
-  readonly #pipeline: CallPipelineDependencies;
+  readonly #pipelineDependencies: CallPipelineDependencies;
   readonly #isClientPort: boolean;
   readonly #server: GrpcListener;
   readonly #rateGate: RateGate | null;
@@ -146,7 +146,7 @@ export class RpcServer {
   }: RpcServerOptions = {}) {
     this.queue = queue;
     this.#rateGate = gate;
-    this.#pipeline = { queue, access, guard };
+    this.#pipelineDependencies = { queue, access, guard };
     this.#isClientPort = isForClients;
     this.#server = transport({
       tls,
@@ -156,7 +156,7 @@ export class RpcServer {
       ...(onDropped === undefined ? {} : { onDropped }),
       turns: this.queue,
       isUrgent: (path) => URGENT_PEER_METHOD_PATHS.has(path),
-      classifyCaller: callerClassForPath,
+      classifyCaller: classifyAsMemberProbeOrClient,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
       // The HTTP body limit must fit the largest request after base64 encoding.
@@ -175,7 +175,7 @@ export class RpcServer {
     const declared: Readonly<Record<string, MethodDeclaration>> = RPC[name];
     for (const [method, handler] of Object.entries(handlers)) {
       const rpc = requireDefined(declared[method], `no RPC ${name}.${method}`);
-      this.addMethods([serveUnary(this.#pipeline, rpc, handler as Handler<unknown>)]);
+      this.addMethods([serveUnary(this.#pipelineDependencies, rpc, handler as Handler<unknown>)]);
     }
   }
 
@@ -183,7 +183,7 @@ export class RpcServer {
     for (const [path, method] of methods) {
       const rpc = requireDefined(METHODS.get(path), `net/methods.ts has no row for ${path}`);
       if (this.#isClientPort && rpc.peer !== undefined) continue;
-      this.#methods.set(path, this.#rateGate?.wrap(path, method, this.queue) ?? method);
+      this.#methods.set(path, this.#rateGate?.wrapWithRateLimits(path, method, this.queue) ?? method);
     }
   }
 
@@ -219,7 +219,7 @@ export class RpcServer {
   }
 }
 
-function callerClassForPath(path: string): CallerClass {
+function classifyAsMemberProbeOrClient(path: string): CallerClass {
   const row = METHODS.get(path);
   // A port accepts a few spare connections beyond its limit, and may evict them later. The class "member" protects a
   // connection from eviction, and only Raft RPCs get it. Some other peer RPCs need no credentials. If they got the

@@ -129,8 +129,11 @@ export class ClusterSecret {
    * Caches the last result of `proofFor`. A frontend needs a proof for every write, and all proofs for one address
    * within one millisecond are identical.
    */
-  #lastProof: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null =
-    null;
+  #cachedProofOfSecret: {
+    readonly address: string;
+    readonly timeMs: number;
+    readonly proof: string | null;
+  } | null = null;
 
   /** `path` is the secret file, which need not exist yet, or null if no file is used. */
   constructor(path: string | null, given: ConfiguredSecret | null = null) {
@@ -150,14 +153,14 @@ export class ClusterSecret {
    */
   proofFor(address: string): string | null {
     const timeMs = Date.now();
-    if (this.#lastProof?.timeMs === timeMs && this.#lastProof.address === address)
-      return this.#lastProof.proof;
+    if (this.#cachedProofOfSecret?.timeMs === timeMs && this.#cachedProofOfSecret.address === address)
+      return this.#cachedProofOfSecret.proof;
     const { host, port } = splitAddress(localhostToIpv4(address));
     const key = this.#readSecret();
     if (key === null) return null;
     const isValidForHost = this.isGiven || isLoopback(host) || isSocketPath(host);
     const proof = isValidForHost ? computeHmacProof(key, host, port, timeMs) : null;
-    this.#lastProof = { address, timeMs, proof };
+    this.#cachedProofOfSecret = { address, timeMs, proof };
     return proof;
   }
 

@@ -6,7 +6,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import {
   cachedIdentityOf,
   isUntrustedClient,
-  type IdentifiableCall,
+  type CallWithCallerInfo,
   type CallerIdentity,
   type Authenticator,
 } from "./identity.ts";
@@ -23,7 +23,7 @@ export interface UserAuthView {
 }
 
 /** The authentication state of a process that belongs to no cluster yet, or has no users. */
-export const NO_USERS: UserAuthView = {
+export const AUTH_DISABLED_VIEW: UserAuthView = {
   isEnabled: false,
   isRoot: () => false,
   userForToken: () => "",
@@ -72,12 +72,12 @@ export class AuthGuard {
   }
 
   /** Called before a method begins. Throws GrpcError if the caller may not call `path`. */
-  authorizeUnlessDeferred(call: IdentifiableCall, path: string): void {
+  authorizeUnlessDeferred(call: CallWithCallerInfo, path: string): void {
     if (this.#options.checkedLater?.has(path) !== true) this.authorize(call, path);
   }
 
   /** Returns whether the caller may call everything, because neither TLS nor authentication is in use. */
-  #mayCallEveryMethod(call: IdentifiableCall): boolean {
+  #mayCallEveryMethod(call: CallWithCallerInfo): boolean {
     // A frontend may be exposed to a network even if this server is not, so calls that the frontend marks as untrusted
     // stay restricted.
     return !this.#options.isEncrypted && !this.#options.getAuthState().isEnabled && !isUntrustedClient(call);
@@ -87,7 +87,7 @@ export class AuthGuard {
    * Throws GrpcError if the caller may not call `path`. Returns the caller's identity. If anybody may call `path`, the
    * credentials are not examined, so the caller stays anonymous.
    */
-  authorize(call: IdentifiableCall, path = call.header(":path") ?? ""): CallerIdentity {
+  authorize(call: CallWithCallerInfo, path = call.header(":path") ?? ""): CallerIdentity {
     try {
       return this.#identifyAndAuthorize(call, path);
     } catch (error) {
@@ -96,7 +96,7 @@ export class AuthGuard {
   }
 
   /** Returns whether the caller may call `path`. Unlike `authorize`, this does not call `onRefused`. */
-  mayCallMethod(call: IdentifiableCall, path: string): boolean {
+  mayCallMethod(call: CallWithCallerInfo, path: string): boolean {
     try {
       this.#identifyAndAuthorize(call, path);
       return true;
@@ -111,14 +111,14 @@ export class AuthGuard {
    * authentication is disabled. While it is enabled, the caller of a method that anybody may call stays anonymous. A
    * caller with invalid credentials is anonymous too.
    */
-  identityOf(call: IdentifiableCall): CallerIdentity {
+  identityOf(call: CallWithCallerInfo): CallerIdentity {
     if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);
     if (cachedIdentityOf(call).kind === "anonymous") this.mayCallMethod(call, call.header(":path") ?? "");
     return cachedIdentityOf(call);
   }
 
   /** Calls `onRefused` for a call that was denied, or that was ended because a permission was revoked. Returns `error`. */
-  reportRefusal(call: IdentifiableCall, error: GrpcError): GrpcError {
+  reportRefusal(call: CallWithCallerInfo, error: GrpcError): GrpcError {
     const identity = cachedIdentityOf(call);
     const who = identity.kind === "user" ? ` by the user ${decodeUtf8OrNull(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
@@ -126,7 +126,7 @@ export class AuthGuard {
     return error;
   }
 
-  #identifyAndAuthorize(call: IdentifiableCall, path: string): CallerIdentity {
+  #identifyAndAuthorize(call: CallWithCallerInfo, path: string): CallerIdentity {
     const { isEncrypted, arePeersProven = false } = this.#options;
     const authority = this.#options.getAuthState();
     const { isEnabled } = authority;

@@ -33,10 +33,10 @@ export type CallerIdentity =
   | { readonly kind: "server" };
 
 /** The parts of a call that identify its caller. */
-export type IdentifiableCall = Pick<ServerCall, "header" | "connection"> &
-  IdentityCache & { readonly record?: object };
+export type CallWithCallerInfo = Pick<ServerCall, "header" | "connection"> &
+  CachedIdentityHolder & { readonly record?: object };
 
-interface IdentityCache {
+interface CachedIdentityHolder {
   [IDENTITY_CACHE_KEY]?: CallerIdentity;
 }
 
@@ -58,18 +58,18 @@ const PATHS_FORWARDING_CLIENT_ADDRESS = methodPathsWhere(
   ({ rights }, path) =>
     path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
 );
-const ACT_AS_UNTRUSTED_CLIENT = "stranger";
+const UNTRUSTED_CLIENT_HEADER_VALUE = "stranger";
 const ACT_AS_USER_PREFIX = "user ";
 
-export function isUntrustedClient(call: IdentifiableCall): boolean {
-  return call.header(ACT_AS_HEADER) === ACT_AS_UNTRUSTED_CLIENT;
+export function isUntrustedClient(call: CallWithCallerInfo): boolean {
+  return call.header(ACT_AS_HEADER) === UNTRUSTED_CLIENT_HEADER_VALUE;
 }
 
 /** The extended key usage of certificates for servers. */
 const SERVER_AUTH_EKU_OID = "1.3.6.1.5.5.7.3.1";
 
 /** The verified credentials and the address of a connection's client. */
-interface ConnectionCredentials {
+interface ConnectionAuthInfo {
   /** Whether the connection is treated as coming from a cluster process. */
   isFromServer: boolean;
   /** Whether the client has a server certificate that this port treats as a user certificate. */
@@ -84,7 +84,7 @@ interface ConnectionCredentials {
 }
 
 /** Returns the caller's cached identity. The caller is anonymous until `Authenticator.identify` has run for this call. */
-export function cachedIdentityOf(call: IdentifiableCall): CallerIdentity {
+export function cachedIdentityOf(call: CallWithCallerInfo): CallerIdentity {
   return identityCacheOf(call)[IDENTITY_CACHE_KEY] ?? ANONYMOUS;
 }
 
@@ -92,12 +92,12 @@ export function cachedIdentityOf(call: IdentifiableCall): CallerIdentity {
  * Returns the object on which the caller's identity is cached. Handlers sometimes copy a call object, for example to
  * shorten its deadline. The copy shares `call.record` with the original, so the record is preferred.
  */
-function identityCacheOf(call: IdentifiableCall): IdentityCache {
+function identityCacheOf(call: CallWithCallerInfo): CachedIdentityHolder {
   return call.record ?? call;
 }
 
 /** Returns the call's auth token from the `token` or `authorization` header, or null if there is none. */
-export function tokenOf(call: Pick<IdentifiableCall, "header">): string | null {
+export function tokenOf(call: Pick<CallWithCallerInfo, "header">): string | null {
   return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
 }
 
@@ -105,7 +105,7 @@ export interface AuthenticatorOptions {
   /** A dialer that attaches no credentials. */
   readonly dialer: Dialer;
   /** The path of the cluster secret file, or null if there is none. */
-  readonly secretPath: string | null;
+  readonly clusterSecretPath: string | null;
   /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
   readonly distrustsClients?: boolean;
   /** This process's peer certificate. If it lacks the key usage serverAuth, peers may lack it too (`isPeerCertificate`). */
@@ -118,23 +118,25 @@ export class Authenticator {
   readonly dialer: Dialer;
   /** The dialer for calls that this process makes on its own behalf, with server privileges. */
   readonly privilegedDialer: Dialer;
-  readonly clusterSecretProofs: SecretProverAndVerifier;
+  readonly secretProverAndVerifier: SecretProverAndVerifier;
   readonly #ownCertificate: X509Certificate | null;
   /** The metadata attached to forwarded calls of unauthenticated clients. */
   readonly #anonymousMetadata: Metadata;
-  readonly #credentialsByConnection = new WeakMap<ByteStream, ConnectionCredentials>();
+  readonly #credentialsByConnection = new WeakMap<ByteStream, ConnectionAuthInfo>();
 
   constructor(
-    { dialer, secretPath, distrustsClients = false, ownCertificate = null }: AuthenticatorOptions,
-    secret: SecretProverAndVerifier = new ClusterSecret(secretPath),
+    { dialer, clusterSecretPath, distrustsClients = false, ownCertificate = null }: AuthenticatorOptions,
+    secret: SecretProverAndVerifier = new ClusterSecret(clusterSecretPath),
   ) {
     this.dialer = dialer;
     this.privilegedDialer = dialer.withCredentials((address) =>
       this.#identityClaimHeaders(address, "server"),
     );
-    this.clusterSecretProofs = secret;
+    this.secretProverAndVerifier = secret;
     this.#ownCertificate = ownCertificate;
-    this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? ACT_AS_UNTRUSTED_CLIENT : "anonymous"]];
+    this.#anonymousMetadata = [
+      [ACT_AS_HEADER, distrustsClients ? UNTRUSTED_CLIENT_HEADER_VALUE : "anonymous"],
+    ];
   }
 
   /**
@@ -142,7 +144,7 @@ export class Authenticator {
    *
    * `userOf` returns a token's user, or throws GrpcError. Pass null for `userOf` to ignore tokens.
    */
-  identify(call: IdentifiableCall, userOf: ((token: string) => ByteString) | null): CallerIdentity {
+  identify(call: CallWithCallerInfo, userOf: ((token: string) => ByteString) | null): CallerIdentity {
     const named = this.#claimedIdentity(call);
     if (named === null) {
       const what = "it has neither a certificate for servers nor the secret of the cluster";
@@ -156,12 +158,12 @@ export class Authenticator {
   }
 
   /** Returns whether the call proves that it comes from a process of the cluster. */
-  isFromServer(call: IdentifiableCall): boolean {
+  isFromServer(call: CallWithCallerInfo): boolean {
     return this.#claimedIdentity(call)?.kind === "server";
   }
 
   /** Returns the credentials with which to forward a client's call. An unauthenticated client is forwarded as anonymous. */
-  forwardingCredentialsOf(call: IdentifiableCall): CallCredentialsProvider {
+  forwardingCredentialsOf(call: CallWithCallerInfo): CallCredentialsProvider {
     const credentials = this.#credentialsToActAsCaller(call);
     if (!PATHS_FORWARDING_CLIENT_ADDRESS.has(call.header(":path") ?? "")) return credentials;
     const from = this.clientAddressOf(call);
@@ -179,21 +181,21 @@ export class Authenticator {
    * Returns the client's IP address. A frontend sends the original client's address in a header, for the methods in
    * `PATHS_FORWARDING_CLIENT_ADDRESS`. The header is used only if it comes from a trusted proxy.
    */
-  clientAddressOf(call: IdentifiableCall): string {
+  clientAddressOf(call: CallWithCallerInfo): string {
     const from = call.header(CLIENT_ADDRESS_HEADER);
     const client = this.#connectionCredentials(call.connection);
     return from !== null && this.#isTrustedProxy(call, client) ? from : client.remoteAddress;
   }
 
   /** Returns the TCP port of the client that `clientAddressOf` reports, or 0 if it is unknown. */
-  clientSourcePortOf(call: IdentifiableCall): number {
+  clientSourcePortOf(call: CallWithCallerInfo): number {
     const client = this.#connectionCredentials(call.connection);
     if (call.header(CLIENT_ADDRESS_HEADER) === null || !this.#isTrustedProxy(call, client))
       return client.remotePort;
     return Number(call.header(CLIENT_SOURCE_PORT_HEADER)) & 0xffff;
   }
 
-  #isTrustedProxy(call: IdentifiableCall, client: ConnectionCredentials): boolean {
+  #isTrustedProxy(call: CallWithCallerInfo, client: ConnectionAuthInfo): boolean {
     return (
       client.isFromServer ||
       client.verifiedClusterSecretProof !== null ||
@@ -202,11 +204,11 @@ export class Authenticator {
   }
 
   /** Returns the identity established by a certificate or the cluster secret, ignoring any token. */
-  identityIgnoringToken(call: IdentifiableCall): CallerIdentity {
+  identityIgnoringToken(call: CallWithCallerInfo): CallerIdentity {
     return this.#claimedIdentity(call) ?? ANONYMOUS;
   }
 
-  #credentialsToActAsCaller(call: IdentifiableCall): CallCredentialsProvider {
+  #credentialsToActAsCaller(call: CallWithCallerInfo): CallCredentialsProvider {
     const named = this.#claimedIdentity(call) ?? ANONYMOUS;
     if (named.kind === "server") return this.privilegedDialer.credentials;
     const token = tokenOf(call);
@@ -216,7 +218,7 @@ export class Authenticator {
         ...this.#identityClaimHeaders(address, `${ACT_AS_USER_PREFIX}${named.name}`),
         ...tokens,
       ];
-    if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, ACT_AS_UNTRUSTED_CLIENT], ...tokens];
+    if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT_HEADER_VALUE], ...tokens];
     // With TLS, explicitly mark the forwarded call as anonymous. The receiver could otherwise mistake this process's
     // certificate for the client's.
     return this.dialer.tls !== null ? () => [...this.#anonymousMetadata, ...tokens] : () => tokens;
@@ -227,7 +229,7 @@ export class Authenticator {
   }
 
   #clusterSecretProofHeaders(address: string): Metadata {
-    const proof = this.clusterSecretProofs.proofFor(address);
+    const proof = this.secretProverAndVerifier.proofFor(address);
     return proof === null ? NO_METADATA : [[CLUSTER_SECRET_PROOF_HEADER, proof]];
   }
 
@@ -235,9 +237,9 @@ export class Authenticator {
    * Returns the identity that the `raftkv-as` header or the client certificate names, ignoring any token. Returns null
    * if the caller uses that header to claim an identity, but cannot prove that it is a cluster process.
    */
-  #claimedIdentity(call: IdentifiableCall): CallerIdentity | null {
+  #claimedIdentity(call: CallWithCallerInfo): CallerIdentity | null {
     const who = call.header(ACT_AS_HEADER);
-    if (who === "anonymous" || who === ACT_AS_UNTRUSTED_CLIENT) return ANONYMOUS;
+    if (who === "anonymous" || who === UNTRUSTED_CLIENT_HEADER_VALUE) return ANONYMOUS;
     const client = this.#connectionCredentials(call.connection);
     if (who === null)
       return client.isFromServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
@@ -254,12 +256,12 @@ export class Authenticator {
       : null;
   }
 
-  #hasValidClusterSecretProof(call: IdentifiableCall, client: ConnectionCredentials): boolean {
+  #hasValidClusterSecretProof(call: CallWithCallerInfo, client: ConnectionAuthInfo): boolean {
     const proof = call.header(CLUSTER_SECRET_PROOF_HEADER);
     if (proof === null) return false;
     if (proof !== client.verifiedClusterSecretProof) {
       const { localAddress = "", localPort = 0 } = call.connection;
-      if (!this.clusterSecretProofs.verifyProof(proof, localAddress, localPort)) return false;
+      if (!this.secretProverAndVerifier.verifyProof(proof, localAddress, localPort)) return false;
       client.verifiedClusterSecretProof = proof;
     }
     return true;
@@ -273,11 +275,11 @@ export class Authenticator {
   }
 
   /** Treats the connection as coming from a cluster process, whatever its certificate. */
-  treatAsServer(connection: ByteStream): void {
+  treatAsMemberOrFrontend(connection: ByteStream): void {
     this.#connectionCredentials(connection).isFromServer = true;
   }
 
-  #connectionCredentials(connection: ByteStream): ConnectionCredentials {
+  #connectionCredentials(connection: ByteStream): ConnectionAuthInfo {
     let client = this.#credentialsByConnection.get(connection);
     if (client === undefined) {
       client = {
@@ -293,9 +295,9 @@ export class Authenticator {
 }
 
 /** The authenticator of a process that has neither a secret nor a certificate. */
-export const PLAIN_AUTHENTICATOR: Authenticator = new Authenticator({
+export const NO_CREDENTIALS_AUTHENTICATOR: Authenticator = new Authenticator({
   dialer: ANONYMOUS_PLAINTEXT_DIALER,
-  secretPath: null,
+  clusterSecretPath: null,
 });
 
 /**
@@ -315,7 +317,7 @@ export function isPeerCertificate(certificate: X509Certificate, own: X509Certifi
 function identityFromCertificate(
   certificate: X509Certificate | null,
   own: X509Certificate | null,
-): Pick<ConnectionCredentials, "isFromServer" | "user"> {
+): Pick<ConnectionAuthInfo, "isFromServer" | "user"> {
   if (certificate === null) return { isFromServer: false, user: null };
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {

@@ -26,7 +26,7 @@ export async function loadJwtKeys(settings: JwtSettings): Promise<JwtSignerAndVe
   const { createSigner, createVerifier } = await import("fast-jwt");
   const algorithm = settings.method;
   try {
-    const { signing, checking } = readKeys(settings);
+    const { signing, checking } = readSigningAndVerificationKeys(settings);
     const sign = signing === null ? null : createSigner({ key: signing, algorithm, noTimestamp: true });
     const verify = createVerifier({ key: checking, algorithms: [algorithm], ignoreExpiration: true });
     if (sign !== null) verify(sign({}));
@@ -51,7 +51,7 @@ export async function loadJwtKeys(settings: JwtSettings): Promise<JwtSignerAndVe
  * Reads the signing key and the verification key. The verification key is derived from the private key unless a public
  * key or certificate is configured.
  */
-function readKeys({ method, privateKeyPath, publicKeyPath }: JwtSettings): {
+function readSigningAndVerificationKeys({ method, privateKeyPath, publicKeyPath }: JwtSettings): {
   readonly signing: string | Buffer | null;
   readonly checking: string | Buffer;
 } {

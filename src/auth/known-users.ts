@@ -6,36 +6,36 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
  * machine lags until the log is known to be committed. Without the file, the server could treat authentication as
  * disabled meanwhile.
  */
-export class KnownUsers {
+export class LatestAuthStateTracker {
   readonly #stateMachine: AuthAndStore;
-  readonly #save: (auth: AuthState) => Promise<void>;
+  readonly #writeUsersFile: (auth: AuthState) => Promise<void>;
   #savedAuth: AuthState;
   #pendingSave = Promise.resolve();
   #authStateFromPeer: AuthState | null = null;
-  #fallbackIfAuthDisabled: AuthState | null = null;
+  #overrideIfAuthDisabledLocally: AuthState | null = null;
 
   /** `saved` is the content of the users file at startup. `save` replaces that file durably, and never rejects. */
   constructor(machine: AuthAndStore, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
     this.#stateMachine = machine;
     this.#savedAuth = saved;
-    this.#save = save;
+    this.#writeUsersFile = save;
   }
 
   /** The users and roles that are used to authorize calls. */
   get auth(): AuthState {
-    const { authWithoutOverrides } = this;
-    if (this.#authStateFromPeer !== null && this.#authStateFromPeer.revision > authWithoutOverrides.revision)
+    const { newestLocalAuthState } = this;
+    if (this.#authStateFromPeer !== null && this.#authStateFromPeer.revision > newestLocalAuthState.revision)
       return this.#authStateFromPeer;
-    return this.#fallbackIfAuthDisabled === null || authWithoutOverrides.isEnabled
-      ? authWithoutOverrides
-      : this.#fallbackIfAuthDisabled;
+    return this.#overrideIfAuthDisabledLocally === null || newestLocalAuthState.isEnabled
+      ? newestLocalAuthState
+      : this.#overrideIfAuthDisabledLocally;
   }
 
   /**
    * The users and roles in the state machine or those saved on disk, whichever are newer. Ignores the overrides of
-   * `setAuthOverrides`.
+   * `overrideLocalAuthState`.
    */
-  get authWithoutOverrides(): AuthState {
+  get newestLocalAuthState(): AuthState {
     const { auth } = this.#stateMachine;
     return auth.revision < this.#savedAuth.revision ? this.#savedAuth : auth;
   }
@@ -50,9 +50,9 @@ export class KnownUsers {
    * 2. The local state, if it has authentication enabled or `fallback` is null.
    * 3. `fallback`. It serves to deny access when a peer has authentication enabled but withholds its users.
    */
-  setAuthOverrides(users: AuthState | null, fallback: AuthState | null): void {
+  overrideLocalAuthState(users: AuthState | null, fallback: AuthState | null): void {
     this.#authStateFromPeer = users;
-    this.#fallbackIfAuthDisabled = fallback;
+    this.#overrideIfAuthDisabledLocally = fallback;
   }
 
   /** Saves the users if the entries just applied have changed them. */
@@ -66,7 +66,7 @@ export class KnownUsers {
   /** Writes the users file again, and resolves when it is saved. */
   rewriteUsersFile(): Promise<void> {
     const auth = this.#savedAuth;
-    this.#pendingSave = this.#pendingSave.then(() => this.#save(auth));
+    this.#pendingSave = this.#pendingSave.then(() => this.#writeUsersFile(auth));
     return this.#pendingSave;
   }
 

@@ -29,7 +29,7 @@ const ARGON2_OPTIONS = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 
  * A dummy bcrypt salt and digest. If a login names an unknown user, its password is compared with this hash, so that
  * timing does not reveal whether a user exists.
  */
-const DUMMY_HASH = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
+const DUMMY_HASH_FOR_UNKNOWN_USER = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
 /** The delay after a wrong password before the next attempt for the same user and address. */
 const FAILED_LOGIN_DELAY_MS = 1000;
@@ -40,13 +40,13 @@ const FAILED_LOGIN_DELAY_MS = 1000;
 const MAX_QUEUED_HASHES_PER_ADDRESS = 10_000;
 const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
-const MAX_QUEUED_PER_USER_AND_ADDRESS = 5;
+const MAX_QUEUED_LOGINS_PER_USER_AND_IP = 5;
 /**
  * If logins for one user are waiting from this many client addresses, the cache of verified passwords is bypassed, and
  * every password is checked with the slow hash. Guesses are throttled only per address, so an attacker with many
  * addresses could use the cache to test guesses quickly.
  */
-const MIN_CLIENT_IPS_TO_FORCE_SLOW_HASH = 10;
+const MIN_IPS_TO_BYPASS_PASSWORD_CACHE = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
 
 /** A set of named, bounded task queues. The tasks in one queue run one at a time. */
@@ -156,7 +156,7 @@ export class PasswordService {
     // Check the attempt limit before the password cache. Otherwise a client over the limit could keep guessing, because
     // a correct guess would still succeed through the cache.
     attempts?.checkCapacity(address);
-    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MIN_CLIENT_IPS_TO_FORCE_SLOW_HASH;
+    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MIN_IPS_TO_BYPASS_PASSWORD_CACHE;
     const fast = createHmac("sha256", this.#hmacKeyForCache).update(password, "latin1").digest("hex");
     if (mayBeFast && this.#verifiedPasswords.get(hash) === fast) return true;
     const name = `${fast} ${hash} ${user}`;
@@ -190,7 +190,7 @@ export class PasswordService {
   /** Queues `verify` behind earlier attempts for this user and address, with a delay after each failure. */
   #verifyWithThrottling(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
     const attempts =
-      this.#loginQueuesByUser.get(user) ?? new KeyedTaskQueues(MAX_QUEUED_PER_USER_AND_ADDRESS);
+      this.#loginQueuesByUser.get(user) ?? new KeyedTaskQueues(MAX_QUEUED_LOGINS_PER_USER_AND_IP);
     this.#loginQueuesByUser.set(user, attempts);
     return new Promise((resolve) => {
       const attempt = async (): Promise<void> => {
@@ -221,7 +221,7 @@ async function passwordMatchesHash(
   hash: string | null,
   cost: number,
 ): Promise<boolean> {
-  const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${DUMMY_HASH}`;
+  const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${DUMMY_HASH_FOR_UNKNOWN_USER}`;
   // Bun throws on an empty password, so hash a placeholder. An empty password never matches.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
   // bcrypt takes at most 72 bytes. Older releases of etcd truncated a longer password, whereas Bun shortens it by

@@ -18,8 +18,8 @@ import { intersection, isEmptyRange, singleKeyRange, type KeyRange } from "../en
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { UserAuthView, AuthGuard } from "./guard.ts";
-import { cachedIdentityOf, tokenOf, type IdentifiableCall, type CallerIdentity } from "./identity.ts";
-import type { KeyAccess } from "../net/requests/request-format.ts";
+import { cachedIdentityOf, tokenOf, type CallWithCallerInfo, type CallerIdentity } from "./identity.ts";
+import type { AccessedKeys } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
 import {
   type RequiredPermission,
@@ -35,8 +35,8 @@ export type GetRequiredPermissions = (user: ByteString) => Iterable<RequiredPerm
 export const NO_PERMISSIONS_REQUIRED: GetRequiredPermissions = () => [];
 
 /** The origin of a call. `connection` is null for the server's internal calls. */
-export type RemoteOrInternalCall = Pick<IdentifiableCall, "header"> & {
-  readonly connection: IdentifiableCall["connection"] | null;
+export type RemoteOrInternalCall = Pick<CallWithCallerInfo, "header"> & {
+  readonly connection: CallWithCallerInfo["connection"] | null;
 };
 
 /** An authorized caller, kept so that a long-lived call can be checked again when permissions change. */
@@ -75,13 +75,13 @@ export function createUserAuthView(
 const ANONYMOUS_USER_NAME = "";
 
 export class Authorizer {
-  readonly #guard: AuthGuard;
+  readonly #authGuard: AuthGuard;
   readonly #node: Pick<Node, "status" | "awaitLinearizableRead" | "lastAuthChangeIndex">;
   readonly #stateMachine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
   readonly #authSource: AuthStateSource;
   /** The users and roles at the last notification of the listeners. */
-  #authAtLastNotification: AuthState;
-  #wasRootOnlyAtLastNotification = false;
+  #authLastSeenByListeners: AuthState;
+  #couldOnlyRootReadAtLastNotify = false;
   readonly #permissionListeners = new Set<() => void>();
   #isMemberCatchingUp: boolean;
 
@@ -91,17 +91,17 @@ export class Authorizer {
     machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">,
     users: AuthStateSource,
   ) {
-    this.#guard = guard;
+    this.#authGuard = guard;
     this.#node = node;
     this.#stateMachine = machine;
     this.#authSource = users;
-    this.#authAtLastNotification = users.auth;
+    this.#authLastSeenByListeners = users.auth;
     this.#isMemberCatchingUp = node.status().abstains;
   }
 
   /** Authenticates and authorizes the caller. Throws GrpcError if the caller lacks a required permission. */
   check(call: RemoteOrInternalCall, needs: GetRequiredPermissions): AuthorizedCaller {
-    const identity = isRemoteCall(call) ? this.#guard.authorize(call) : SERVER_CALLER_IDENTITY;
+    const identity = isRemoteCall(call) ? this.#authGuard.authorize(call) : SERVER_CALLER_IDENTITY;
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
     const refusal = this.permissionErrorFor(holder, needs);
     if (refusal !== null) throw refusal;
@@ -125,7 +125,7 @@ export class Authorizer {
 
   /** Logs that a call is refused, and returns the error. */
   reportRefusal(call: RemoteOrInternalCall, error: GrpcError): GrpcError {
-    return isRemoteCall(call) ? this.#guard.reportRefusal(call, error) : error;
+    return isRemoteCall(call) ? this.#authGuard.reportRefusal(call, error) : error;
   }
 
   get isAuthEnabled(): boolean {
@@ -135,7 +135,7 @@ export class Authorizer {
   /** Returns whether `check` would pass, without logging a denial. */
   allows(call: RemoteOrInternalCall, needs: GetRequiredPermissions): boolean {
     if (!isRemoteCall(call)) return true;
-    if (!this.#guard.mayCallMethod(call, call.header(":path") ?? "")) return false;
+    if (!this.#authGuard.mayCallMethod(call, call.header(":path") ?? "")) return false;
     if (!this.isAuthEnabled) return true;
     const identity = cachedIdentityOf(call);
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
@@ -144,7 +144,9 @@ export class Authorizer {
 
   /** Returns the user name that is recorded with the caller's writes, or "" if the caller is not a user. */
   userOf(call: RemoteOrInternalCall): ByteString {
-    return isRemoteCall(call) ? this.#recordedUserName(this.#guard.identityOf(call)) : ANONYMOUS_USER_NAME;
+    return isRemoteCall(call)
+      ? this.#userNameToRecordAsAuthor(this.#authGuard.identityOf(call))
+      : ANONYMOUS_USER_NAME;
   }
 
   /**
@@ -152,21 +154,25 @@ export class Authorizer {
    * call that counted as anonymous can belong to a named user once authentication is enabled. Call `allows` first,
    * which refreshes the caller's identity.
    */
-  isCallerUnchanged(call: RemoteOrInternalCall, user: ByteString): boolean {
+  callStillBelongsToUser(call: RemoteOrInternalCall, user: ByteString): boolean {
     return (
-      !this.isAuthEnabled || !isRemoteCall(call) || this.#recordedUserName(cachedIdentityOf(call)) === user
+      !this.isAuthEnabled ||
+      !isRemoteCall(call) ||
+      this.#userNameToRecordAsAuthor(cachedIdentityOf(call)) === user
     );
   }
 
   authorOf(call: RemoteOrInternalCall, user: ByteString = this.userOf(call)): ByteString {
-    return isRemoteCall(call) ? formatWriteAuthor(this.#guard.authenticator.clientAddressOf(call), user) : "";
+    return isRemoteCall(call)
+      ? formatWriteAuthor(this.#authGuard.authenticator.clientAddressOf(call), user)
+      : "";
   }
 
   /**
    * Returns for which keys in `range` the caller may read the history, and whether it may see the writers' addresses.
    * The caller must already be authenticated. Throws GrpcError if it may read none of the keys.
    */
-  historyVisibilityOf(call: IdentifiableCall, range: KeyRange): HistoryVisibility {
+  historyVisibilityOf(call: CallWithCallerInfo, range: KeyRange): HistoryVisibility {
     const { auth } = this.#authSource;
     const identity = cachedIdentityOf(call);
     const user = identity.kind === "user" ? identity.name : ANONYMOUS_USER_NAME;
@@ -181,14 +187,14 @@ export class Authorizer {
     return { readableRanges: ranges, showsClientAddresses: false };
   }
 
-  permissionsForCommand(content: CommandContent): GetRequiredPermissions {
+  lazyPermissionsNeededForCommand(content: CommandContent): GetRequiredPermissions {
     return () => declarationOf(content).requiredPermissions(content, this.#stateMachine.store);
   }
 
   /** Returns whether the caller may access these keys, according to this member's possibly stale permissions. */
-  mayAccessKeys(call: IdentifiableCall, keys: KeyAccess): boolean {
+  mayAccessKeys(call: CallWithCallerInfo, keys: AccessedKeys): boolean {
     const { within } = keys;
-    if (within === undefined) return this.allows(call, this.permissionsForKeys(keys));
+    if (within === undefined) return this.allows(call, this.lazyPermissionsNeededForKeys(keys));
     const { auth } = this.#authSource;
     return this.allows(call, (user) => {
       const permissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
@@ -200,7 +206,7 @@ export class Authorizer {
     });
   }
 
-  permissionsForKeys(keys: KeyAccess | null): GetRequiredPermissions {
+  lazyPermissionsNeededForKeys(keys: AccessedKeys | null): GetRequiredPermissions {
     const operation = keys?.isFiltered ? null : keys?.operation;
     return operation
       ? () => permissionsNeededForOperation(operation, this.#stateMachine.store)
@@ -212,7 +218,7 @@ export class Authorizer {
    * have keys, but not yet the entry that enabled authentication.
    */
   get isMemberCatchingUp(): boolean {
-    this.#updateCatchingUp();
+    this.#updateIsMemberCatchingUp();
     return this.#isMemberCatchingUp;
   }
 
@@ -236,14 +242,14 @@ export class Authorizer {
    * sent to watches.
    */
   onEntriesApplied(): void {
-    this.#updateCatchingUp();
+    this.#updateIsMemberCatchingUp();
     if (
-      this.#authAtLastNotification === this.#authSource.auth &&
-      this.#wasRootOnlyAtLastNotification === this.#areReadsRootOnly
+      this.#authLastSeenByListeners === this.#authSource.auth &&
+      this.#couldOnlyRootReadAtLastNotify === this.#areReadsRootOnly
     )
       return;
-    this.#wasRootOnlyAtLastNotification = this.#areReadsRootOnly;
-    this.#authAtLastNotification = this.#authSource.auth;
+    this.#couldOnlyRootReadAtLastNotify = this.#areReadsRootOnly;
+    this.#authLastSeenByListeners = this.#authSource.auth;
     for (const listener of this.#permissionListeners) listener();
   }
 
@@ -251,12 +257,12 @@ export class Authorizer {
    * Returns the user name to record as the author of a write. With authentication enabled, a member or frontend that
    * calls on its own behalf is recorded as root.
    */
-  #recordedUserName(identity: CallerIdentity): ByteString {
+  #userNameToRecordAsAuthor(identity: CallerIdentity): ByteString {
     if (identity.kind === "user") return identity.name;
     return identity.kind === "server" && this.isAuthEnabled ? "root" : ANONYMOUS_USER_NAME;
   }
 
-  #updateCatchingUp(): void {
+  #updateIsMemberCatchingUp(): void {
     if (!this.#isMemberCatchingUp) return;
     const { abstains, commitIndex } = this.#node.status();
     this.#isMemberCatchingUp = abstains || this.#stateMachine.appliedIndex < commitIndex;
@@ -288,7 +294,7 @@ export class Authorizer {
   }
 }
 
-function isRemoteCall(call: RemoteOrInternalCall): call is IdentifiableCall {
+function isRemoteCall(call: RemoteOrInternalCall): call is CallWithCallerInfo {
   return call.connection !== null;
 }
 

@@ -7,7 +7,7 @@ import { codecOfNativeMessage } from "../net/wire/definition.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
 /** Caches the result of `hasStaleUsers` per StandbyState object, so that the standby's notes are not decoded on every read. */
-const hasStaleUsersCache = new WeakMap<StandbyState, boolean>();
+const userStalenessByStandbyState = new WeakMap<StandbyState, boolean>();
 
 /** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */
 export function decodeStandbyNotes(notes: string): StandbyNotes {
@@ -20,7 +20,7 @@ export function hasStaleUsers(notes: StandbyNotes | null): boolean {
 
 export function standbyServesOnlyRoot(standby: StandbyState | null): boolean {
   if (standby === null || standby.isOpen) return false;
-  return hasStaleUsersCache.getOrInsertComputed(standby, ({ notes }) =>
+  return userStalenessByStandbyState.getOrInsertComputed(standby, ({ notes }) =>
     hasStaleUsers(decodeStandbyNotes(notes)),
   );
 }

@@ -28,7 +28,7 @@ interface AuthAndStore {
 }
 
 /** The store revision and the wall-clock time at which a user logged in. */
-type LoginRevisionAndTime = readonly [revision: number, timeMs: number];
+type StoreRevisionAndTimeAtLogin = readonly [revision: number, timeMs: number];
 
 interface TokenClaims {
   readonly user: ByteString;
@@ -43,7 +43,7 @@ interface TokenClaims {
    */
   isRejectedForClockSkew?: boolean;
   /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
-  readonly loginRevisionAndTime: LoginRevisionAndTime | null;
+  readonly loginRevisionAndTime: StoreRevisionAndTimeAtLogin | null;
   /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the first write after the login. */
   isLoginTimeChecked?: boolean;
 }
@@ -82,7 +82,7 @@ export class Tokens {
     const expiresMs = Math.round(issuedMs + this.#lifetimeMs);
     const key = this.#authAndStore.auth.tokenKey ?? "";
     const { jwt } = this.#options;
-    const login: LoginRevisionAndTime = [this.#authAndStore.store?.revision ?? 0, issuedMs];
+    const login: StoreRevisionAndTimeAtLogin = [this.#authAndStore.store?.revision ?? 0, issuedMs];
     if (jwt !== undefined)
       return signedJwt(
         jwt,
@@ -176,7 +176,7 @@ function wasClockSetBack(claim: TokenClaims, { store }: AuthAndStore): boolean {
   }
 }
 
-function parseLoginClaim(revision: unknown, timeMs: number | null): LoginRevisionAndTime | null {
+function parseLoginClaim(revision: unknown, timeMs: number | null): StoreRevisionAndTimeAtLogin | null {
   return typeof revision === "number" && timeMs !== null ? [revision, timeMs] : null;
 }
 

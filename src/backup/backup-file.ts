@@ -25,8 +25,8 @@ import {
   openFileFromOffset,
   SEGMENT_CHUNK_BYTES,
   backingFileReaderOf,
-  verifyPart,
-  type FileFromOffset,
+  verifyFileChecksum,
+  type OpenFileWithOffset,
 } from "../engine/storage/values/segment-reading.ts";
 
 const TRAILER_ALIGNMENT_BYTES = 512;
@@ -53,7 +53,7 @@ export async function readBackupFile(
   const whole = await openFileFromOffset(fs, path, content.info.totalBytes);
   return closeOnError(whole.file, async () => {
     await loadSegmentsFrom(whole, content);
-    if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
+    if (whole.file.size > content.info.totalBytes) await verifySha256Trailer(whole, content.info.totalBytes);
     // The file was only read, so a failure to close it loses nothing.
     return { ...content, [Symbol.asyncDispose]: () => whole.file.close().catch(() => {}) };
   });
@@ -102,21 +102,21 @@ async function* takeChunksUntilCheckpointEnd(
   }
 }
 
-function loadSegmentsFrom(whole: FileFromOffset, content: SnapshotContent): Promise<void> {
+function loadSegmentsFrom(whole: OpenFileWithOffset, content: SnapshotContent): Promise<void> {
   let start = content.fileSizeAndChecksum.size;
   return loadSegments(content, {
     closesKeysFilesAfterLoad: false,
-    openKeysFile: async () => ({ ...whole, start }),
+    openKeysFile: async () => ({ ...whole, startOffset: start }),
     async openValuesFile(info) {
-      const values = { ...whole, start: start + info.keys.size };
-      await verifyPart(values, info.values);
+      const values = { ...whole, startOffset: start + info.keys.size };
+      await verifyFileChecksum(values, info.values);
       start = values.start + info.values.size;
       return backingFileReaderOf(values);
     },
   });
 }
 
-async function checkTrailer({ path, file }: FileFromOffset, snapshotBytes: number): Promise<void> {
+async function verifySha256Trailer({ path, file }: OpenFileWithOffset, snapshotBytes: number): Promise<void> {
   const hash = createHash("sha256");
   for (let at = 0; at < snapshotBytes; at += SEGMENT_CHUNK_BYTES) {
     hash.update(await file.read(at, Math.min(SEGMENT_CHUNK_BYTES, snapshotBytes - at)));

@@ -6,7 +6,7 @@ import { FULL_KEY_RANGE, type RevisionStore } from "../engine/kv/store/revision-
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { spoolToTemporaryFile } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
-import { openSnapshotKeyReader, type LiveSnapshotKey } from "./present-keys.ts";
+import { openSnapshotKeyReader, type LiveKeyInSnapshot } from "./present-keys.ts";
 import type { RevisionHistorySource } from "./undo/history-source.ts";
 
 /**
@@ -50,7 +50,7 @@ export function* exportStoreAsJsonLines(
   }
 }
 
-function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: LiveSnapshotKey): string {
+function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: LiveKeyInSnapshot): string {
   return formatLine({ key, value, ttl: leases.get(lease)?.ttlSeconds ?? null });
 }
 
@@ -58,7 +58,7 @@ function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: L
  * When a past revision is exported, a key's lease may have ended, and its TTL may no longer be known. The key gets this
  * TTL instead. Without a TTL, an import would make the key permanent.
  */
-const FALLBACK_LEASE_TTL_SECONDS = 1;
+const LEASE_TTL_IF_UNKNOWN_SECONDS = 1;
 
 /** Yields the keys and values of an earlier revision as JSON lines. Rejects with RaftKvError. */
 export async function* exportRevisionAsJsonLines(
@@ -73,7 +73,7 @@ export async function* exportRevisionAsJsonLines(
     for (const { key, value, lease } of page) {
       if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
       if (!ttls.has(lease))
-        ttls.set(lease, (await past.grantedTtlSeconds(lease, revision)) ?? FALLBACK_LEASE_TTL_SECONDS);
+        ttls.set(lease, (await past.grantedTtlSeconds(lease, revision)) ?? LEASE_TTL_IF_UNKNOWN_SECONDS);
       yield formatLine({ key, value, ttl: ttls.get(lease) ?? null });
       onKey();
     }

@@ -11,7 +11,7 @@ const MIN_BYTES_BETWEEN_GCS = 2 * 1024 * 1024;
  * The amount of garbage that triggers a collection, as a fraction of resident memory. A larger heap takes longer to
  * collect, so it is collected less often.
  */
-const GC_THRESHOLD_RSS_FRACTION = 1 / 32;
+const MAX_GARBAGE_FRACTION_OF_RSS = 1 / 32;
 
 let bytesUntilNextGc = MIN_BYTES_BETWEEN_GCS;
 
@@ -23,5 +23,5 @@ export function collectGarbageIfDue(bytes: number): void {
   bytesUntilNextGc -= bytes;
   if (bytesUntilNextGc > 0) return;
   Bun.gc(true);
-  bytesUntilNextGc = Math.max(MIN_BYTES_BETWEEN_GCS, GC_THRESHOLD_RSS_FRACTION * process.memoryUsage.rss());
+  bytesUntilNextGc = Math.max(MIN_BYTES_BETWEEN_GCS, MAX_GARBAGE_FRACTION_OF_RSS * process.memoryUsage.rss());
 }

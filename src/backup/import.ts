@@ -3,7 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import type { EtcdClient } from "../cli-client/etcd-client.ts";
 import type { FrontendClient } from "../cli-client/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
-import { MAX_CACHED_RESPONSE_BYTES } from "../engine/kv/log-rules.ts";
+import { MAX_RESPONSE_BYTES_KEPT_FOR_RETRY } from "../engine/kv/log-rules.ts";
 import { collectGarbageIfDue } from "./garbage.ts";
 import { LineError, type ImportLine } from "./records.ts";
 
@@ -26,9 +26,9 @@ interface LineBatch {
 /** The size limit of the keys and values in one write call. A line that exceeds the limit by itself gets its own call. */
 const MAX_BATCH_BYTES = 256 * 1024;
 
-const MAX_PUT_MANY_LINES = 1024;
+const MAX_LINES_PER_PUT_MANY = 1024;
 /** Keeps a transaction's response (up to 15 bytes per put) small enough to be cached for a retry after a leader change. */
-const MAX_TRANSACTION_LINES = MAX_CACHED_RESPONSE_BYTES / 16;
+const MAX_LINES_PER_TRANSACTION = MAX_RESPONSE_BYTES_KEPT_FOR_RETRY / 16;
 
 const MAX_BATCHES_IN_FLIGHT = 4;
 
@@ -118,7 +118,7 @@ async function* groupIntoBatches(records: AsyncIterable<readonly ImportLine[]>):
 }
 
 function fitsInBatch(batch: LineBatch, { ttl }: ImportLine, bytes: number): boolean {
-  const maxLines = batch.canUsePutMany ? MAX_PUT_MANY_LINES : MAX_TRANSACTION_LINES;
+  const maxLines = batch.canUsePutMany ? MAX_LINES_PER_PUT_MANY : MAX_LINES_PER_TRANSACTION;
   return (
     batch.leaseTtlSeconds === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < maxLines
   );

@@ -9,7 +9,7 @@ import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
 import { decodeCopiedVersionsAndLeases } from "../engine/kv/standby/items.ts";
-import type { StandbyStep } from "../engine/kv/standby/standby-step.ts";
+import type { StandbyUpdate } from "../engine/kv/standby/standby-step.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../engine/kv/store/value-segment.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
@@ -25,11 +25,11 @@ import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
 import { NewerFormatError } from "../engine/storage/refusal.ts";
 import { serverPaths, segmentFileName } from "../engine/storage/server-files.ts";
 import { loadServerFiles } from "../engine/storage/recovery/server-recovery.ts";
-import { readStoppedServer } from "../engine/storage/recovery/stopped-server.ts";
+import { readStoppedServerFiles } from "../engine/storage/recovery/stopped-server.ts";
 import { decodeStateFile, type StateFileContent } from "../engine/storage/state-file.ts";
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
-import { openFileFromOffset, verifyPart } from "../engine/storage/values/segment-reading.ts";
+import { openFileFromOffset, verifyFileChecksum } from "../engine/storage/values/segment-reading.ts";
 import { readRequiredFile } from "../engine/storage/recovery/log-recovery.ts";
 
 /** The reason why a file cannot be used. JSON output shows only the `message` string. */
@@ -89,7 +89,7 @@ export interface InspectedEntry {
 
 interface InspectedStandbyCommand {
   readonly kind: "standby";
-  readonly step: Omit<StandbyStep, "items"> & { readonly items: readonly object[] };
+  readonly step: Omit<StandbyUpdate, "items"> & { readonly items: readonly object[] };
 }
 
 export interface LogInspection {
@@ -212,7 +212,7 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
     const { items, users } = command.step;
     return {
       ...command,
-      step: { ...command.step, items: inspectStandbyStepItems(items), users: users && REDACTED_TEXT },
+      step: { ...command.step, items: decodeStandbyChangesForDisplay(items), users: users && REDACTED_TEXT },
     };
   }
   if (command.kind !== "auth") return command;
@@ -226,7 +226,7 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
  * Decodes the changes in a standby's replication command. A command is written to the log before the state machine can
  * refuse it. An intact log can therefore contain a malformed change, so that is not reported as damage.
  */
-function inspectStandbyStepItems(items: Buffer): readonly object[] {
+function decodeStandbyChangesForDisplay(items: Buffer): readonly object[] {
   try {
     return Array.from(decodeCopiedVersionsAndLeases(items), (item) => {
       if ("id" in item) return item;
@@ -352,7 +352,7 @@ export async function inspectSegments(
       const partPath = `${directory}/${segmentFileName(number, kind)}`;
       const file = await inspectFile(partPath, async () => {
         const part = await openFileFromOffset(fs, partPath, info[kind].size);
-        await verifyPart(part, info[kind]).finally(() => part.file.close());
+        await verifyFileChecksum(part, info[kind]).finally(() => part.file.close());
         return { kind, records: info.recordCount, checkedBytes: info[kind].size };
       });
       const isCollected =
@@ -385,7 +385,7 @@ async function readLastLogPosition(
   stateDir: string,
   serverId: MemberId,
 ): Promise<LogPosition> {
-  const { lastPosition, segments } = await readStoppedServer(fs, stateDir, serverId, true);
+  const { lastPosition, segments } = await readStoppedServerFiles(fs, stateDir, serverId, true);
   await closeSegments(segments);
   return lastPosition;
 }

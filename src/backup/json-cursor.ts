@@ -1,5 +1,5 @@
 /** Reads JSON of any size from a stream, one value at a time. It only finds where a value ends: JSON.parse does the rest. */
-import { LineError, MAX_RECORD_BYTES, parseRecordJson, type RecordLocation } from "./records.ts";
+import { LineError, MAX_IMPORTED_RECORD_BYTES, parseRecordJson, type RecordLocation } from "./records.ts";
 
 const [NEWLINE, SPACE, QUOTE, COMMA, BACKSLASH] = Buffer.from('\n ",\\');
 const [OPEN_ARRAY, CLOSE_ARRAY, OPEN_OBJECT, CLOSE_OBJECT] = Buffer.from("[]{}");
@@ -54,7 +54,8 @@ export class JsonCursor {
       parts.push(this.#bytes.subarray(start, this.#offset));
       length += this.#offset - start;
       if (hasEnded) break;
-      if (length > MAX_RECORD_BYTES) throw new LineError(place, `it has more than ${MAX_RECORD_BYTES} bytes`);
+      if (length > MAX_IMPORTED_RECORD_BYTES)
+        throw new LineError(place, `it has more than ${MAX_IMPORTED_RECORD_BYTES} bytes`);
       if (!(await this.#readChunk())) throw new LineError(place, "the file ends too early");
     }
     const value = parseRecordJson(Buffer.concat(parts), place);

@@ -10,7 +10,7 @@ import { bytesToJson } from "../base/json-bytes.ts";
 import {
   decodeImportRecord,
   LineError,
-  MAX_RECORD_BYTES,
+  MAX_IMPORTED_RECORD_BYTES,
   parseRecordJson,
   type ImportLine,
   type KeyValueRecord,
@@ -49,8 +49,8 @@ export async function* readJsonLines(
     }
     yield lines;
     rest = bytes.subarray(start);
-    if (rest.length > MAX_RECORD_BYTES)
-      throw new LineError({ number: number + 1 }, `it has more than ${MAX_RECORD_BYTES} bytes`);
+    if (rest.length > MAX_IMPORTED_RECORD_BYTES)
+      throw new LineError({ number: number + 1 }, `it has more than ${MAX_IMPORTED_RECORD_BYTES} bytes`);
   }
   yield parseLine(rest, number + 1);
 }

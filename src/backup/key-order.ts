@@ -2,7 +2,7 @@
 import type { ByteString } from "../base/byte-string.ts";
 import type { SpillFile } from "./batch-file.ts";
 
-interface Keyed {
+interface ItemWithKey {
   readonly key: ByteString;
 }
 
@@ -19,7 +19,7 @@ const ITEM_OVERHEAD_BYTES = 128;
  * Yields the items sorted by key. If several items have the same key, only the last one is kept. Sorted runs are
  * written to `file`, and then merged.
  */
-export async function* sortKeepingLastDuplicate<Item extends Keyed>(
+export async function* sortKeepingLastDuplicate<Item extends ItemWithKey>(
   pages: Pages<Item>,
   file: SpillFile<Item>,
   runBytes: number = SORT_RUN_BYTES,
@@ -46,11 +46,11 @@ export async function* sortKeepingLastDuplicate<Item extends Keyed>(
   yield* mergeRuns(runs);
 }
 
-function estimateItemBytes({ key }: Keyed): number {
+function estimateItemBytes({ key }: ItemWithKey): number {
   return key.length + ITEM_OVERHEAD_BYTES;
 }
 
-function* splitIntoPages<Item extends Keyed>(items: readonly Item[]): Generator<readonly Item[]> {
+function* splitIntoPages<Item extends ItemWithKey>(items: readonly Item[]): Generator<readonly Item[]> {
   let page: Item[] = [];
   let bytes = 0;
   for (const item of items) {
@@ -65,7 +65,9 @@ function* splitIntoPages<Item extends Keyed>(items: readonly Item[]): Generator<
 }
 
 /** Merges the first half of the runs with the second. For a key that both have, the later run wins. */
-async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): AsyncGenerator<readonly Item[]> {
+async function* mergeRuns<Item extends ItemWithKey>(
+  runs: readonly Pages<Item>[],
+): AsyncGenerator<readonly Item[]> {
   if (runs.length <= 1) return yield* runs[0] ?? [];
   const middle = runs.length >> 1;
   await using earlier = new KeyCursor(mergeRuns(runs.slice(0, middle)));
@@ -90,7 +92,7 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
 }
 
 /** Returns the current item of the cursor with the lower key. `left` wins a tie. Returns undefined if both cursors have ended. */
-export function peekItemWithLowerKey<Item extends Keyed>(
+export function peekItemWithLowerKey<Item extends ItemWithKey>(
   { head: left }: KeyCursor<Item>,
   { head: right }: KeyCursor<Item>,
 ): Item | undefined {
@@ -98,7 +100,7 @@ export function peekItemWithLowerKey<Item extends Keyed>(
 }
 
 /** Iterates over keys that arrive in pages. The caller awaits once per page, and reads the page's keys synchronously. */
-export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
+export class KeyCursor<Item extends ItemWithKey> implements AsyncDisposable {
   readonly #pages: AsyncIterator<readonly Item[]>;
   #page: readonly Item[] = [];
   #indexInPage = 0;

@@ -51,7 +51,7 @@ export async function takeLeaderSnapshot(
     const leaderId = leaderOf(cluster);
     const leader = cluster.members.find(({ id }) => id === leaderId);
     const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
-    const server = withoutLeader ? leaderlessSnapshotSource(cluster) : leader;
+    const server = withoutLeader ? chooseSnapshotMemberIfNoLeader(cluster) : leader;
     // If the client is connected to a member, download from that member, because the leader's port may be closed to
     // clients.
     const anyServer = cluster.memberId !== undefined;
@@ -72,7 +72,7 @@ export async function takeLeaderSnapshot(
  * Chooses the server that takes the snapshot when there is no leader. A client of a member uses that member. A client
  * of a frontend uses the member with the highest applied index.
  */
-function leaderlessSnapshotSource({ members, memberId }: ClusterStatus): MemberStatus | undefined {
+function chooseSnapshotMemberIfNoLeader({ members, memberId }: ClusterStatus): MemberStatus | undefined {
   if (memberId !== undefined) return members.find(({ id }) => id === memberId);
   return members
     .filter((member) => appliedIndexOf(member) > 0)

@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { stat } from "node:fs/promises";
 import { dirname } from "node:path";
 import { RaftKvError } from "../base/errors.ts";
-import { DraftFile } from "../engine/storage/fs/draft-file.ts";
+import { TempFileWriter } from "../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 
 /**
@@ -17,7 +17,7 @@ export async function writeOutputFile(
   beforeReplacing?: (bytes: number) => Promise<void>,
 ): Promise<void> {
   await requireRegularFileOrAbsent(path);
-  const draft = await DraftFile.create(fs, `${path}.${randomUUID().slice(0, 8)}.tmp`);
+  const draft = await TempFileWriter.create(fs, `${path}.${randomUUID().slice(0, 8)}.tmp`);
   try {
     for await (const chunk of chunks) await draft.append(chunk);
     const { size } = draft;

@@ -15,7 +15,7 @@ import {
   verifiedChunks,
   openFileFromOffset,
   backingFileReaderOf,
-  type FileFromOffset,
+  type OpenFileWithOffset,
 } from "../engine/storage/values/segment-reading.ts";
 import { readBackupCheckpoint, readBackupFile } from "./backup-file.ts";
 import { SpillFile } from "./batch-file.ts";
@@ -23,7 +23,7 @@ import { collectGarbageIfDue } from "./garbage.ts";
 import { sortKeepingLastDuplicate } from "./key-order.ts";
 import { isDeadRecord, parseSegmentKeysFile } from "./key-records.ts";
 
-export interface LiveSnapshotKey {
+export interface LiveKeyInSnapshot {
   readonly key: ByteString;
   readonly lease: LeaseId;
   /** The value, read lazily from the file. Access can throw RaftKvError "corruption" or "io". */
@@ -34,7 +34,7 @@ export interface SnapshotKeyReader extends AsyncDisposable {
   /** The snapshot's state, including its leases. The keys may not be loaded into it, so read them with `pages`. */
   readonly snapshotMetadata: SnapshotContent;
   /** Yields the keys of `range` in sorted pages. Rejects with RaftKvError. */
-  pages(range: KeyRange): AsyncIterable<Iterable<LiveSnapshotKey>> | Iterable<Iterable<LiveSnapshotKey>>;
+  pages(range: KeyRange): AsyncIterable<Iterable<LiveKeyInSnapshot>> | Iterable<Iterable<LiveKeyInSnapshot>>;
 }
 
 /** The location of one version of a key's value in the snapshot file. */
@@ -47,7 +47,7 @@ interface ValueLocation {
   readonly checksum: number;
 }
 
-const KEYS_READ_CHUNK_BYTES = 64 * 1024;
+const CHUNK_BYTES_FOR_READING_KEYS = 64 * 1024;
 
 /**
  * Opens a snapshot file for reading its current keys. To sort the keys, the reader uses a temporary file in
@@ -65,7 +65,11 @@ export async function openSnapshotKeyReader(
   return {
     snapshotMetadata: content,
     async *pages(range) {
-      const all = readValueLocations({ ...whole, start: content.fileSizeAndChecksum.size }, segments, range);
+      const all = readValueLocations(
+        { ...whole, startOffset: content.fileSizeAndChecksum.size },
+        segments,
+        range,
+      );
       let isSorted = false;
       try {
         await using file = await SpillFile.create<ValueLocation>(directory);
@@ -108,15 +112,15 @@ async function openWithInMemoryIndex(fs: FileSystem, path: string): Promise<Snap
 
 /** Yields the file location of each version of the keys in `range`. The versions of a key come in revision order. */
 async function* readValueLocations(
-  first: FileFromOffset,
+  first: OpenFileWithOffset,
   segments: readonly SegmentInfo[],
   range: KeyRange,
 ): AsyncGenerator<readonly ValueLocation[]> {
   // Each segment is its keys file, followed by its values file.
-  let { start } = first;
+  let { startOffset } = first;
   for (const info of segments) {
-    const chunks = verifiedChunks({ ...first, start }, info.keys, KEYS_READ_CHUNK_BYTES);
-    let offset = start + info.keys.size;
+    const chunks = verifiedChunks({ ...first, startOffset }, info.keys, CHUNK_BYTES_FOR_READING_KEYS);
+    let offset = startOffset + info.keys.size;
     let record = 0;
     for await (const records of parseSegmentKeysFile(first.path, chunks)) {
       const page: ValueLocation[] = [];
@@ -129,16 +133,16 @@ async function* readValueLocations(
         offset += length;
       }
       yield page;
-      collectGarbageIfDue(KEYS_READ_CHUNK_BYTES);
+      collectGarbageIfDue(CHUNK_BYTES_FOR_READING_KEYS);
     }
-    start += info.keys.size + info.values.size;
+    startOffset += info.keys.size + info.values.size;
   }
 }
 
 function* liveKeysAtLocations(
-  whole: FileFromOffset,
+  whole: OpenFileWithOffset,
   locations: readonly ValueLocation[],
-): Generator<LiveSnapshotKey> {
+): Generator<LiveKeyInSnapshot> {
   const file = backingFileReaderOf(whole);
   for (const { key, lease, offset, length, checksum } of locations) {
     if (offset === null) continue;

@@ -44,7 +44,7 @@ export class LineError extends RaftKvError {
 }
 
 /** The size limit of one input record. It fits the largest configurable key and value, even if every byte is escaped. */
-export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
+export const MAX_IMPORTED_RECORD_BYTES = 32 * 1024 * 1024;
 
 /** An export without a "format" field has version 1. Later versions must put that field in the first line. */
 const EXPORT_FORMAT_VERSION = 1;
@@ -52,14 +52,14 @@ const MAX_ERROR_EXCERPT_CHARS = 60;
 const BYTES_FIELD_SYNTAX_HINT = 'a string or {"base64":"…"}';
 
 /** This decoder skips a byte order mark. */
-const decoder = new TextDecoder("utf-8", { fatal: true });
+const strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true });
 
 type Fields = Readonly<Record<string, unknown>>;
 
 /** Parses one JSON record. Returns undefined for blank input, and throws LineError for invalid input. */
 export function parseRecordJson(bytes: Uint8Array, place: RecordLocation): unknown {
   try {
-    const text = decoder.decode(bytes);
+    const text = strictUtf8Decoder.decode(bytes);
     return text.trim() === "" ? undefined : JSON.parse(text);
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw new LineError(place, "it is not UTF-8 text");

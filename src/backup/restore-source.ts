@@ -20,7 +20,7 @@ export interface ArchiveSource {
   /** The value of --from-cluster, which selects one of the archive's clusters; null to choose automatically. */
   readonly clusterId: string | null;
   /** The point to restore; null for the latest state. */
-  readonly point: RestoreTargetPoint | null;
+  readonly restorePoint: RestoreTargetPoint | null;
 }
 
 export interface RestoreSource extends AsyncDisposable {
@@ -47,15 +47,19 @@ export async function openSnapshotSource(
 
 /** Restores a point of an archive, and adds `bump` to its revision. Rejects with RaftKvError. */
 export async function openArchiveSource(
-  { open, clusterId, point }: ArchiveSource,
+  { open, clusterId, restorePoint }: ArchiveSource,
   bump: number,
   reading: Omit<ArchiveReadContext, "store">,
 ): Promise<RestoreSource> {
-  const { replay, warnings } = await openArchivedState({ ...reading, store: await open() }, clusterId, point);
+  const { replay, warnings } = await openArchivedState(
+    { ...reading, store: await open() },
+    clusterId,
+    restorePoint,
+  );
   const archived = { ...replay.appliedPosition, clusterId: replay.base.clusterId };
   const source = {
-    info: { position: replay.header.position },
-    state: replay.machine.state,
+    info: { position: replay.snapshotHeader.position },
+    state: replay.stateMachine.state,
     restoredStateId: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
     archived,
     warnings,

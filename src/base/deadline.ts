@@ -10,7 +10,7 @@ const MAX_CALL_TIMEOUT_MS = 60_000;
 export type Deadline = number;
 
 /** The timeout of a call, both as a duration and as a deadline. */
-export interface CallBudget {
+export interface CallTimeLimit {
   readonly timeoutMs: number;
   readonly deadline: Deadline;
 }
@@ -25,7 +25,7 @@ export function remainingMs(deadline: Deadline): number {
 }
 
 /** Returns the server-side timeout of a call (see `serverSideTimeoutMs`), and the resulting deadline if the call starts now. */
-export function budgetFromNow(callerMs: number | null, defaultMs: number): CallBudget {
+export function callTimeLimitFromNow(callerMs: number | null, defaultMs: number): CallTimeLimit {
   const ms = serverSideTimeoutMs(callerMs, defaultMs);
   return { timeoutMs: ms, deadline: deadlineIn(ms) };
 }

@@ -5,16 +5,16 @@
 import { decodeUtf8OrNull, type ByteString } from "./byte-string.ts";
 import { encodeWtf8 } from "./text.ts";
 
-export type JsonBytes = string | { readonly base64: string };
+export type TextOrBase64 = string | { readonly base64: string };
 
-export function bytesToJson(bytes: ByteString): JsonBytes {
+export function bytesToJson(bytes: ByteString): TextOrBase64 {
   const text = decodeUtf8OrNull(bytes);
   // Text with a lone surrogate is sent as base64, because other JSON parsers would replace it with U+FFFD.
   if (text !== null && text.isWellFormed()) return text;
   return { base64: Buffer.from(bytes, "latin1").toString("base64") };
 }
 
-/** Returns null for anything that is not of type JsonBytes. */
+/** Returns null for anything that is not of type TextOrBase64. */
 export function bytesFromJson(value: unknown): ByteString | null {
   if (typeof value === "string") return encodeWtf8(value).toString("latin1");
   const { base64, ...others } = Object(value) as Readonly<Record<string, unknown>>;

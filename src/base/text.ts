@@ -8,7 +8,7 @@
 
 import { isUtf8 } from "node:buffer";
 
-const strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export function encodeWtf8(text: string): Buffer {
   if (text.isWellFormed()) return Buffer.from(text, "utf8");
@@ -52,7 +52,7 @@ export function decodeWtf8At(bytes: Buffer, start: number, end: number): string 
 /** Decodes WTF-8, or returns null if the bytes are invalid. The string is a copy, so the buffer may be reused. */
 export function decodeWtf8(bytes: Uint8Array): string | null {
   try {
-    return strictDecoder.decode(bytes);
+    return strictUtf8Decoder.decode(bytes);
   } catch {
     return decodeWithSurrogates(bytes);
   }
@@ -69,11 +69,11 @@ function decodeWithSurrogates(bytes: Uint8Array): string | null {
         at += 1;
         continue;
       }
-      text += strictDecoder.decode(bytes.subarray(start, at)) + String.fromCharCode(surrogate);
+      text += strictUtf8Decoder.decode(bytes.subarray(start, at)) + String.fromCharCode(surrogate);
       at += 3;
       start = at;
     }
-    text += strictDecoder.decode(bytes.subarray(start));
+    text += strictUtf8Decoder.decode(bytes.subarray(start));
   } catch {
     return null;
   }

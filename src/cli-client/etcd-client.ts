@@ -22,7 +22,7 @@ const CODEC_OPTIONS: CodecOptions = {
     string: "string",
     bytes: "bytes",
   },
-  maxFields: Infinity,
+  maxFieldsPerMessage: Infinity,
 };
 
 /** The type of a message that was decoded with `CODEC_OPTIONS`. Its `header` is never null, because servers always send one. */

@@ -34,7 +34,7 @@ export function openChannel(
 ): Channel {
   return new SocketChannel(grpcJs(), localhostToIpv4(address), {
     resolveHostToIps: resolveHostName,
-    earlierDialsToAddress: round,
+    timesAddressWasDialed: round,
     performTlsHandshake: tls === null ? null : (plain) => startTls(plain, hostOf(address), tls),
     options: {
       "grpc.max_receive_message_length": maxResponseBytes,

@@ -12,7 +12,7 @@ import { FrontendConnection } from "./frontend-connection.ts";
 const REASON_TO_UPGRADE_TEXT = "to show its history";
 
 /** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
-export interface HistoryCalls {
+export interface ChangeHistoryApi {
   /**
    * Resolves to one page of changes. Rejects if the query's `firstRevision` or `cursor` refers to a compacted revision,
    * or if the query names a future revision.
@@ -21,7 +21,7 @@ export interface HistoryCalls {
   lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult>;
 }
 
-export class HistoryClient implements HistoryCalls, Disposable {
+export class HistoryClient implements ChangeHistoryApi, Disposable {
   readonly #connection: FrontendConnection;
 
   constructor(

@@ -27,7 +27,7 @@ import {
 } from "./commands/cluster/member.ts";
 import { newClusterCommand } from "./commands/cluster/new-cluster.ts";
 import { putCommand } from "./commands/keys/put.ts";
-import { replaceCommand } from "./commands/cluster/replace.ts";
+import { replaceServerCommand } from "./commands/cluster/replace.ts";
 import {
   roleAddCommand,
   roleDeleteCommand,
@@ -44,7 +44,7 @@ import type { CliCommand } from "./shared/command.ts";
 import {
   commandHelp,
   commandsHelp,
-  groupHelp,
+  formatCommandGroupHelp,
   programHelp,
   RUN_MODE_HELP_ROWS,
   type CommandGroups,
@@ -103,7 +103,7 @@ export const COMMAND_GROUPS: CommandGroups = {
     newClusterCommand,
     startServerCommand,
     stopServerCommand,
-    replaceCommand,
+    replaceServerCommand,
     memberListCommand,
     memberAddCommand,
     memberPromoteCommand,
@@ -198,7 +198,7 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
       `unknown command ${JSON.stringify(first)}: "raftkv --help" lists the commands${hint}`,
     );
   }
-  if (wantsHelp) return helpResult(groupHelp(first, group));
+  if (wantsHelp) return helpResult(formatCommandGroupHelp(first, group));
   const unknown = args.slice(0, 2).join(" ");
   const choices = group.map(({ name }) => name);
   const hint = args.length > 1 ? didYouMeanSuffix(unknown, choices) : "";

@@ -45,7 +45,7 @@ const abortListenersBySignal = new WeakMap<AbortSignal, Set<() => void>>();
  * Calls `listener` when the signal aborts, and returns a function that unsubscribes. Each signal gets only one event
  * listener, because Node.js warns of more than ten.
  */
-export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
+export function subscribeToAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
   if (signal?.aborted === true) listener();
   if (signal === undefined || signal.aborted) return () => {};
   const all = abortListenersBySignal.get(signal) ?? new Set();
@@ -62,9 +62,9 @@ export function onAbort(signal: AbortSignal | undefined, listener: () => void): 
 export function linkedAbortController(...signals: readonly (AbortSignal | undefined)[]): AbortController {
   const controller = new AbortController();
   for (const signal of signals)
-    onAbort(
+    subscribeToAbort(
       controller.signal,
-      onAbort(signal, () => controller.abort(signal?.reason)),
+      subscribeToAbort(signal, () => controller.abort(signal?.reason)),
     );
   return controller;
 }
@@ -77,7 +77,7 @@ export function raceAgainstDeadline<Result>(
   let [timer, forget]: [ReturnType<typeof setTimeout>?, (() => void)?] = [];
   return new Promise<Result | undefined>((resolve, reject) => {
     timer = setTimeout(() => resolve(undefined), Math.ceil(timeLeftMs(budget)));
-    forget = onAbort(budget.signal, () => resolve(undefined));
+    forget = subscribeToAbort(budget.signal, () => resolve(undefined));
     work.then(resolve, reject);
   }).finally(() => {
     clearTimeout(timer);

@@ -1,5 +1,5 @@
 /** What a `FailoverConnection` remembers between the attempts of one call, and how much time a retry needs. */
-import type { Login } from "./login.ts";
+import type { LoginManager } from "./login.ts";
 import type { TimeBudget } from "./budget.ts";
 import type { Endpoint } from "./endpoint.ts";
 import type { KvError } from "./errors.ts";
@@ -13,7 +13,7 @@ import type { WriteId } from "./write-ids.ts";
  * The client therefore retries only if the time left is at least `factor` times the last attempt's duration, clamped to
  * `minMs` and `maxMs`. For example, an attempt of 50 ms is retried only if 1 s is left.
  */
-const TIME_NEEDED_FOR_OVERLOAD_RETRY = { factor: 20, minMs: 200, maxMs: 2500 } as const;
+const OVERLOAD_RETRY_POLICY = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 /** The state that all attempts of one write share. */
 export interface WriteState {
@@ -25,19 +25,19 @@ export interface WriteState {
 
 export interface CallState {
   readonly budget: TimeBudget;
-  readonly login: Login | null;
+  readonly loginManager: LoginManager | null;
   /** The number of attempts and failed dials so far, which determines the backoff. */
   attemptCount: number;
   endpoint: Endpoint | null;
-  sentAtMs: number;
+  lastAttemptSentAtMs: number;
   lastError: KvError | null;
   /** The time that must remain before the deadline for another attempt to be sent. */
   minTimeLeftToRetryMs: number;
   /** The addresses that answered this call with an unexpected cluster id. */
-  readonly wrongClusterAddresses: string[];
+  readonly addressesOfOtherClusters: string[];
 }
 
 export function timeNeededForOverloadRetryMs(lastAttemptMs: number): number {
-  const { factor, minMs, maxMs } = TIME_NEEDED_FOR_OVERLOAD_RETRY;
+  const { factor, minMs, maxMs } = OVERLOAD_RETRY_POLICY;
   return Math.min(maxMs, Math.max(minMs, factor * lastAttemptMs));
 }

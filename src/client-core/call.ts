@@ -2,7 +2,7 @@
  * The retry loop of a call. After a failed attempt, it logs in again or switches to another member if that may help,
  * and resends the request.
  */
-import type { Authenticate, Login } from "./login.ts";
+import type { Authenticate, LoginManager } from "./login.ts";
 import { isPermissionDenied, hasErrorName, type ErrorClassification } from "./classify.ts";
 
 const MAX_LOGINS_PER_CALL = 3;
@@ -15,7 +15,7 @@ interface FailedAttempt {
 
 /** The transport-specific steps of one call. Each method may end the call by throwing. */
 export interface CallHooks<Response, Failure extends FailedAttempt = FailedAttempt> {
-  readonly login: Login | null;
+  readonly loginManager: LoginManager | null;
   readonly authenticate: Authenticate;
   /** Resolves when the next attempt may be sent. Returns null if it can be sent synchronously. */
   prepare?(): Promise<void> | null;
@@ -35,11 +35,11 @@ export interface CallHooks<Response, Failure extends FailedAttempt = FailedAttem
 export async function callWithRetries<Response, Failure extends FailedAttempt>(
   steps: CallHooks<Response, Failure>,
 ): Promise<Response> {
-  const { login } = steps;
+  const { loginManager } = steps;
   for (let logins = 0; ;) {
     const preparing = steps.prepare?.() ?? null;
     if (preparing !== null) await preparing;
-    const token = login?.token ?? null;
+    const token = loginManager?.token ?? null;
     const outcome = await steps.send();
     if ("response" in outcome) return outcome.response;
     const { error, remedy } = outcome;
@@ -47,7 +47,7 @@ export async function callWithRetries<Response, Failure extends FailedAttempt>(
       remedy === "login" ? logins < MAX_LOGINS_PER_CALL : logins === 0 && isPermissionDenied(error);
     if (mayLogIn) {
       logins += 1;
-      const renewal = login?.renew(error, token, steps.authenticate);
+      const renewal = loginManager?.renew(error, token, steps.authenticate);
       const isRenewed =
         renewal !== undefined && (await (steps.limitLoginWait?.(renewal) ?? renewal)) !== false;
       // Retry the error "oldToken" even if no new login took place. etcd returns it when a user or role changes during

@@ -55,7 +55,7 @@ export interface ChannelSettings {
    * How many times this address has been dialed before. If the host has several IP addresses, this number selects the
    * one to try first.
    */
-  readonly earlierDialsToAddress: number;
+  readonly timesAddressWasDialed: number;
   readonly options?: Grpc.ChannelOptions;
 }
 
@@ -130,7 +130,7 @@ export class SocketChannel implements Channel {
   async #resolve(address: string): Promise<ResolverResult> {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.resolveHostToIps(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.earlierDialsToAddress).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.timesAddressWasDialed).map((host) => {
       const connect = new AbortController();
       this.#connectAbortControllers.push(connect);
       // grpc-js passes this address object to `net.connect`. Adding a signal is the only way to cancel a socket that is

@@ -77,7 +77,10 @@ const REFUSAL_CODE_BY_GRPC_STATUS: Readonly<Record<number, KvErrorCode>> = {
  * Classifies a failed attempt. Some errors prove that a write had no effect only if they come from RaftKV rather than
  * etcd. Pass false for `isRaftKv` if the kind of server is unknown.
  */
-export function classify(errorStatus: ErrorStatus, isRaftKv: boolean = false): ErrorClassification {
+export function classifyErrorStatus(
+  errorStatus: ErrorStatus,
+  isRaftKv: boolean = false,
+): ErrorClassification {
   const [code, effect, remedy] =
     CLASSIFICATION_BY_ERROR_NAME.get(errorStatus.name) ??
     CLASSIFICATION_BY_ERROR_REASON.get(errorStatus.reason) ??
@@ -106,7 +109,7 @@ function classifyByStatusCode({ status, reason }: ErrorStatus, isRaftKv: boolean
  * cannot fix that.
  */
 export function isCertificateRefusal(errorStatus: ErrorStatus): boolean {
-  return errorStatus.status === STATUS.unauthenticated && classify(errorStatus).remedy === null;
+  return errorStatus.status === STATUS.unauthenticated && classifyErrorStatus(errorStatus).remedy === null;
 }
 
 /**
@@ -125,7 +128,10 @@ export function classifyOutage({ status, reason }: ErrorStatus): "timeout" | "co
  * which etcd never sends.
  */
 export function mayHaveApplied(error: ServiceError): boolean {
-  const { writeEffect } = classify(errorStatusOf(error), error.metadata.get(REASON_TRAILER).length > 0);
+  const { writeEffect } = classifyErrorStatus(
+    errorStatusOf(error),
+    error.metadata.get(REASON_TRAILER).length > 0,
+  );
   return writeEffect === "unknown" || writeEffect === "unknownEver";
 }
 
@@ -150,7 +156,7 @@ export function findErrorStatus(error: unknown): ErrorStatus | null {
 
 export function classifyError(error: unknown): ErrorClassification | null {
   const ending = findErrorStatus(error);
-  return ending && classify(ending);
+  return ending && classifyErrorStatus(ending);
 }
 
 export function hasErrorName(error: unknown, ...names: readonly ErrorName[]): boolean {

@@ -12,13 +12,13 @@ import { requireDefined } from "../base/assert.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { callWithRetries } from "./call.ts";
-import { Login, type Account, type Authenticate } from "./login.ts";
+import { LoginManager, type Account, type Authenticate } from "./login.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 import {
   abortError,
   newTimeBudget,
   timeLeftMs,
-  onAbort,
+  subscribeToAbort,
   sleep,
   raceAgainstDeadline,
   type TimeBudget,
@@ -38,7 +38,7 @@ const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
 
 /** The backoff for polling whether the original cluster is back, after another cluster has replaced it. */
 const REPLACED_CLUSTER_POLL_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
-const CLUSTER_POLL_TIMEOUT_MS = 5000;
+const REPLACED_CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 export interface FailoverSettings extends DialSettings {
   readonly addresses: readonly string[];
@@ -57,7 +57,7 @@ export class FailoverConnection {
   readonly #settings: FailoverSettings;
   /** The dial settings, with the login token added to the headers. */
   readonly #dialSettings: DialSettings;
-  readonly #login: Login | null;
+  readonly #loginManager: LoginManager | null;
   readonly #authenticate: Authenticate = (account) =>
     this.read(RPCS.authenticate, account, this.newTimeBudget());
   readonly #closeController = new AbortController();
@@ -75,9 +75,9 @@ export class FailoverConnection {
   #endpointWithVerifiedCluster: Endpoint | null = null;
   readonly #replacementDetector: ClusterReplacementDetector;
   #clusterReplacedController = new AbortController();
-  #nextClusterConnection: FailoverConnection | null = null;
-  /** The head of a list that is linked by `#nextClusterConnection`: the original cluster, then each replacement. */
-  #firstClusterConnection: FailoverConnection = this;
+  #connectionToNextCluster: FailoverConnection | null = null;
+  /** The head of a list that is linked by `#connectionToNextCluster`: the original cluster, then each replacement. */
+  #connectionToFirstCluster: FailoverConnection = this;
   /**
    * Whether to log in before the next call. A call without a token could succeed as the wrong user: the one in the
    * client certificate, instead of the configured account.
@@ -86,7 +86,8 @@ export class FailoverConnection {
 
   constructor(settings: FailoverSettings) {
     const { account } = settings;
-    this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
+    this.#loginManager =
+      account && new LoginManager(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
     this.#replacementDetector = new ClusterReplacementDetector(settings.addresses);
     this.#dialSettings = {
@@ -111,8 +112,8 @@ export class FailoverConnection {
 
   /** The connection to the cluster that most recently replaced the original one, or else the original connection. */
   get latestClusterConnection(): FailoverConnection {
-    let latest = this.#firstClusterConnection;
-    while (latest.#nextClusterConnection !== null) latest = latest.#nextClusterConnection;
+    let latest = this.#connectionToFirstCluster;
+    while (latest.#connectionToNextCluster !== null) latest = latest.#connectionToNextCluster;
     return latest;
   }
 
@@ -169,7 +170,7 @@ export class FailoverConnection {
 
   /** Logs in, for all calls of this connection. Also succeeds if authentication is off. */
   async logIn(): Promise<void> {
-    await this.#login?.logIn(this.#authenticate);
+    await this.#loginManager?.logIn(this.#authenticate);
     this.#needsLogin = false;
   }
 
@@ -229,30 +230,30 @@ export class FailoverConnection {
     budget: TimeBudget,
     write: WriteState | null,
   ): Promise<Response> {
-    const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
+    const login = rpc.path === RPCS.authenticate.path ? null : this.#loginManager;
     if (login !== null && this.#needsLogin) await raceAgainstDeadline(this.logIn(), budget);
     const call: CallState = {
       budget,
-      login,
+      loginManager: login,
       attemptCount: 0,
       endpoint: this.currentEndpoint,
-      sentAtMs: 0,
+      lastAttemptSentAtMs: 0,
       lastError: null,
       minTimeLeftToRetryMs: 0,
-      wrongClusterAddresses: [],
+      addressesOfOtherClusters: [],
     };
     try {
       return await callWithRetries<Response, AttemptFailure>({
-        login,
+        loginManager: login,
         authenticate: this.#authenticate,
         prepare: () => {
           const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pendingLogin;
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
-          this.#throwIfAbortedOrLate(budget, call.lastError);
+          this.#throwIfAbortedOrTimedOut(budget, call.lastError);
           call.attemptCount += 1;
-          call.sentAtMs = performance.now();
+          call.lastAttemptSentAtMs = performance.now();
           const outcome = await this.#attempt(
             requireDefined(call.endpoint, "a call has an endpoint"),
             rpc,
@@ -281,20 +282,20 @@ export class FailoverConnection {
 
   /** Backs off, and resolves when the call has a token and an endpoint. */
   async #awaitEndpoint(call: CallState): Promise<void> {
-    const { budget, login } = call;
+    const { budget, loginManager } = call;
     do {
       if (call.attemptCount > 0)
         await sleep(backoffMs(RETRY_BACKOFF, call.attemptCount) * (0.5 + Math.random()), budget);
-      if (login?.token === null && login.pendingLogin !== null)
-        await raceAgainstDeadline(login.pendingLogin, budget);
+      if (loginManager?.token === null && loginManager.pendingLogin !== null)
+        await raceAgainstDeadline(loginManager.pendingLogin, budget);
       if (call.minTimeLeftToRetryMs > 0 && timeLeftMs(budget) < call.minTimeLeftToRetryMs)
         await this.#failAtDeadline(call);
-      this.#throwIfAbortedOrLate(budget, call.lastError);
+      this.#throwIfAbortedOrTimedOut(budget, call.lastError);
       if (this.currentEndpoint === null)
         await raceAgainstDeadline(this.#picker.openNextEndpoint(this.closed), budget).catch(
           (error: KvError) => {
             this.#replacementDetector.resetIfErrorMeansNoLeader(error);
-            if (call.wrongClusterAddresses.length > 0) return;
+            if (call.addressesOfOtherClusters.length > 0) return;
             if (error.code === "unauthenticated") throw error;
             call.lastError = error;
           },
@@ -309,33 +310,33 @@ export class FailoverConnection {
     const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(timeLeftMs(budget), stop);
     stop.abort();
-    this.#throwIfAbortedOrLate({ deadline: 0, signal: budget.signal }, lastError);
+    this.#throwIfAbortedOrTimedOut({ deadline: 0, signal: budget.signal }, lastError);
   }
 
   /** Prepares a retry, and abandons the endpoint if it has failed. Throws if the call must not be sent again. */
   #prepareRetry(call: CallState, { error, remedy }: AttemptFailure, write: WriteState | null): void {
-    const { budget, wrongClusterAddresses } = call;
+    const { budget, addressesOfOtherClusters } = call;
     const endpoint = requireDefined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
       // Normally the call fails once every address has reported another cluster. But if the cluster is known to have
       // been replaced, some addresses may never respond. So give up when the retries come back to an address that has
       // already reported another cluster.
-      if (this.#nextClusterConnection !== null && wrongClusterAddresses.includes(endpoint.address))
+      if (this.#connectionToNextCluster !== null && addressesOfOtherClusters.includes(endpoint.address))
         throw error;
-      wrongClusterAddresses.push(endpoint.address);
+      addressesOfOtherClusters.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => wrongClusterAddresses.includes(address))) throw error;
+    if (this.#settings.addresses.every((address) => addressesOfOtherClusters.includes(address))) throw error;
     // Throw before the endpoint is abandoned: an expired or aborted call does not show that the member has failed.
-    this.#throwIfAbortedOrLate(budget, error);
+    this.#throwIfAbortedOrTimedOut(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF.firstMs) endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined) throw error;
-    const tookMs = performance.now() - call.sentAtMs;
+    const tookMs = performance.now() - call.lastAttemptSentAtMs;
     call.minTimeLeftToRetryMs = remedy === "waiting" ? timeNeededForOverloadRetryMs(tookMs) : 0;
   }
 
   #withToken(headers: Headers): Headers {
-    if (this.#login === null) return headers;
-    const { token, pendingLogin } = this.#login;
+    if (this.#loginManager === null) return headers;
+    const { token, pendingLogin } = this.#loginManager;
     if (token !== null) return { ...headers, token };
     // The CLI may have put a token of its own into `headers`. Omit it during a login, because it may have expired, and
     // etcd refuses a login that carries an expired token.
@@ -354,7 +355,7 @@ export class FailoverConnection {
     if (this.#needsClusterIdCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check)) return check;
-      this.#throwIfAbortedOrLate(budget, null);
+      this.#throwIfAbortedOrTimedOut(budget, null);
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
@@ -370,7 +371,7 @@ export class FailoverConnection {
       budget,
       write === null ? {} : this.#prepareWrite(write, endpoint),
     );
-    if ("response" in attempt && this.#verifyClusterId(attempt.response, endpoint)) {
+    if ("response" in attempt && this.#checkIsOwnCluster(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
       this.#lastSeenRevision = responseRevision(attempt.response) || this.#lastSeenRevision;
       return attempt;
@@ -389,7 +390,7 @@ export class FailoverConnection {
     return this.#clusterId !== undefined && endpoint !== this.#endpointWithVerifiedCluster;
   }
 
-  #verifyClusterId(
+  #checkIsOwnCluster(
     { header }: { readonly header?: { readonly cluster_id: bigint | string } | null },
     endpoint: Endpoint,
   ): boolean {
@@ -413,8 +414,8 @@ export class FailoverConnection {
       this.#replacementDetector.recordOwnClusterAnswer(address);
       this.#closeNewClusterConnection();
     } else if (
-      this.#nextClusterConnection === null &&
-      this.#replacementDetector.recordMismatchAndCheckReplaced(address, performance.now())
+      this.#connectionToNextCluster === null &&
+      this.#replacementDetector.recordOtherClusterAndCheckReplaced(address, performance.now())
     ) {
       const successor = new FailoverConnection({
         ...this.#settings,
@@ -422,13 +423,13 @@ export class FailoverConnection {
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
-      successor.#firstClusterConnection = this.#firstClusterConnection;
+      successor.#connectionToFirstCluster = this.#connectionToFirstCluster;
       for (const each of this.#replacementDetector.knownMemberAddresses)
         successor.#replacementDetector.recordOwnClusterAnswer(each);
-      onAbort(this.closed, () => successor.close());
-      this.#nextClusterConnection = successor;
+      subscribeToAbort(this.closed, () => successor.close());
+      this.#connectionToNextCluster = successor;
       this.#clusterReplacedController.abort();
-      void this.#pollForOldCluster(successor.closed);
+      void this.#pollForReplacedCluster(successor.closed);
     }
   }
 
@@ -436,22 +437,24 @@ export class FailoverConnection {
    * Polls until the original cluster answers again. It may only be down, while an unrelated cluster uses one of its
    * addresses. Without polling, a program that makes no calls would never notice that the original cluster is back.
    */
-  async #pollForOldCluster(signal: AbortSignal): Promise<void> {
+  async #pollForReplacedCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
       // Unlike `sleep`, this timer lets the program exit.
       await new Promise((resolve) =>
         setTimeout(resolve, backoffMs(REPLACED_CLUSTER_POLL_BACKOFF, polls)).unref(),
       );
       if (signal.aborted) return;
-      await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, newTimeBudget({ signal }, REPLACED_CLUSTER_POLL_TIMEOUT_MS)).catch(
+        () => {},
+      );
     }
   }
 
   /** Called when this connection's cluster answers. Closes the connections to any clusters that had replaced it. */
   #closeNewClusterConnection(): void {
-    const successor = this.#nextClusterConnection;
+    const successor = this.#connectionToNextCluster;
     if (successor === null) return;
-    this.#nextClusterConnection = null;
+    this.#connectionToNextCluster = null;
     this.#clusterReplacedController = new AbortController();
     successor.#closeNewClusterConnection();
     successor.#clusterReplacedController.abort();
@@ -461,7 +464,7 @@ export class FailoverConnection {
   /** Fetches the endpoint's `retryScope`. Resolves to an error if the write cannot safely be sent there, or else to null. */
   async #awaitRetryScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
     await raceAgainstDeadline(endpoint.refreshRetryScope(), budget);
-    this.#throwIfAbortedOrLate(budget, null);
+    this.#throwIfAbortedOrTimedOut(budget, null);
     if (!endpoint.isUsable) return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
     if (!write.mayHaveApplied || endpoint.retryScope !== undefined) return null;
     return new KvError("unavailable", `${endpoint.address} would not recognise the write`);
@@ -480,12 +483,12 @@ export class FailoverConnection {
     return { headers: { [RETRY_IDS_HEADER]: write.id.headerValue(write.mayHaveApplied) } };
   }
 
-  #throwIfAbortedOrLate(budget: TimeBudget, last: KvError | null): void {
+  #throwIfAbortedOrTimedOut(budget: TimeBudget, last: KvError | null): void {
     if (budget.signal?.aborted === true) throw abortError(budget.signal);
     this.closed.throwIfAborted();
     if (timeLeftMs(budget) >= 1) return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    const code = this.#nextClusterConnection === null ? "unavailable" : "clusterChanged";
+    const code = this.#connectionToNextCluster === null ? "unavailable" : "clusterChanged";
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause,
     });

@@ -14,7 +14,7 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { RPCS } from "./rpcs.ts";
 import { callWithRetries } from "./call.ts";
-import type { Authenticate, Login } from "./login.ts";
+import type { Authenticate, LoginManager } from "./login.ts";
 import { classifyError } from "./classify.ts";
 
 /**
@@ -23,11 +23,11 @@ import { classifyError } from "./classify.ts";
  */
 export function callWithLoginRetry<Response>(
   send: () => Promise<Response>,
-  login: Login | null,
+  login: LoginManager | null,
   authenticate: Authenticate,
 ): Promise<Response> {
   return callWithRetries({
-    login,
+    loginManager: login,
     authenticate,
     send: () =>
       send().then(
@@ -81,7 +81,7 @@ export class SingleAttemptTransport implements Disposable {
   }
 
   /** Yields the encoded responses to one request. */
-  async *stream<Request>(
+  async *openStream<Request>(
     rpc: Rpc<Request, unknown>,
     request: NoInfer<Request>,
     metadata: Metadata,

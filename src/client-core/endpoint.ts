@@ -5,7 +5,7 @@
 import type * as Grpc from "@grpc/grpc-js";
 import { STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
-import { timeLeftMs, onAbort, type TimeBudget } from "./budget.ts";
+import { timeLeftMs, subscribeToAbort, type TimeBudget } from "./budget.ts";
 import { startUnaryCall, type UnaryOutcome } from "./unary.ts";
 import type { Channel } from "./channel.ts";
 import { KvError } from "./errors.ts";
@@ -179,12 +179,12 @@ export class Endpoint {
       // marks that kind of write by passing the abort signal `until`, which can still cancel it.
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#inFlightCalls.add(open);
-      const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
+      const forget = [subscribeToAbort(budget.signal, cancel), subscribeToAbort(until, cancel)];
     });
   }
 
   /** Opens a bidirectional stream. Calling `abandon` cancels it. */
-  stream<Request, Response>({
+  openStream<Request, Response>({
     path,
     requestSerialize,
     responseDeserialize,

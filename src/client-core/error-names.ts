@@ -4,7 +4,7 @@
  */
 import { ETCD_TEXT_BY_REFUSAL, type EtcdErrorText } from "../net/wire/etcd-errors.ts";
 
-const COMMON_ERROR_TEXTS = {
+const ERROR_TEXTS_SHARED_WITH_ETCD = {
   ...ETCD_TEXT_BY_REFUSAL,
   noLeader: "no leader",
   notLeader: "not leader",
@@ -32,12 +32,12 @@ const ERROR_TEXT_PATTERNS = [
 ] as const;
 
 export type ErrorName =
-  | keyof typeof COMMON_ERROR_TEXTS
+  | keyof typeof ERROR_TEXTS_SHARED_WITH_ETCD
   | keyof typeof ETCD_ONLY_ERROR_TEXTS
   | (typeof ERROR_TEXT_PATTERNS)[number][0];
 
 const ERROR_NAME_BY_TEXT: ReadonlyMap<string, ErrorName> = new Map(
-  Object.entries({ ...COMMON_ERROR_TEXTS, ...ETCD_ONLY_ERROR_TEXTS }).map(([name, text]) => [
+  Object.entries({ ...ERROR_TEXTS_SHARED_WITH_ETCD, ...ETCD_ONLY_ERROR_TEXTS }).map(([name, text]) => [
     text,
     name as ErrorName,
   ]),

@@ -1,6 +1,6 @@
 /** Converts a failed grpc-js attempt to the KvError that SDK users get. */
 import type { ServiceError } from "@grpc/grpc-js";
-import { classify, errorStatusOf, type ErrorClassification } from "./classify.ts";
+import { classifyErrorStatus, errorStatusOf, type ErrorClassification } from "./classify.ts";
 import { userFacingErrorText } from "../net/wire/etcd-errors.ts";
 import { KvError } from "./errors.ts";
 
@@ -13,7 +13,7 @@ export function toAttemptFailure(
   { address, isRaftKv }: { readonly address: string; readonly isRaftKv: boolean },
 ): AttemptFailure {
   const ending = errorStatusOf(cause);
-  const { code, writeEffect, remedy } = classify(ending, isRaftKv);
+  const { code, writeEffect, remedy } = classifyErrorStatus(ending, isRaftKv);
   return {
     error: new KvError(code, `${address}: ${userFacingErrorText(cause.details, ending.reason)}`, { cause }),
     writeEffect,

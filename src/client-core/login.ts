@@ -17,7 +17,7 @@ export interface Account {
 /** Sends the Authenticate RPC. If it fails, the gRPC status must be in the error's chain of causes. */
 export type Authenticate = (account: Account) => Promise<{ readonly token: string }>;
 
-export class Login {
+export class LoginManager {
   readonly #loadAccounts: () => Promise<readonly Account[]>;
   readonly #clock: Pick<Clock, "nowMs">;
   #token: string | null = null;
@@ -49,7 +49,7 @@ export class Login {
    * only if authentication is known to be disabled. The fallback may have root's privileges, which the user must not
    * gain.
    */
-  credentials(otherwise: CallCredentialsProvider): CallCredentialsProvider {
+  credentialsProvider(otherwise: CallCredentialsProvider): CallCredentialsProvider {
     return (address) => {
       if (this.#token !== null) return [["token", this.#token]];
       return this.#isAuthOff ? otherwise(address) : [];
@@ -61,7 +61,7 @@ export class Login {
    * to try. Errors of `authenticate` propagate.
    */
   logIn(authenticate: Authenticate): Promise<boolean> {
-    return (this.#pendingLogin ??= this.#tryAccounts(authenticate).finally(
+    return (this.#pendingLogin ??= this.#logInWithFirstValidAccount(authenticate).finally(
       () => (this.#pendingLogin = null),
     ));
   }
@@ -102,7 +102,7 @@ export class Login {
     }
   }
 
-  async #tryAccounts(authenticate: Authenticate): Promise<boolean> {
+  async #logInWithFirstValidAccount(authenticate: Authenticate): Promise<boolean> {
     const accounts = await this.#loadAccounts();
     for (const [at, account] of accounts.entries()) {
       try {

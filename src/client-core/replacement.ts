@@ -18,7 +18,7 @@ export class ClusterReplacementDetector {
   /** The addresses that have ever answered for the client's own cluster. They are kept when that cluster is replaced. */
   readonly knownMemberAddresses = new Set<string>();
   /** For each address, when it first answered with another cluster's id. Cleared whenever the client's own cluster answers. */
-  readonly #firstMismatchMsByAddress = new Map<string, number>();
+  readonly #otherClusterFirstSeenAtMsByAddress = new Map<string, number>();
 
   constructor(addresses: readonly string[]) {
     this.#addresses = addresses;
@@ -26,7 +26,7 @@ export class ClusterReplacementDetector {
 
   recordOwnClusterAnswer(address: string): void {
     this.knownMemberAddresses.add(address);
-    if (this.#firstMismatchMsByAddress.size > 0) this.#firstMismatchMsByAddress.clear();
+    if (this.#otherClusterFirstSeenAtMsByAddress.size > 0) this.#otherClusterFirstSeenAtMsByAddress.clear();
   }
 
   /**
@@ -34,17 +34,17 @@ export class ClusterReplacementDetector {
    * come from the client's own cluster, which would then not have been replaced.
    */
   resetIfErrorMeansNoLeader(error: Error): void {
-    if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#firstMismatchMsByAddress.clear();
+    if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#otherClusterFirstSeenAtMsByAddress.clear();
   }
 
   /** Records that `address` has answered for another cluster. Returns whether the client's cluster now counts as replaced. */
-  recordMismatchAndCheckReplaced(address: string, nowMs: number): boolean {
-    const sinceMs = this.#firstMismatchMsByAddress.get(address) ?? nowMs;
-    this.#firstMismatchMsByAddress.set(address, sinceMs);
+  recordOtherClusterAndCheckReplaced(address: string, nowMs: number): boolean {
+    const sinceMs = this.#otherClusterFirstSeenAtMsByAddress.get(address) ?? nowMs;
+    this.#otherClusterFirstSeenAtMsByAddress.set(address, sinceMs);
     if (!this.knownMemberAddresses.has(address)) return false;
     return (
       nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS ||
-      this.#addresses.every((each) => this.#firstMismatchMsByAddress.has(each))
+      this.#addresses.every((each) => this.#otherClusterFirstSeenAtMsByAddress.has(each))
     );
   }
 }

@@ -16,11 +16,11 @@ const SCALAR_FIELD_KINDS = {
 } as const;
 const ETCD_CODEC_OPTIONS: CodecOptions = {
   representationByType: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
-  maxFields: Infinity,
+  maxFieldsPerMessage: Infinity,
 };
-const NATIVE_CODEC_OPTIONS: CodecOptions = {
+const NATIVE_API_CODEC_OPTIONS: CodecOptions = {
   representationByType: { ...SCALAR_FIELD_KINDS, int64: "number" },
-  maxFields: Infinity,
+  maxFieldsPerMessage: Infinity,
 };
 
 /** A generated message type as a request: all fields are optional, and numbers may replace bigints. */
@@ -55,7 +55,10 @@ export function rpcByName(service: string, name: string, options: CodecOptions):
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
     const schema = isNative ? (cachedNativeSchema ??= schemaFromJson(RAFT_SCHEMA)) : etcdSchema();
     const type = resolveSchemaMethod(schema, service, name)[side];
-    return MessageCodec.of(requireDefined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
+    return MessageCodec.of(
+      requireDefined(type, `no RPC ${name}`),
+      isNative ? NATIVE_API_CODEC_OPTIONS : options,
+    );
   };
   let [request, response]: [MessageCodec?, MessageCodec?] = [];
   return {

@@ -8,19 +8,19 @@
 export const LIVENESS_CHECK_INTERVAL_MS = 500;
 
 /** Requests up to this size (one HTTP/2 frame) upload quickly even on a slow link, so they do not extend the liveness timeout. */
-const MAX_BYTES_WITHOUT_EXTRA_TIMEOUT = 16 * 1024;
+const SLOW_UPLOAD_THRESHOLD_BYTES = 16 * 1024;
 /**
  * In each liveness check, this many received bytes are assumed to be HTTP/2 control frames, and are not a sign of life.
  * A proxy sends pings and window updates even while the member behind it is paused.
  */
-const IGNORED_BYTES_PER_LIVENESS_CHECK = 256;
-const IGNORED_BYTES_PER_CALL = 32;
+const HTTP2_OVERHEAD_BYTES_PER_LIVENESS_CHECK = 256;
+const HTTP2_OVERHEAD_BYTES_PER_CALL = 32;
 /**
  * A healthy connection can be silent during a large transfer: a server need not reply during an upload, and a lost
  * packet stalls a download. So the liveness timeout doubles with 32 KiB in transit, triples with 64 KiB, and so on,
  * up to MAX_TIMEOUT_MULTIPLIER.
  */
-const BYTES_PER_TIMEOUT_EXTENSION = 32 * 1024;
+const BYTES_IN_TRANSIT_TO_DOUBLE_TIMEOUT = 32 * 1024;
 const MAX_TIMEOUT_MULTIPLIER = 5;
 
 export class SilenceDetector {
@@ -53,18 +53,18 @@ export class SilenceDetector {
       this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes + this.#partialResponseBytes;
     const timeouts = Math.min(
       MAX_TIMEOUT_MULTIPLIER,
-      1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT_EXTENSION),
+      1 + Math.floor(transitBytes / BYTES_IN_TRANSIT_TO_DOUBLE_TIMEOUT),
     );
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
 
   recordCallStart(requestBytes: number): void {
     this.#callsSinceLivenessCheck += 1;
-    if (requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT) this.#inFlightUploadBytes += requestBytes;
+    if (requestBytes > SLOW_UPLOAD_THRESHOLD_BYTES) this.#inFlightUploadBytes += requestBytes;
   }
 
   recordCallEnd(requestBytes: number): void {
-    const largeBytes = requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT ? requestBytes : 0;
+    const largeBytes = requestBytes > SLOW_UPLOAD_THRESHOLD_BYTES ? requestBytes : 0;
     this.#inFlightUploadBytes -= largeBytes;
     this.#possiblyQueuedUploadBytes += largeBytes;
   }
@@ -84,7 +84,8 @@ export class SilenceDetector {
     const newBytes = receivedBytes - this.#receivedBytes;
     const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes > 0;
     const isDownloading =
-      newBytes > IGNORED_BYTES_PER_LIVENESS_CHECK + IGNORED_BYTES_PER_CALL * this.#callsSinceLivenessCheck;
+      newBytes >
+      HTTP2_OVERHEAD_BYTES_PER_LIVENESS_CHECK + HTTP2_OVERHEAD_BYTES_PER_CALL * this.#callsSinceLivenessCheck;
     if (isDownloading && !this.#hasAnswerSinceLivenessCheck) this.#partialResponseBytes += newBytes;
     const isMoving = this.#hasAnswerSinceLivenessCheck || isUploading || isDownloading;
     this.#silentMs = isMoving ? 0 : this.#silentMs + LIVENESS_CHECK_INTERVAL_MS;

@@ -11,7 +11,7 @@ import { MAX_MEMBERS, type Configuration } from "../engine/raft/configuration.ts
 import type { MemberId } from "../engine/raft/entry.ts";
 import { restoredInitialState } from "../engine/storage/recovery/restored-state.ts";
 import type { InitialServerState } from "../engine/storage/server-storage.ts";
-import { notConvertedError, type EtcdDirectory } from "./data-directory.ts";
+import { cannotConvertDirectoryError, type EtcdDirectory } from "./data-directory.ts";
 import type { InheritedEtcdIds } from "../engine/storage/member-ids.ts";
 import { NO_LINEAGE } from "../engine/kv/state/lineage.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
@@ -45,12 +45,15 @@ export interface ConvertedCluster {
 export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): ConvertedMembers {
   const kept = [...etcd.members].filter(([id]) => !isAlone || id === etcd.memberId);
   if (kept.length > MAX_MEMBERS)
-    throw notConvertedError(etcd.path, `a cluster has at most ${MAX_MEMBERS} members`);
+    throw cannotConvertDirectoryError(etcd.path, `a cluster has at most ${MAX_MEMBERS} members`);
   const sorted = kept
     .map(([etcdId, attributes]) => {
       const url = parseUrl(attributes.peerUrls[0] ?? "");
       if (url === null)
-        throw notConvertedError(etcd.path, `the peer URL of member ${etcdId} is not http(s)://HOST:PORT`);
+        throw cannotConvertDirectoryError(
+          etcd.path,
+          `the peer URL of member ${etcdId} is not http(s)://HOST:PORT`,
+        );
       const isLearner = attributes.isLearner && !isAlone;
       return { etcdId, address: formatAddress(url), attributes: { ...attributes, isLearner } };
     })
@@ -58,7 +61,7 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
   const shared = sorted.find(({ address }, at) => address === sorted[at + 1]?.address)?.address;
   if (shared !== undefined) {
     const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
-    throw notConvertedError(etcd.path, `two members have the peer address ${shared}`, how);
+    throw cannotConvertDirectoryError(etcd.path, `two members have the peer address ${shared}`, how);
   }
   // An etcd member gets its name when it first starts. A voter without a name is therefore assumed to have no data, and
   // becomes a non-voter until it has caught up. This loses no committed write, provided that every majority includes a
@@ -67,7 +70,7 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
     !isLearner && (name !== "" || needsUnnamed);
-  if (voters.length === 0) throw notConvertedError(etcd.path, "its cluster has no voter");
+  if (voters.length === 0) throw cannotConvertDirectoryError(etcd.path, "its cluster has no voter");
   return {
     serverId: sorted.findIndex(({ etcdId }) => etcdId === etcd.memberId),
     members: sorted.map(({ address, attributes }, id) => ({ id, address, voter: isVoter(attributes) })),

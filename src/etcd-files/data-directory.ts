@@ -11,7 +11,7 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
-import { MIN_VERSION_FOR_LIMITS } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_USAGE_LIMITS } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
@@ -34,7 +34,7 @@ const ADVICE_IF_FENCED =
 const ADVICE_IF_CORRUPT = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${MIGRATE_BY_SNAPSHOT_ADVICE}`;
 
 /** Returns the error that explains why an etcd data directory was not converted, and what the operator can do. */
-export function notConvertedError(
+export function cannotConvertDirectoryError(
   directory: string,
   why: string,
   advice: string = ADVICE_IF_INTACT,
@@ -95,17 +95,17 @@ export async function inspectEtcdDirectory(
 ): Promise<EtcdDirectory> {
   const databasePath = `${path}/${ETCD_MEMBER_DIRECTORY}/snap/db`;
   const file = await fs.openRead(databasePath);
-  if (file === null) throw notConvertedError(path, `${databasePath} is missing`, ADVICE_IF_CORRUPT);
+  if (file === null) throw cannotConvertDirectoryError(path, `${databasePath} is missing`, ADVICE_IF_CORRUPT);
   const refuse = (error: unknown): never => {
     const isOfContent =
       error instanceof RaftKvError && ["corruption", "invalidArgument"].includes(error.code);
-    throw isOfContent ? notConvertedError(path, error.message, ADVICE_IF_CORRUPT) : error;
+    throw isOfContent ? cannotConvertDirectoryError(path, error.message, ADVICE_IF_CORRUPT) : error;
   };
   return closeOnError(file, async (): Promise<EtcdDirectory> => {
     const bolt = new BoltReader(databasePath, file);
     const logFiles = await listWalFiles(fs, logDirectory);
     if (logFiles.length === 0)
-      throw notConvertedError(
+      throw cannotConvertDirectoryError(
         path,
         `${logDirectory} has no log; if it is elsewhere, give --wal-dir`,
         ADVICE_IF_CORRUPT,
@@ -123,10 +123,14 @@ export async function inspectEtcdDirectory(
     );
     const members = importMembers(bolt, log, snapshot);
     if (!members.has(log.memberId))
-      throw notConvertedError(path, `member ${log.memberId} is not in its cluster`, ADVICE_IF_CORRUPT);
+      throw cannotConvertDirectoryError(
+        path,
+        `member ${log.memberId} is not in its cluster`,
+        ADVICE_IF_CORRUPT,
+      );
     const fences = readMemberIdsOfCorruptionAlarms(bolt);
     if (!fences.every((id) => wasNeverMemberId(id, bolt, log, snapshot)))
-      throw notConvertedError(path, "its cluster has the alarm CORRUPT", ADVICE_IF_CORRUPT);
+      throw cannotConvertDirectoryError(path, "its cluster has the alarm CORRUPT", ADVICE_IF_CORRUPT);
     const recordsEveryEntry = bolt.get(BUCKETS.meta, KEYS_IN_META_BUCKET.term) !== null;
     return {
       path,
@@ -147,10 +151,10 @@ export async function inspectEtcdDirectory(
               : findWalIndexMissingFromDatabase(bolt, later, log.commitIndex);
           if (lacking === null) return;
           const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
-          if (fences.length > 0) throw notConvertedError(path, why, ADVICE_IF_FENCED);
+          if (fences.length > 0) throw cannotConvertDirectoryError(path, why, ADVICE_IF_FENCED);
           const hint =
             ". etcd 3.4 does not record a write that changed nothing, so put a key before you stop it";
-          throw notConvertedError(path, recordsEveryEntry ? why : why + hint);
+          throw cannotConvertDirectoryError(path, recordsEveryEntry ? why : why + hint);
         } catch (error) {
           refuse(error);
         }
@@ -168,7 +172,7 @@ export async function inspectEtcdDirectory(
           return {
             ...imported.state,
             auth,
-            clusterInfo: new ClusterInfo(new Map(), [], MIN_VERSION_FOR_LIMITS, limits),
+            clusterInfo: new ClusterInfo(new Map(), [], MIN_VERSION_FOR_USAGE_LIMITS, limits),
           };
         } catch (error) {
           return refuse(error);
@@ -179,7 +183,7 @@ export async function inspectEtcdDirectory(
           !bolt.hasChangedSinceOpen() &&
           (await listWalFiles(fs, logDirectory)).at(-1) === log.endPosition.path;
         if (!isSame || (await hasWalGrown(fs, log)))
-          throw notConvertedError(path, "etcd is still writing to them");
+          throw cannotConvertDirectoryError(path, "etcd is still writing to them");
       },
       // The file was only read, so a failure to close it loses nothing.
       [Symbol.asyncDispose]: () => file.close().catch(() => {}),

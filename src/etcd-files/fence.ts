@@ -9,7 +9,7 @@
  */
 import { CORRUPT_ALARM } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import { protoIdField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { readProtoFieldAsId, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
 import type { WalChange } from "./logged-change.ts";
 import { BUCKETS } from "./schema.ts";
 import type { EtcdLog } from "./wal.ts";
@@ -23,7 +23,7 @@ export function readMemberIdsOfCorruptionAlarms(bolt: BoltReader): readonly HexM
   const alarms = [...bolt.items(BUCKETS.alarm)].filter(
     ({ key }) => protoIntegerField(key, 2) === CORRUPT_ALARM,
   );
-  return alarms.map(({ key }) => protoIdField(key, 1));
+  return alarms.map(({ key }) => readProtoFieldAsId(key, 1));
 }
 
 /**

@@ -15,7 +15,7 @@ import {
   type KeyRecordHeader,
 } from "../engine/kv/store/value-segment.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
-import { compactedRevisionIn, decodeItem, decodeRevisionKey, type RevisionKey } from "./items.ts";
+import { compactedRevisionIn, decodeBoltItemValue, decodeRevisionKey, type RevisionKey } from "./items.ts";
 import { BUCKETS } from "./schema.ts";
 
 /** Values at most this far apart in the file are fetched with one read. */
@@ -30,7 +30,7 @@ interface KeyValue extends KeyRecordHeader {
   readonly key: Buffer;
   readonly value: Buffer;
   /** The offset of the value within the encoded mvccpb.KeyValue. */
-  readonly valueOffset: number;
+  readonly valueOffsetInMessage: number;
 }
 
 /** Progress callbacks. Each receives the bytes processed since its last call. */
@@ -54,7 +54,7 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
   let segment = new ImportedSegment(bolt, progress.onValueBytesCopied);
   for (const [version, item] of readKeyVersions(bolt)) {
     last = version.modRevision;
-    segment.add(version, item.valueFileOffset + version.valueOffset);
+    segment.add(version, item.valueFileOffset + version.valueOffsetInMessage);
     if (segment.size < segmentBytes) continue;
     segment.loadInto(store, last);
     progress.onSegmentIndexed(segment.size);
@@ -80,7 +80,7 @@ export function* readKeyVersions(bolt: BoltReader): Generator<readonly [KeyValue
     last = place;
     // "etcdutl snapshot restore --bump-revision" leaves a revision without a key.
     if (item.value.length === 0 && place.revision <= compacted) continue;
-    const version = decodeItem(bolt, item, (cursor) => decodeKeyValue(cursor, place));
+    const version = decodeBoltItemValue(bolt, item, (cursor) => decodeKeyValue(cursor, place));
     if (version === null)
       throw bolt.corruptionError(item.valueFileOffset, `this is not a key of revision ${place.revision}`);
     yield [version, item];
@@ -118,7 +118,7 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
   return {
     key: cursor.bytes.subarray(keyAt, keyEnd),
     value,
-    valueOffset: valueAt,
+    valueOffsetInMessage: valueAt,
     modRevision: revision,
     createRevision,
     version,
@@ -152,7 +152,10 @@ class ImportedSegment implements BackingFileReader {
   }
 
   add(version: KeyValue, offset: number): void {
-    const at = this.#keyRecords.reserve(RECORD_HEADER_BYTES + version.keyLength, MAX_BATCH_BYTES);
+    const at = this.#keyRecords.allocateBytesInLastChunk(
+      RECORD_HEADER_BYTES + version.keyLength,
+      MAX_BATCH_BYTES,
+    );
     writeRecordHeader(this.#keyRecords.lastChunkBuffer, at, version);
     this.#keyRecords.lastChunkBuffer.set(version.key, at + RECORD_HEADER_BYTES);
     this.#valuesSizeAndChecksum.size += version.valueLength;
@@ -176,7 +179,7 @@ class ImportedSegment implements BackingFileReader {
     keys.readInto(records, 0, keys.size, 0);
     store.setRevisionsAfterLoad(revision, 0);
     const loader = new SegmentLoader(store, info, FIRST_WRITE_REVISION);
-    if (loader.loadRecordsAndCountBytes(records) === null)
+    if (loader.consumeKeysFileBytes(records) === null)
       throw this.#bolt.corruptionError(null, `a key up to revision ${revision} is damaged`);
     loader.segment.keys.file = {
       readInto: (target, at, length, offset) => {

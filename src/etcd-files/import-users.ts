@@ -9,11 +9,11 @@ import { ACCESS_TYPES, comparePermissionRanges, type Permission } from "../engin
 import { singleKeyRange } from "../engine/kv/key-range.ts";
 import { ROOT_NAME } from "../engine/kv/log-rules.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import { decodeItem, readBucketUint64 } from "./items.ts";
+import { decodeBoltItemValue, readBucketUint64 } from "./items.ts";
 import { KEYS_IN_AUTH_BUCKET, BUCKETS } from "./schema.ts";
 
 /** Reads the users and roles. Throws RaftKvError if the database is corrupt or unreadable. */
-export function importUsers(bolt: BoltReader): AuthState {
+export function importAuthState(bolt: BoltReader): AuthState {
   const roles = new Map(decodeNamedItems(bolt, BUCKETS.roles, decodeRole));
   const found = decodeNamedItems(bolt, BUCKETS.users, decodeUser);
   const isEnabled = isAuthEnabledIn(bolt);
@@ -70,7 +70,7 @@ function decodeNamedItems<T>(
   decode: (cursor: MessageCursor) => readonly [name: ByteString, content: T] | null,
 ): readonly (readonly [name: ByteString, content: T])[] {
   return Array.from(bolt.items(bucket), (item) => {
-    const decoded = decodeItem(bolt, item, decode);
+    const decoded = decodeBoltItemValue(bolt, item, decode);
     if (decoded?.[0] === item.key.toString("latin1")) return decoded;
     throw bolt.corruptionError(item.valueFileOffset, `this item of ${bucket} is damaged`);
   });

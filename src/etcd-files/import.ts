@@ -9,7 +9,7 @@ import { ClusterInfo } from "../engine/kv/cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import { encodeStateSections, type KvState } from "../engine/kv/state/kv-state.ts";
-import { RETRY_WINDOW_CAPACITY } from "../engine/kv/log-rules.ts";
+import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../engine/kv/log-rules.ts";
 import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
 import { isNonNegativeInteger } from "../engine/kv/state/sections.ts";
 import { RevisionStore } from "../engine/kv/store/revision-store.ts";
@@ -19,12 +19,12 @@ import type { SnapshotContent } from "../engine/storage/storage.ts";
 import { checksumText } from "../engine/storage/text-record.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
 import { importKeys } from "./import-keys.ts";
-import { importUsers } from "./import-users.ts";
-import { decodeItem, readBucketUint64 } from "./items.ts";
+import { importAuthState } from "./import-users.ts";
+import { decodeBoltItemValue, readBucketUint64 } from "./items.ts";
 import { BUCKETS, KEYS_IN_META_BUCKET, SNAPSHOT_HASH_BYTES } from "./schema.ts";
 
 /** A placeholder cluster id, because etcd's database does not store one. */
-const DUMMY_CLUSTER_ID = "etcd";
+const CLUSTER_ID_FOR_IMPORTED_DATABASE = "etcd";
 
 /** Receives frequent progress reports during an import. */
 export type ImportProgressCallback = (
@@ -65,7 +65,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
     index: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, KEYS_IN_META_BUCKET.index)),
     term: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, KEYS_IN_META_BUCKET.term)),
   };
-  const [auth, store] = [importUsers(bolt), new RevisionStore()];
+  const [auth, store] = [importAuthState(bolt), new RevisionStore()];
   for (const { id, ttlSeconds, remainingSeconds } of readEtcdLeases(bolt)) {
     store.leases.grant(id, ttlSeconds);
     store.leases.setRemainingSeconds(id, remainingSeconds);
@@ -83,7 +83,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
   const state: KvState = {
     appliedIndex: position.index,
     store,
-    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY_IN_WRITES),
     auth,
     clusterInfo: new ClusterInfo(new Map(), [], MIN_VERSION_FOR_SEGMENTS),
   };
@@ -92,7 +92,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
   for (const section of encodeStateSections(state)) checksum = crc32(section, checksum);
   const { size } = bolt.file;
   return {
-    clusterId: DUMMY_CLUSTER_ID,
+    clusterId: CLUSTER_ID_FOR_IMPORTED_DATABASE,
     info: { position, totalBytes: size, checksum: checksumText(checksum) },
     configuration: [],
     state,
@@ -127,7 +127,7 @@ export function checkSchema(bolt: BoltReader): void {
 /** Yields all leases. Throws RaftKvError if one is corrupt. */
 export function* readEtcdLeases(bolt: BoltReader): Generator<EtcdLease, void, void> {
   for (const item of bolt.items(BUCKETS.lease)) {
-    const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
+    const { id, ttlSeconds, remainingSeconds } = decodeBoltItemValue(bolt, item, decodeLease);
     const fits = item.key.length === 8 && item.key.readBigInt64BE() === id && id !== NO_LEASE;
     if (!fits || !isNonNegativeInteger(ttlSeconds))
       throw bolt.corruptionError(item.valueFileOffset, "this lease is damaged");

@@ -19,7 +19,11 @@ export interface RevisionKey {
 }
 
 /** Decodes an item's protobuf value with `decode`. A malformed message is reported as corruption. */
-export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor: MessageCursor) => T): T {
+export function decodeBoltItemValue<T>(
+  bolt: BoltReader,
+  item: BoltItem,
+  decode: (cursor: MessageCursor) => T,
+): T {
   try {
     return decode(new MessageCursor(item.value));
   } catch (error) {
@@ -81,7 +85,7 @@ export function protoIntegerField(message: Buffer, field: number): number {
 }
 
 /** Returns a field as a member or cluster id. Throws if the message is malformed. */
-export function protoIdField(message: Buffer, field: number): HexMemberOrClusterId {
+export function readProtoFieldAsId(message: Buffer, field: number): HexMemberOrClusterId {
   return formatEtcdId(findProtoField(message, integerTag(field))?.readBigInt() ?? 0n);
 }
 

@@ -16,7 +16,7 @@ const VERSIONS_PER_PREFETCH = 32;
 
 const sharedMessageWriter = new MessageWriter(0);
 
-export interface KeyEntry extends BoltEntryToWrite {
+export interface KeyBucketEntry extends BoltEntryToWrite {
   readonly revision: Revision;
   /** The version's id in the store, or null for a tombstone. */
   readonly versionId: VersionId | null;
@@ -26,10 +26,13 @@ export interface KeyEntry extends BoltEntryToWrite {
  * Yields the entries of etcd's bucket "key" in revision order. `base` holds the ids of the versions that precede the
  * retained history (`store.versionIdsSurvivingCompaction`).
  */
-export function* keyBucketEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
+export function* keyBucketEntries(
+  store: FrozenStore,
+  base: Uint32Array,
+): Generator<KeyBucketEntry, void, void> {
   const view = store.newKeyVersionView();
   let [revision, sub] = [0, 0];
-  const nextEntry = (id: VersionId): KeyEntry => {
+  const nextEntry = (id: VersionId): KeyBucketEntry => {
     const version = view.moveTo(id);
     sub = version.modRevision === revision ? sub + 1 : 0;
     revision = version.modRevision;
@@ -39,7 +42,7 @@ export function* keyBucketEntries(store: FrozenStore, base: Uint32Array): Genera
   };
   for (let at = 0; at < base.length; at++) {
     if (at % VERSIONS_PER_PREFETCH === 0)
-      view.prefetch(base, at, Math.min(at + VERSIONS_PER_PREFETCH, base.length));
+      view.prefetchIntoCpuCache(base, at, Math.min(at + VERSIONS_PER_PREFETCH, base.length));
     yield nextEntry(base[at] as VersionId);
   }
   for (const id of store.versionIdsOfChanges()) yield nextEntry(id);
@@ -57,12 +60,12 @@ export function writeRevisionKey(target: Buffer, at: number, revision: Revision,
   target.writeUInt32BE(sub, at + 13);
 }
 
-class BoltEntryForPut implements KeyEntry {
+class BoltEntryForPut implements KeyBucketEntry {
   readonly keyByteLength = REVISION_KEY_BYTES;
   readonly valueByteLength: number;
   readonly revision: Revision;
   readonly versionId: VersionId;
-  readonly #view: VersionView;
+  readonly #keyVersionView: VersionView;
   readonly #subRevision: number;
 
   /**
@@ -73,7 +76,7 @@ class BoltEntryForPut implements KeyEntry {
     this.valueByteLength = encodedKeyValueSize(view);
     this.revision = view.modRevision;
     this.versionId = view.id;
-    this.#view = view;
+    this.#keyVersionView = view;
     this.#subRevision = sub;
   }
 
@@ -83,14 +86,14 @@ class BoltEntryForPut implements KeyEntry {
 
   /** Throws RaftKvError if the value is damaged. */
   writeValue(target: Buffer, at: number): void {
-    const version = this.#view.moveTo(this.versionId);
+    const version = this.#keyVersionView.moveTo(this.versionId);
     assert(version.modRevision === this.revision, "a version is read before it is freed");
     sharedMessageWriter.setOutputBuffer(target, at + this.valueByteLength);
     writeKeyValue(sharedMessageWriter, version, "all", false);
   }
 }
 
-function boltEntryForDeletion(key: ByteString, revision: Revision, sub: number): KeyEntry {
+function boltEntryForDeletion(key: ByteString, revision: Revision, sub: number): KeyBucketEntry {
   const value = encodeMessage([[1, key]]);
   return {
     revision,

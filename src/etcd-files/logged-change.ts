@@ -2,7 +2,7 @@
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { LeaseId, Revision } from "../engine/kv/key-version.ts";
-import { findProtoField, protoIdField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { findProtoField, readProtoFieldAsId, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
 import { isPromotion, parseMember } from "./member-json.ts";
 
 /** The types of membership change, indexed by their values in raftpb.ConfChangeType. */
@@ -78,7 +78,7 @@ export function classifyWalEntry(entry: Buffer): WalChange | null {
   return {
     kind: "member",
     changeType: isPromotion(json) ? "promote" : how,
-    id: protoIdField(data, 3),
+    id: readProtoFieldAsId(data, 3),
     member: parseMember(json) ?? EMPTY_MEMBER_ATTRIBUTES,
   };
 }
@@ -117,7 +117,7 @@ function classifyRaftRequest(data: Buffer): WalChange | null {
       case REQUEST_FIELD_NUMBERS.enableAuth:
         return { kind: "enableAuth" };
       case REQUEST_FIELD_NUMBERS.publish:
-        return decodePublishRequest(request);
+        return decodeMemberAttributesRequest(request);
       default:
         return { kind: "write" };
     }
@@ -129,10 +129,10 @@ function classifyAlarmRequest(request: Buffer): WalChange | null {
   const action = protoIntegerField(request, 1);
   if (action === ALARM_ACTION.list) return null;
   const isRaised = action === ALARM_ACTION.raise;
-  return { kind: "alarm", type: protoIntegerField(request, 3), id: protoIdField(request, 2), isRaised };
+  return { kind: "alarm", type: protoIntegerField(request, 3), id: readProtoFieldAsId(request, 2), isRaised };
 }
 
-function decodePublishRequest(request: Buffer): WalChange {
+function decodeMemberAttributesRequest(request: Buffer): WalChange {
   const cursor = new MessageCursor(findProtoField(request, bytesTag(2))?.readBytes() ?? Buffer.alloc(0));
   const clientUrls: string[] = [];
   let name = "";
@@ -141,7 +141,7 @@ function decodePublishRequest(request: Buffer): WalChange {
     else if (tag === bytesTag(2)) clientUrls.push(cursor.readByteString());
     else cursor.skip(tag & 7);
   }
-  return { kind: "published", id: protoIdField(request, 1), name, clientUrls };
+  return { kind: "published", id: readProtoFieldAsId(request, 1), name, clientUrls };
 }
 
 /** Classifies a v2 request. Client keys are under /1. Up to etcd 3.5, members publish their attributes under /0. */

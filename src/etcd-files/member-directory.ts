@@ -32,7 +32,7 @@ import { removeFile, renameOver } from "../engine/storage/fs/removal.ts";
 export const ETCD_MEMBER_DIRECTORY = "member";
 
 const PLACEHOLDER_PATH = `${ETCD_MEMBER_DIRECTORY}/snap/db`;
-const EXPECTED_PLACEHOLDER_ID_FILE = "raftkv-id";
+const FILE_WITH_EXPECTED_PLACEHOLDER_ID = "raftkv-id";
 const SET_ASIDE_PREFIX = "raftkv-set-aside-";
 const DATA_FILE_PATTERN = /^(?:server_[0-9]+(?:\.json|\.json\.tmp|\.forced)?|users_[0-9]+\.jsonl|secret)$/;
 
@@ -46,7 +46,7 @@ id: `;
  */
 const MAX_PLACEHOLDER_DB_BYTES = 1024;
 
-/** What `reconcileWithPlaceholderDb` has moved. Each field is null if there was no such move. */
+/** What `moveDataFilesToMatchPlaceholder` has moved. Each field is null if there was no such move. */
 export interface LocationsOfMovedDataFiles {
   readonly directoryOfSetAsideFiles: string | null;
   readonly originOfRestoredFiles: string | null;
@@ -66,7 +66,7 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
  * path of etcd's database.
  */
 export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string): Promise<void> {
-  const path = `${directory}/${EXPECTED_PLACEHOLDER_ID_FILE}`;
+  const path = `${directory}/${FILE_WITH_EXPECTED_PLACEHOLDER_ID}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
 }
 
@@ -80,7 +80,7 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
-  if (!names.includes(EXPECTED_PLACEHOLDER_ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
+  if (!names.includes(FILE_WITH_EXPECTED_PLACEHOLDER_ID) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
   if (await hasEtcdFiles(fs, directory)) return;
   const [own, idInPlaceholder] = [
     await readExpectedPlaceholderId(fs, directory),
@@ -97,7 +97,7 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
   }
   await replaceFile(
     fs,
-    `${directory}/${EXPECTED_PLACEHOLDER_ID_FILE}`,
+    `${directory}/${FILE_WITH_EXPECTED_PLACEHOLDER_ID}`,
     Buffer.from(`${idInPlaceholder || newId}\n`),
   );
 }
@@ -112,7 +112,7 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
  * Rejects with RaftKvError "failedPrecondition" for an unknown placeholder or a running server, and with "io" or
  * "diskFull".
  */
-export async function reconcileWithPlaceholderDb(
+export async function moveDataFilesToMatchPlaceholder(
   fs: FileSystem,
   directory: string,
   newId: string,
@@ -128,7 +128,8 @@ export async function reconcileWithPlaceholderDb(
     if (own !== idInPlaceholder) await throwIfRestoreRollsMemberBack(fs, directory, former);
     const setAside = own === idInPlaceholder ? null : await setFilesAside(fs, directory, own ?? newId);
     const idFirst = formerNames.toSorted(
-      (a, b) => Number(b === EXPECTED_PLACEHOLDER_ID_FILE) - Number(a === EXPECTED_PLACEHOLDER_ID_FILE),
+      (a, b) =>
+        Number(b === FILE_WITH_EXPECTED_PLACEHOLDER_ID) - Number(a === FILE_WITH_EXPECTED_PLACEHOLDER_ID),
     );
     await moveFilesDurably(fs, idFirst, former, directory);
     await fs.removeDirectory(former);
@@ -136,7 +137,7 @@ export async function reconcileWithPlaceholderDb(
     return { directoryOfSetAsideFiles: setAside, originOfRestoredFiles: former };
   }
   if (idInPlaceholder === null && own !== null && needsData && !(await hasEtcdFiles(fs, directory))) {
-    const how = `To go on with the data that is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${EXPECTED_PLACEHOLDER_ID_FILE}"`;
+    const how = `To go on with the data that is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${FILE_WITH_EXPECTED_PLACEHOLDER_ID}"`;
     throw unusableFileError(
       `${directory}/${PLACEHOLDER_PATH}`,
       `it is missing, so the data would be set aside. ${how}`,
@@ -153,7 +154,7 @@ export async function reconcileWithPlaceholderDb(
       : own !== idInPlaceholder;
   if (!isOfOtherFiles) return { directoryOfSetAsideFiles: null, originOfRestoredFiles: null };
   const why = "it is damaged, or stands for files of RaftKV that are not here, and has no data itself";
-  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${EXPECTED_PLACEHOLDER_ID_FILE}"`;
+  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${FILE_WITH_EXPECTED_PLACEHOLDER_ID}"`;
   throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
@@ -173,7 +174,7 @@ async function throwIfRestoreRollsMemberBack(
   if (!isSame) return;
   const why =
     "it stands for older files of the member that has run here since, and writes could be lost with them";
-  const how = `To go on with the present files, delete "${ETCD_MEMBER_DIRECTORY}" and "${EXPECTED_PLACEHOLDER_ID_FILE}"`;
+  const how = `To go on with the present files, delete "${ETCD_MEMBER_DIRECTORY}" and "${FILE_WITH_EXPECTED_PLACEHOLDER_ID}"`;
   throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
@@ -182,7 +183,7 @@ async function setFilesAside(fs: FileSystem, directory: string, id: string): Pro
   const present = (await fs.listDirectory(directory)) ?? [];
   const names = [
     ...present.filter((name) => DATA_FILE_PATTERN.test(name)),
-    ...present.filter((name) => name === EXPECTED_PLACEHOLDER_ID_FILE),
+    ...present.filter((name) => name === FILE_WITH_EXPECTED_PLACEHOLDER_ID),
   ];
   if (names.length === 0) return null;
   const aside = `${directory}/${SET_ASIDE_PREFIX}${id}`;
@@ -224,7 +225,7 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
  * is missing or empty.
  */
 export async function readExpectedPlaceholderId(fs: FileSystem, directory: string): Promise<string | null> {
-  const bytes = await fs.readFile(`${directory}/${EXPECTED_PLACEHOLDER_ID_FILE}`);
+  const bytes = await fs.readFile(`${directory}/${FILE_WITH_EXPECTED_PLACEHOLDER_ID}`);
   return (
     Buffer.from(bytes ?? [])
       .toString("latin1")

@@ -12,7 +12,7 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
 import { restoreStamps, encodeStampStateFields } from "../engine/kv/state/sections.ts";
 import type { Stamps } from "../engine/kv/store/stamps.ts";
-import { sectionsWithEmptyStore, type FrozenStateParts } from "../engine/kv/state/kv-state.ts";
+import { sectionsWithEmptyStore, type UnencodedFrozenState } from "../engine/kv/state/kv-state.ts";
 import {
   encodeSnapshotTrailer,
   encodeSection,
@@ -37,7 +37,7 @@ const STAMP_BLOCK_KEY_PREFIX = "stamps-";
 /** Yields the bucket's entries, with a null after each section so that the caller can yield to the event loop. */
 export function* raftkvBucketEntries(
   header: SnapshotHeader,
-  state: FrozenStateParts,
+  state: UnencodedFrozenState,
   stampBlocks: Iterable<Buffer>,
 ): Generator<BoltEntryToWrite | null, void, void> {
   let [count, checksum] = [0, 0];

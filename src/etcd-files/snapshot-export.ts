@@ -13,7 +13,7 @@ import type { AuthState, User } from "../engine/kv/auth/auth-state.ts";
 import { encodePermission } from "../engine/kv/auth/permission-message.ts";
 import { type Permission } from "../engine/kv/auth/permission.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import type { FrozenStateParts } from "../engine/kv/state/kv-state.ts";
+import type { UnencodedFrozenState } from "../engine/kv/state/kv-state.ts";
 import { sortedInSteps } from "../engine/kv/sorting.ts";
 import { WorkBudget, type Steps } from "../engine/kv/steps.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
@@ -37,7 +37,7 @@ const ENTRIES_PER_YIELD = 1024;
  */
 export function* streamEtcdSnapshot(
   header: SnapshotHeader,
-  state: FrozenStateParts,
+  state: UnencodedFrozenState,
   nowMs?: () => number,
 ): Generator<FileChunk | null, void, void> {
   const preparing = buildEtcdBuckets(header, state);
@@ -51,7 +51,7 @@ export function* streamEtcdSnapshot(
   yield { bytes: hash.digest(), remainingFileBytes: 0 };
 }
 
-function* buildEtcdBuckets(header: SnapshotHeader, state: FrozenStateParts): Steps<Buckets> {
+function* buildEtcdBuckets(header: SnapshotHeader, state: UnencodedFrozenState): Steps<Buckets> {
   const { store, auth } = state;
   const pace = new WorkBudget(4 * ENTRIES_PER_YIELD);
   const base = yield* store.versionIdsSurvivingCompaction(pace);
@@ -65,7 +65,7 @@ function* buildEtcdBuckets(header: SnapshotHeader, state: FrozenStateParts): Ste
     [BUCKETS.meta]: () => metaEntries(header.position, store.compactedRevision),
     [BUCKETS.auth]: () => authEntries(auth),
     [BUCKETS.users]: () => userOrRoleEntries(auth.users, userFields),
-    [BUCKETS.roles]: () => userOrRoleEntries(auth.roles, roleFields),
+    [BUCKETS.roles]: () => userOrRoleEntries(auth.roles, permissionsAsProtoFields),
     [RAFTKV_BUCKET]: () => raftkvBucketEntries(header, state, stampBlocks()),
   };
 }
@@ -119,7 +119,7 @@ function userFields({ passwordHash, roles }: User): readonly Field[] {
   return [[2, passwordHash ?? ""], ...roles.map((role): Field => [3, role]), [4, options]];
 }
 
-function roleFields(permissions: readonly Permission[]): readonly Field[] {
+function permissionsAsProtoFields(permissions: readonly Permission[]): readonly Field[] {
   return permissions.map((permission) => [2, encodePermission(permission)]);
 }
 

@@ -15,7 +15,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag } from "../base/protobuf/message-cursor.ts";
 import type { FileSystem, ReadableFile } from "../engine/storage/fs/file-system.ts";
 import { SEGMENT_CHUNK_BYTES } from "../engine/storage/values/segment-reading.ts";
-import { findProtoField, protoIdField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { findProtoField, readProtoFieldAsId, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
 import { classifyWalEntry, type WalChange } from "./logged-change.ts";
 
 const WAL_FILE_PATTERN = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
@@ -83,8 +83,8 @@ export async function readEtcdWal(
   if (metadataRecord === null || latestSnapshotRecord === null)
     throw corruptionError(end.path, 0, "the log has no beginning");
   return {
-    memberId: protoIdField(metadataRecord, 1),
-    clusterId: protoIdField(metadataRecord, 2),
+    memberId: readProtoFieldAsId(metadataRecord, 1),
+    clusterId: readProtoFieldAsId(metadataRecord, 2),
     latestSnapshotRecord,
     commitIndex,
     changes,
@@ -105,7 +105,7 @@ class EtcdWalReader {
   commitIndex: number;
   readonly #appliedIndex: number;
   /** The running CRC, or null until the first verified record. */
-  #checksum: number | null = null;
+  #runningChecksum: number | null = null;
 
   constructor(appliedIndex: number) {
     this.#appliedIndex = appliedIndex;
@@ -128,7 +128,7 @@ class EtcdWalReader {
       const frameBytes = FRAME_HEADER_BYTES + length + (last & 7);
       if (offset + frameBytes > start + chunk.length) await load(offset, frameBytes);
       const at = offset - start + FRAME_HEADER_BYTES;
-      if (!this.#addRecord(chunk.subarray(at, at + length), checks))
+      if (!this.#tryAddRecord(chunk.subarray(at, at + length), checks))
         throw corruptionError(path, offset, "this record is damaged or incomplete");
       offset += frameBytes;
     }
@@ -136,14 +136,14 @@ class EtcdWalReader {
   }
 
   /** Processes one WAL record. Returns false if it is damaged. */
-  #addRecord(record: Buffer, checks: boolean): boolean {
+  #tryAddRecord(record: Buffer, checks: boolean): boolean {
     try {
       const type = findProtoField(record, integerTag(1))?.readInteger();
       const checksum = findProtoField(record, integerTag(2))?.readInteger() ?? 0;
       const data = findProtoField(record, bytesTag(3))?.readBytes() ?? Buffer.alloc(0);
       if (checks) {
-        this.#checksum = crc32c(data, this.#checksum ?? checksum);
-        if (this.#checksum !== checksum) return false;
+        this.#runningChecksum = crc32c(data, this.#runningChecksum ?? checksum);
+        if (this.#runningChecksum !== checksum) return false;
       }
       if (type === WAL_RECORD_TYPES.metadata) this.metadataRecord = Buffer.from(data);
       else if (type === WAL_RECORD_TYPES.snapshot) this.#keepSnapshotIfLatest(data);

@@ -14,22 +14,22 @@
  */
 import { crc32 } from "node:zlib";
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
-import { HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
+import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { lengthPrefixOf, sendMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, isDataLoss } from "../net/grpc/status.ts";
 import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
-import { encodedResponseRevision } from "../api/etcd/header.ts";
+import { revisionInResponseHeader } from "../api/etcd/header.ts";
 import type { ReadRevisionRewriter } from "../api/etcd/kv/repeated-read.ts";
 import type { StreamedResponse } from "./streamed-response.ts";
-import { LARGE_RESPONSE_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
+import { LARGE_RESPONSE_HTTP2_WINDOW_BYTES, type ResponseTransferPolicy } from "./router.ts";
 
 const MAX_BUFFERED_BYTES = 4 * 1024 * 1024;
 const MAX_BUFFERED_NON_RESUMABLE_BYTES = 64 * 1024 * 1024;
 
 /** How many times one response may be resumed from another member. */
-const MAX_RESUME_ATTEMPTS = 5;
+const MAX_RESUMES_PER_RESPONSE = 5;
 
 const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
@@ -37,7 +37,10 @@ export interface RelayedCall {
   readonly call: ServerCall;
   readonly request: Buffer;
   /** Sends a request to the cluster. Rejects with GrpcError. */
-  readonly sendUpstream: (request: Buffer, buffering: BufferingPolicy) => Promise<Buffer | StreamedResponse>;
+  readonly sendUpstream: (
+    request: Buffer,
+    buffering: ResponseTransferPolicy,
+  ) => Promise<Buffer | StreamedResponse>;
   /** Returns whether the call is read-only. Called only for large responses. */
   readonly isReadOnly: () => boolean;
   /**
@@ -75,8 +78,8 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
       // handler already holds.
       if (isLong)
         call.memory.reserveForProxiedResponse(
-          LARGE_RESPONSE_WINDOW_BYTES,
-          request.length + (isReadOnly() ? 0 : LARGE_RESPONSE_WINDOW_BYTES),
+          LARGE_RESPONSE_HTTP2_WINDOW_BYTES,
+          request.length + (isReadOnly() ? 0 : LARGE_RESPONSE_HTTP2_WINDOW_BYTES),
         );
       if (isLong && (hasOwnConnection || !isReadOnly())) {
         await streamResponseToClient(relayed, answer).catch((error: unknown) => {
@@ -85,7 +88,7 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         });
         break;
       }
-      answer.call.cancel();
+      answer.upstreamCall.cancel();
       await call.memory.waitForResponseMemory(0);
       if (call.isOver) throw CANCELLED;
       hasOwnConnection = isLong;
@@ -119,10 +122,10 @@ async function streamResponseToClient(
       call.isOver ||
       rewriteRequestToResume === null ||
       !isReadOnly() ||
-      continuations === MAX_RESUME_ATTEMPTS
+      continuations === MAX_RESUMES_PER_RESPONSE
     )
       throw ANSWER_LOST_ERROR;
-    const again = rewriteRequestToResume(request, encodedResponseRevision(header));
+    const again = rewriteRequestToResume(request, revisionInResponseHeader(header));
     const next = await sendUpstream(again, {
       shouldBuffer: () => false,
       usesDedicatedConnection: true,
@@ -135,7 +138,7 @@ async function streamResponseToClient(
     answer = next;
     if (next.totalMessageBytes - encodedHeaderField(next).length === first.totalMessageBytes - header.length)
       continue;
-    next.call.cancel();
+    next.upstreamCall.cancel();
     throw ANSWER_LOST_ERROR;
   }
 }
@@ -171,7 +174,7 @@ async function relayRemainingBytes(
     if (error instanceof GrpcError && error !== ANSWER_LOST_ERROR && !isDataLoss(error)) return false;
     throw error;
   } finally {
-    answer.call.cancel();
+    answer.upstreamCall.cancel();
   }
 }
 
@@ -184,7 +187,7 @@ function advanceProgress(progress: RelayProgress, bytes: Buffer): void {
 /** Returns the response's encoded `header` field, including its protobuf tag. The result is empty if there is no header. */
 function encodedHeaderField({ leadingBytes }: StreamedResponse): Buffer {
   const cursor = new MessageCursor(leadingBytes);
-  if (cursor.nextTag() !== bytesTag(HEADER_FIELD)) return leadingBytes.subarray(0, 0);
+  if (cursor.nextTag() !== bytesTag(RESPONSE_HEADER_FIELD)) return leadingBytes.subarray(0, 0);
   cursor.readMessage();
   return leadingBytes.subarray(0, cursor.offset);
 }

@@ -31,7 +31,7 @@ export class DelayedCalls {
   }
 
   /** Returns `metadata`, with `TOO_MANY_DELAYED_CALLS_HEADER` added if too many calls are delayed. */
-  withBacklogHeaderIfFull(metadata: Metadata): Metadata {
+  withHeaderIfTooManyDelayed(metadata: Metadata): Metadata {
     const isCrowded =
       this.#requestBytesByCall.size >= this.#maxCalls || this.#totalRequestBytes >= this.#maxBytes;
     return isCrowded ? [...metadata, [TOO_MANY_DELAYED_CALLS_HEADER, "1"]] : metadata;

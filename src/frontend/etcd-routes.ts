@@ -12,9 +12,9 @@ import { REQUEST_OP_FIELDS } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
-import { streamingMethod, type ServerStream } from "../net/grpc/server/streaming-method.ts";
+import { createStreamingMethod, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
-import { unary } from "../net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../net/grpc/server/unary-method.ts";
 import { METHODS, RPC } from "../net/methods.ts";
 import { fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
@@ -29,7 +29,7 @@ import {
   type ReadRevisionRewriter,
 } from "../api/etcd/kv/repeated-read.ts";
 import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
-import { ignoreGrpcError, LeaderStreamRelay, type RelayAttempt } from "./leader-streams.ts";
+import { ignoreGrpcError, LeaderStreamRelay, type RelayFunction } from "./leader-streams.ts";
 import { pagedRangeMethod } from "./paged-range.ts";
 import { RelayedLeaseKeepAlives } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
@@ -67,13 +67,13 @@ type RequestClassifier = (request: MessageCursor) => ForwardedCallKind;
 
 const classifyRange: RequestClassifier = (request) => (isSerializable(request) ? "localRead" : "read");
 
-const isLinearizable = fieldDecoder("MemberListRequest", "linearizable");
+const isMemberListLinearizable = fieldDecoder("MemberListRequest", "linearizable");
 const decodeAlarmAction = fieldDecoder("AlarmRequest", "action");
 
 /** Classifies requests to the methods declared "byRequest", whose routing depends on the request's fields. */
 const REQUEST_CLASSIFIERS: Readonly<Record<string, RequestClassifier>> = {
   [RPC.KV.Range.path]: classifyRange,
-  [RPC.Cluster.MemberList.path]: (request) => (isLinearizable(request) ? "read" : "localRead"),
+  [RPC.Cluster.MemberList.path]: (request) => (isMemberListLinearizable(request) ? "read" : "localRead"),
   // Action 0 is GET, which only lists the alarms.
   [RPC.Maintenance.Alarm.path]: (request) => (decodeAlarmAction(request) === 0 ? "read" : "writeWithoutIds"),
 };
@@ -122,7 +122,7 @@ export function etcdRoutes(
         rewriteRequestToResume: REVISION_REWRITERS_BY_RPC_PATH.get(path) ?? null,
       });
     };
-    return [path, unary(serve, queue, answerSize)];
+    return [path, createUnaryMethod(serve, queue, answerSize)];
   };
   const routed = ([path, { frontend }]: readonly [string, MethodDeclaration]): readonly ServedMethod[] => {
     if (frontend === undefined || frontend === "own") return [];
@@ -153,7 +153,7 @@ export function etcdRoutes(
     ],
     createHealthWatchMethod(() => isServingAndHasLeader(current), queue),
     [RPC.Election.Observe.path, relayBlockingCall(leaders, RPC.Election.Observe.path)],
-    [RPC.Maintenance.Snapshot.path, streamingMethod((stream) => relaySnapshot(leaders, stream))],
+    [RPC.Maintenance.Snapshot.path, createStreamingMethod((stream) => relaySnapshot(leaders, stream))],
     [
       RPC.Lease.LeaseKeepAlive.path,
       relayStream(leaders, RPC.Lease.LeaseKeepAlive.path, () => new RelayedLeaseKeepAlives()),
@@ -169,7 +169,7 @@ export function etcdRoutes(
 async function relaySnapshot(leaders: LeaderStreamRelay, stream: ServerStream): Promise<void> {
   let relayed = Promise.resolve();
   let hasBegun = false;
-  const relay: RelayAttempt = async (upstream) => {
+  const relay: RelayFunction = async (upstream) => {
     upstream.call.send(frameMessage(Buffer.alloc(0)), true);
     for await (const response of upstream) {
       hasBegun = true;

@@ -20,7 +20,7 @@ import { acceptsOnlyTls } from "../net/tls.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { backupRelayService } from "../api/backup/backup-relay.ts";
-import { loadService } from "../api/load/load-service.ts";
+import { createLoadServiceHandlers } from "../api/load/load-service.ts";
 import { CallMetrics } from "../api/metrics/call-metrics.ts";
 import { httpService, type WebPageHandler } from "../api/http/http-service.ts";
 import { createUserAuthView } from "../auth/rights.ts";
@@ -33,8 +33,8 @@ import { methodPathsWhere } from "../net/methods.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import {
   frontEndService,
-  createDisabledServerManager,
-  type ServerManager,
+  createProcessManagerThatRefuses,
+  type ServerProcessManager,
 } from "../api/native/frontend-service.ts";
 import { MembershipProxy } from "../leader-proxy/membership.ts";
 import { createGetAndPutHandlers, Router } from "./router.ts";
@@ -84,7 +84,7 @@ export interface Frontend {
 
 export interface SupervisingFrontend extends Frontend {
   /** The member count of the cluster that already existed when the frontend started, or null if there was none. */
-  readonly existingMemberCount: number | null;
+  readonly memberCountFoundAtStartup: number | null;
 }
 
 /**
@@ -105,7 +105,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     config,
     authenticator,
     fs: new OsFileSystem(),
-    command: options.command ?? selfCommand(),
+    raftkvCommand: options.command ?? selfCommand(),
     logger: createLogger("frontend", "supervisor"),
     onClusterChanged: (cluster) => {
       current.set(cluster);
@@ -142,7 +142,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     stop?.removeEventListener("abort", cancel);
   }
   return {
-    existingMemberCount: adoptedSize,
+    memberCountFoundAtStartup: adoptedSize,
     stop: async () => {
       try {
         await serving.drain();
@@ -170,7 +170,7 @@ export async function startFrontendWithoutSupervisor(options: RoutingFrontendOpt
   const { seeds, authenticator } = options;
   const logger = createLogger("frontend");
   const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds) });
-  const serving = await startFrontendServices(options, current, createDisabledServerManager("frontend"));
+  const serving = await startFrontendServices(options, current, createProcessManagerThatRefuses("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
     const cluster = await findCluster(authenticator.dialer, seeds, logger, stop.signal);
@@ -199,7 +199,7 @@ async function startFrontendServices(
     pages,
   }: Pick<FrontendOptions, keyof CommonFrontendOptions | "version" | "pages">,
   current: CurrentCluster,
-  servers: ServerManager,
+  servers: ServerProcessManager,
 ): Promise<Pick<RpcServer, "drain" | "close">> {
   const router = new Router({ currentCluster: current, limits: config.limits, ...config.frontEnd });
   const membership = new MembershipProxy(current);
@@ -260,13 +260,13 @@ async function startFrontendServices(
   });
   rpcServer.addService("FrontEnd", service);
   rpcServer.addService("Journal", journalService(current, null));
-  rpcServer.addService("Load", loadService(current, null));
+  rpcServer.addService("Load", createLoadServiceHandlers(current, null));
   rpcServer.addService("Backup", backupRelayService(current));
   rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
   await rpcServer.listen(hosts, config.frontEnd.port);
   const unwatchCertificates = certificates.start();
   const refreshing = setInterval(
-    () => void current.refresh().then(() => reportFailuresForLackOfLeader(router, current)),
+    () => void current.refreshMemberList().then(() => reportFailuresForLackOfLeader(router, current)),
     MEMBER_REFRESH_INTERVAL_MS,
   );
   return {

@@ -50,7 +50,7 @@ interface UpstreamConnection {
 type DownstreamCall = Pick<ServerStream, "call" | "signal">;
 
 /** Relays a client's call over one upstream call. Rejects with GrpcError, for example if `upstream` fails. */
-export type RelayAttempt = (upstream: ClientStream) => Promise<void>;
+export type RelayFunction = (upstream: ClientStream) => Promise<void>;
 
 /**
  * Relays long-lived calls, such as watches and locks, to the leader. Any member could serve them, but a follower may
@@ -72,7 +72,7 @@ export class LeaderStreamRelay {
    * Relays a client's call to the leader until `relay` resolves, and retries at the next leader if the upstream call
    * breaks. Rejects with GrpcError, but resolves if the client cancels while there is no leader.
    */
-  async relayToLeader({ call, signal }: DownstreamCall, path: string, relay: RelayAttempt): Promise<void> {
+  async relayToLeader({ call, signal }: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
     const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = call.header("hasleader") === "true";
@@ -98,7 +98,7 @@ export class LeaderStreamRelay {
    * Relays a call that any member can serve. Prefers the leader, but after a short wait falls back to the member with
    * the highest applied index. Rejects with GrpcError if a few attempts all fail.
    */
-  async relayToAnyMember(client: DownstreamCall, path: string, relay: RelayAttempt): Promise<void> {
+  async relayToAnyMember(client: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
     const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = client.call.header("hasleader") === "true";
@@ -117,7 +117,7 @@ export class LeaderStreamRelay {
     { call, signal }: DownstreamCall,
     member: MemberRpcClient,
     path: string,
-    relay: RelayAttempt,
+    relay: RelayFunction,
     needsLeader = true,
   ): Promise<boolean> {
     const isShared =

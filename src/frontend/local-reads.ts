@@ -1,4 +1,4 @@
-import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import { remainingMs, type CallTimeLimit, type Deadline } from "../base/deadline.ts";
 import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { AttemptOutcome } from "../leader-proxy/attempt-outcome.ts";
@@ -6,11 +6,11 @@ import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { CallResult, SendToServerFunction } from "../leader-proxy/leader-call.ts";
 
 /** How long the result of a server's health check is cached. */
-const HEALTH_TTL_MS = 1000;
+const HEALTH_CHECK_CACHE_TTL_MS = 1000;
 /** How long to wait for one server before asking the next. */
 const ATTEMPT_TIMEOUT_MS = 500;
 /** The pause after a round in which no server responded. */
-const RETRY_DELAY_MS = 50;
+const READ_RETRY_DELAY_MS = 50;
 
 interface CachedHealth {
   readonly isHealthy: boolean;
@@ -31,7 +31,7 @@ export class SerializableReadBalancer {
   async read(
     cluster: ClusterConnection,
     send: SendToServerFunction,
-    { timeoutMs, deadline }: CallBudget,
+    { timeoutMs, deadline }: CallTimeLimit,
   ): Promise<CallResult> {
     while (remainingMs(deadline) > 0 && !cluster.closed) {
       for (const id of this.#serversInAttemptOrder(cluster)) {
@@ -40,7 +40,7 @@ export class SerializableReadBalancer {
         const outcome = await this.#readFromServer(cluster, id, send, timeoutMs);
         if (outcome?.kind === "answered") return outcome;
       }
-      await Bun.sleep(Math.min(RETRY_DELAY_MS, remainingMs(deadline)));
+      await Bun.sleep(Math.min(READ_RETRY_DELAY_MS, remainingMs(deadline)));
     }
     const why = cluster.closed
       ? "the cluster was replaced or stopped"
@@ -78,7 +78,7 @@ export class SerializableReadBalancer {
   }
 
   #setHealth(client: MemberRpcClient, isHealthy: boolean): void {
-    this.#healthByServer.set(client, { isHealthy, expiresAt: performance.now() + HEALTH_TTL_MS });
+    this.#healthByServer.set(client, { isHealthy, expiresAt: performance.now() + HEALTH_CHECK_CACHE_TTL_MS });
   }
 
   /** Returns whether a server was recently healthy, or null if there is no recent result. */

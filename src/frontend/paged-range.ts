@@ -6,17 +6,17 @@
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import {
-  HEADER_FIELD,
+  RESPONSE_HEADER_FIELD,
   KEY_VALUE_FIELDS,
   RANGE_REQUEST_FIELDS,
   RANGE_RESPONSE_FIELDS,
   RANGE_STREAM_RESPONSE_FIELDS,
 } from "../engine/kv/txn/etcd-fields.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import { streamingMethod, type ServerStream } from "../net/grpc/server/streaming-method.ts";
-import { encodedResponseRevision } from "../api/etcd/header.ts";
+import { createStreamingMethod, type ServerStream } from "../net/grpc/server/streaming-method.ts";
+import { revisionInResponseHeader } from "../api/etcd/header.ts";
 import {
   RANGE_CHUNK_BYTES,
   FIRST_CHUNK_KEYS,
@@ -29,8 +29,8 @@ import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 /** Sends a RangeRequest. */
 type RangeRequestSender = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
-export function pagedRangeMethod(read: RangeRequestSender): Method {
-  return streamingMethod(async (stream) => {
+export function pagedRangeMethod(read: RangeRequestSender): GrpcMethodImplementation {
+  return createStreamingMethod(async (stream) => {
     for await (const request of stream) return sendPages(read, stream, request);
     throw new GrpcError(STATUS.internal, "no request message");
   });
@@ -56,7 +56,7 @@ async function sendPages(read: RangeRequestSender, stream: ServerStream, request
     const response = await read(Buffer.concat([request, changed]), stream.call);
     const page = parseRangePage(response);
     first ??= page;
-    if (revision <= 0) revision = encodedResponseRevision(response);
+    if (revision <= 0) revision = revisionInResponseHeader(response);
     left -= page.keyCount;
     const isLast = !page.more || left === 0;
     sendChunk(stream, page.encodedKeyValues, isLast ? { ...first, more: page.more } : null);
@@ -124,7 +124,7 @@ function parseRangePage(response: Buffer): Page {
       fields.push(response.subarray(at, cursor.offset));
     } else {
       cursor.skip(tag & 7);
-      if (tag === bytesTag(HEADER_FIELD)) header = response.subarray(at, cursor.offset);
+      if (tag === bytesTag(RESPONSE_HEADER_FIELD)) header = response.subarray(at, cursor.offset);
     }
   }
   const lastKey = last?.seekToTag(bytesTag(KEY_VALUE_FIELDS.key)) === true ? last.readByteString() : "";

@@ -5,7 +5,7 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import { decodeWatchRequest, type WatchId, type WatchRequest } from "../api/etcd/watch/watch-messages.ts";
 import {
   EVENT_FIELDS,
-  HEADER_FIELD,
+  RESPONSE_HEADER_FIELD,
   RESPONSE_HEADER_FIELDS,
   WATCH_CREATE_REQUEST_FIELDS,
   WATCH_REQUEST_FIELDS,
@@ -20,7 +20,7 @@ const PROGRESS_REQUEST = Buffer.from([bytesTag(WATCH_REQUEST_FIELDS.progress_req
 
 interface RelayedWatch {
   /** The client's original create request. */
-  readonly createRequest: Buffer;
+  readonly encodedCreateRequest: Buffer;
   readonly startRevision: Revision;
   /** The watch id that the client chose, or 0 to let the server choose. */
   readonly clientChosenId: WatchId;
@@ -31,7 +31,7 @@ interface RelayedWatch {
   /** How many events of `resumeRevision` the new server will repeat. They are not forwarded to the client. */
   duplicateEventsToSkip: number;
   /** The client's request to end the watch. */
-  cancelRequest: Buffer | null;
+  encodedCancelRequest: Buffer | null;
 }
 
 /**
@@ -51,7 +51,7 @@ export class RelayedWatches implements ResumableStreamState {
   readonly #pendingCreates: RelayedWatch[] = [];
   readonly #activeWatches = new Map<WatchId, RelayedWatch>();
   /** The ids of resumed watches that the new server has not confirmed yet. */
-  #resumingIds: WatchId[] = [];
+  #idsOfWatchesBeingResumed: WatchId[] = [];
   #hasClientRequestedProgress = false;
 
   trackClientRequest(request: Buffer): void {
@@ -60,13 +60,13 @@ export class RelayedWatches implements ResumableStreamState {
       case "create": {
         const { startRevision, watchId: chosenId } = content;
         const watch = {
-          createRequest: request,
+          encodedCreateRequest: request,
           startRevision,
           clientChosenId: chosenId,
           resumeRevision: 0,
           eventsDeliveredInRevision: 0,
           duplicateEventsToSkip: 0,
-          cancelRequest: null,
+          encodedCancelRequest: null,
         };
         this.#pendingCreates.push(watch);
         return;
@@ -77,7 +77,7 @@ export class RelayedWatches implements ResumableStreamState {
           ({ clientChosenId }) => clientChosenId !== 0 && clientChosenId === watchId,
         );
         const watch = this.#activeWatches.get(watchId) ?? asked;
-        if (watch !== undefined) watch.cancelRequest = request;
+        if (watch !== undefined) watch.encodedCancelRequest = request;
         return;
       }
       case "progress":
@@ -89,16 +89,16 @@ export class RelayedWatches implements ResumableStreamState {
 
   /** Returns the requests that recreate the client's watches on a new server, starting where they left off. */
   prepareRequestsForResume(): readonly Buffer[] {
-    this.#resumingIds = [...this.#activeWatches.keys()];
+    this.#idsOfWatchesBeingResumed = [...this.#activeWatches.keys()];
     const requests: Buffer[] = [];
     for (const [id, watch] of this.#activeWatches) {
       watch.duplicateEventsToSkip += watch.eventsDeliveredInRevision;
       watch.eventsDeliveredInRevision = 0;
       requests.push(encodeResumeRequest(id, watch));
     }
-    for (const { createRequest } of this.#pendingCreates) requests.push(createRequest);
-    for (const { cancelRequest } of [...this.#activeWatches.values(), ...this.#pendingCreates]) {
-      if (cancelRequest !== null) requests.push(cancelRequest);
+    for (const { encodedCreateRequest } of this.#pendingCreates) requests.push(encodedCreateRequest);
+    for (const { encodedCancelRequest } of [...this.#activeWatches.values(), ...this.#pendingCreates]) {
+      if (encodedCancelRequest !== null) requests.push(encodedCancelRequest);
     }
     if (this.#hasClientRequestedProgress) requests.push(PROGRESS_REQUEST);
     return requests;
@@ -109,7 +109,7 @@ export class RelayedWatches implements ResumableStreamState {
     const summary = summarizeWatchResponse(response);
     const { id, isCreated, isCanceled, headerRevision, eventCount } = summary;
     if (isCreated) {
-      const resumed = this.#resumingIds.shift();
+      const resumed = this.#idsOfWatchesBeingResumed.shift();
       if (resumed !== undefined) {
         if (!isCanceled) return null;
         // The new server refused to resume the watch, because the client has lost its permission.
@@ -155,8 +155,8 @@ function tryDecodeWatchRequest(request: Buffer): WatchRequest | null {
 }
 
 /** Returns the request with which another server continues a watch. */
-function encodeResumeRequest(id: WatchId, { createRequest, resumeRevision }: RelayedWatch): Buffer {
-  const cursor = new MessageCursor(createRequest);
+function encodeResumeRequest(id: WatchId, { encodedCreateRequest, resumeRevision }: RelayedWatch): Buffer {
+  const cursor = new MessageCursor(encodedCreateRequest);
   cursor.seekToTag(bytesTag(WATCH_REQUEST_FIELDS.create_request));
   // Appended fields override the original ones, because protobuf uses a field's last occurrence.
   const changes = encodeMessage([
@@ -223,7 +223,7 @@ function summarizeWatchResponse(response: Buffer): WatchResponseSummary {
   let [events, lastRevision, eventsOfLast] = [0, 0, 0];
   const cursor = new MessageCursor(response);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(HEADER_FIELD)) revision = decodeRevisionField(cursor.readMessage());
+    if (tag === bytesTag(RESPONSE_HEADER_FIELD)) revision = decodeRevisionField(cursor.readMessage());
     else if (tag === integerTag(WATCH_RESPONSE_FIELDS.watch_id)) id = cursor.readNumberOrBigInt();
     else if (tag === integerTag(WATCH_RESPONSE_FIELDS.created)) isCreated = cursor.readInteger() !== 0;
     else if (tag === integerTag(WATCH_RESPONSE_FIELDS.canceled)) isCanceled = cursor.readInteger() !== 0;

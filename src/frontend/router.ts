@@ -6,13 +6,13 @@
  * once however often it is sent. If the last attempt has no answer, the reply is UNKNOWN_OUTCOME.
  */
 import { RaftKvError } from "../base/errors.ts";
-import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
+import { callTimeLimitFromNow, deadlineIn, type CallTimeLimit } from "../base/deadline.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { ServerCall } from "../net/grpc/server/server-call.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
-import { CallIdAllocator, formatCallIds, ROUTED_CALL_HEADER } from "../routing/call-ids.ts";
-import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
+import { RetryIdAllocator, formatCallIds, FORWARDED_RETRY_IDS_HEADER } from "../routing/call-ids.ts";
+import { validateRequestId } from "../engine/kv/commands/write-ids.ts";
 import {
   checkPut,
   checkPutManyAndCountBytes,
@@ -52,7 +52,7 @@ import { DelayedCalls, shouldRetryRateLimited, type RateLimitedCall } from "./de
 import { SerializableReadBalancer } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
-import { hasDelayHeader } from "../api/limits/delay-notice.ts";
+import { hasDelayedByRateLimitHeader } from "../api/limits/delay-notice.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 
 export interface RouterLimits extends KeyValueSizeLimits {
@@ -87,7 +87,7 @@ export function isWrite(kind: ForwardedCallKind): boolean {
 const LOGIN_TIMEOUT_MS = 60_000;
 
 /** The outcome when the client has cancelled. It counts as answered, so that the frontend does not assume a failed leader. */
-const CLIENT_CANCELLED: AttemptOutcome = { kind: "answered", reply: {} };
+const OUTCOME_WHEN_CLIENT_CANCELS: AttemptOutcome = { kind: "answered", reply: {} };
 
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection"> &
   RateLimitedCall;
@@ -96,26 +96,26 @@ type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "heade
  * The flow-control window of a connection that is opened for one large response. It limits how much of that response
  * the frontend buffers.
  */
-export const LARGE_RESPONSE_WINDOW_BYTES = 1024 * 1024;
+export const LARGE_RESPONSE_HTTP2_WINDOW_BYTES = 1024 * 1024;
 /**
  * A large read gets its own connection to the member (answer-relay.ts). If no data arrives on that connection for this
  * long, the frontend sends a PING, and waits equally long for the reply.
  */
-const LARGE_RESPONSE_KEEPALIVE_MS = 2000;
+const LARGE_RESPONSE_PING_AFTER_IDLE_MS = 2000;
 
-const DEDICATED_CONNECTION_OPTIONS = {
+const LARGE_RESPONSE_CONNECTION_OPTIONS = {
   maxMessageBytes: Infinity,
-  silenceMs: LARGE_RESPONSE_KEEPALIVE_MS,
-  streamWindowBytes: LARGE_RESPONSE_WINDOW_BYTES,
+  silenceMs: LARGE_RESPONSE_PING_AFTER_IDLE_MS,
+  streamWindowBytes: LARGE_RESPONSE_HTTP2_WINDOW_BYTES,
 };
 
 /** Decides whether a member's response is buffered or streamed, and whether it uses a dedicated connection. */
-export interface BufferingPolicy {
+export interface ResponseTransferPolicy {
   readonly shouldBuffer: ShouldBuffer;
   readonly usesDedicatedConnection: boolean;
 }
 
-export const BUFFER_WHOLE_RESPONSE: BufferingPolicy = {
+export const BUFFER_WHOLE_RESPONSE: ResponseTransferPolicy = {
   shouldBuffer: () => true,
   usesDedicatedConnection: false,
 };
@@ -126,7 +126,7 @@ export type ForwardedCallReply = ReplyFromFrontend & { readonly arriving?: Strea
 interface CallToRoute {
   /** The approximate memory used by the call's keys and values. */
   readonly payloadBytes: number;
-  readonly run: (cluster: ClusterConnection, budget: CallBudget) => Promise<CallResult>;
+  readonly run: (cluster: ClusterConnection, budget: CallTimeLimit) => Promise<CallResult>;
 }
 
 interface NativeCallContext {
@@ -181,10 +181,10 @@ async function getWithinMemoryBudget(
 export class Router {
   readonly authenticator: Authenticator;
   readonly #options: RouterOptions;
-  readonly #callIdAllocator = new CallIdAllocator(newRouterId());
+  readonly #callIdAllocator = new RetryIdAllocator(newRouterId());
   readonly #serializableReadBalancer = new SerializableReadBalancer();
   readonly #callsDelayedByRateLimit: DelayedCalls;
-  #inFlightCount = 0;
+  #inFlightCallCount = 0;
   #inFlightBytes = 0;
   #noLeaderFailureCount = 0;
 
@@ -253,7 +253,7 @@ export class Router {
     const { key, consistency } = message;
     try {
       parseKey(key, this.#options.limits);
-      parseRequestId(message);
+      validateRequestId(message);
     } catch (error) {
       if (error instanceof RaftKvError) return refusedReply(error);
       throw error;
@@ -280,7 +280,7 @@ export class Router {
     request: Buffer,
     caller: Caller,
     kind: ForwardedCallKind,
-    buffering: BufferingPolicy,
+    buffering: ResponseTransferPolicy,
   ): Promise<ForwardedCallReply> {
     const message = frameMessage(request);
     const attempts: StreamedResponse[] = [];
@@ -288,22 +288,22 @@ export class Router {
     // instead of the frontend's.
     const clientIds = kind === "write" ? caller.header(RETRY_IDS_HEADER) : null;
     caller.onCancelled = () => {
-      for (const { call } of attempts) call.cancel();
+      for (const { upstreamCall } of attempts) upstreamCall.cancel();
     };
     const sendWith =
       (metadata: Metadata): SendToServerFunction =>
       (client, timeoutMs, done) => {
-        if (caller.isOver) return done(CLIENT_CANCELLED);
+        if (caller.isOver) return done(OUTCOME_WHEN_CLIENT_CANCELS);
         const options = {
           timeoutMs,
-          metadata: this.#callsDelayedByRateLimit.withBacklogHeaderIfFull([
+          metadata: this.#callsDelayedByRateLimit.withHeaderIfTooManyDelayed([
             ...metadata,
             ...(clientIds === null ? [] : [[RETRY_IDS_HEADER, clientIds] as const]),
             ...this.authenticator.forwardingCredentialsOf(caller)(client.address),
           ]),
         };
         const own = buffering.usesDedicatedConnection
-          ? client.dialer.newClient(client.address, DEDICATED_CONNECTION_OPTIONS)
+          ? client.dialer.newClient(client.address, LARGE_RESPONSE_CONNECTION_OPTIONS)
           : null;
         const attempt = new StreamedResponse(
           own ?? client.grpc,
@@ -311,7 +311,7 @@ export class Router {
           options,
           buffering.shouldBuffer,
           (answer, end) => {
-            if (caller.isOver) done(CLIENT_CANCELLED);
+            if (caller.isOver) done(OUTCOME_WHEN_CLIENT_CANCELS);
             else if (answer instanceof StreamedResponse) done(streamingOutcome(answer));
             else done(forwardedCallOutcome(answer, end, isWrite(kind)));
           },
@@ -319,18 +319,18 @@ export class Router {
         if (own !== null) attempt.onEnded = () => own.close();
         attempt.onRateLimitDelay = () => this.#callsDelayedByRateLimit.add(caller, request.length);
         attempts.push(attempt);
-        attempt.call.send(message, true);
+        attempt.upstreamCall.send(message, true);
       };
     const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_TIMEOUT_MS : null);
     let reply: ForwardedCallReply = await this.#route(kind, request.length, callerMs, sendWith);
     while (this.#callsDelayedByRateLimit.remove(caller) && shouldRetryRateLimited(caller, reply)) {
       // Clear the list before retrying, so that finished attempts do not accumulate.
-      for (const { call } of attempts.splice(0)) if (!call.isOver) call.cancel();
+      for (const { upstreamCall } of attempts.splice(0)) if (!upstreamCall.isOver) upstreamCall.cancel();
       reply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
     }
     // Cancel abandoned attempts, whose responses would never be read.
     for (const attempt of attempts)
-      if (attempt !== reply.arriving && !attempt.call.isOver) attempt.call.cancel();
+      if (attempt !== reply.arriving && !attempt.upstreamCall.isOver) attempt.upstreamCall.cancel();
     return reply;
   }
 
@@ -359,9 +359,10 @@ export class Router {
         request,
         timeoutMs,
         settle,
-        delayed.withBacklogHeaderIfFull(credentials(client.address)),
+        delayed.withHeaderIfTooManyDelayed(credentials(client.address)),
         (headers) => {
-          if (caller instanceof ServerCall && hasDelayHeader(headers)) delayed.add(caller, payloadBytes);
+          if (caller instanceof ServerCall && hasDelayedByRateLimitHeader(headers))
+            delayed.add(caller, payloadBytes);
         },
       );
     };
@@ -378,7 +379,7 @@ export class Router {
     if (kind === "writeWithoutIds") return this.#write(bytes, callerMs, () => sendWith([]));
     return this.#write(bytes, callerMs, ({ routerId, routerCall, routerPending }) => {
       return sendWith([
-        [ROUTED_CALL_HEADER, formatCallIds({ routerId, routerCall, pending: routerPending })],
+        [FORWARDED_RETRY_IDS_HEADER, formatCallIds({ routerId, routerCall, pending: routerPending })],
       ]);
     });
   }
@@ -446,21 +447,21 @@ export class Router {
     { payloadBytes, run }: CallToRoute,
   ): Promise<ReplyFromFrontend> {
     const { currentCluster, limits, requestTimeoutMs } = this.#options;
-    const isFull = this.#inFlightCount > 0 && this.#inFlightBytes + payloadBytes > limits.maxPendingBytes;
-    if (isFull || this.#inFlightCount >= MAX_IN_FLIGHT_CALLS) {
+    const isFull = this.#inFlightCallCount > 0 && this.#inFlightBytes + payloadBytes > limits.maxPendingBytes;
+    if (isFull || this.#inFlightCallCount >= MAX_IN_FLIGHT_CALLS) {
       return failedReply("OVERLOADED", "the frontend is overloaded: nothing was done, try again later");
     }
-    this.#inFlightCount += 1;
+    this.#inFlightCallCount += 1;
     this.#inFlightBytes += payloadBytes;
     try {
-      const budget = budgetFromNow(callerMs, requestTimeoutMs);
+      const budget = callTimeLimitFromNow(callerMs, requestTimeoutMs);
       const cluster = currentCluster.connection ?? (await currentCluster.waitForConnection(budget.deadline));
       if (cluster === null) return currentCluster.noClusterReply(budget.timeoutMs);
       const result = await run(cluster, budget);
       if (result.kind === "unserved" && result.isUnsent === true) this.#noLeaderFailureCount += 1;
       return result.kind === "answered" ? result.reply : errorReplyForUnservedCall(result);
     } finally {
-      this.#inFlightCount -= 1;
+      this.#inFlightCallCount -= 1;
       this.#inFlightBytes -= payloadBytes;
     }
   }

@@ -18,7 +18,7 @@ export interface SeedServer {
 
 const STATUS_TIMEOUT_MS = 1000;
 /** The pause between two rounds of polling the seeds. */
-const POLL_INTERVAL_MS = 100;
+const SEED_POLL_INTERVAL_MS = 100;
 
 /** Returns the addresses of the seeds that have a server id. These addresses override the ones in the cluster's configuration. */
 export function seedAddresses(seeds: readonly SeedServer[]): AddressOverrides {
@@ -37,11 +37,11 @@ export async function findCluster(
 ): Promise<Cluster | null> {
   let reason = "";
   while (!signal.aborted) {
-    const found = await askSeeds(dialer, seeds, STATUS_TIMEOUT_MS);
+    const found = await discoverClusterFromSeeds(dialer, seeds, STATUS_TIMEOUT_MS);
     if (!(found instanceof RaftKvError)) return found;
     if (found.message !== reason) logger.warn("no cluster found yet", { reason: found.message });
     reason = found.message;
-    await Bun.sleep(POLL_INTERVAL_MS);
+    await Bun.sleep(SEED_POLL_INTERVAL_MS);
   }
   return null;
 }
@@ -50,7 +50,7 @@ export async function findCluster(
  * Queries each seed once. On success, resolves to the cluster, with the member list of the most up-to-date server. On
  * failure, resolves to an error, whose code is "unavailable" if no server responds.
  */
-export async function askSeeds(
+export async function discoverClusterFromSeeds(
   dialer: Dialer,
   seeds: readonly SeedServer[],
   timeoutMs: number,

@@ -1,7 +1,7 @@
 import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import { frameMessage, sendMessage } from "../net/grpc/message.ts";
-import type { Method } from "../net/grpc/server/server-call.ts";
-import { streamingMethod } from "../net/grpc/server/streaming-method.ts";
+import type { GrpcMethodImplementation } from "../net/grpc/server/server-call.ts";
+import { createStreamingMethod } from "../net/grpc/server/streaming-method.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
@@ -22,8 +22,8 @@ export function relayStream(
   leaders: LeaderStreamRelay,
   path: string,
   begin: () => ResumableStreamState,
-): Method {
-  return streamingMethod(async (stream) => {
+): GrpcMethodImplementation {
+  return createStreamingMethod(async (stream) => {
     const relayed = begin();
     let server: ClientStream | null = null;
     let hasServer = Promise.withResolvers<void>();

@@ -6,7 +6,7 @@ import type {
 } from "../net/grpc/client/client-call.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
 import type { HeaderField } from "../net/grpc/http2/hpack/header-table.ts";
-import { hasDelayHeader } from "../api/limits/delay-notice.ts";
+import { hasDelayedByRateLimitHeader } from "../api/limits/delay-notice.ts";
 import { LENGTH_PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
@@ -17,7 +17,7 @@ export type ShouldBuffer = (byteLength: number) => boolean;
 export type ResponseCallback = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
 
 /** How many bytes must arrive before choosing between buffering and streaming. They include etcd's ResponseHeader. */
-const PEEK_BYTES = 128;
+const RESPONSE_HEADER_PEEK_BYTES = 128;
 
 /**
  * A streamed response has no deadline. Instead, it fails if the server sends nothing for this long although flow
@@ -26,12 +26,12 @@ const PEEK_BYTES = 128;
 const STALL_TIMEOUT_MS = 10_000;
 const RESPONSE_STALLED_ERROR = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
-const STREAMING_STARTED: CallEnd = { error: null, isUnprocessed: false };
-const MESSAGE_LENGTH_ERROR = new GrpcError(STATUS.internal, "the answer is not one message");
+const CALL_END_WITHOUT_ERROR: CallEnd = { error: null, isUnprocessed: false };
+const NOT_EXACTLY_ONE_MESSAGE_ERROR = new GrpcError(STATUS.internal, "the answer is not one message");
 
 /** A unary call whose response is either buffered whole or streamed in chunks. `ShouldBuffer` chooses by the response's size. */
 export class StreamedResponse implements ResponseHandler {
-  readonly call: ClientCall;
+  readonly upstreamCall: ClientCall;
   /** Called when the call has ended for any reason. */
   onEnded: (() => void) | null = null;
   /** Called when a rate limit at the member starts to delay the call. */
@@ -43,7 +43,7 @@ export class StreamedResponse implements ResponseHandler {
   #state: "beginning" | "gathering" | "passing" = "beginning";
   #chunks: Buffer[] = [];
   #receivedBytes = 0;
-  #callEnd: CallEnd | null = null;
+  #callOutcome: CallEnd | null = null;
   #wakeReader: (() => void) | null = null;
 
   constructor(
@@ -55,12 +55,12 @@ export class StreamedResponse implements ResponseHandler {
   ) {
     this.#shouldBuffer = takesWhole;
     this.#onResponse = done;
-    this.call = client.call(path, options, this);
+    this.upstreamCall = client.call(path, options, this);
   }
 
   /** The first bytes of the message. Read this before iterating over `chunks()`, which consumes them. */
   get leadingBytes(): Buffer {
-    return Buffer.concat(this.#chunks, PEEK_BYTES);
+    return Buffer.concat(this.#chunks, RESPONSE_HEADER_PEEK_BYTES);
   }
 
   /**
@@ -70,51 +70,54 @@ export class StreamedResponse implements ResponseHandler {
   async *chunks(): AsyncGenerator<Buffer> {
     for (;;) {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
-      if (this.#callEnd !== null) break;
-      this.call.replenishWindow();
-      const timer = setTimeout(() => this.call.fail(RESPONSE_STALLED_ERROR), STALL_TIMEOUT_MS);
+      if (this.#callOutcome !== null) break;
+      this.upstreamCall.replenishWindow();
+      const timer = setTimeout(() => this.upstreamCall.fail(RESPONSE_STALLED_ERROR), STALL_TIMEOUT_MS);
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
       clearTimeout(timer);
     }
     if (this.#receivedBytes !== LENGTH_PREFIX_BYTES + this.totalMessageBytes)
-      throw this.#callEnd.error ?? MESSAGE_LENGTH_ERROR;
+      throw this.#callOutcome.error ?? NOT_EXACTLY_ONE_MESSAGE_ERROR;
   }
 
   began(headers: readonly HeaderField[]): void {
-    if (hasDelayHeader(headers)) this.onRateLimitDelay?.();
+    if (hasDelayedByRateLimitHeader(headers)) this.onRateLimitDelay?.();
   }
 
   bytes(bytes: Buffer): void {
     this.#chunks.push(bytes);
     this.#receivedBytes += bytes.length;
-    if (this.#state === "beginning" && this.#receivedBytes >= LENGTH_PREFIX_BYTES + PEEK_BYTES)
-      this.#chooseBuffering();
+    if (
+      this.#state === "beginning" &&
+      this.#receivedBytes >= LENGTH_PREFIX_BYTES + RESPONSE_HEADER_PEEK_BYTES
+    )
+      this.#startBufferingOrStreaming();
     if (this.#state === "passing") this.#wakeReader?.();
-    else this.call.replenishWindow();
+    else this.upstreamCall.replenishWindow();
   }
 
   onCallEnded(end: CallEnd): void {
-    this.#callEnd = end;
+    this.#callOutcome = end;
     this.onEnded?.();
     if (this.#state === "passing") return this.#wakeReader?.();
     if (end.error !== null) return this.#onResponse(null, end);
     if (this.#state === "beginning" && this.#receivedBytes >= LENGTH_PREFIX_BYTES) this.#readLengthPrefix();
     if (this.#receivedBytes === LENGTH_PREFIX_BYTES + this.totalMessageBytes)
       this.#onResponse(concatChunks(this.#chunks.splice(0)), end);
-    else this.#onResponse(null, { ...end, error: MESSAGE_LENGTH_ERROR });
+    else this.#onResponse(null, { ...end, error: NOT_EXACTLY_ONE_MESSAGE_ERROR });
   }
 
   onMessage(): void {}
 
   onDrained(): void {}
 
-  #chooseBuffering(): void {
+  #startBufferingOrStreaming(): void {
     this.#readLengthPrefix();
     this.#state = this.#shouldBuffer(this.totalMessageBytes) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
     // Drop the deadline, because the duration of a streamed response depends on how fast the client reads.
-    this.call.dropDeadline();
-    this.#onResponse(this, STREAMING_STARTED);
+    this.upstreamCall.dropDeadline();
+    this.#onResponse(this, CALL_END_WITHOUT_ERROR);
   }
 
   #readLengthPrefix(): void {

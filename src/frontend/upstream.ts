@@ -17,7 +17,7 @@ const MIN_BYTES_NEEDING_RESERVATION = 64 * 1024;
 export class UpstreamStream extends ClientStream {
   readonly #downstream: ServerCall;
   /** The memory reservation for the message that is being received. */
-  #incomingReservation: MemoryReservation | null = null;
+  #memoryForIncomingMessage: MemoryReservation | null = null;
   readonly #reservationsByMessage = new Map<Buffer, MemoryReservation>();
 
   constructor(client: GrpcClient, path: string, options: GrpcCallOptions, downstream: ServerCall) {
@@ -35,22 +35,22 @@ export class UpstreamStream extends ClientStream {
 
   admits(byteLength: number): boolean {
     if (byteLength < MIN_BYTES_NEEDING_RESERVATION) return true;
-    this.#incomingReservation ??= this.#downstream.memory.reserveForProxiedMessage(byteLength, () =>
+    this.#memoryForIncomingMessage ??= this.#downstream.memory.reserveForProxiedMessage(byteLength, () =>
       this.call.openWindowForMessage(),
     );
-    return this.#incomingReservation.isGranted || this.#incomingReservation.isReleased;
+    return this.#memoryForIncomingMessage.isGranted || this.#memoryForIncomingMessage.isReleased;
   }
 
   override onMessage(message: Buffer): void {
-    if (this.#incomingReservation !== null)
-      this.#reservationsByMessage.set(message, this.#incomingReservation);
-    this.#incomingReservation = null;
+    if (this.#memoryForIncomingMessage !== null)
+      this.#reservationsByMessage.set(message, this.#memoryForIncomingMessage);
+    this.#memoryForIncomingMessage = null;
     super.onMessage(message);
   }
 
   /** Releases all memory reservations. Must be called after the call has ended. */
   releaseMemory(): void {
-    for (const claim of [this.#incomingReservation, ...this.#reservationsByMessage.values()])
+    for (const claim of [this.#memoryForIncomingMessage, ...this.#reservationsByMessage.values()])
       claim?.release();
   }
 }

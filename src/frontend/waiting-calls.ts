@@ -4,11 +4,11 @@
  */
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError } from "../net/grpc/status.ts";
-import { streamingMethod } from "../net/grpc/server/streaming-method.ts";
+import { createStreamingMethod } from "../net/grpc/server/streaming-method.ts";
 import { NO_LEASE } from "../engine/kv/key-version.ts";
-import { HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
+import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { DEFAULT_LOCK_TTL_SECONDS } from "../api/etcd/locks/queue.ts";
@@ -22,7 +22,7 @@ export type LeaseGrantSender = (request: Buffer, call: ServerCall) => Promise<Bu
 /** How long to wait for a leader that can remove a cancelled client from the lock queue. */
 const LEAVE_LOCK_QUEUE_TIMEOUT_MS = 60_000;
 /** The tag of the payload field, which follows the header in Lock, Campaign and Observe responses. */
-const RESPONSE_PAYLOAD_TAG = bytesTag(HEADER_FIELD + 1);
+const RESPONSE_PAYLOAD_TAG = bytesTag(RESPONSE_HEADER_FIELD + 1);
 
 /** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
 const decodeLeaseId = fieldDecoder("LockRequest", "lease");
@@ -35,7 +35,7 @@ export function relayLockOrCampaign(
   leaders: LeaderStreamRelay,
   path: string,
   grant: LeaseGrantSender,
-): Method {
+): GrpcMethodImplementation {
   return relayBlockingCall(leaders, path, async (request, call) => {
     if (decodeWithinLimits(request, decodeLeaseId) !== NO_LEASE) return request;
     const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: DEFAULT_LOCK_TTL_SECONDS }), call);
@@ -54,8 +54,8 @@ export function relayBlockingCall(
   leaders: LeaderStreamRelay,
   path: string,
   prepare?: (request: Buffer, call: ServerCall) => Promise<Buffer>,
-): Method {
-  return streamingMethod(async (stream) => {
+): GrpcMethodImplementation {
+  return createStreamingMethod(async (stream) => {
     for await (const message of stream) {
       const request = frameMessage((await prepare?.(message, stream.call)) ?? message);
       let last: Buffer | null = null;

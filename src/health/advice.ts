@@ -47,7 +47,7 @@ export function canVote({ voter, server }: MemberStatus): boolean {
 }
 
 /** Returns how many more voters the cluster can lose. The result is negative if the quorum is already lost. */
-export function votersAboveQuorum(members: readonly MemberStatus[]): number {
+export function countVotersAboveQuorum(members: readonly MemberStatus[]): number {
   const voters = members.filter(({ voter }) => voter);
   return voters.filter(canVote).length - majority(voters.length);
 }
@@ -63,7 +63,7 @@ export function unreachableMemberText(situation: AdviceContext, member: MemberSt
   const isUnstarted = mostUpToDateStatus(members)?.unstarted.some((each) => each.id === id);
   if (!isUnstarted && member.failure && hasDnsTlsOrAddressFault(member))
     return `cannot be reached at ${address}, but may be running: ${connectFailureAdvice(member.failure, address)}`;
-  const replacement = replacementAdvice(situation, member);
+  const replacement = adviceOnReplacingMemberFiles(situation, member);
   if (otherServer) {
     const ifLost =
       replacement === null ? "" : ` If its own files are lost, move those away, and ${replacement}`;
@@ -82,7 +82,7 @@ export function unreachableMemberText(situation: AdviceContext, member: MemberSt
  * Returns advice on replacing a stopped member's files, as a clause that ends a sentence. Returns null if the other
  * voters lack a quorum.
  */
-export function replacementAdvice(
+export function adviceOnReplacingMemberFiles(
   { members, connectionFlags }: AdviceContext,
   member: MemberStatus,
 ): string | null {
@@ -227,7 +227,7 @@ export function salvageAdvice(stateFile: string): string {
 /** Returns advice on replacing a member whose files must not be used again. */
 export function discardFilesAdvice(situation: AdviceContext, id: number): string {
   const member = situation.members.find((each) => each.id === id);
-  const replacement = member === undefined ? null : replacementAdvice(situation, member);
+  const replacement = member === undefined ? null : adviceOnReplacingMemberFiles(situation, member);
   if (replacement === null) return "It can be replaced only while a majority runs without it.";
   const setsAside = member?.supervised && situation.members.every((each) => each.id === id || canVote(each));
   return `When it has stopped, ${setsAside ? "" : "move its files away, and "}${replacement}`;
@@ -237,7 +237,11 @@ export function discardFilesAdvice(situation: AdviceContext, id: number): string
  * Returns advice for a cluster that started empty, although the archive `name` holds the keys of the previous cluster.
  * `history` is the previous cluster's id in the archive.
  */
-export function emptiedClusterAdvice(name: string, history: string, flags: SuggestedConnectionFlags): string {
+export function adviceForClusterThatStartedEmpty(
+  name: string,
+  history: string,
+  flags: SuggestedConnectionFlags,
+): string {
   const location = archiveLocationFromName(name);
   const source = ["--from-cluster", history, ...REVISION_BUMP_FLAGS];
   return (

@@ -6,7 +6,7 @@ import {
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { MIN_VERSION_FOR_LINEAGE } from "../engine/kv/cluster-version.ts";
 import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
-import { emptiedClusterAdvice } from "./advice.ts";
+import { adviceForClusterThatStartedEmpty } from "./advice.ts";
 import { isAgentSilent } from "./archive-choice.ts";
 
 /**
@@ -24,7 +24,7 @@ type ArchiveWarning = readonly [
 /** Merges the members' views into one status per archive, preferring members that have a leader and recent reports. */
 export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
   const servers = members.flatMap(({ server }) => server ?? []);
-  const reports = matchingOrAll(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
+  const reports = filterUnlessNoneMatch(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
   );
@@ -35,8 +35,8 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
   // last, and `raftkv check` should not fail in the middle of a rolling upgrade.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= MIN_VERSION_FOR_LINEAGE);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
-    const withAgent = matchingOrAll(all, (each) => !isAgentSilent(each));
-    const withExactLag = matchingOrAll(withAgent, ({ mayLagMore }) => !mayLagMore);
+    const withAgent = filterUnlessNoneMatch(all, (each) => !isAgentSilent(each));
+    const withExactLag = filterUnlessNoneMatch(withAgent, ({ mayLagMore }) => !mayLagMore);
     // Members of release 0.5 do not report an archive's gaps (periods that cannot be restored), so take the gaps from
     // any member that does.
     const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
@@ -90,7 +90,7 @@ export function archiveWarnings(
   if (archive.lostHistory)
     warnings.push([
       "clusterEmptied",
-      `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedClusterAdvice(name, archive.lostHistory, flags)}`,
+      `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${adviceForClusterThatStartedEmpty(name, archive.lostHistory, flags)}`,
     ]);
   // If the archive holds backups of several clusters, `archive.choice` advises moving the old backups away. They may be
   // the only usable ones, so show this advice only after the current cluster's backup has passed a test restore.
@@ -141,7 +141,7 @@ function legacyArchiveStatus(lagMs: number): ArchiveStatus {
   return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
 }
 
-function matchingOrAll<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
+function filterUnlessNoneMatch<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
   return all.some(isBetter) ? all.filter(isBetter) : all;
 }
 

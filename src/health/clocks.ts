@@ -1,5 +1,5 @@
 /** Compares the clocks of the members with each other, and with that of the caller. */
-import { CLOCK_SKEW_TOLERANCE_MS, isImpossibleTime } from "../engine/kv/history/time-search.ts";
+import { CLOCK_SKEW_TOLERANCE_MS, isInFutureOrImplausiblyOld } from "../engine/kv/history/time-search.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 
 /**
@@ -15,13 +15,13 @@ export function clockWarnings(
   const times = servers.flatMap((server) => server.timeOfDayMs ?? []).toSorted((a, b) => a - b);
   // Compare only with members whose clocks agree with this machine's. A member whose clock disagrees gets its own
   // warning.
-  const credible = times.filter((timeMs) => !exceedsClockTolerance(timeMs, callerMs ?? timeMs));
+  const credible = times.filter((timeMs) => !differByMoreThanAllowedSkew(timeMs, callerMs ?? timeMs));
   const [other, otherMs] =
-    callerMs !== null && exceedsClockTolerance(timeOfDayMs, callerMs)
+    callerMs !== null && differByMoreThanAllowedSkew(timeOfDayMs, callerMs)
       ? ["this machine", callerMs]
       : ["another member", credible[(credible.length - 1) >> 1] ?? timeOfDayMs];
-  if (!exceedsClockTolerance(timeOfDayMs, otherMs)) {
-    const hasLostTime = isImpossibleTime(timeOfDayMs, Number.MAX_SAFE_INTEGER);
+  if (!differByMoreThanAllowedSkew(timeOfDayMs, otherMs)) {
+    const hasLostTime = isInFutureOrImplausiblyOld(timeOfDayMs, Number.MAX_SAFE_INTEGER);
     return hasLostTime ? [`has the time ${new Date(timeOfDayMs).toJSON()}. Set its clock.`] : [];
   }
   return [
@@ -30,6 +30,6 @@ export function clockWarnings(
   ];
 }
 
-function exceedsClockTolerance(aMs: number, bMs: number): boolean {
+function differByMoreThanAllowedSkew(aMs: number, bMs: number): boolean {
   return Math.abs(aMs - bMs) > CLOCK_SKEW_TOLERANCE_MS;
 }

@@ -22,7 +22,7 @@ const RETRY_DELAY_MS = 100;
  * Members hash their state at a future log index: the highest applied index plus one of these offsets. If a member has
  * passed that index before the request arrives, the next offset is tried.
  */
-const OFFSETS_AHEAD_OF_APPLIED_INDEX: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
+const LOG_INDEX_OFFSETS_TO_HASH_AT: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
 export interface MemberDataHash {
   readonly hash: number;
@@ -103,7 +103,7 @@ async function compareMemberDataOnce(
   judge(hashes, `its keys at revision ${revision}`, "the members have compacted different revisions");
   const { rest } = calls;
   if (rest !== undefined) {
-    for (const lead of OFFSETS_AHEAD_OF_APPLIED_INDEX) {
+    for (const lead of LOG_INDEX_OFFSETS_TO_HASH_AT) {
       const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
       hashes = await ask("hashing its state", (id) => rest.hashAt(id, index));
       if (areHashesComparable(hashes)) break;

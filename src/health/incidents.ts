@@ -8,7 +8,7 @@ import type { ServerStatus } from "../../proto/raft.ts";
 /** This many crashes in a day cause a warning. Fewer may be just a power cut and a reboot. */
 const MIN_CRASHES_FOR_WARNING = 3;
 /** The crash warning ends once a member has been up for this long. */
-const CRASH_WARNING_MAX_UPTIME_MS = 3_600_000;
+const UPTIME_TO_CLEAR_CRASH_WARNING_MS = 3_600_000;
 
 const DATA_LOSS_NOTES: Readonly<Record<string, string>> = {
   replacedCluster:
@@ -96,7 +96,7 @@ function backupCommandForSetAsideDir({ id }: ServerStatus, path: string): string
 }
 
 function isCrashLooping({ vitals, uptimeMs = 0 }: ServerStatus): boolean {
-  return (vitals?.crashes ?? 0) >= MIN_CRASHES_FOR_WARNING && uptimeMs < CRASH_WARNING_MAX_UPTIME_MS;
+  return (vitals?.crashes ?? 0) >= MIN_CRASHES_FOR_WARNING && uptimeMs < UPTIME_TO_CLEAR_CRASH_WARNING_MS;
 }
 
 function crashText({ vitals }: ServerStatus, flags: SuggestedConnectionFlags): string {

@@ -15,7 +15,7 @@ import { compareDataAcrossMembers, type MemberDataHash, type DataComparisonRpcs 
 import { RPC } from "../net/methods.ts";
 
 /** Metadata that makes HashKV hash the in-memory key index. That reads no values, and does not depend on compactions. */
-export const KEY_INDEX_HASH_HEADER = "raftkv-index-hash";
+export const HEADER_REQUESTING_KEY_INDEX_HASH = "raftkv-index-hash";
 /**
  * Metadata that makes HashKV hash the non-key state, such as users and leases. The revision fields of the request and
  * the response then carry Raft log indexes.
@@ -28,14 +28,14 @@ const HASH_TIMEOUT_MS = 100_000;
 export const MEMBER_COMPARISON_TIMEOUT_MS = 120_000;
 
 interface MemberClient {
-  readonly rpc: RpcClient<"KeyValueStore">;
+  readonly rpcClient: RpcClient<"KeyValueStore">;
   /** Caps a call's timeout at the time remaining until the comparison's deadline. */
-  readonly capTimeoutMs: (timeoutMs: number) => number;
+  readonly limitTimeoutToDeadline: (timeoutMs: number) => number;
 }
 
 export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
 
-/** Returns whether the member's release supports the CompareMembers RPC and KEY_INDEX_HASH_HEADER. */
+/** Returns whether the member's release supports the CompareMembers RPC and HEADER_REQUESTING_KEY_INDEX_HASH. */
 export function supportsCompareMembers({ server }: ComparedMember): boolean {
   return (server?.supportedVersion ?? 0) >= MIN_VERSION_FOR_LINEAGE;
 }
@@ -54,8 +54,8 @@ export async function dialAndCompareMembers(
   const endMs = clock.nowMs() + timeoutMs;
   const within = (ms: number): number => Math.max(1, Math.min(ms, Math.ceil(endMs - clock.nowMs())));
   const at = (id: number): MemberClient => ({
-    rpc: requireDefined(clients.get(id), "a member has a client"),
-    capTimeoutMs: within,
+    rpcClient: requireDefined(clients.get(id), "a member has a client"),
+    limitTimeoutToDeadline: within,
   });
   const rest: DataComparisonRpcs["rest"] = {
     appliedIndex: async (id) => Number((await fetchStatus(at(id))).raftAppliedIndex),
@@ -69,7 +69,7 @@ export async function dialAndCompareMembers(
       [...clients.keys()],
       {
         readLinearizableRevision: (id) => readLinearizableRevision(at(id)),
-        hashKeysAt: (id, revision) => fetchKeyHash(at(id), revision, usesIndex),
+        hashKeysAt: (id, revision) => fetchKeyspaceHash(at(id), revision, usesIndex),
         ...(hasRest && { rest }),
       },
       clock,
@@ -82,10 +82,10 @@ export async function dialAndCompareMembers(
 
 async function readLinearizableRevision(client: MemberClient): Promise<number> {
   // Use Get from RaftKV's own API, because learners refuse etcd's linearizable Range.
-  const { code, error } = await client.rpc.call(
+  const { code, error } = await client.rpcClient.call(
     "Get",
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
-    client.capTimeoutMs(READ_TIMEOUT_MS),
+    client.limitTimeoutToDeadline(READ_TIMEOUT_MS),
   );
   // FAILED_PRECONDITION also counts as success. A member of a standby cluster refuses the read with that code, but it
   // first catches up with its leader, which is all that the read is for.
@@ -93,7 +93,7 @@ async function readLinearizableRevision(client: MemberClient): Promise<number> {
   return Number((await fetchStatus(client)).header?.revision ?? 0);
 }
 
-async function fetchKeyHash(
+async function fetchKeyspaceHash(
   client: MemberClient,
   revision: number,
   usesIndex: boolean,
@@ -104,7 +104,7 @@ async function fetchKeyHash(
     "HashKV",
     request,
     HASH_TIMEOUT_MS,
-    usesIndex ? [[KEY_INDEX_HASH_HEADER, "1"]] : [],
+    usesIndex ? [[HEADER_REQUESTING_KEY_INDEX_HASH, "1"]] : [],
   );
   const fields = messageDecoder("HashKVResponse")(answer);
   return { hash: fields.hash, compactedRevisionOrLogIndex: usesIndex ? 0 : Number(fields.compact_revision) };
@@ -126,7 +126,7 @@ function fetchStatus(client: MemberClient): Promise<EtcdMessages["StatusResponse
 }
 
 function callMaintenance(
-  { rpc: { grpc, address }, capTimeoutMs }: MemberClient,
+  { rpcClient: { grpc, address }, limitTimeoutToDeadline }: MemberClient,
   method: keyof typeof RPC.Maintenance,
   request: Buffer,
   timeoutMs: number,
@@ -138,7 +138,7 @@ function callMaintenance(
       grpc,
       path,
       frameMessage(request),
-      { timeoutMs: capTimeoutMs(timeoutMs), metadata },
+      { timeoutMs: limitTimeoutToDeadline(timeoutMs), metadata },
       (answer, { error }) => {
         if (answer === null) reject(new RaftKvError("unavailable", `${address}: ${error?.message}`));
         else resolve(new MessageCursor(Buffer.from(answer)));

@@ -15,7 +15,7 @@ import {
   discardFilesAdvice,
   mostUpToDateStatus,
   lostQuorumAdvice,
-  votersAboveQuorum,
+  countVotersAboveQuorum,
   type AdviceContext,
 } from "./advice.ts";
 import {
@@ -280,7 +280,7 @@ export function isNotServing(problems: readonly Problem[]): boolean {
 }
 
 function noLeaderProblem(situation: AdviceContext, naming: MemberLabeler): Problem {
-  const spare = votersAboveQuorum(situation.members);
+  const spare = countVotersAboveQuorum(situation.members);
   if (spare >= 0) return NO_LEADER_PROBLEM;
   const slow = situation.members.find((member) => mayBeSlowLeader(member, situation));
   if (slow !== undefined) {
@@ -308,17 +308,17 @@ function mayBeSlowLeader(
 }
 
 /** The cluster found at one of the addresses given to a command. */
-export interface ClusterAtAddress extends Pick<ClusterStatus, "clusterId" | "members"> {
+export interface ClusterFoundAtAddress extends Pick<ClusterStatus, "clusterId" | "members"> {
   readonly address: string;
 }
 
 /** Returns the problem to report when two addresses serve different clusters. `flags` are the connection flags for `other`. */
-export function otherClusterProblem(
-  main: ClusterAtAddress,
-  other: ClusterAtAddress,
+export function clusterMismatchProblem(
+  main: ClusterFoundAtAddress,
+  other: ClusterFoundAtAddress,
   flags: SuggestedConnectionFlags,
 ): Problem {
-  const serves = ({ address, clusterId, members }: ClusterAtAddress): string =>
+  const serves = ({ address, clusterId, members }: ClusterFoundAtAddress): string =>
     `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${mostUpToDateStatus(members)?.keys ?? "unknown"})`;
   const save = raftkvCommandText(flags, "snapshot", "save", `${other.clusterId}.backup`);
   return problem(

@@ -16,7 +16,7 @@ const LAG_WARNING_MS = 5000;
 const LAG_MEASUREMENT_TTL_MS = 2000;
 
 /** The message for a standby in the phase "held" that has no stored reason. Agents of release 0.4 store none. */
-const DEFAULT_HALT_REASON =
+const HALT_REASON_IF_NONE_STORED =
   'the source has another history, so the standby keeps its data. To replace it, run "raftkv follow run --reload"';
 
 export interface StandbyProblem {
@@ -34,7 +34,7 @@ export function standbyLagMs({ notes, loads, timeMs }: StandbyState): number | n
 /** Returns why the standby has stopped following (phase "held") and what the operator can do, or null in any other phase. */
 export function replicationHaltReason(state: StandbyState): string | null {
   const phase = standbyPhaseOf(state);
-  return phase.name === "held" ? phase.reason || DEFAULT_HALT_REASON : null;
+  return phase.name === "held" ? phase.reason || HALT_REASON_IF_NONE_STORED : null;
 }
 
 export function formatLoadOnSource({ calls, bytes, snapshots, logEntries }: SourceCost): string {

@@ -29,7 +29,7 @@ const WARN_AT_FRACTION_OF_KEY_INDEX_LIMIT = 0.95;
 export function resourceWarnings(server: ServerStatus): readonly Warning[] {
   const { vitals } = server;
   if (!vitals) return diskWarnings(server);
-  return [...diskWarnings(server), ...limitWarnings(server, vitals), ...certificateWarnings(vitals)];
+  return [...diskWarnings(server), ...resourceLimitWarnings(server, vitals), ...certificateWarnings(vitals)];
 }
 
 function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: ServerStatus): readonly Warning[] {
@@ -59,7 +59,7 @@ function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: Serve
   return warnings;
 }
 
-function limitWarnings({ alarms = [], indexFull }: ServerStatus, vitals: Vitals): readonly Warning[] {
+function resourceLimitWarnings({ alarms = [], indexFull }: ServerStatus, vitals: Vitals): readonly Warning[] {
   return [
     ...nearLimitWarning(
       "quotaLow",

@@ -204,7 +204,7 @@ export class ClusterConnection {
   }
 
   #updateMembers(status: ServerStatus): void {
-    const changed = this.#members.updateAndReportWhatChanged(status);
+    const changed = this.#members.updateFromServerStatus(status);
     if (changed === "nothing") return;
     this.#clients.setServers(this.#members.serversToPoll);
     // Forget a leader that is no longer in the member list, although it keeps leading until its removal is committed.

@@ -9,7 +9,7 @@ import { failedReply, type ReplyFromFrontend } from "./frontend-reply.ts";
 
 const STATUS_TIMEOUT_MS = 500;
 /** How long an urgent health check waits for the leader: well below the 1 s timeout of a Kubernetes liveness probe. */
-const URGENT_HEALTH_CHECK_TIMEOUT_MS = 300;
+const MAX_LEADER_WAIT_FOR_PROBE_MS = 300;
 
 /** Holds the connection to the cluster that calls are routed to. Calls wait while the StartRaft RPC replaces the cluster. */
 export class CurrentCluster {
@@ -92,7 +92,7 @@ export class CurrentCluster {
     const asked = this.#fetchLeaderStatus().then((leader) =>
       leader === null ? [NO_LEADER_PROBLEM] : serverProblems(leader),
     );
-    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_HEALTH_CHECK_TIMEOUT_MS).then(() => [])]) : asked;
+    return isUrgent ? Promise.race([asked, Bun.sleep(MAX_LEADER_WAIT_FOR_PROBE_MS).then(() => [])]) : asked;
   }
 
   /** Fetches the leader's status, retrying once if leadership has moved. Resolves to null if no leader answers. */
@@ -110,7 +110,7 @@ export class CurrentCluster {
   }
 
   /** Asks the servers for the cluster's members. */
-  async refresh(): Promise<void> {
+  async refreshMemberList(): Promise<void> {
     await this.#connection?.pollMemberStatuses();
   }
 }

@@ -11,7 +11,7 @@ export type ReplyFromFrontend = Partial<WireReply> & {
 export const OK_REPLY: ReplyFromFrontend = { wrongLeader: false, code: "OK" };
 
 /** The codes that mean "no leader served the call". Clients of raft.proto expect wrongLeader=true with them. */
-const WRONG_LEADER_CODES: ReadonlySet<WireCode> = new Set([
+const CODES_REPORTED_AS_WRONG_LEADER: ReadonlySet<WireCode> = new Set([
   "NOT_LEADER",
   "UNKNOWN_OUTCOME",
   "UNAVAILABLE",
@@ -20,7 +20,7 @@ const WRONG_LEADER_CODES: ReadonlySet<WireCode> = new Set([
 
 /** Returns the reply to a read, a write or a membership change that failed. `error` is a one-line message for the user. */
 export function failedReply(code: WireCode, error: string): ReplyFromFrontend {
-  return { wrongLeader: WRONG_LEADER_CODES.has(code), error, code };
+  return { wrongLeader: CODES_REPORTED_AS_WRONG_LEADER.has(code), error, code };
 }
 
 /** Returns the reply to a call that was refused before it was sent to any server. */

@@ -42,7 +42,7 @@ export class KnownMembers {
    * Updates the member list from a server's status. Returns "cluster" if the member list changed, and "servers" if only
    * `serversToPoll` changed.
    */
-  updateAndReportWhatChanged({
+  updateFromServerStatus({
     role,
     term,
     members,
@@ -52,7 +52,8 @@ export class KnownMembers {
     const isLatest =
       term > this.#termOfLatestMemberList ||
       (term === this.#termOfLatestMemberList && configurationIndex >= this.#configurationIndex);
-    if (role === "leader" && isLatest) return this.#adoptLeaderView(members, term, configurationIndex);
+    if (role === "leader" && isLatest)
+      return this.#adoptMemberListFromLeader(members, term, configurationIndex);
     // Ignore the report if neither its term nor its configuration index is newer. A report with a later term counts
     // even with a lower index, because a new leader may have truncated a membership change.
     if (term <= this.#termOfLatestMemberList && configurationIndex <= this.#configurationIndex)
@@ -65,7 +66,7 @@ export class KnownMembers {
     return candidates.length === 0 ? "nothing" : "servers";
   }
 
-  #adoptLeaderView(
+  #adoptMemberListFromLeader(
     members: readonly Member[],
     term: Term,
     index: LogIndex,

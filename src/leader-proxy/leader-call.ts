@@ -8,7 +8,7 @@
  * leads. Server 2 gets the call with the remaining 4.4 s.
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import { remainingMs, type CallTimeLimit, type Deadline } from "../base/deadline.ts";
 import type { MemberRpcClient } from "./server-clients.ts";
 import { ATTEMPT_HAD_NO_EFFECT, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection, TermLeader } from "./cluster-connection.ts";
@@ -29,9 +29,10 @@ export interface LeaderCall {
   readonly isSafeToRetry: boolean;
 }
 
-export type CallResult = { readonly kind: "answered"; readonly reply: ReplyFromFrontend } | UnservedCall;
+export type CallResult =
+  { readonly kind: "answered"; readonly reply: ReplyFromFrontend } | CallNotServedByLeader;
 
-export interface UnservedCall {
+export interface CallNotServedByLeader {
   readonly kind: "unserved";
   /** Whether an attempt may have taken effect, or still may. */
   readonly mayHaveTakenEffect: boolean;
@@ -48,7 +49,7 @@ const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 export async function callLeader(
   cluster: ClusterConnection,
   call: LeaderCall,
-  budget: CallBudget,
+  budget: CallTimeLimit,
 ): Promise<CallResult> {
   const { deadline } = budget;
   let mayHaveTakenEffect = false;
@@ -74,13 +75,16 @@ export async function callLeader(
   return {
     kind: "unserved",
     mayHaveTakenEffect,
-    reason: describeUnservedCall(cluster, budget, reason),
+    reason: explainWhyNoLeaderServedCall(cluster, budget, reason),
     isUnsent: retries === 0 && !mayHaveTakenEffect,
   };
 }
 
 /** Returns the reply to a call that was not served. */
-export function errorReplyForUnservedCall({ mayHaveTakenEffect, reason }: UnservedCall): ReplyFromFrontend {
+export function errorReplyForUnservedCall({
+  mayHaveTakenEffect,
+  reason,
+}: CallNotServedByLeader): ReplyFromFrontend {
   return mayHaveTakenEffect
     ? failedReply(
         "UNKNOWN_OUTCOME",
@@ -123,9 +127,9 @@ function sendToLeaderOnce(
   });
 }
 
-function describeUnservedCall(
+function explainWhyNoLeaderServedCall(
   cluster: ClusterConnection,
-  { timeoutMs }: CallBudget,
+  { timeoutMs }: CallTimeLimit,
   reason: string | null,
 ): string {
   if (cluster.closed) return "the cluster was replaced or stopped";

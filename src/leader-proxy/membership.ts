@@ -5,7 +5,13 @@
  * that it has already made. An unknown outcome is reported to the caller, which can then check the member list.
  */
 import { RaftKvError } from "../base/errors.ts";
-import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
+import {
+  callTimeLimitFromNow,
+  deadlineIn,
+  remainingMs,
+  type CallTimeLimit,
+  type Deadline,
+} from "../base/deadline.ts";
 import { findMemberById } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import { encodeWtf8 } from "../base/text.ts";
@@ -22,10 +28,10 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 500;
 /** The longest wait, after a membership change or transfer, for this process to learn the new members and leader. */
 const MEMBER_REFRESH_TIMEOUT_MS = 1000;
-/** The pause between two attempts of `ensureVoter`. */
+/** The pause between two attempts of `addOrPromoteToVoter`. */
 const RETRY_DELAY_MS = 100;
 /**
- * How many refusals by the leader make `ensureVoter` give up adding a server. A refusal can be temporary, because
+ * How many refusals by the leader make `addOrPromoteToVoter` give up adding a server. A refusal can be temporary, because
  * another membership change may be in progress.
  */
 const MAX_REFUSED_ADD_ATTEMPTS = 3;
@@ -47,22 +53,19 @@ export class MembershipProxy {
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
   ): Promise<ReplyFromFrontend> {
-    return this.#sendMembershipChange(
-      sendFunctionForMembershipChange("AddMember", args, credentials),
-      callerMs,
-    );
+    return this.#sendMembershipChange(createMembershipChangeSender("AddMember", args, credentials), callerMs);
   }
 
   promote(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<ReplyFromFrontend> {
     return this.#sendMembershipChange(
-      sendFunctionForMembershipChange("PromoteMember", { arg: id }, credentials),
+      createMembershipChangeSender("PromoteMember", { arg: id }, credentials),
       callerMs,
     );
   }
 
   remove(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<ReplyFromFrontend> {
     return this.#sendMembershipChange(
-      sendFunctionForMembershipChange("RemoveMember", { arg: id }, credentials),
+      createMembershipChangeSender("RemoveMember", { arg: id }, credentials),
       callerMs,
     );
   }
@@ -97,7 +100,7 @@ export class MembershipProxy {
    * - "failedPrecondition" if the leader refuses;
    * - "unavailable" otherwise.
    */
-  ensureVoter(
+  addOrPromoteToVoter(
     id: MemberId,
     deadline: Deadline,
     credentials: CallCredentialsProvider = NO_CREDENTIALS,
@@ -126,8 +129,8 @@ export class MembershipProxy {
       if (member?.voter === true) return;
       const change =
         member === null
-          ? sendFunctionForMembershipChange("AddMember", { id, address: "", nonVoter: false }, credentials)
-          : sendFunctionForMembershipChange("PromoteMember", { arg: id }, credentials);
+          ? createMembershipChangeSender("AddMember", { id, address: "", nonVoter: false }, credentials)
+          : createMembershipChangeSender("PromoteMember", { arg: id }, credentials);
       const reply = await changeMembers(cluster, change, { timeoutMs: remainingMs(deadline), deadline });
       if (reply.code === "OK") return;
       // Count only rejected additions. A rejected promotion just means that the member is still catching up.
@@ -157,7 +160,7 @@ export class MembershipProxy {
     change: SendToServerFunction,
     callerMs: number | null,
   ): Promise<ReplyFromFrontend> {
-    const budget = budgetFromNow(callerMs, DEFAULT_TIMEOUT_MS);
+    const budget = callTimeLimitFromNow(callerMs, DEFAULT_TIMEOUT_MS);
     const cluster = await this.#currentCluster.waitForConnection(budget.deadline);
     return cluster === null
       ? this.#currentCluster.noClusterReply(budget.timeoutMs)
@@ -165,7 +168,7 @@ export class MembershipProxy {
   }
 }
 
-function sendFunctionForMembershipChange(
+function createMembershipChangeSender(
   method: "AddMember" | "PromoteMember" | "RemoveMember",
   args: AddMemberArgs | { readonly arg: MemberId },
   credentials: CallCredentialsProvider,
@@ -179,7 +182,7 @@ function sendFunctionForMembershipChange(
 async function changeMembers(
   cluster: ClusterConnection,
   change: SendToServerFunction,
-  budget: CallBudget,
+  budget: CallTimeLimit,
 ): Promise<ReplyFromFrontend> {
   const call = { send: change, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
   const result = await callLeader(cluster, call, budget);

@@ -5,7 +5,7 @@ import { DAY_MS } from "../base/time.ts";
 import type { CertificateExpiry, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
 import { WARN_SECONDS_BEFORE_CERT_EXPIRY } from "./certificate-warning.ts";
 
-const CHECK_INTERVAL_MS = 5000;
+const CERTIFICATE_CHECK_INTERVAL_MS = 5000;
 
 /** A listening port or a dialer whose TLS certificates are monitored for expiry. */
 interface TlsEndpoint {
@@ -42,7 +42,7 @@ export class CertificateExpiryMonitor {
     // garbage-collected.
     if (this.#tlsEndpoints.every(({ tls }) => tls === null)) return () => {};
     this.check();
-    const timer = setInterval(() => this.check(), CHECK_INTERVAL_MS).unref();
+    const timer = setInterval(() => this.check(), CERTIFICATE_CHECK_INTERVAL_MS).unref();
     return () => clearInterval(timer);
   }
 

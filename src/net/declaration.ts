@@ -1,7 +1,11 @@
 /** Types and helpers for the table of RPC methods in methods.ts. */
-import { KEYLESS_SPEC, type RequestSpec, type DecodedBySchemaMarker } from "./requests/request-format.ts";
+import {
+  KEYLESS_SPEC,
+  type RequestSpec,
+  type PlaceholderForGeneratedType,
+} from "./requests/request-format.ts";
 import type { MethodNames, RpcTypes } from "./wire/wire.ts";
-import type { Decoded } from "./wire/etcd-codec.ts";
+import type { DecodedProtobuf } from "./wire/etcd-codec.ts";
 import type { Services } from "../../proto/index.ts";
 
 /** The privilege class of a method. auth/call-rights.ts defines who may call each class. */
@@ -117,19 +121,21 @@ export function declareRpc<Request>(
 }
 
 /** Declares a method of etcd's API. Its handler checks permissions itself, to report errors in the same order as etcd. */
-export const etcdRpc: typeof declareRpc = (rights, format, frontend, json, traits) =>
+export const declareEtcdRpc: typeof declareRpc = (rights, format, frontend, json, traits) =>
   declareRpc(rights, format, frontend, json, { check: "inHandler", ...traits });
 
 export function declarePeerRpc(
   peer: NonNullable<MethodTraits["peer"]>,
   traits: MethodTraits = {},
-): MethodSpec<DecodedBySchemaMarker> {
+): MethodSpec<PlaceholderForGeneratedType> {
   return declareRpc("raft", KEYLESS_SPEC, null, [], { ...traits, peer });
 }
 
 type DeclaredMethods<Name, Rows> = {
   readonly [M in keyof Rows]: Rows[M] extends MethodSpec<infer Request>
-    ? MethodDeclaration<[Request] extends [DecodedBySchemaMarker] ? ProtobufRequestOf<Name, M> : Request>
+    ? MethodDeclaration<
+        [Request] extends [PlaceholderForGeneratedType] ? ProtobufRequestOf<Name, M> : Request
+      >
     : never;
 };
 
@@ -141,7 +147,7 @@ type ProtobufRequestOf<Name, M> = Name extends keyof Services
   ? Services[Name][M & keyof Services[Name]] extends RpcTypes<infer Request, unknown>
     ? Name extends `raft.${string}`
       ? Request
-      : Decoded<Request>
+      : DecodedProtobuf<Request>
     : never
   : Buffer;
 

@@ -6,7 +6,7 @@ import { OS_NETWORK } from "./dialing/os-network.ts";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ClientConnection } from "./grpc/client/connector.ts";
-import type { PeerUrls, UrlChosenForDial } from "./peer-urls.ts";
+import type { PeerUrlSelector, UrlChosenForDial } from "./peer-urls.ts";
 import type { IdleConnectionEndReason } from "./grpc/client/client-hold.ts";
 
 /**
@@ -20,27 +20,27 @@ export class Dialer {
   /** The client TLS settings, or null for plaintext. */
   readonly tls: ClientTls | null;
   /** The members' peer URLs, whose schemes decide on TLS. If null, `tls` applies to every address. */
-  readonly peerUrls: PeerUrls | null;
+  readonly urls: PeerUrlSelector | null;
   readonly credentials: CallCredentialsProvider;
   readonly network: Network;
   readonly #expectedMember: ClusterAndMemberId | null;
 
   constructor(
     tls: ClientTls | null,
-    urls: PeerUrls | null = null,
+    urls: PeerUrlSelector | null = null,
     credentials: CallCredentialsProvider = NO_CREDENTIALS,
     network: Network = OS_NETWORK,
     wanted: ClusterAndMemberId | null = null,
   ) {
     this.tls = tls;
-    this.peerUrls = urls;
+    this.urls = urls;
     this.credentials = credentials;
     this.network = network;
     this.#expectedMember = wanted;
   }
 
   withCredentials(credentials: CallCredentialsProvider): Dialer {
-    return new Dialer(this.tls, this.peerUrls, credentials, this.network, this.#expectedMember);
+    return new Dialer(this.tls, this.urls, credentials, this.network, this.#expectedMember);
   }
 
   /**
@@ -48,7 +48,7 @@ export class Dialer {
    * and replaces connections that stop responding.
    */
   withExpectedMember(member: ClusterAndMemberId): Dialer {
-    return new Dialer(this.tls, this.peerUrls, this.credentials, this.network, member);
+    return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
   }
 
   /**
@@ -59,7 +59,7 @@ export class Dialer {
   lastKnownIp(address: string, called: string = address): string | null {
     const { host } = splitAddress(called);
     if (this.network.resolver.needsNoLookup(host)) return host;
-    return this.network.peers.getByAddress(address)?.lastIp(called) ?? null;
+    return this.network.peers.getByAddress(address)?.lastVerifiedIpFor(called) ?? null;
   }
 
   /**
@@ -70,7 +70,7 @@ export class Dialer {
     const route = this.#routeForUrl(this.#chooseUrl(address));
     const peer = this.network.peers.getByAddress(address);
     const ip = route.connectionOpenedByPeer === null ? this.lastKnownIp(address, route.address) : "";
-    if (ip === null) return this.deferFailure(() => onEnd("failed"));
+    if (ip === null) return this.scheduleFailureCallback(() => onEnd("failed"));
     const release = (): void => {
       peer?.deadConnectionListeners.delete(ended);
       close();
@@ -88,7 +88,7 @@ export class Dialer {
    * Calls `fail` asynchronously, for an operation that has no IP address to connect to. Returns a function that cancels
    * the callback.
    */
-  deferFailure(fail: () => void): () => void {
+  scheduleFailureCallback(fail: () => void): () => void {
     const timer = this.network.clock.setTimer(0, fail);
     return () => timer.cancel();
   }
@@ -118,7 +118,7 @@ export class Dialer {
       wanted === null ? peers.getByAddress(client.address) : peers.registerMember(wanted, client.address);
     const choice = this.#chooseUrl(client.address);
     const silence =
-      this.peerUrls && clock.setTimer(MARK_PEER_URL_FAILED_AFTER_MS, () => choice.reportDialResult(false));
+      this.urls && clock.setTimer(MARK_PEER_URL_FAILED_AFTER_MS, () => choice.reportDialResult(false));
     const dial = new Dial(this.network, {
       route: this.#routeForUrl(choice),
       settings,
@@ -126,7 +126,7 @@ export class Dialer {
       expectedMember: wanted,
       chooseIpsToTry: (resolved) =>
         peer?.chooseIpsToTry(choice.address, resolved, wanted !== null) ?? resolved,
-      onWrongMember: (member, ip) => peers.suggestIp(member, ip),
+      onWrongMember: (member, ip) => peers.recordFallbackIp(member, ip),
       onTlsFailure: (ip) => peers.addFallbackIpToUnreachablePeers(ip),
       onDone: (outcome) => {
         silence?.cancel();
@@ -146,7 +146,7 @@ export class Dialer {
 
   #chooseUrl(address: string): UrlChosenForDial {
     return (
-      this.peerUrls?.choose(address) ?? {
+      this.urls?.choose(address) ?? {
         address,
         isTls: true,
         connectionOpenedByPeer: null,

@@ -29,7 +29,7 @@ export class MemberAddressBook {
   }
 
   /** Returns the address that this server dials for the member: its override, if there is one, or else the advertised address. */
-  dialAddress(member: MemberAddress): string {
+  addressToDial(member: MemberAddress): string {
     return this.#dialOverrides.get(member.id) ?? this.advertisedAddress(member);
   }
 }

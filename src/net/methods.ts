@@ -20,13 +20,13 @@ import { SIZES_UNDER_PREFIX_RPC } from "./wire/sizes-codec.ts";
 import {
   type MethodDeclaration,
   declarePeerRpc,
-  etcdRpc,
+  declareEtcdRpc,
   declareRpc,
   declareService,
 } from "./declaration.ts";
 import {
-  GET_AT_MEMBER_REQUEST_SPEC,
-  GET_AT_FRONTEND_REQUEST_SPEC,
+  SPEC_OF_GET_SENT_TO_MEMBER,
+  SPEC_OF_GET_SENT_TO_FRONTEND,
   HISTORY_CHANGES_REQUEST_SPEC,
   PUT_MANY_REQUEST_SPEC,
   NATIVE_PUT_REQUEST_SPEC,
@@ -44,7 +44,7 @@ export const RPC = {
     StartServer: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StartServer"], { untimed: true }),
     StopServer: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StopServer"], { untimed: true }),
     ReplaceServer: declareRpc("cluster", KEYLESS_SPEC, "own", [], { untimed: true }),
-    Get: declareRpc("keys", GET_AT_FRONTEND_REQUEST_SPEC, "own", [], {
+    Get: declareRpc("keys", SPEC_OF_GET_SENT_TO_FRONTEND, "own", [], {
       largeAnswer: true,
       isSafeToRetry: true,
       check: "inHandler",
@@ -67,7 +67,7 @@ export const RPC = {
     WhoAmI: declareRpc("open", KEYLESS_SPEC, null, []),
     // CheckPeer is open to all, because a joining member calls it before it has credentials.
     CheckPeer: declareRpc("open", KEYLESS_SPEC, null, [], { peer: "queued" }),
-    Get: declareRpc("keys", GET_AT_MEMBER_REQUEST_SPEC, null, [], { check: "inHandler" }),
+    Get: declareRpc("keys", SPEC_OF_GET_SENT_TO_MEMBER, null, [], { check: "inHandler" }),
     Put: declareRpc("keys", NATIVE_PUT_REQUEST_SPEC, null, [], { check: "inHandler" }),
     PutMany: declareRpc("keys", PUT_MANY_REQUEST_SPEC, null, [], { check: "inHandler" }),
     TakeSnapshot: declareRpc("cluster", KEYLESS_SPEC, null, [], { untimed: true }),
@@ -165,94 +165,107 @@ export const RPC = {
     TakeStep: declareRpc("cluster", KEYLESS_SPEC, "write", [], { check: "linearizable", untimed: true }),
   }),
   KV: declareService("etcdserverpb.KV", {
-    Range: etcdRpc("keys", RANGE_REQUEST_SPEC, "byRequest", ["kv/range"], {
+    Range: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "byRequest", ["kv/range"], {
       largeAnswer: true,
       isSafeToRetry: true,
     }),
-    RangeStream: etcdRpc("keys", RANGE_REQUEST_SPEC, "own", [], { stream: "server" }),
-    Put: etcdRpc("keys", PUT_REQUEST_SPEC, "write", ["kv/put"], { borrowsRequest: true }),
-    DeleteRange: etcdRpc("keys", DELETE_REQUEST_SPEC, "write", ["kv/deleterange"], { borrowsRequest: true }),
-    Txn: etcdRpc("keys", TXN_REQUEST_SPEC, "write", ["kv/txn"], { largeAnswer: true, borrowsRequest: true }),
-    Compact: etcdRpc("history", KEYLESS_SPEC, "write", ["kv/compaction"]),
+    RangeStream: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "own", [], { stream: "server" }),
+    Put: declareEtcdRpc("keys", PUT_REQUEST_SPEC, "write", ["kv/put"], { borrowsRequest: true }),
+    DeleteRange: declareEtcdRpc("keys", DELETE_REQUEST_SPEC, "write", ["kv/deleterange"], {
+      borrowsRequest: true,
+    }),
+    Txn: declareEtcdRpc("keys", TXN_REQUEST_SPEC, "write", ["kv/txn"], {
+      largeAnswer: true,
+      borrowsRequest: true,
+    }),
+    Compact: declareEtcdRpc("history", KEYLESS_SPEC, "write", ["kv/compaction"]),
   }),
   Watch: declareService("etcdserverpb.Watch", {
-    Watch: etcdRpc("keys", KEYLESS_SPEC, "own", ["watch"], {
+    Watch: declareEtcdRpc("keys", KEYLESS_SPEC, "own", ["watch"], {
       stream: "bidi",
       endless: true,
       isSafeToRetry: true,
     }),
   }),
   Lease: declareService("etcdserverpb.Lease", {
-    LeaseGrant: etcdRpc("keys", LEASE_GRANT_OR_REVOKE_REQUEST_SPEC, "write", ["lease/grant"]),
-    LeaseRevoke: etcdRpc("keys", LEASE_GRANT_OR_REVOKE_REQUEST_SPEC, "write", [
+    LeaseGrant: declareEtcdRpc("keys", LEASE_GRANT_OR_REVOKE_REQUEST_SPEC, "write", ["lease/grant"]),
+    LeaseRevoke: declareEtcdRpc("keys", LEASE_GRANT_OR_REVOKE_REQUEST_SPEC, "write", [
       "lease/revoke",
       "kv/lease/revoke",
     ]),
-    LeaseKeepAlive: etcdRpc("keys", KEYLESS_SPEC, "own", ["lease/keepalive"], {
+    LeaseKeepAlive: declareEtcdRpc("keys", KEYLESS_SPEC, "own", ["lease/keepalive"], {
       stream: "bidi",
       isSafeToRetry: true,
     }),
-    LeaseTimeToLive: etcdRpc("keys", KEYLESS_SPEC, "read", ["lease/timetolive", "kv/lease/timetolive"]),
-    LeaseLeases: etcdRpc("keys", KEYLESS_SPEC, "localRead", ["lease/leases", "kv/lease/leases"]),
+    LeaseTimeToLive: declareEtcdRpc("keys", KEYLESS_SPEC, "read", [
+      "lease/timetolive",
+      "kv/lease/timetolive",
+    ]),
+    LeaseLeases: declareEtcdRpc("keys", KEYLESS_SPEC, "localRead", ["lease/leases", "kv/lease/leases"]),
   }),
   Cluster: declareService("etcdserverpb.Cluster", {
-    MemberList: etcdRpc("keys", KEYLESS_SPEC, "byRequest", ["cluster/member/list"], { isSafeToRetry: true }),
-    MemberAdd: etcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/add"]),
-    MemberUpdate: etcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/update"]),
-    MemberPromote: etcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/promote"]),
-    MemberRemove: etcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/remove"]),
+    MemberList: declareEtcdRpc("keys", KEYLESS_SPEC, "byRequest", ["cluster/member/list"], {
+      isSafeToRetry: true,
+    }),
+    MemberAdd: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/add"]),
+    MemberUpdate: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/update"]),
+    MemberPromote: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/promote"]),
+    MemberRemove: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/remove"]),
   }),
   Maintenance: declareService("etcdserverpb.Maintenance", {
     // Any user may list alarms, hence the privilege class "keys". If authentication is enabled, only root may activate
     // or disarm an alarm.
-    Alarm: etcdRpc("keys", KEYLESS_SPEC, "byRequest", ["maintenance/alarm"]),
-    Status: etcdRpc("keys", KEYLESS_SPEC, "localRead", ["maintenance/status"]),
-    Hash: etcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hash"]),
-    HashKV: etcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hashkv"]),
-    Defragment: etcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/defragment"]),
-    Snapshot: etcdRpc("cluster", KEYLESS_SPEC, "own", ["maintenance/snapshot"], { stream: "server" }),
-    MoveLeader: etcdRpc("cluster", KEYLESS_SPEC, "write", ["maintenance/transfer-leadership"]),
+    Alarm: declareEtcdRpc("keys", KEYLESS_SPEC, "byRequest", ["maintenance/alarm"]),
+    Status: declareEtcdRpc("keys", KEYLESS_SPEC, "localRead", ["maintenance/status"]),
+    Hash: declareEtcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hash"]),
+    HashKV: declareEtcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hashkv"]),
+    Defragment: declareEtcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/defragment"]),
+    Snapshot: declareEtcdRpc("cluster", KEYLESS_SPEC, "own", ["maintenance/snapshot"], { stream: "server" }),
+    MoveLeader: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["maintenance/transfer-leadership"]),
   }),
   Auth: declareService("etcdserverpb.Auth", {
-    Authenticate: etcdRpc("open", KEYLESS_SPEC, "read", ["auth/authenticate"]),
-    AuthStatus: etcdRpc("open", KEYLESS_SPEC, "read", ["auth/status"]),
+    Authenticate: declareEtcdRpc("open", KEYLESS_SPEC, "read", ["auth/authenticate"]),
+    AuthStatus: declareEtcdRpc("open", KEYLESS_SPEC, "read", ["auth/status"]),
     // Users may read their own account and roles. So these two methods have the privilege class "keys", which admits
     // any user, although they access no key.
-    UserGet: etcdRpc("keys", KEYLESS_SPEC, "read", ["auth/user/get"]),
-    RoleGet: etcdRpc("keys", KEYLESS_SPEC, "read", ["auth/role/get"]),
-    AuthEnable: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/enable"]),
-    AuthDisable: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/disable"]),
-    UserAdd: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/add"]),
-    UserList: etcdRpc("cluster", KEYLESS_SPEC, "read", ["auth/user/list"]),
-    UserDelete: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/delete"]),
-    UserChangePassword: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/changepw"]),
-    UserGrantRole: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/grant"]),
-    UserRevokeRole: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/revoke"]),
-    RoleAdd: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/add"]),
-    RoleList: etcdRpc("cluster", KEYLESS_SPEC, "read", ["auth/role/list"]),
-    RoleDelete: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/delete"]),
-    RoleGrantPermission: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/grant"]),
-    RoleRevokePermission: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/revoke"]),
+    UserGet: declareEtcdRpc("keys", KEYLESS_SPEC, "read", ["auth/user/get"]),
+    RoleGet: declareEtcdRpc("keys", KEYLESS_SPEC, "read", ["auth/role/get"]),
+    AuthEnable: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/enable"]),
+    AuthDisable: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/disable"]),
+    UserAdd: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/add"]),
+    UserList: declareEtcdRpc("cluster", KEYLESS_SPEC, "read", ["auth/user/list"]),
+    UserDelete: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/delete"]),
+    UserChangePassword: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/changepw"]),
+    UserGrantRole: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/grant"]),
+    UserRevokeRole: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/user/revoke"]),
+    RoleAdd: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/add"]),
+    RoleList: declareEtcdRpc("cluster", KEYLESS_SPEC, "read", ["auth/role/list"]),
+    RoleDelete: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/delete"]),
+    RoleGrantPermission: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/grant"]),
+    RoleRevokePermission: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/role/revoke"]),
   }),
   Lock: declareService("v3lockpb.Lock", {
-    Lock: etcdRpc("keys", LOCK_REQUEST_SPEC, "queued", ["lock/lock"], { endless: true, untimed: true }),
-    Unlock: etcdRpc("keys", UNLOCK_REQUEST_SPEC, "write", ["lock/unlock"], { unrated: true }),
-  }),
-  Election: declareService("v3electionpb.Election", {
-    Campaign: etcdRpc("keys", CAMPAIGN_REQUEST_SPEC, "queued", ["election/campaign"], {
+    Lock: declareEtcdRpc("keys", LOCK_REQUEST_SPEC, "queued", ["lock/lock"], {
       endless: true,
       untimed: true,
     }),
-    Proclaim: etcdRpc("keys", PROCLAIM_REQUEST_SPEC, "write", ["election/proclaim"]),
-    Leader: etcdRpc("keys", ELECTION_QUERY_REQUEST_SPEC, "read", ["election/leader"], {
+    Unlock: declareEtcdRpc("keys", UNLOCK_REQUEST_SPEC, "write", ["lock/unlock"], { unrated: true }),
+  }),
+  Election: declareService("v3electionpb.Election", {
+    Campaign: declareEtcdRpc("keys", CAMPAIGN_REQUEST_SPEC, "queued", ["election/campaign"], {
+      endless: true,
+      untimed: true,
+    }),
+    Proclaim: declareEtcdRpc("keys", PROCLAIM_REQUEST_SPEC, "write", ["election/proclaim"]),
+    Leader: declareEtcdRpc("keys", ELECTION_QUERY_REQUEST_SPEC, "read", ["election/leader"], {
       check: "linearizable",
     }),
-    Observe: etcdRpc("keys", ELECTION_QUERY_REQUEST_SPEC, "own", ["election/observe"], {
+    Observe: declareEtcdRpc("keys", ELECTION_QUERY_REQUEST_SPEC, "own", ["election/observe"], {
       stream: "server",
       endless: true,
       unrated: true,
     }),
-    Resign: etcdRpc("keys", RESIGN_REQUEST_SPEC, "write", ["election/resign"], { unrated: true }),
+    Resign: declareEtcdRpc("keys", RESIGN_REQUEST_SPEC, "write", ["election/resign"], { unrated: true }),
   }),
   Health: declareService("grpc.health.v1.Health", {
     Check: declareRpc("open", KEYLESS_SPEC, "localRead", []),

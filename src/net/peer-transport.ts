@@ -108,7 +108,7 @@ export class PeerTransport implements Transport {
   send(to: MemberId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void {
     const peer = this.#peers.get(to);
     if (peer === undefined) {
-      this.#dialer.deferFailure(() => settle(null));
+      this.#dialer.scheduleFailureCallback(() => settle(null));
       return;
     }
     const settleWith =
@@ -136,7 +136,7 @@ export class PeerTransport implements Transport {
         connection.send(
           "AppendEntries",
           args,
-          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
+          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
             Math.floor(bytes / ASSUMED_DISK_BYTES_PER_MS),
           settleWith(appendEntriesReplyFromWire),
         );
@@ -173,7 +173,7 @@ export class PeerTransport implements Transport {
         peer.clientForControlMessages.send(
           "ReadIndex",
           args,
-          this.#atLeastElectionTimeout(READ_INDEX_TIMEOUT_MS),
+          this.#raiseToElectionTimeout(READ_INDEX_TIMEOUT_MS),
           settleWith(readIndexReplyFromWire),
         );
         return;
@@ -183,7 +183,7 @@ export class PeerTransport implements Transport {
         peer.clientForControlMessages.send(
           "HashState",
           args,
-          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
+          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
           settleWith(hashReplyFromWire),
         );
         return;
@@ -192,7 +192,7 @@ export class PeerTransport implements Transport {
         const values = request.values.map((name) => ({ ...name, key: Buffer.from(name.key, "latin1") }));
         const bytes = values.reduce((sum, { valueLength }) => sum + valueLength, 0);
         const timeoutMs =
-          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
+          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
           Math.floor(bytes / ASSUMED_FETCH_BYTES_PER_MS);
         peer.snapshotClient.send(
           "FetchValues",
@@ -204,11 +204,11 @@ export class PeerTransport implements Transport {
       }
       case "versions": {
         const decode = (status: ServerStatus): PeerReply =>
-          versionsReplyFromStatus(status, to, this.#clusterId);
+          clusterVersionsReplyFromStatus(status, to, this.#clusterId);
         peer.clientForControlMessages.send(
           "Status",
           {},
-          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
+          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
           settleWith(decode),
         );
         return;
@@ -231,7 +231,7 @@ export class PeerTransport implements Transport {
     const peer = this.#peers.get(to);
     if (peer !== undefined)
       return this.#dialer.connectToDetectPeerExit(peer.clientForControlMessages.address, onEnd);
-    return this.#dialer.deferFailure(() => onEnd("failed"));
+    return this.#dialer.scheduleFailureCallback(() => onEnd("failed"));
   }
 
   reachPeers(): number {
@@ -260,7 +260,7 @@ export class PeerTransport implements Transport {
       );
   }
 
-  #atLeastElectionTimeout(timeoutMs: number): number {
+  #raiseToElectionTimeout(timeoutMs: number): number {
     return Math.max(timeoutMs, this.#electionTimeoutMs);
   }
 
@@ -311,7 +311,7 @@ function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {
   return { kind: "hashStateReply", hash, isPast };
 }
 
-function versionsReplyFromStatus(status: ServerStatus, id: MemberId, clusterId: string): PeerReply {
+function clusterVersionsReplyFromStatus(status: ServerStatus, id: MemberId, clusterId: string): PeerReply {
   if (status.id !== id || status.clusterId !== clusterId) {
     throw new RaftKvError("failedPrecondition", "another server has answered");
   }

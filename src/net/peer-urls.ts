@@ -40,12 +40,12 @@ interface UrlSelection {
   lastWorkingUrl: ServerUrl | null;
 }
 
-export class PeerUrls {
+export class PeerUrlSelector {
   /** Returns the cluster's members with their peer URLs. The list is empty until the server has opened its data files. */
   members: () => readonly PeerWithUrls[] = () => [];
   /** This member's own peer URLs, as set by its flags. */
   readonly advertisedUrls: readonly ServerUrl[];
-  readonly #commandLineUrls: readonly ServerUrl[];
+  readonly #peerUrlsFromCommandLine: readonly ServerUrl[];
   readonly #usesTlsByDefault: boolean;
   readonly #hasOwnCertificate: boolean;
   /** The state of URL selection, by member id. */
@@ -54,7 +54,7 @@ export class PeerUrls {
    * A member without a certificate cannot dial https members, so they dial it instead (server/mixed-schemes.ts). This
    * map holds the resulting connections that are still unused, by member id, oldest first.
    */
-  readonly #reverseConnections = new Map<number, Set<ByteStream>>();
+  readonly #unusedReverseConnectionsByMember = new Map<number, Set<ByteStream>>();
 
   /** `initial` holds the peer URLs from the command line. `hasCertificate` says whether this process can dial with TLS. */
   constructor(
@@ -64,7 +64,7 @@ export class PeerUrls {
     own: readonly ServerUrl[] = [],
   ) {
     this.advertisedUrls = own;
-    this.#commandLineUrls = initial;
+    this.#peerUrlsFromCommandLine = initial;
     this.#usesTlsByDefault = isOwnTls;
     this.#hasOwnCertificate = hasCertificate;
   }
@@ -75,18 +75,21 @@ export class PeerUrls {
    */
   usesTls(address: string): boolean {
     return (
-      this.#commandLineUrls.find((url) => formatAddress(url) === address)?.isTls ?? this.#usesTlsByDefault
+      this.#peerUrlsFromCommandLine.find((url) => formatAddress(url) === address)?.isTls ??
+      this.#usesTlsByDefault
     );
   }
 
   /** Returns the hosts of all known peer URLs, from the command line and from the cluster's member list. */
   hosts(): readonly string[] {
-    return [...this.#commandLineUrls, ...this.members().flatMap(({ urls }) => urls)].map(({ host }) => host);
+    return [...this.#peerUrlsFromCommandLine, ...this.members().flatMap(({ urls }) => urls)].map(
+      ({ host }) => host,
+    );
   }
 
   /** Chooses the URL for a connection to the member with this address. */
   choose(address: string): UrlChosenForDial {
-    const found = this.#findUrlSelection(address);
+    const found = this.#findMemberAndCandidateUrls(address);
     if (found === null)
       return {
         address,
@@ -127,7 +130,7 @@ export class PeerUrls {
   recordReportedUrl(id: number, url: ServerUrl): void {
     const member = this.members().find((each) => each.id === id);
     if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
-    const found = this.#findUrlSelection(member.address);
+    const found = this.#findMemberAndCandidateUrls(member.address);
     if (found !== null) found.route.lastWorkingUrl = url;
   }
 
@@ -137,8 +140,8 @@ export class PeerUrls {
    */
   addReverseConnection(id: number, connection: ByteStream): void {
     if (!this.members().some((member) => member.id === id)) return connection.destroy();
-    const offers = this.#reverseConnections.get(id) ?? new Set();
-    this.#reverseConnections.set(id, offers.add(connection));
+    const offers = this.#unusedReverseConnectionsByMember.get(id) ?? new Set();
+    this.#unusedReverseConnectionsByMember.set(id, offers.add(connection));
     const drop = (offer: ByteStream): void => {
       if (offers.delete(offer)) offer.destroy();
     };
@@ -148,21 +151,23 @@ export class PeerUrls {
 
   /** Takes the newest reverse connection, because older ones may be from a machine that has since crashed. */
   #takeReverseConnection(id: number): ByteStream | null {
-    const offers = this.#reverseConnections.get(id) ?? new Set();
+    const offers = this.#unusedReverseConnectionsByMember.get(id) ?? new Set();
     const newest = [...offers].at(-1) ?? null;
     if (newest !== null) offers.delete(newest);
     return newest;
   }
 
   #advanceToNextUrl(address: string, hasFailed: (url: ServerUrl) => boolean): void {
-    const found = this.#findUrlSelection(address);
+    const found = this.#findMemberAndCandidateUrls(address);
     if (found === null || !hasFailed(found.route.nextUrl)) return;
     const { route, choices } = found;
     const at = choices.findIndex((url) => isSameUrl(url, route.nextUrl));
     route.nextUrl = choices[(at + 1) % choices.length] ?? route.nextUrl;
   }
 
-  #findUrlSelection(address: string): { id: number; route: UrlSelection; choices: ServerUrl[] } | null {
+  #findMemberAndCandidateUrls(
+    address: string,
+  ): { id: number; route: UrlSelection; choices: ServerUrl[] } | null {
     const members = this.members();
     const member = members.find((each) => each.address === address);
     const first = member?.urls[0];

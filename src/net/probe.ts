@@ -29,7 +29,7 @@ export async function probeMember(
 /** The dialer and the address lookup that a member needs to call other members. */
 interface PeerDialContext {
   readonly authenticator: { readonly dialer: Dialer };
-  readonly addresses: { dialAddress(member: Member): string };
+  readonly addresses: { addressToDial(member: Member): string };
 }
 
 /**
@@ -43,7 +43,7 @@ export async function probeAll(
   timeoutMs: number,
 ): Promise<readonly (ServerStatus | null)[]> {
   const outcomes = await askAll(members, (member) =>
-    probeMember(authenticator.dialer, addresses.dialAddress(member), member.id, clusterId, timeoutMs),
+    probeMember(authenticator.dialer, addresses.addressToDial(member), member.id, clusterId, timeoutMs),
   );
   return outcomes.map(({ answer }) => ("status" in answer ? answer.status : null));
 }
@@ -58,7 +58,7 @@ export async function askStatus(
 }
 
 /** Resolves to the statuses of the servers that answer, in the order of `addresses`. They may belong to any cluster. */
-export async function statusesAt(
+export async function fetchServerStatuses(
   dialer: Dialer,
   addresses: readonly string[],
   timeoutMs: number,

@@ -20,7 +20,7 @@ export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends RpcTypes<unknown, infer Response extends object> ? Response : never;
 
 const PATHS_WITHOUT_TIMEOUT_HEADER = methodPathsWhere(({ hidesTimeout }) => hidesTimeout === true);
-const MULTIPLEXED_PATHS = methodPathsWhere(({ isMultiplexed }) => isMultiplexed === true);
+const PATHS_WHOSE_CALLS_SHARE_A_STREAM = methodPathsWhere(({ isMultiplexed }) => isMultiplexed === true);
 
 /** Returns the descriptor of a method of raft.proto, with the types of its messages. */
 export function nativeRpcDescriptor<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(
@@ -120,7 +120,7 @@ export class RpcClient<S extends ServiceName> {
     const isPlain = credentials === NO_METADATA && began === undefined;
     if (
       isPlain &&
-      MULTIPLEXED_PATHS.has(path) &&
+      PATHS_WHOSE_CALLS_SHARE_A_STREAM.has(path) &&
       this.grpc.tryCallOnSharedStream(path, message, timeoutMs, answered)
     )
       return;
@@ -147,8 +147,7 @@ export class RpcClient<S extends ServiceName> {
 
   #toErrorAndMaybeSwitchUrl({ error, isUnprocessed }: CallEnd): RaftKvError {
     const cause = requireDefined(error, "a call without answer has an error");
-    if (cause.status === STATUS.unauthenticated)
-      this.dialer.peerUrls?.switchToNextUrlIfPlaintext(this.address);
+    if (cause.status === STATUS.unauthenticated) this.dialer.urls?.switchToNextUrlIfPlaintext(this.address);
     return errorOfStatus(this.address, cause, isUnprocessed);
   }
 }

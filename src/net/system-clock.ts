@@ -1,6 +1,6 @@
 import type { Clock } from "../base/clock.ts";
 import { MAX_TIMER_MS } from "../base/time.ts";
-import { flushAfterImmediates } from "./grpc/http2/flush-queue.ts";
+import { scheduleFlushOfAllConnections } from "./grpc/http2/flush-queue.ts";
 
 export const systemClock: Clock = {
   nowMs: () => performance.now(),
@@ -14,6 +14,6 @@ export const systemClock: Clock = {
     setImmediate(action);
     // Flush the connections right after the action. Otherwise its messages would stay buffered until the event loop has
     // read all sockets again.
-    flushAfterImmediates();
+    scheduleFlushOfAllConnections();
   },
 };

@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 
-const { dependencies, license, version } = JSON.parse(readRelativeFile("../../package.json"));
+const { dependencies, license, version } = JSON.parse(readFileRelativeToThisModule("../../package.json"));
 
 export const CLIENT_MANIFEST = {
   name: "raftkv-client",
@@ -40,14 +40,14 @@ export async function packClient(tarball: string): Promise<void> {
   const files: Record<string, string> = {
     "package/package.json": `${JSON.stringify(CLIENT_MANIFEST, null, 2)}\n`,
     "package/README.md": README,
-    "package/LICENSE": readRelativeFile("../../LICENSE"),
+    "package/LICENSE": readFileRelativeToThisModule("../../LICENSE"),
   };
   for (const name of ["index.cjs", "index.d.cts", "index.mjs", "index.d.mts"])
-    files[`package/${name}`] = readRelativeFile(`generated/${name}`);
+    files[`package/${name}`] = readFileRelativeToThisModule(`generated/${name}`);
   await Bun.write(tarball, await new Bun.Archive(files, { compress: "gzip" }).bytes());
 }
 
-function readRelativeFile(path: string): string {
+function readFileRelativeToThisModule(path: string): string {
   return readFileSync(join(import.meta.dir, path), "utf8");
 }
 

@@ -7,16 +7,16 @@
  */
 import { SequentialIdMap } from "../base/sequence-map.ts";
 import type { RetryIds } from "../engine/kv/commands/command.ts";
-import { parseFrontendRetryIds } from "../engine/kv/commands/write-ids.ts";
+import { validateFrontendRetryIds } from "../engine/kv/commands/write-ids.ts";
 
 /** The metadata key under which a forwarded write carries its retry ids. */
-export const ROUTED_CALL_HEADER = "raftkv-call";
+export const FORWARDED_RETRY_IDS_HEADER = "raftkv-call";
 
 /** Numbers the writes of one process. */
-export class CallIdAllocator {
+export class RetryIdAllocator {
   readonly #routerId: number;
   #lastCallNumber = 0;
-  #oldestPendingCallId = 1;
+  #oldestPendingCallNumber = 1;
   readonly #pendingCallNumbers = new SequentialIdMap<true>();
 
   /** `routerId` is unique among all processes, past ones included, and never 0. */
@@ -27,7 +27,11 @@ export class CallIdAllocator {
   next(): RetryIds {
     this.#lastCallNumber += 1;
     this.#pendingCallNumbers.set(this.#lastCallNumber, true);
-    return { routerId: this.#routerId, routerCall: this.#lastCallNumber, pending: this.#oldestPendingCallId };
+    return {
+      routerId: this.#routerId,
+      routerCall: this.#lastCallNumber,
+      pending: this.#oldestPendingCallNumber,
+    };
   }
 
   /** Records that the call will not be sent again. Ignores calls of other processes. */
@@ -35,20 +39,20 @@ export class CallIdAllocator {
     if (routerId !== this.#routerId) return;
     this.#pendingCallNumbers.delete(routerCall);
     while (
-      this.#oldestPendingCallId <= this.#lastCallNumber &&
-      this.#pendingCallNumbers.get(this.#oldestPendingCallId) !== true
+      this.#oldestPendingCallNumber <= this.#lastCallNumber &&
+      this.#pendingCallNumbers.get(this.#oldestPendingCallNumber) !== true
     )
-      this.#oldestPendingCallId += 1;
+      this.#oldestPendingCallNumber += 1;
   }
 }
 
-/** Formats a write's retry ids as the value of the ROUTED_CALL_HEADER metadata. */
+/** Formats a write's retry ids as the value of the FORWARDED_RETRY_IDS_HEADER metadata. */
 export function formatCallIds({ routerId, routerCall, pending }: RetryIds): string {
   return `${routerId}/${routerCall}/${pending}`;
 }
 
-/** Reads the value of ROUTED_CALL_HEADER. Throws RaftKvError "invalidArgument". */
+/** Reads the value of FORWARDED_RETRY_IDS_HEADER. Throws RaftKvError "invalidArgument". */
 export function parseCallIds(value: string): RetryIds | null {
   const [routerId = 0, routerCall = 0, routerPending = 0] = value.split("/").map(Number);
-  return parseFrontendRetryIds({ routerId, routerCall, routerPending });
+  return validateFrontendRetryIds({ routerId, routerCall, routerPending });
 }

@@ -7,17 +7,21 @@ import type {
   ForwardRequest,
   ForwardReply,
   LeaderRefusal,
-  AskLeaderRequest,
-  LeaderReply,
+  LeaderOnlyRequest,
+  ReplyToLeaderOnlyRequest,
   QuotaBlockedCommand,
 } from "./leader-link.ts";
 import { forwardedProposal, type Proposal } from "../engine/kv/commands/proposal.ts";
 
 /** Handles a leader-only request after leadership has been confirmed. May reject with GrpcError. */
-export type AskLeaderHandler = (body: Buffer, timeoutMs: number, author: string) => Promise<Buffer> | Buffer;
+export type LeaderOnlyRequestHandler = (
+  body: Buffer,
+  timeoutMs: number,
+  author: string,
+) => Promise<Buffer> | Buffer;
 
 /** Hooks for leader-only requests that must not wait while a large entry is applied. */
-export interface HooksBeforeWaitingForApply {
+export interface HooksToAvoidWaitingForApply {
   /** Called as soon as the request reaches the leader, before leadership and permissions are checked. */
   onRequestArrived(body: Buffer): void;
   /** Returns whether the answer depends on entries that are not applied yet. */
@@ -35,14 +39,14 @@ export interface ProposalQuotaGate {
    * Checks a command against the quotas, and returns:
    * - If the command may be proposed, a callback that releases the quota reserved for it.
    * - If the command is refused, the error message for the client.
-   * - If the gate cannot decide yet, `QUOTA_UNDECIDED_RETRY_LATER`.
+   * - If the gate cannot decide yet, `QUOTA_ERROR_MEANING_RETRY_LATER`.
    */
   reserveQuotaOrRefuse(command: Buffer): ReleaseQuota | string;
 }
 
 const EMPTY_RESPONSE = Buffer.alloc(0);
 
-const LEADER_REFUSAL_BY_PROPOSAL_REFUSAL: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
+const REFUSAL_TO_SEND_BY_PROPOSAL_OUTCOME: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
   notLeader: "notLeader",
   transferring: "notLeader",
   stopping: "notLeader",
@@ -54,8 +58,8 @@ const LEADER_REFUSAL_BY_PROPOSAL_REFUSAL: Readonly<Record<ProposalRefusal["kind"
 export class ForwardHandler {
   quotaGate: ProposalQuotaGate | null = null;
   readonly #node: Node;
-  readonly #handlersByTopic = new Map<string, AskLeaderHandler>();
-  readonly #beforeApplyHooksByTopic = new Map<string, HooksBeforeWaitingForApply>();
+  readonly #handlersByTopic = new Map<string, LeaderOnlyRequestHandler>();
+  readonly #hooksToAvoidApplyWaitByTopic = new Map<string, HooksToAvoidWaitingForApply>();
 
   constructor(node: Node) {
     this.#node = node;
@@ -63,11 +67,11 @@ export class ForwardHandler {
 
   registerHandler(
     topic: string,
-    answerer: AskLeaderHandler,
-    urgency: HooksBeforeWaitingForApply | null = null,
+    answerer: LeaderOnlyRequestHandler,
+    urgency: HooksToAvoidWaitingForApply | null = null,
   ): void {
     this.#handlersByTopic.set(topic, answerer);
-    if (urgency !== null) this.#beforeApplyHooksByTopic.set(topic, urgency);
+    if (urgency !== null) this.#hooksToAvoidApplyWaitByTopic.set(topic, urgency);
   }
 
   /**
@@ -132,7 +136,7 @@ export class ForwardHandler {
       );
       if (outcome.kind !== "accepted") {
         ticket?.();
-        refusal = LEADER_REFUSAL_BY_PROPOSAL_REFUSAL[outcome.kind];
+        refusal = REFUSAL_TO_SEND_BY_PROPOSAL_OUTCOME[outcome.kind];
         break;
       }
       accepted += 1;
@@ -149,9 +153,9 @@ export class ForwardHandler {
     timeoutMs,
     asker,
     author = "",
-  }: AskLeaderRequest): Promise<LeaderReply> {
+  }: LeaderOnlyRequest): Promise<ReplyToLeaderOnlyRequest> {
     const node = this.#node;
-    const urgency = this.#beforeApplyHooksByTopic.get(topic);
+    const urgency = this.#hooksToAvoidApplyWaitByTopic.get(topic);
     let leads = node.status().role === "leader";
     if (leads) {
       urgency?.onRequestArrived(body);

@@ -16,8 +16,8 @@ import type {
   ForwardReply,
   LeaderLink,
   LeaderRefusal,
-  AskLeaderRequest,
-  LeaderReply,
+  LeaderOnlyRequest,
+  ReplyToLeaderOnlyRequest,
   NoReplyCause,
 } from "./leader-link.ts";
 
@@ -41,7 +41,7 @@ type Client = RpcClient<"KeyValueStore">;
 interface LeaderConnections {
   readonly leaderId: MemberId;
   readonly clientForWrites: Client;
-  readonly clientForAskLeader: Client;
+  readonly clientForLeaderOnlyRequests: Client;
 }
 
 /** Returns a random nonzero id that distinguishes this process's retry ids from those of other processes. */
@@ -76,7 +76,7 @@ export class GrpcLeaderLink implements LeaderLink {
           pace: { onSlowLink: (bytesPerSecond) => observer?.onSlowLink(id, bytesPerSecond) },
         },
       ),
-      clientForAskLeader: new RpcClient(
+      clientForLeaderOnlyRequests: new RpcClient(
         "KeyValueStore",
         address,
         dialer.withExpectedMember({ clusterId, id }),
@@ -107,10 +107,10 @@ export class GrpcLeaderLink implements LeaderLink {
 
   askLeader(
     to: MemberId,
-    request: AskLeaderRequest,
-    settle: (reply: LeaderReply | NoReplyCause) => void,
+    request: LeaderOnlyRequest,
+    settle: (reply: ReplyToLeaderOnlyRequest | NoReplyCause) => void,
   ): void {
-    const client = this.#getOrConnect(to)?.clientForAskLeader;
+    const client = this.#getOrConnect(to)?.clientForLeaderOnlyRequests;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker, author = "" } = request;
     const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];
@@ -135,7 +135,7 @@ export class GrpcLeaderLink implements LeaderLink {
   /** Closes the connections gracefully: calls in flight still complete. */
   close(): void {
     this.#clients?.clientForWrites.close();
-    this.#clients?.clientForAskLeader.close();
+    this.#clients?.clientForLeaderOnlyRequests.close();
     this.#clients = null;
   }
 
@@ -151,18 +151,18 @@ export class GrpcLeaderLink implements LeaderLink {
     // Reconnect after a denial, so that a new credential is created. A leader that has restarted rejects all
     // credentials from before its restart.
     const isCurrent =
-      client === this.#clients?.clientForWrites || client === this.#clients?.clientForAskLeader;
+      client === this.#clients?.clientForWrites || client === this.#clients?.clientForLeaderOnlyRequests;
     if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
   }
 }
 
-export function askLeaderRequestFromWire(args: AskLeaderArgs): AskLeaderRequest {
+export function leaderOnlyRequestFromWire(args: AskLeaderArgs): LeaderOnlyRequest {
   const { topic, body, checkedIndex, timeoutMs, author, askerId: id, askerTerm: term } = args;
   return { topic, body, checkedIndex, timeoutMs, author, asker: term === 0 ? undefined : { id, term } };
 }
 
-export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<WireLeaderReply> {
+export function leaderReplyToWire(reply: ForwardReply | ReplyToLeaderOnlyRequest): Partial<WireLeaderReply> {
   const { refusal, rightsIndex, committedPosition } = reply;
   const common = {
     refusal: refusal ?? "",
@@ -179,7 +179,7 @@ export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<Wi
     : { ...common, answer };
 }
 
-function leaderReplyFromWire(reply: WireLeaderReply): ForwardReply & LeaderReply {
+function leaderReplyFromWire(reply: WireLeaderReply): ForwardReply & ReplyToLeaderOnlyRequest {
   const { accepted, rightsIndex, committedIndex: index, committedTerm: term, status, error } = reply;
   const committed: LogPosition | null = index === 0 ? null : { index, term };
   // Treat an unknown refusal from a later release as "overloaded", which is retried.

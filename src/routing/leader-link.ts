@@ -7,13 +7,13 @@ import type { ReadRequester } from "../engine/raft/reads.ts";
 import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 
-interface MessageAuthorizedBySender {
+interface RequestWithCheckedPermissions {
   /** The sender's applied index at the time when it checked its clients' permissions. */
   readonly checkedIndex: LogIndex;
 }
 
 /** Asks the leader to append commands to its log. */
-export interface ForwardRequest extends MessageAuthorizedBySender {
+export interface ForwardRequest extends RequestWithCheckedPermissions {
   /** One or more encoded commands, each with its retry ids. */
   readonly commands: readonly Buffer[];
   /** The forwarding member, so that the leader replicates these entries to it without delay. */
@@ -44,13 +44,13 @@ interface LeaderReplyBase {
 }
 
 /** A special value of `QuotaBlockedCommand.error`: the quota check cannot decide yet, so the command should be retried. */
-export const QUOTA_UNDECIDED_RETRY_LATER = "";
+export const QUOTA_ERROR_MEANING_RETRY_LATER = "";
 
 /** A command that the leader did not append because of a quota. Quotas exist from cluster version 3 on. */
 export interface QuotaBlockedCommand {
   /** The command's index in the forwarded batch. */
   readonly at: number;
-  /** The error for the client, or `QUOTA_UNDECIDED_RETRY_LATER` if the command should be retried. */
+  /** The error for the client, or `QUOTA_ERROR_MEANING_RETRY_LATER` if the command should be retried. */
   readonly error: string;
 }
 
@@ -68,7 +68,7 @@ export interface ForwardReply extends LeaderReplyBase {
 }
 
 /** A request that only the leader can serve and that is not a log command, such as a lease renewal. */
-export interface AskLeaderRequest extends MessageAuthorizedBySender {
+export interface LeaderOnlyRequest extends RequestWithCheckedPermissions {
   /** Selects the handler that was registered with `ForwardHandler.registerHandler`. */
   readonly topic: string;
   readonly body: Buffer;
@@ -82,7 +82,7 @@ export interface AskLeaderRequest extends MessageAuthorizedBySender {
   readonly asker?: ReadRequester | undefined;
 }
 
-export interface LeaderReply extends LeaderReplyBase {
+export interface ReplyToLeaderOnlyRequest extends LeaderReplyBase {
   /** The handler's result. Meaningless if `refusal` is set. */
   readonly answer: Buffer | GrpcError;
 }
@@ -106,8 +106,8 @@ export interface LeaderLink {
   forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void;
   askLeader(
     to: MemberId,
-    request: AskLeaderRequest,
-    settle: (reply: LeaderReply | NoReplyCause) => void,
+    request: LeaderOnlyRequest,
+    settle: (reply: ReplyToLeaderOnlyRequest | NoReplyCause) => void,
   ): void;
   close(): void;
 }

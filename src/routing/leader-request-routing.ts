@@ -3,7 +3,7 @@ import { pause } from "../base/clock.ts";
 import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
-import type { AskLeaderRequest, LeaderReply, NoReplyCause } from "./leader-link.ts";
+import type { LeaderOnlyRequest, ReplyToLeaderOnlyRequest, NoReplyCause } from "./leader-link.ts";
 import type { WriteCaller } from "./pending-writes.ts";
 import { ROUTING_RETRY_DELAY_MS, type RoutingDependencies } from "./write-routing.ts";
 
@@ -13,7 +13,7 @@ import { ROUTING_RETRY_DELAY_MS, type RoutingDependencies } from "./write-routin
  */
 const LOCAL_APPLY_TIMEOUT_MS = 250;
 
-export interface AskLeaderOptions extends Omit<WriteCaller, "needsLeadership"> {
+export interface LeaderOnlyRequestOptions extends Omit<WriteCaller, "needsLeadership"> {
   /**
    * Whether the request changes state. If so, it is not retried after an unknown outcome: the retry could fail because
    * the first attempt succeeded.
@@ -22,9 +22,9 @@ export interface AskLeaderOptions extends Omit<WriteCaller, "needsLeadership"> {
 }
 
 /** The leader's response or error, or a local failure. After "timedOut", a change may still have taken effect. */
-export type AskLeaderOutcome = Buffer | GrpcError | "denied" | "timedOut";
+export type LeaderOnlyRequestOutcome = Buffer | GrpcError | "denied" | "timedOut";
 
-export class AskLeaderRouting {
+export class LeaderOnlyRequestRouting {
   readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
   /** Callbacks that abort the attempts waiting for the leader of `#lastSeenTerm`. */
@@ -41,7 +41,11 @@ export class AskLeaderRouting {
     });
   }
 
-  async askLeader(topic: string, body: Buffer, asker: AskLeaderOptions): Promise<AskLeaderOutcome> {
+  async askLeader(
+    topic: string,
+    body: Buffer,
+    asker: LeaderOnlyRequestOptions,
+  ): Promise<LeaderOnlyRequestOutcome> {
     const { node, clock } = this.#dependencies;
     for (; clock.nowMs() < asker.deadlineMs; await pause(clock, ROUTING_RETRY_DELAY_MS)) {
       const { id, leaderId, currentTerm: term } = node.status();
@@ -61,12 +65,12 @@ export class AskLeaderRouting {
 
   #send(
     leaderId: MemberId,
-    leaderRequest: AskLeaderRequest,
-    { changesState }: AskLeaderOptions,
-  ): Promise<LeaderReply | NoReplyCause> {
+    leaderRequest: LeaderOnlyRequest,
+    { changesState }: LeaderOnlyRequestOptions,
+  ): Promise<ReplyToLeaderOnlyRequest | NoReplyCause> {
     this.#abortAttemptsIfTermChanged();
     return new Promise((resolve) => {
-      const settle = (reply: LeaderReply | NoReplyCause): void => {
+      const settle = (reply: ReplyToLeaderOnlyRequest | NoReplyCause): void => {
         this.#callbacksToAbortAttempts.delete(settle);
         resolve(reply);
       };
@@ -78,8 +82,8 @@ export class AskLeaderRouting {
   }
 
   async #handleReply(
-    reply: LeaderReply | NoReplyCause,
-    { changesState }: AskLeaderOptions,
+    reply: ReplyToLeaderOnlyRequest | NoReplyCause,
+    { changesState }: LeaderOnlyRequestOptions,
   ): Promise<Buffer | GrpcError | NoReplyCause> {
     if (typeof reply === "string") return reply;
     const { node, clock } = this.#dependencies;

@@ -1,11 +1,11 @@
 import { ForwardHandler } from "./forward-handler.ts";
-import { AskLeaderRouting } from "./leader-request-routing.ts";
+import { LeaderOnlyRequestRouting } from "./leader-request-routing.ts";
 import { WriteRouting, type RoutingDependencies } from "./write-routing.ts";
 
 /** Routes a member's requests to the leader, and serves routed requests while it leads. Stops with the Raft node. */
 export interface Routing {
   readonly writeRouting: Pick<WriteRouting, "write">;
-  readonly askLeaderRouting: Pick<AskLeaderRouting, "askLeader">;
+  readonly leaderOnlyRequestRouting: Pick<LeaderOnlyRequestRouting, "askLeader">;
   readonly forwardHandler: ForwardHandler;
 }
 
@@ -13,7 +13,7 @@ export function createRouting(parts: RoutingDependencies): Routing {
   const forwardHandler = new ForwardHandler(parts.node);
   return {
     writeRouting: new WriteRouting(parts, forwardHandler),
-    askLeaderRouting: new AskLeaderRouting(parts, forwardHandler),
+    leaderOnlyRequestRouting: new LeaderOnlyRequestRouting(parts, forwardHandler),
     forwardHandler,
   };
 }

@@ -23,13 +23,13 @@ import type { Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../base/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
-import { AppendPacer } from "../engine/node/pipeline.ts";
+import { PeerRequestPacer } from "../engine/node/pipeline.ts";
 import type { LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
 import { FAST_LINK_BATCH_SIZE_MULTIPLIER } from "../engine/raft/options.ts";
-import { CallIdAllocator } from "./call-ids.ts";
+import { RetryIdAllocator } from "./call-ids.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
 import {
-  QUOTA_UNDECIDED_RETRY_LATER,
+  QUOTA_ERROR_MEANING_RETRY_LATER,
   type ForwardReply,
   type LeaderLink,
   type NoReplyCause,
@@ -55,7 +55,7 @@ const MIN_WRITES_PER_PIPELINED_BATCH = 6;
  * A member refuses new writes once its pending writes exceed this many times `maxPendingBytes`, the size of the
  * leader's proposal queue.
  */
-const MAX_MULTIPLE_OF_LEADER_QUEUE_BYTES = 8;
+const MAX_BACKLOG_TO_LEADER_QUEUE_RATIO = 8;
 
 export interface RoutingDependencies {
   readonly node: Node;
@@ -71,9 +71,9 @@ type Batch = readonly PendingWrite[];
 export class WriteRouting {
   readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
-  readonly #callIdAllocator: CallIdAllocator;
-  readonly #batchPacer: AppendPacer;
-  readonly #pendingWrites = new PendingWrites((ids) => this.#callIdAllocator.markFinished(ids));
+  readonly #retryIdAllocator: RetryIdAllocator;
+  readonly #batchPacer: PeerRequestPacer;
+  readonly #pendingWrites = new PendingWrites((ids) => this.#retryIdAllocator.markFinished(ids));
   /** Writes to be sent, oldest first. */
   #sendQueue: PendingWrite[] = [];
   /** Batches that the leader of `#lastSeenTerm` has not replied to. */
@@ -90,7 +90,7 @@ export class WriteRouting {
    * When the leader refuses writes as "behind", it names a log entry that may change permissions. This member forwards
    * no writes until it has applied that entry.
    */
-  #authIndexToApplyBeforeSending: LogIndex = 0;
+  #logIndexToApplyBeforeForwarding: LogIndex = 0;
   /** The earliest time at which a pending write can expire. */
   #nextWriteExpiryAtMs = Infinity;
   #isPausedUntilRetry = false;
@@ -100,8 +100,8 @@ export class WriteRouting {
   constructor(parts: RoutingDependencies, forwardHandler: ForwardHandler) {
     this.#dependencies = parts;
     this.#forwardHandler = forwardHandler;
-    this.#callIdAllocator = new CallIdAllocator(parts.routerId);
-    this.#batchPacer = new AppendPacer(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
+    this.#retryIdAllocator = new RetryIdAllocator(parts.routerId);
+    this.#batchPacer = new PeerRequestPacer(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
     parts.node.addObserver({
       beforeTurn: () => this.#sendQueuedWrites(),
       applied: (ids, result) => this.#pendingWrites.resolveApplied(ids, result),
@@ -117,14 +117,14 @@ export class WriteRouting {
     const { count, bytes: waitingBytes } = this.#pendingWrites;
     if (
       count >= limits.maxPendingProposals ||
-      waitingBytes > MAX_MULTIPLE_OF_LEADER_QUEUE_BYTES * limits.maxPendingBytes
+      waitingBytes > MAX_BACKLOG_TO_LEADER_QUEUE_RATIO * limits.maxPendingBytes
     ) {
       return Promise.resolve({ kind: "overloaded" });
     }
-    const ids = command.routed ?? this.#callIdAllocator.next();
+    const ids = command.routed ?? this.#retryIdAllocator.next();
     const proposal = encodeProposal(command, node.clusterVersion, ids, writer.author);
     if ("error" in proposal) {
-      this.#callIdAllocator.markFinished(ids);
+      this.#retryIdAllocator.markFinished(ids);
       return Promise.resolve(proposal);
     }
     const { bytes, changesAuth } = proposal;
@@ -161,7 +161,7 @@ export class WriteRouting {
     while (
       this.#sendQueue.length > 0 &&
       !this.#isPausedUntilRetry &&
-      node.appliedIndex >= this.#authIndexToApplyBeforeSending
+      node.appliedIndex >= this.#logIndexToApplyBeforeForwarding
     ) {
       if (leaderId !== id && !this.#canSendAnotherBatch && !this.#batchPacer.canPipelineNow()) return;
       const batch = this.#takeBatch();
@@ -205,7 +205,7 @@ export class WriteRouting {
   #enterTerm(term: Term): void {
     this.#lastSeenTerm = term;
     this.#isPausedUntilRetry = false;
-    this.#authIndexToApplyBeforeSending = 0;
+    this.#logIndexToApplyBeforeForwarding = 0;
     this.#requeue(this.#inFlightBatches.splice(0).flat());
   }
 
@@ -247,7 +247,7 @@ export class WriteRouting {
     } else {
       const { refusal, committedPosition } = reply;
       for (const write of refused) write.lastRefusal = refusal;
-      if (refusal === "behind") this.#authIndexToApplyBeforeSending = reply.rightsIndex;
+      if (refusal === "behind") this.#logIndexToApplyBeforeForwarding = reply.rightsIndex;
       else if (refusal !== null) this.#isPausedUntilRetry = true;
       if (refusal === "diskFull") {
         // The leader stopped at the first command that it refused, and did not examine the later ones. Fail that
@@ -273,7 +273,7 @@ export class WriteRouting {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
       const error = errors.get(at);
-      if (error === QUOTA_UNDECIDED_RETRY_LATER) this.#writesAwaitingQuotaRetry.push(write);
+      if (error === QUOTA_ERROR_MEANING_RETRY_LATER) this.#writesAwaitingQuotaRetry.push(write);
       else if (error !== undefined) this.#pendingWrites.failWrite(write, { kind: "overQuota", error });
     }
     return batch.filter((_, at) => !errors.has(at));
@@ -291,8 +291,8 @@ export class WriteRouting {
       this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([index]) => index > appliedIndex);
       if (this.#sendQueue.length > 0) node.wake();
     }
-    if (this.#authIndexToApplyBeforeSending > 0 && appliedIndex >= this.#authIndexToApplyBeforeSending) {
-      this.#authIndexToApplyBeforeSending = 0;
+    if (this.#logIndexToApplyBeforeForwarding > 0 && appliedIndex >= this.#logIndexToApplyBeforeForwarding) {
+      this.#logIndexToApplyBeforeForwarding = 0;
       node.wake();
     }
   }

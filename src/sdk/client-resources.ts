@@ -2,7 +2,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import {
   linkedAbortController,
-  onAbort,
+  subscribeToAbort,
   sleep,
   raceAgainstDeadline,
   type TimeBudget,
@@ -26,7 +26,7 @@ interface RunningLockCallback {
   /** The lease of the callback's lock, and the leases that the callback has created. */
   readonly leases: WeakSet<HeldLease>;
   /** Aborted when `close` no longer needs to wait for the callback. */
-  readonly abortedWhenCloseMayProceed: AbortController;
+  readonly controllerToUnblockClose: AbortController;
 }
 
 export class ClientResources {
@@ -35,10 +35,10 @@ export class ClientResources {
   readonly #keptAliveLeases = new Set<HeldLease>();
   /** Leases that are no longer renewed, but may not have expired yet. */
   readonly #leasesNoLongerRenewed = new Set<HeldLease>();
-  readonly #locksWithoutCallbackByLease = new WeakMap<HeldLease, HeldLock>();
+  readonly #unscopedLocksByLease = new WeakMap<HeldLease, HeldLock>();
   readonly #runningLockCallbacks = new Set<RunningLockCallback>();
   /** Tells code which `withLock` callbacks it was called from, directly or indirectly. Nested locks give several. */
-  readonly #lockCallbackContext = new AsyncLocalStorage<readonly RunningLockCallback[]>();
+  readonly #asyncContextOfLockCallbacks = new AsyncLocalStorage<readonly RunningLockCallback[]>();
   /**
    * The number of unfinished write operations. The connection cannot count them, because one operation can take several
    * calls.
@@ -85,7 +85,7 @@ export class ClientResources {
     }) as Write;
   }
 
-  async newLease(
+  async grantLease(
     ttl: number | undefined,
     budget: TimeBudget,
     connection: FailoverConnection = this.#connection,
@@ -95,11 +95,11 @@ export class ClientResources {
     for (const old of this.#leasesNoLongerRenewed)
       if (old.remainingMs === 0) this.#leasesNoLongerRenewed.delete(old);
     this.#keptAliveLeases.add(lease);
-    onAbort(lease.signal, () => {
+    subscribeToAbort(lease.signal, () => {
       this.#keptAliveLeases.delete(lease);
       this.#leasesNoLongerRenewed.add(lease);
     });
-    onAbort(lease.disposedSignal, () => this.#leasesNoLongerRenewed.delete(lease));
+    subscribeToAbort(lease.disposedSignal, () => this.#leasesNoLongerRenewed.delete(lease));
     this.closingSignal.throwIfAborted();
     return lease;
   }
@@ -108,10 +108,10 @@ export class ClientResources {
    * Keeps renewing a lock's lease until the lock's signal aborts. The lease is then left to expire instead of being
    * revoked, so that the application has time to stop the protected work.
    */
-  trackLockWithoutCallback(lock: HeldLock): HeldLock {
+  trackUnscopedLock(lock: HeldLock): HeldLock {
     this.closingSignal.throwIfAborted();
-    this.#locksWithoutCallbackByLease.set(lock.lease, lock);
-    onAbort(lock.signal, () => {
+    this.#unscopedLocksByLease.set(lock.lease, lock);
+    subscribeToAbort(lock.signal, () => {
       if (this.closingSignal.aborted) return;
       if (lock.lostSignal.aborted && !lock.releasedSignal.aborted) warn(lock.lostSignal.reason.message);
       lock.lease.stopRenewing();
@@ -127,11 +127,11 @@ export class ClientResources {
     this.closingSignal.throwIfAborted();
     const work: RunningLockCallback = {
       leases: new WeakSet([lock.lease]),
-      abortedWhenCloseMayProceed: new AbortController(),
+      controllerToUnblockClose: new AbortController(),
     };
     this.#runningLockCallbacks.add(work);
     try {
-      const result = await this.#lockCallbackContext.run(
+      const result = await this.#asyncContextOfLockCallbacks.run(
         [...this.#enclosingLockCallbacks(), work],
         run,
         lock,
@@ -142,8 +142,8 @@ export class ClientResources {
     } finally {
       this.#runningLockCallbacks.delete(work);
       // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
-      if (this.#runningLockCallbacks.size === 0) this.#lockCallbackContext.disable();
-      work.abortedWhenCloseMayProceed.abort();
+      if (this.#runningLockCallbacks.size === 0) this.#asyncContextOfLockCallbacks.disable();
+      work.controllerToUnblockClose.abort();
       await lock.release();
     }
   }
@@ -158,9 +158,9 @@ export class ClientResources {
     // Not waiting at all would be unsafe. If the callback installs a SIGTERM handler, the handler inherits its async
     // context. The handler's `close` then seems to come from the callback, which is still working under the lock.
     if (this.#closeDeadlineMs === Infinity)
-      for (const { abortedWhenCloseMayProceed } of this.#enclosingLockCallbacks())
-        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: abortedWhenCloseMayProceed.signal }).then(() =>
-          abortedWhenCloseMayProceed.abort(),
+      for (const { controllerToUnblockClose } of this.#enclosingLockCallbacks())
+        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: controllerToUnblockClose.signal }).then(() =>
+          controllerToUnblockClose.abort(),
         );
     this.#closePromise ??= this.#releaseAll(deadline);
     this.#closeController.abort(new KvError("closed", "the client is closed"));
@@ -170,10 +170,10 @@ export class ClientResources {
   async #releaseAll(deadline: number): Promise<void> {
     const works = Array.from(
       this.#runningLockCallbacks,
-      ({ abortedWhenCloseMayProceed }) => abortedWhenCloseMayProceed.signal,
+      ({ controllerToUnblockClose }) => controllerToUnblockClose.signal,
     );
     const locks = this.#unexpiredLeases().flatMap(
-      (lease) => this.#locksWithoutCallbackByLease.get(lease)?.releasedSignal ?? [],
+      (lease) => this.#unscopedLocksByLease.get(lease)?.releasedSignal ?? [],
     );
     await Promise.all([
       waitForAllAborted(works, deadline),
@@ -184,7 +184,7 @@ export class ClientResources {
       await waitForAllAborted([this.#abortedWhenWritesHaveDrained.signal], deadline);
     await this.#connection.drainWrites({ deadline });
     const running = [...this.#runningLockCallbacks];
-    for (const { abortedWhenCloseMayProceed } of running) abortedWhenCloseMayProceed.abort();
+    for (const { controllerToUnblockClose } of running) controllerToUnblockClose.abort();
     // Do not revoke the leases of a `withLock` callback that is still running, because another client could then take
     // the lock at once. Let them expire instead.
     const unused = this.#unexpiredLeases().filter(
@@ -201,7 +201,7 @@ export class ClientResources {
   }
 
   #enclosingLockCallbacks(): readonly RunningLockCallback[] {
-    return (this.#lockCallbackContext.getStore() ?? []).filter((work) =>
+    return (this.#asyncContextOfLockCallbacks.getStore() ?? []).filter((work) =>
       this.#runningLockCallbacks.has(work),
     );
   }
@@ -209,6 +209,6 @@ export class ClientResources {
 
 /** Resolves when all signals are aborted, or at the deadline. */
 async function waitForAllAborted(signals: readonly AbortSignal[], deadline: number): Promise<void> {
-  const aborts = signals.map((signal) => new Promise<void>((resolve) => onAbort(signal, resolve)));
+  const aborts = signals.map((signal) => new Promise<void>((resolve) => subscribeToAbort(signal, resolve)));
   await raceAgainstDeadline(Promise.all(aborts), { deadline });
 }

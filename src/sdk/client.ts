@@ -1,11 +1,11 @@
 import { parseBytesArgument, parseKeyArgument, rejectUnknownOptions } from "./arguments.ts";
-import { newTimeBudget, onAbort } from "../client-core/budget.ts";
+import { newTimeBudget, subscribeToAbort } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { abortableGenerator } from "./abortable-generator.ts";
 import { KvError } from "../client-core/errors.ts";
 import { DEFAULT_CLOSE_TIMEOUT_MS, ClientResources } from "./client-resources.ts";
 import {
-  acquireQueuedLock,
+  waitToAcquireLock,
   acquireIfFree,
   readLockQueueHead,
   electionLeaderOf,
@@ -28,7 +28,7 @@ export function newClient(connection: FailoverConnection): Client {
 
   const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): LockContender => {
     requireLockName(name);
-    return { connection, name, value, newLease: (budget) => resources.newLease(ttl, budget) };
+    return { connection, name, value, newLease: (budget) => resources.grantLease(ttl, budget) };
   };
 
   /**
@@ -36,32 +36,32 @@ export function newClient(connection: FailoverConnection): Client {
    * is ignored, because that timeout limits only the wait for the lock.
    */
   const forwardAborts = (lock: HeldLock, { signal }: CallOptions): HeldLock => {
-    const forgetCaller = onAbort(signal, () => {
+    const forgetCaller = subscribeToAbort(signal, () => {
       if (signal?.reason?.name !== "TimeoutError") lock.abort(signal?.reason);
     });
-    const forgetClosing = onAbort(closingSignal, () =>
+    const forgetClosing = subscribeToAbort(closingSignal, () =>
       lock.abort(
         new KvError("lockLost", `the client of the lock ${lock.guard.key} is closing`, {
           cause: closingSignal.reason,
         }),
       ),
     );
-    onAbort(lock.signal, forgetCaller);
-    onAbort(lock.signal, forgetClosing);
+    subscribeToAbort(lock.signal, forgetCaller);
+    subscribeToAbort(lock.signal, forgetClosing);
     return lock;
   };
 
   const waitForLock = async (name: string, value: string, options: LeaseOptions): Promise<HeldLock> => {
     const contender = contenderOf(name, value, options);
     const lock = await resources.runAndAbortOnClose(newTimeBudget(options, Infinity), (budget) =>
-      acquireQueuedLock(contender, budget),
+      waitToAcquireLock(contender, budget),
     );
     return forwardAborts(lock, options);
   };
 
   const campaign = async (name: string, value: string, options: LeaseOptions = {}): Promise<HeldLock> => {
     rejectUnknownOptions(options, "ttl");
-    return resources.trackLockWithoutCallback(await waitForLock(name, value, options));
+    return resources.trackUnscopedLock(await waitForLock(name, value, options));
   };
 
   // `close` does not reject unknown options, because it may be used as an event listener, and then gets an argument
@@ -75,8 +75,8 @@ export function newClient(connection: FailoverConnection): Client {
     json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
       rejectUnknownOptions(options, "ttl");
-      const lease = await resources.newLease(options.ttl, connection.newTimeBudget(options));
-      onAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
+      const lease = await resources.grantLease(options.ttl, connection.newTimeBudget(options));
+      subscribeToAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
@@ -87,7 +87,7 @@ export function newClient(connection: FailoverConnection): Client {
           connection,
           key: parseKeyArgument(key),
           value: parseBytesArgument(value, "a value"),
-          newLease: (budget, current) => resources.newLease(ttl, budget, current),
+          newLease: (budget, current) => resources.grantLease(ttl, budget, current),
         },
         connection.newTimeBudget(options),
       );
@@ -99,7 +99,7 @@ export function newClient(connection: FailoverConnection): Client {
       const lock = await resources.runAndAbortOnClose(connection.newTimeBudget(options), (budget) =>
         acquireIfFree(contender, budget),
       );
-      return lock && resources.trackLockWithoutCallback(forwardAborts(lock, options));
+      return lock && resources.trackUnscopedLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
       rejectUnknownOptions(options, "ttl", "value");

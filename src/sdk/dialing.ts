@@ -22,7 +22,7 @@ export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grp
     dial: (address, round) =>
       new SocketChannel(grpc, address, {
         resolveHostToIps: resolveHostAddresses,
-        earlierDialsToAddress: round,
+        timesAddressWasDialed: round,
         performTlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
       }),
   };

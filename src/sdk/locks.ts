@@ -17,7 +17,7 @@ import {
   abortError,
   linkedAbortController,
   timeLeftMs,
-  onAbort,
+  subscribeToAbort,
   sleep,
   raceAgainstDeadline,
   type TimeBudget,
@@ -53,7 +53,7 @@ export interface HeldLock extends Lock {
 type LockGuardAndAcquiredRevision = readonly [Guard, number];
 
 /** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
-export function acquireQueuedLock(contender: LockContender, budget: TimeBudget): Promise<HeldLock> {
+export function waitToAcquireLock(contender: LockContender, budget: TimeBudget): Promise<HeldLock> {
   return acquireByJoiningQueue(joinQueueAndWait, contender, budget);
 }
 
@@ -65,12 +65,12 @@ export async function acquireIfFree(
   // Read first, so that polling a lock that is held causes no writes.
   const { kvs } = await contender.connection.read(
     RPCS.range,
-    { ...lockQueueRange(contender.name), limit: 1, keys_only: true },
+    { ...keyRangeOfLockQueue(contender.name), limit: 1, keys_only: true },
     budget,
   );
   if (kvs.length > 0) return undefined;
   try {
-    return await acquireByJoiningQueue(joinQueueIfEmpty, contender, budget);
+    return await acquireByJoiningQueue(acquireLockIfUncontended, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict")) return undefined;
     throw error;
@@ -83,7 +83,7 @@ async function acquireByJoiningQueue(
   budget: TimeBudget,
 ): Promise<HeldLock> {
   const { connection, name } = contender;
-  const queue = lockQueueRange(name);
+  const queue = keyRangeOfLockQueue(name);
   for (let isFirst = true; ; isFirst = false) {
     const lease = await contender.newLease(singleCallBudget(connection, budget)).catch((error: unknown) => {
       if (isFirst || timeLeftMs(budget) <= RETRY_DELAY_MS) throw error;
@@ -116,7 +116,7 @@ async function acquireByJoiningQueue(
  * Puts the contender's key only if the lock has no other contender, and otherwise rejects with "conflict". A failed
  * attempt thus leaves no key that others could mistake for the holder's.
  */
-async function joinQueueIfEmpty(
+async function acquireLockIfUncontended(
   { connection, name, value }: LockContender,
   queue: Range,
   lease: HeldLease,
@@ -195,7 +195,7 @@ function newHeldLock(
   const { signal } = held;
   const lose = (cause: Error): void =>
     held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
-  onAbort(lease.signal, () => {
+  subscribeToAbort(lease.signal, () => {
     const { reason } = lease.signal;
     // If the cluster was replaced, report "clusterChanged" as the direct cause. The error is then the same whether a
     // lease renewal or the watch on the lock's key notices first.
@@ -245,7 +245,12 @@ export async function readLockQueueHead(
 ): Promise<readonly [KeyValue | undefined, number]> {
   requireLockName(name);
   rejectUnknownOptions(options);
-  const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 } as const;
+  const request = {
+    ...keyRangeOfLockQueue(name),
+    sort_target: "CREATE",
+    sort_order: "ASCEND",
+    limit: 1,
+  } as const;
   const response = await connection.read(RPCS.range, request, connection.newTimeBudget(options));
   return [response.kvs[0], responseRevision(response)];
 }
@@ -268,7 +273,7 @@ export async function* observe(
       yieldedRevision = first?.mod_revision;
       await waitForNextChange(
         connection,
-        first === undefined ? lockQueueRange(name) : { key: first.key },
+        first === undefined ? keyRangeOfLockQueue(name) : { key: first.key },
         revision,
         options.signal,
       );
@@ -306,7 +311,7 @@ function contenderKey(name: string, lease: HeldLease): string {
   return `${name}/${lease.id.toString(16)}`;
 }
 
-function lockQueueRange(name: string): Range {
+function keyRangeOfLockQueue(name: string): Range {
   return parseRangeArgument({ prefix: `${name}/` });
 }
 

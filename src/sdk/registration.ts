@@ -1,6 +1,6 @@
 /** Implements `register`, which keeps a key in the store for as long as this process runs and can reach the cluster. */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { linkedAbortController, onAbort, sleep, type TimeBudget } from "../client-core/budget.ts";
+import { linkedAbortController, subscribeToAbort, sleep, type TimeBudget } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
 import type { HeldLease } from "./lease.ts";
@@ -20,7 +20,7 @@ interface RegistrationParams {
 
 export class KeptAliveRegistration implements Registration {
   readonly #params: RegistrationParams;
-  readonly #abortedOnCloseOrFailure: AbortController;
+  readonly #lifetimeAbortController: AbortController;
   /** The leases of this registration to which the key may still be attached, by id. */
   readonly #ownLeasesById = new Map<bigint, HeldLease>();
   #currentLease: HeldLease;
@@ -31,14 +31,14 @@ export class KeptAliveRegistration implements Registration {
    * Whether to overwrite the key even if it is attached to another process's lease. This is set after a restore,
    * because the backup may hold the key of a process that is long gone.
    */
-  #overwritesKeyOfOtherProcess = false;
+  #mayOverwriteKeyOfOtherProcess = false;
   /** The last warning since the key was last registered, so that retries do not repeat it. */
   #lastWarning: string | undefined;
 
   private constructor(registrant: RegistrationParams, lease: HeldLease) {
     this.#params = registrant;
     this.#connection = registrant.connection;
-    this.#abortedOnCloseOrFailure = linkedAbortController(registrant.connection.closed);
+    this.#lifetimeAbortController = linkedAbortController(registrant.connection.closed);
     this.#currentLease = lease;
     this.#lastSeenKeyLeaseId = lease.id;
     this.#ownLeasesById.set(lease.id, lease);
@@ -82,7 +82,7 @@ export class KeptAliveRegistration implements Registration {
   }
 
   get signal(): AbortSignal {
-    return this.#abortedOnCloseOrFailure.signal;
+    return this.#lifetimeAbortController.signal;
   }
 
   get error(): KvError | undefined {
@@ -97,7 +97,7 @@ export class KeptAliveRegistration implements Registration {
 
   /** Ends the registration. It revokes the leases instead of deleting the key, which another process may own by now. */
   async #end(reason: KvError): Promise<void> {
-    this.#abortedOnCloseOrFailure.abort(reason);
+    this.#lifetimeAbortController.abort(reason);
     await Promise.all(Array.from(this.#ownLeasesById.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
 
@@ -108,7 +108,7 @@ export class KeptAliveRegistration implements Registration {
       signal.throwIfAborted();
       const { clusterReplacedSignal } = this.#connection;
       const attempt = linkedAbortController(signal, clusterReplacedSignal);
-      const forget = onAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
+      const forget = subscribeToAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
       try {
         if (this.#currentLease.signal.aborted) {
           const budget = this.#connection.newTimeBudget({ signal: attempt.signal });
@@ -136,7 +136,7 @@ export class KeptAliveRegistration implements Registration {
     this.#currentLease.stopRenewing();
     this.#connection = this.#connection.latestClusterConnection;
     // Overwrite the key in the new cluster, unless another process had already taken the key over in the old one.
-    this.#overwritesKeyOfOtherProcess ||=
+    this.#mayOverwriteKeyOfOtherProcess ||=
       this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
   }
 
@@ -150,7 +150,7 @@ export class KeptAliveRegistration implements Registration {
    * Puts the key if it is missing or still attached to an earlier lease of this registration. If not, waits for the key
    * to change.
    *
-   * A key that another process has registered is left alone, unless `#overwritesKeyOfOtherProcess` is set. If each
+   * A key that another process has registered is left alone, unless `#mayOverwriteKeyOfOtherProcess` is set. If each
    * process took the key back, they would overwrite each other forever.
    */
   async #putKeyOrAwaitChange(lease: HeldLease): Promise<void> {
@@ -165,13 +165,13 @@ export class KeptAliveRegistration implements Registration {
     if (
       stored === undefined ||
       (stored.lease !== lease.id &&
-        (this.#overwritesKeyOfOtherProcess || this.#ownLeasesById.has(stored.lease)))
+        (this.#mayOverwriteKeyOfOtherProcess || this.#ownLeasesById.has(stored.lease)))
     ) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 } as const;
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
-      this.#overwritesKeyOfOtherProcess = false;
+      this.#mayOverwriteKeyOfOtherProcess = false;
       this.#lastWarning = undefined;
       await waitForNextChange(connection, { key }, responseRevision(response), lease.signal);
     }

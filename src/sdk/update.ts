@@ -27,7 +27,7 @@ const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
  * An update normally checks that the keys' mod revisions and values are unchanged. It skips the value check if the
  * old and new values together exceed this size, because the request might become too large.
  */
-const MAX_BYTES_FOR_VALUE_COMPARE = 256 * 1024;
+const MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
 /**
  * The most keys for which an update also compares the old values. A transaction allows 128 conditions by default: a
  * lock's guard takes one, and each key takes two.
@@ -137,7 +137,7 @@ function compareAndSwapTxn(
   }));
   const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
   // The values are compared too, because a restored cluster can have another value at the same revision.
-  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN)
+  if (bytes <= MAX_VALUE_BYTES_TO_COMPARE_IN_TXN && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN)
     for (const kv of old)
       if (kv !== undefined) compare.push({ key: kv.key, target: "VALUE", value: kv.value });
   const success = keys.map((key, at) => ({

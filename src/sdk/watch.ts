@@ -11,7 +11,7 @@ import type { WatchResponse } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { errorNameOf, type ErrorName } from "../client-core/error-names.ts";
 import { parseIntegerArgument, type Range } from "./arguments.ts";
-import { linkedAbortController, onAbort, sleep } from "../client-core/budget.ts";
+import { linkedAbortController, subscribeToAbort, sleep } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import type { Endpoint } from "../client-core/endpoint.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
@@ -72,7 +72,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   /** If the cluster later reports a revision below this one, the cluster was restored from a backup. */
   #highestSeenRevision: number;
   #clusterId: bigint | undefined;
-  #undeliveredEventsPerRevision: RevisionEvents[] = [];
+  #undeliveredEventBatches: RevisionEvents[] = [];
   #queuedBytes = 0;
   #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
@@ -84,7 +84,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
       options.after === undefined
         ? parseIntegerArgument(options.fromRevision, "fromRevision")
         : options.after + 1;
-    this.#untilInitialRevisionIsRead = this.#readStoreRevision(options.startsLocally);
+    this.#untilInitialRevisionIsRead = this.#refreshAndCheckStoreRevision(options.startsLocally);
     if (this.#nextRevision === 0) connection.pendingWatchStarts.add(this.#untilInitialRevisionIsRead);
     void this.#untilInitialRevisionIsRead
       .catch(() => {})
@@ -99,7 +99,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
    * Sends a progress request, which the member ignores while the watch is catching up. Resolves to false if the
    * member's progress notifications cannot be trusted.
    */
-  async askForProgress(): Promise<boolean> {
+  async tryRequestProgress(): Promise<boolean> {
     const stream = this.#stream;
     if (stream === null) return true;
     const canAsk = await hasReliableProgressNotify(this.#connection, stream.endpoint, this.#options);
@@ -125,7 +125,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
         if (currentEndpoint !== null) yield* this.#readOneStream(currentEndpoint, signal);
         failures = this.#nextRevision > before ? 0 : failures + 1;
         await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
-        while (!(await this.#readStoreRevision().then(() => true, falseIfTransient))) {
+        while (!(await this.#refreshAndCheckStoreRevision().then(() => true, falseIfTransient))) {
           await this.#options.onOutage?.(this.#nextRevision);
           await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
         }
@@ -144,7 +144,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
    * The read also prepares the connection for the next watch stream: like any call, it fails over to a working member
    * and logs in again if needed.
    */
-  async #readStoreRevision(serializable = false): Promise<void> {
+  async #refreshAndCheckStoreRevision(serializable = false): Promise<void> {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(
       RPCS.range,
@@ -162,7 +162,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
    * permanent error.
    */
   async *#readOneStream(endpoint: Endpoint, signal: AbortSignal): AsyncGenerator<RevisionEvents> {
-    const stream = endpoint.stream(RPCS.watch);
+    const stream = endpoint.openStream(RPCS.watch);
     const state: { end?: KvError | null; wake?: () => void; wasAccepted?: true } = {};
     const askForProgress = (): void => void stream.write({ progress_request: {} });
     this.#stream = { endpoint, askForProgress };
@@ -209,13 +209,13 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
         prev_kv: this.#options.previous,
       },
     });
-    const forget = onAbort(signal, finish);
+    const forget = subscribeToAbort(signal, finish);
     try {
-      while (state.end === undefined || this.#undeliveredEventsPerRevision.length > 0) {
-        if (this.#undeliveredEventsPerRevision.length === 0)
+      while (state.end === undefined || this.#undeliveredEventBatches.length > 0) {
+        if (this.#undeliveredEventBatches.length === 0)
           await new Promise<void>((resolve) => (state.wake = resolve));
         this.#queuedBytes = 0;
-        for (const whole of this.#undeliveredEventsPerRevision.splice(0)) if (!signal.aborted) yield whole;
+        for (const whole of this.#undeliveredEventBatches.splice(0)) if (!signal.aborted) yield whole;
       }
       if (state.end !== null) throw state.end;
     } finally {
@@ -231,7 +231,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   #queueResponse(response: WatchResponse, unfinished: RawWatchEvent[]): void {
     const { events, fragment } = response;
     if (events.length === 0 && unfinished.length === 0)
-      return this.#queueRevision(responseRevision(response), []);
+      return this.#enqueueEventsOfRevision(responseRevision(response), []);
     for (const { kv, prev_kv } of events) {
       if (kv === null || kv.mod_revision < this.#nextRevision) continue;
       if (kv.mod_revision !== unfinished[0]?.kv.mod_revision) this.#enqueue(unfinished.splice(0));
@@ -243,17 +243,16 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   #enqueue(events: readonly RawWatchEvent[]): void {
     for (const { kv, prev_kv } of events)
       this.#queuedBytes += estimatedMemoryBytes(kv) + estimatedMemoryBytes(prev_kv);
-    if (events[0] !== undefined) this.#queueRevision(Number(events[0].kv.mod_revision), events);
+    if (events[0] !== undefined) this.#enqueueEventsOfRevision(Number(events[0].kv.mod_revision), events);
   }
 
-  #queueRevision(revision: number, events: readonly RawWatchEvent[]): void {
+  #enqueueEventsOfRevision(revision: number, events: readonly RawWatchEvent[]): void {
     this.#highestSeenRevision = Math.max(this.#highestSeenRevision, revision);
     if (revision < this.#nextRevision) return;
     this.#nextRevision = revision + 1;
     // Replace a queued progress notification, so that these do not pile up while the consumer is not reading.
-    if (this.#undeliveredEventsPerRevision.at(-1)?.events.length === 0)
-      this.#undeliveredEventsPerRevision.pop();
-    this.#undeliveredEventsPerRevision.push({ revision, events });
+    if (this.#undeliveredEventBatches.at(-1)?.events.length === 0) this.#undeliveredEventBatches.pop();
+    this.#undeliveredEventBatches.push({ revision, events });
   }
 }
 

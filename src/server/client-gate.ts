@@ -5,7 +5,7 @@
 import type { HealthSource } from "../api/http/probes.ts";
 import type { AuthGuard } from "../auth/guard.ts";
 import { DeferredCall } from "../net/grpc/server/held-call.ts";
-import type { Method } from "../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation } from "../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../net/grpc/server/server.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
@@ -22,7 +22,7 @@ interface ReasonToRefuseClients {
   readonly untilLifted: Promise<void>;
 }
 
-const rejectWithNoLeader: Method = () => {
+const rejectWithNoLeader: GrpcMethodImplementation = () => {
   throw etcdError("no leader");
 };
 
@@ -37,7 +37,7 @@ export class ClientGate {
   }
 
   /** Refuses client calls until the returned function is called. Health checks fail with the message `why`. */
-  close(why: string, ports: ReasonToRefuseClients["portKind"] = "all"): () => void {
+  closeUntilReopened(why: string, ports: ReasonToRefuseClients["portKind"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
     const closure = { portKind: ports, why, untilLifted: ended };
     this.#reasonsToRefuseClients.add(closure);
@@ -68,10 +68,10 @@ export class ClientGate {
    */
   wrapMethodsToWaitAtGate({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
     const holding =
-      (hold: Promise<boolean>, path: string, method: Method): Method =>
+      (hold: Promise<boolean>, path: string, method: GrpcMethodImplementation): GrpcMethodImplementation =>
       (call) => {
         const held = new DeferredCall(call, () => {});
-        const checked: Method = () => {
+        const checked: GrpcMethodImplementation = () => {
           authorize?.(call, path);
           return method(call);
         };
@@ -93,7 +93,7 @@ export class ClientGate {
   }
 
   /** Wraps a port's access check, so that client calls are refused while the gate is closed. */
-  wrapGuard(
+  wrapGuardToRefuseWhileClosed(
     guard: Pick<AuthGuard, "authorizeUnlessDeferred">,
     kind: PortKind,
   ): Pick<AuthGuard, "authorizeUnlessDeferred"> {

@@ -37,7 +37,7 @@ const IN_MEMORY_LOG_BYTES = 4 * 1024 * 1024;
 const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
-export function engineParts(
+export function createEngineDependencies(
   { options: { config, id }, log, metrics, addresses, authenticator, system }: MemberComponents,
   { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
@@ -68,7 +68,7 @@ export function engineParts(
     transport: metrics.peerMetrics.instrument(
       new PeerTransport(
         identity.clusterId,
-        (member) => addresses.dialAddress(member),
+        (member) => addresses.addressToDial(member),
         config.raft.electionTimeoutMaxMs,
         authenticator.privilegedDialer,
         links,
@@ -106,7 +106,7 @@ export function engineParts(
 function createAddressLookup(node: Node, addresses: MemberAddressBook): (id: MemberId) => string | null {
   return (id) => {
     const member = findMemberById(node.status().configuration, id);
-    return member === null ? null : addresses.dialAddress(member);
+    return member === null ? null : addresses.addressToDial(member);
   };
 }
 

@@ -1,7 +1,7 @@
 /** Opens the files of a starting member, and repairs them if necessary. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeDependencies } from "../engine/node/node-parts.ts";
-import { logFileBytesForSmallDisk } from "../engine/node/maintenance/disk-policy.ts";
+import { bytesPerLogFileOnSmallDisk } from "../engine/node/maintenance/disk-policy.ts";
 import { DiskSpace } from "../engine/node/maintenance/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { DiskReserve } from "../engine/storage/fs/reserve.ts";
@@ -13,7 +13,7 @@ import { loadStartupAuthState } from "./lifecycle/steps/saved-users.ts";
 import type { MemberComponents } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
 import {
-  directoryBoundFileSystem,
+  guardAgainstReplacedDirectories,
   type DirectoryBoundFileSystem,
 } from "../engine/storage/fs/pinned-file-system.ts";
 import { RaftKvError } from "../base/errors.ts";
@@ -54,18 +54,18 @@ export async function openMemberFiles(
   const plainFs = system.createFileSystem((path) =>
     path.endsWith(END_MARK_FILE)
       ? null
-      : fsyncMonitor.wrapMeter(path, metrics.engineMetrics.meterForFile(path)),
+      : fsyncMonitor.addFsyncMonitoringToMeter(path, metrics.engineMetrics.meterForFile(path)),
   );
-  const fs = directoryBoundFileSystem(plainFs, [stateDirectory, files.directory]);
+  const fs = guardAgainstReplacedDirectories(plainFs, [stateDirectory, files.directory]);
   const reserve = new DiskReserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory));
   const damaged = {
     ...server,
     ...peerListenOptions,
-    fs: reserve.wrapFileSystem(fs),
-    files,
+    fs: reserve.wrapToUseReserveWhenFull(fs),
+    filePaths: files,
     id,
     stateDirectory,
-    process: server,
+    memberComponents: server,
     onWaiting,
   };
   metrics.repairs.setRebuildCount(await countRebuilds(fs, files));
@@ -98,19 +98,19 @@ async function openStorageFiles(
     whenFull: (error) => diskSpace.waitToRetryWrite(error),
     reserve,
     windowBytes: 0,
-    maxLogFileBytes: logFileBytesForSmallDisk((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
+    maxLogFileBytes: bytesPerLogFileOnSmallDisk((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
   const mark = new ForcedStartMarker(fs, stateDirectory, id);
   if (intent.kind === "automatic" || intent.forceNewCluster === null) await mark.clear();
-  server.incidents.forcedStartMarkerPath =
+  server.incidents.forceNewClusterMarkerPath =
     [new ForcedStartMarker(fs, stateDirectory, "frontend"), mark].find(({ exists }) => exists)?.path ?? "";
   const claimed = `${serverPaths(stateDirectory, id).directory}/${ADDRESS_CONFLICT_MARKER_FILE}`;
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
-  const saved = await loadStartupAuthState(server, reserve.wrapFileSystem(fs), recovered);
+  const saved = await loadStartupAuthState(server, reserve.wrapToUseReserveWhenFull(fs), recovered);
   createSecret(server);
   const pinned = [stateDirectory, serverPaths(stateDirectory, id).directory];
-  const unmeteredFs = directoryBoundFileSystem(system.createFileSystem(), pinned);
+  const unmeteredFs = guardAgainstReplacedDirectories(system.createFileSystem(), pinned);
   unmeteredFs.throwIfDirectoryReplaced();
   return {
     fs,
@@ -125,9 +125,9 @@ async function openStorageFiles(
 }
 
 /** Creates the shared secret. A failure, as on a full disk, is only logged, because the server can serve without it. */
-function createSecret({ system, log, secretPath }: MemberComponents): void {
+function createSecret({ system, log, clusterSecretPath }: MemberComponents): void {
   try {
-    system.secretFileOperations.create(secretPath);
+    system.secretFileOperations.create(clusterSecretPath);
   } catch (error) {
     log.warn("servers and commands on this machine cannot prove that they belong to the cluster", { error });
   }

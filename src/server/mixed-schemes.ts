@@ -10,11 +10,11 @@ import type { Members } from "../api/members.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import { openReverseConnection, acceptReverseConnections } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import { MAX_REVERSE_CONNECTIONS, type PeerUrls } from "../net/peer-urls.ts";
+import { MAX_REVERSE_CONNECTIONS, type PeerUrlSelector } from "../net/peer-urls.ts";
 import { announceNewPeerUrl } from "./membership/moved-member.ts";
 import { msUntilNextPoll, type Clock } from "../base/clock.ts";
 
-const REVERSE_CONNECTION_CHECK_MS = 100;
+const REVERSE_CONNECTION_POLL_INTERVAL_MS = 100;
 /**
  * An unused reverse connection (see above) is replaced after this time, because an idle connection does not detect a
  * reboot of the peer's machine.
@@ -40,7 +40,7 @@ interface LocalMemberContext {
  * connections that the top of this file describes. Does nothing unless the member was started with etcd's flags.
  */
 export function dialPeersAtAdvertisedUrls(member: LocalMemberContext, stop: AbortSignal): void {
-  const { peerUrls } = member.authenticator.dialer;
+  const { urls: peerUrls } = member.authenticator.dialer;
   if (peerUrls === null) return;
   peerUrls.members = () => member.members.listWithPeerUrls();
   void announceNewPeerUrl(member.clock, member.authenticator, peerUrls, member.id, member.clusterId, stop);
@@ -52,7 +52,7 @@ export function dialPeersAtAdvertisedUrls(member: LocalMemberContext, stop: Abor
 }
 
 function acceptReverseConnection(
-  urls: PeerUrls,
+  urls: PeerUrlSelector,
   member: LocalMemberContext,
   offer: ByteStream,
   text: string,
@@ -60,12 +60,20 @@ function acceptReverseConnection(
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
     !member.requiresClusterSecret() ||
-    member.authenticator.clusterSecretProofs.verifyProof(proof, offer.localAddress ?? "", member.peerPort);
+    member.authenticator.secretProverAndVerifier.verifyProof(
+      proof,
+      offer.localAddress ?? "",
+      member.peerPort,
+    );
   if (isAllowed && clusterId === member.clusterId) urls.addReverseConnection(Number(id), offer);
   else offer.destroy();
 }
 
-function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, stop: AbortSignal): void {
+function maintainReverseConnections(
+  urls: PeerUrlSelector,
+  member: LocalMemberContext,
+  stop: AbortSignal,
+): void {
   /** The reverse connections on which the peer has not sent anything yet, each mapped to the peer's address. */
   const open = new Map<ByteStream, string>();
   /**
@@ -79,7 +87,7 @@ function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, 
     const connection = openReverseConnection(
       address,
       ip,
-      `${member.clusterId} ${member.id} ${member.authenticator.clusterSecretProofs.proofFor(address) ?? ""}`,
+      `${member.clusterId} ${member.id} ${member.authenticator.secretProverAndVerifier.proofFor(address) ?? ""}`,
     );
     const withdraw = (): void => {
       expiry.cancel();
@@ -96,7 +104,7 @@ function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, 
       open.delete(connection);
       // The http peer has no certificate. It is trusted anyway, because this member opened the connection to the peer's
       // listed URL.
-      member.authenticator.treatAsServer(connection);
+      member.authenticator.treatAsMemberOrFrontend(connection);
       member.serveConnection(connection);
       connection.emit("data", bytes);
     });
@@ -114,8 +122,8 @@ function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, 
     }
     const delayMs =
       targets.size === 0
-        ? msUntilNextPoll(member.clock, 10 * REVERSE_CONNECTION_CHECK_MS)
-        : REVERSE_CONNECTION_CHECK_MS;
+        ? msUntilNextPoll(member.clock, 10 * REVERSE_CONNECTION_POLL_INTERVAL_MS)
+        : REVERSE_CONNECTION_POLL_INTERVAL_MS;
     timer = member.clock.setTimer(delayMs, refill);
   };
   let timer = member.clock.setTimer(0, refill);

@@ -13,8 +13,8 @@ import { RpcServer, type GrpcListener, type RpcServerOptions } from "../api/rpc-
 import { requireDefined } from "../base/assert.ts";
 import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
 import { DeferredCall } from "../net/grpc/server/held-call.ts";
-import type { CallHandler, Method, ServerCall } from "../net/grpc/server/server-call.ts";
-import { findAuthorizedMethod, type GrpcServerOptions } from "../net/grpc/server/server.ts";
+import type { CallHandler, GrpcMethodImplementation, ServerCall } from "../net/grpc/server/server-call.ts";
+import { routeObserveAndAuthorizeCall, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import type { ClientGate } from "./client-gate.ts";
@@ -34,7 +34,7 @@ const PEER_PORT_MAX_QUEUE_MS = 2000;
  * While the member starts, a call is queued for at most this fraction of its timeout, so that the client gets an error
  * before it times out. The error tells the client that the call had no effect, which a timeout would not.
  */
-const MAX_TIMEOUT_FRACTION_IN_QUEUE = 0.8;
+const MAX_QUEUE_WAIT_TO_TIMEOUT_RATIO = 0.8;
 
 const RPC_PATHS_QUEUED_UNTIL_READY = methodPathsWhere(({ isNative, service, name }) =>
   isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
@@ -183,7 +183,7 @@ export class ListeningPort {
     };
   }
 
-  #methodWithQueueing(path: string): Method | undefined {
+  #methodWithQueueing(path: string): GrpcMethodImplementation | undefined {
     const method = this.#options.methods.get(path);
     return (
       method && ((call) => (this.#shouldQueue(call, path) ? this.#queueUntilReady(call, path) : method(call)))
@@ -213,12 +213,12 @@ export class ListeningPort {
     const held = new DeferredCall(call, forget);
     const release = (): void => {
       forget();
-      held.dispatchTo(() => findAuthorizedMethod(this.#options, call, path)(call));
+      held.dispatchTo(() => routeObserveAndAuthorizeCall(this.#options, call, path)(call));
     };
     const limitMs = this.#isForClients ? CLIENT_PORT_MAX_QUEUE_MS : PEER_PORT_MAX_QUEUE_MS;
     const holdMs = Math.min(
       limitMs,
-      Math.floor((call.remainingMs ?? Infinity) * MAX_TIMEOUT_FRACTION_IN_QUEUE),
+      Math.floor((call.remainingMs ?? Infinity) * MAX_QUEUE_WAIT_TO_TIMEOUT_RATIO),
     );
     const timer = RPC_PATHS_QUEUED_UNTIL_READY.has(path)
       ? this.#system.clock.setTimer(holdMs, release)

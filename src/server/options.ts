@@ -31,8 +31,8 @@ import type { ClientActionAuditor } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
 import type { ClientGate } from "./client-gate.ts";
 import type { IncidentTracker } from "./recording/incidents.ts";
-import type { IncomingClusterCalls } from "./lifecycle/facts/callers.ts";
-import { type Intent, EXISTING_FILES_ONLY_INTENT } from "./lifecycle/model/intent.ts";
+import type { CallingClusterTracker } from "./lifecycle/facts/callers.ts";
+import { type StartupIntent, EXISTING_FILES_ONLY_INTENT } from "./lifecycle/model/intent.ts";
 
 export interface PendingEtcdConversion extends ConvertedMembers {
   /** etcd's open data directory, which `convert` closes. */
@@ -58,7 +58,7 @@ interface RequiredServerOptions {
 
 interface ServerOptionsThatHaveDefaults extends PortPolicy {
   /** Whether the flags allow the member to bootstrap, join, rejoin or force a cluster. */
-  readonly intent: Intent;
+  readonly intent: StartupIntent;
   /** etcd's files in the data directory, which are converted before the member starts. null if there are none. */
   readonly pendingEtcdConversion: PendingEtcdConversion | null;
   /** Whether --restore was given, even if the member ends up not restoring anything. */
@@ -73,11 +73,11 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   /** This server's name and client URLs in the member list. They default to "server-ID" and the address of the peer port. */
   readonly publishedAttributes: Partial<PublishedAttributes>;
   /** The addresses ("host:port") of the other members, as given in the flags. */
-  readonly contactAddresses: readonly string[];
+  readonly peerAddressesFromFlags: readonly string[];
   /** Address overrides for peers that this server cannot reach at their listed address, such as those behind a tunnel. */
   readonly peerAddressOverrides: readonly PeerAddress[];
   /** The file with the cluster's shared secret. If null, the server uses the copy in its state directory (shared-secret.ts). */
-  readonly secretPath: string | null;
+  readonly clusterSecretPath: string | null;
   /**
    * This member's peer certificate. `isPeerCertificate` normally requires serverAuth in a caller's extended key usage,
    * but relaxes that rule if this certificate lacks serverAuth too.
@@ -97,7 +97,7 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   /** If set, a new cluster creates the user "root" with this password, and enables authentication (membership/root-user.ts). */
   readonly rootPassword: ByteString | null;
   /** Whether the client ports refuse calls while authentication is disabled. */
-  readonly requiresAuth: boolean;
+  readonly refusesClientsWhileAuthDisabled: boolean;
   /** Whether a new cluster refuses clients until it is a standby. */
   readonly waitsToBecomeStandby: boolean;
   /** Whether etcd's API is also served as JSON. */
@@ -116,7 +116,7 @@ export interface MemberComponents {
   readonly system: OperatingSystem;
   readonly options: ServerOptions;
   readonly openPorts: ListeningPorts;
-  readonly incomingClusterCalls: IncomingClusterCalls;
+  readonly callingClusterTracker: CallingClusterTracker;
   readonly clientGate: ClientGate;
   /** Settles when the member has ended. */
   readonly ended: PromiseWithResolvers<void>;
@@ -134,7 +134,7 @@ export interface MemberComponents {
   readonly addresses: MemberAddressBook;
   readonly authenticator: Authenticator;
   /** The absolute path of the shared secret's file. */
-  readonly secretPath: string;
+  readonly clusterSecretPath: string;
 }
 
 export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
@@ -146,9 +146,9 @@ export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
   clientPorts: [],
   siteAllowlist: EMPTY_SITE_ALLOWLIST,
   publishedAttributes: {},
-  contactAddresses: [],
+  peerAddressesFromFlags: [],
   peerAddressOverrides: [],
-  secretPath: null,
+  clusterSecretPath: null,
   ownCertificate: null,
   allowsRemotePlaintext: false,
   allowsAnonymousAdmin: false,
@@ -159,7 +159,7 @@ export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
   tokens: {},
   bcryptCost: DEFAULT_BCRYPT_COST,
   rootPassword: null,
-  requiresAuth: false,
+  refusesClientsWhileAuthDisabled: false,
   waitsToBecomeStandby: false,
   servesJson: true,
   watchProgressIntervalMs: undefined,
@@ -173,7 +173,7 @@ export interface PeerListenOptions {
   readonly hosts: readonly string[];
   readonly port: number;
   /** Whether the address comes from config.ini instead of --listen. */
-  readonly isDefaultAddress: boolean;
+  readonly isAddressFromConfigFile: boolean;
   readonly tls: ServerTls | null;
   /** Additional peer ports, which differ from the main one in their port number or scheme (http or https). */
   readonly further?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];

@@ -10,7 +10,7 @@ import type { ServerIdentity } from "../engine/storage/identity.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import type { MemberComponents } from "./options.ts";
 
-const ADDRESS_POLL_MS = 1000;
+const PEER_ADDRESS_CHECK_INTERVAL_MS = 1000;
 
 interface SavedPeerAddresses {
   /**
@@ -42,7 +42,7 @@ export class PeerAddressFile {
   /** Writes the file whenever the result of `hintNow` changes, until `stop` is aborted. A failed write is repeated. */
   async keepUpToDate(hintNow: () => SavedPeerAddresses, clock: Clock, stop: AbortSignal): Promise<void> {
     let saved: SavedPeerAddresses | null = await this.#readSaved();
-    for (; !stop.aborted; await waitForNextPoll(clock, ADDRESS_POLL_MS)) {
+    for (; !stop.aborted; await waitForNextPoll(clock, PEER_ADDRESS_CHECK_INTERVAL_MS)) {
       const hint = hintNow();
       if (JSON.stringify(hint) !== JSON.stringify(saved))
         saved = await this.#write(hint).then(() => hint, nullIfRaftKvError);
@@ -100,8 +100,8 @@ export function maintainPeerAddressFile(
     const { configuration } = node.status();
     const others = identity.members.length > 1 ? [] : configuration.filter((member) => member.id !== id);
     return {
-      peers: others.map((member) => addresses.dialAddress(member)),
-      ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.dialAddress(member)))),
+      peers: others.map((member) => addresses.addressToDial(member)),
+      ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.addressToDial(member)))),
     };
   };
   const hint = new PeerAddressFile(fs, serverPaths(stateDirectory, id).directory, identity.clusterId);

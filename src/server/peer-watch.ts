@@ -39,7 +39,7 @@ const LOGGING_DELAY_MS_BY_FAILURE_CAUSE: Readonly<Record<PeerDialFailure["cause"
 type DialDependencies = Pick<MemberComponents, "authenticator" | "addresses">;
 type PeerConnectionMonitorDependencies = DialDependencies & Pick<MemberComponents, "log" | "processId">;
 
-interface PeerObservation {
+interface PeerConnectivityState {
   failingSinceMs: number | null;
   /** The failure causes logged since the peer last answered. */
   readonly loggedFailureCauses: Set<string>;
@@ -49,7 +49,7 @@ interface PeerObservation {
    * The connection to the peer that was open when this member last announced its own IP address. A new connection
    * triggers a new announcement.
    */
-  connectionAtLastIpAnnouncement: object | null;
+  connectionWhenOwnIpWasLastSent: object | null;
 }
 
 /** Returns the other members that this one cannot connect to. */
@@ -59,7 +59,7 @@ export function listPeerDialFailures(
 ): ServerStatus["peerFailures"] {
   return otherMembersOf(node).flatMap((member) => {
     const failure = authenticator.dialer.network.peers.getByAddress(
-      addresses.dialAddress(member),
+      addresses.addressToDial(member),
     )?.lastDialFailure;
     return failure ? [{ id: member.id, cause: failure.cause, detail: failure.detail }] : [];
   });
@@ -69,7 +69,7 @@ export class PeerConnectionMonitor {
   readonly #dependencies: PeerConnectionMonitorDependencies;
   readonly #node: Pick<Node, "status">;
   readonly #clusterId: string;
-  readonly #peerObservations = new Map<MemberId, PeerObservation>();
+  readonly #peerObservations = new Map<MemberId, PeerConnectivityState>();
 
   constructor(server: PeerConnectionMonitorDependencies, node: Pick<Node, "status">, clusterId: string) {
     this.#dependencies = server;
@@ -90,19 +90,19 @@ export class PeerConnectionMonitor {
 
   #pollPeer(member: Member): void {
     const { authenticator, addresses } = this.#dependencies;
-    const address = addresses.dialAddress(member);
+    const address = addresses.addressToDial(member);
     const { lastDialFailure = null, lastVerifiedDial = null } =
       authenticator.dialer.network.peers.getByAddress(address) ?? {};
     const seen = this.#peerObservations.getOrInsertComputed(member.id, () => ({
       failingSinceMs: null,
       loggedFailureCauses: new Set(),
       dnsFailure: null,
-      connectionAtLastIpAnnouncement: null,
+      connectionWhenOwnIpWasLastSent: null,
     }));
     this.#reportFailure(member.id, address, lastDialFailure, seen);
     this.#reportDnsFailures(member.id, splitAddress(address).host, seen);
-    if (lastDialFailure !== null || lastVerifiedDial === seen.connectionAtLastIpAnnouncement) return;
-    seen.connectionAtLastIpAnnouncement = lastVerifiedDial;
+    if (lastDialFailure !== null || lastVerifiedDial === seen.connectionWhenOwnIpWasLastSent) return;
+    seen.connectionWhenOwnIpWasLastSent = lastVerifiedDial;
     void this.#announceOwnIp(address);
   }
 
@@ -110,7 +110,7 @@ export class PeerConnectionMonitor {
     to: MemberId,
     address: string,
     failure: PeerDialFailure | null,
-    seen: PeerObservation,
+    seen: PeerConnectivityState,
   ): void {
     const { authenticator, log } = this.#dependencies;
     if (failure === null) {
@@ -131,7 +131,7 @@ export class PeerConnectionMonitor {
     log.warn("cannot connect to a member", { to, address, cause, detail });
   }
 
-  #reportDnsFailures(to: MemberId, host: string, seen: PeerObservation): void {
+  #reportDnsFailures(to: MemberId, host: string, seen: PeerConnectivityState): void {
     const { authenticator, log } = this.#dependencies;
     const { resolver, clock } = authenticator.dialer.network;
     const detail = resolver.lookupErrorFor(host);

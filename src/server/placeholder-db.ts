@@ -5,20 +5,20 @@
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { FIRST_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
-import { reconcileWithPlaceholderDb, writePlaceholderDb } from "../etcd-files/member-directory.ts";
+import { moveDataFilesToMatchPlaceholder, writePlaceholderDb } from "../etcd-files/member-directory.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { REAL_OPERATING_SYSTEM } from "./system.ts";
 
 /**
  * Sets the server's files aside if etcd's `member` directory was removed. Restores the files if that directory was put
- * back. Rejects with the errors of `reconcileWithPlaceholderDb`.
+ * back. Rejects with the errors of `moveDataFilesToMatchPlaceholder`.
  */
 export async function reconcileWithEtcdMemberDir(
   fs: FileSystem,
   directory: string,
   needsData: boolean,
 ): Promise<void> {
-  const { directoryOfSetAsideFiles, originOfRestoredFiles } = await reconcileWithPlaceholderDb(
+  const { directoryOfSetAsideFiles, originOfRestoredFiles } = await moveDataFilesToMatchPlaceholder(
     fs,
     directory,
     newShortRandomId(),

@@ -29,25 +29,25 @@ interface ServedPort {
   readonly isForClients: boolean;
 }
 
-export class Ports {
+export class MemberRpcServers {
   /** The RPC server on the peer port. */
   readonly peerServer: RpcServer;
-  readonly #openPorts: ListeningPorts;
+  readonly #listeningPorts: ListeningPorts;
   readonly #servedPorts: ServedPort[] = [];
   /** The port number on which each server listens. It differs from the configured number if that is 0. */
   readonly #portNumbers = new Map<RpcServer, number>();
 
   constructor(process: MemberComponents, files: MemberFiles, engine: Engine, services: ApiComponents) {
     const { peerListenOptions, clientPorts } = process.options;
-    const { guard, callQueue, keyValueHandlers, frontEnd, etcd } = services;
+    const { guard, callQueue, keyValueHandlers, frontEndServices, etcd } = services;
     const onRefused = throttledConnectionLogger(process.log, "connection refused");
-    this.#openPorts = process.openPorts;
+    this.#listeningPorts = process.openPorts;
     const add = (at: ServedPortOptions, kind: "peer" | "client", position: number): RpcServer => {
       const isForClients = kind === "client";
-      const open = this.#openPorts.getOrCreatePort(kind, position);
+      const open = this.#listeningPorts.getOrCreatePort(kind, position);
       const options: RpcServerOptions = {
         ...at,
-        guard: at.guard && process.clientGate.wrapGuard(at.guard, kind),
+        guard: at.guard && process.clientGate.wrapGuardToRefuseWhileClosed(at.guard, kind),
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
@@ -67,16 +67,16 @@ export class Ports {
       this.#servedPorts.push({ server, portOptions: at, listener: open, isForClients });
       if (at.serves === "metrics") return server;
       server.addService("KeyValueStore", keyValueHandlers);
-      server.addService("FrontEnd", frontEnd.handlersOfFrontEndService);
-      server.addService("Journal", frontEnd.handlersOfJournalService);
-      server.addService("Load", frontEnd.handlersOfLoadService);
-      server.addService("Backup", frontEnd.handlersOfBackupService);
+      server.addService("FrontEnd", frontEndServices.handlersOfFrontEndService);
+      server.addService("Journal", frontEndServices.handlersOfJournalService);
+      server.addService("Load", frontEndServices.handlersOfLoadService);
+      server.addService("Backup", frontEndServices.handlersOfBackupService);
       server.addMethods(etcd.methods);
       server.addMethods([
         serveUnary(
           { queue: callQueue },
           RPC.KeyValueStore.ReportRates,
-          services.rateLimitingService.handleRatesReport,
+          services.rateLimitingService.handleRateLimitUsageReport,
         ),
       ]);
       return server;
@@ -117,7 +117,7 @@ export class Ports {
 
   /** Resumes the calls that were queued during the start, and lets the in-flight calls on all ports finish. */
   async drain(): Promise<void> {
-    this.#openPorts.releaseQueuedCalls();
+    this.#listeningPorts.releaseQueuedCalls();
     await Promise.all(this.#servedPorts.map(({ server }) => server.drain()));
   }
 
@@ -130,7 +130,7 @@ export class Ports {
   }
 
   async close(): Promise<void> {
-    await this.#openPorts.close();
+    await this.#listeningPorts.close();
   }
 }
 

@@ -32,7 +32,7 @@ export async function publishMemberAttributes(
   stop: AbortSignal,
   onReady: () => void,
 ): Promise<void> {
-  while (!stop.aborted && !(await publishAttributesIfNeeded(membership)))
+  while (!stop.aborted && !(await publishOwnNameAndUrlsIfNeeded(membership)))
     await pause(membership.clock, PUBLISH_ATTRIBUTES_RETRY_MS);
   if (stop.aborted) return;
   onReady();
@@ -79,7 +79,7 @@ export async function waitUntilCaughtUp(
 }
 
 /** Publishes this member's name and URLs if necessary. Resolves to true if the cluster already had them. */
-async function publishAttributesIfNeeded({
+async function publishOwnNameAndUrlsIfNeeded({
   node,
   members,
   addresses,
@@ -96,13 +96,13 @@ async function publishAttributesIfNeeded({
   // A leader stores its own attributes (name and URLs) directly, instead of calling itself. In a one-member cluster,
   // its advertised peer URL may be unreachable.
   if (leader === self) {
-    await members.publishAttributesOrPromote(id, description);
+    await members.recordAttributesOrPromoteLearner(id, description);
     return false;
   }
   const request = { clusterId, id, ...description };
   await callMemberOnce(
     authenticator.privilegedDialer,
-    addresses.dialAddress(leader),
+    addresses.addressToDial(leader),
     "Publish",
     request,
     PEER_RPC_TIMEOUT_MS,

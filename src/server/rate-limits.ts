@@ -11,7 +11,7 @@ import type { RatesReport } from "../net/wire/wire.ts";
 
 export interface RateLimitingService {
   readonly gate: RateGate;
-  readonly handleRatesReport: Handler<RatesReport>;
+  readonly handleRateLimitUsageReport: Handler<RatesReport>;
   readonly stop: () => void;
 }
 
@@ -26,7 +26,7 @@ export function startRateLimiting(
     node
       .status()
       .configuration.flatMap((member) =>
-        member.id === id ? [] : [{ id: member.id, address: addresses.dialAddress(member) }],
+        member.id === id ? [] : [{ id: member.id, address: addresses.addressToDial(member) }],
       );
   const reports = new RateUsageExchange({
     clusterId,
@@ -47,7 +47,7 @@ export function startRateLimiting(
   addAppliedListener(follow);
   return {
     gate,
-    handleRatesReport: reports.createUsageReportHandler(rates),
+    handleRateLimitUsageReport: reports.createUsageReportHandler(rates),
     stop() {
       gate.stop();
       reports.close();

@@ -33,10 +33,10 @@ import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { FsyncMonitor } from "../api/metrics/sync-watch.ts";
 import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
 import { MemberAddressBook } from "../net/member-addresses.ts";
-import { engineParts } from "./engine-parts.ts";
+import { createEngineDependencies } from "./engine-parts.ts";
 import type { MemberFiles } from "./files.ts";
 import { ListeningPorts } from "./open-ports.ts";
-import { Ports } from "./ports.ts";
+import { MemberRpcServers } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { dialPeersAtAdvertisedUrls } from "./mixed-schemes.ts";
 import { rejoinIfSnapshotCannotFit } from "./lifecycle/steps/starting-over.ts";
@@ -68,7 +68,7 @@ import {
   refuseClientsWhileAuthDisabled,
 } from "./membership/root-user.ts";
 import type { Members } from "../api/members.ts";
-import { IncomingClusterCalls } from "./lifecycle/facts/callers.ts";
+import { CallingClusterTracker } from "./lifecycle/facts/callers.ts";
 import { appendOperatorAdvice } from "./lifecycle/next-step.ts";
 
 export interface ServingMember {
@@ -128,11 +128,11 @@ export async function startServer(
   };
 
   const engine = system.createEngine(
-    engineParts(server, files, onFailure, (event) => recorder.onNodeEvent(event)),
+    createEngineDependencies(server, files, onFailure, (event) => recorder.onNodeEvent(event)),
   );
   const services = buildServices(server, files, engine);
   const recorder: JournalRecorder = new JournalRecorder(server, files, engine.node, services.members);
-  const ports: Ports = new Ports(server, files, engine, services);
+  const ports: MemberRpcServers = new MemberRpcServers(server, files, engine, services);
 
   const { node, machine, capacity } = engine;
   const placeholderDb = options.writesPlaceholderDb
@@ -147,7 +147,7 @@ export async function startServer(
   const keeper = new SetAsideFileCleaner(server, files, engine);
   try {
     await supervision.confirmSafeToStartNode();
-    await keeper.scanDirectories().catch(nullIfRaftKvError);
+    await keeper.refreshDirectoryList().catch(nullIfRaftKvError);
     await Promise.race([ended.promise, node.replayCommittedLog()]);
     await placeholderDb?.writeOnceIfClusterVersionAllows();
     refuseClientsUntilRootExists(server, engine);
@@ -198,7 +198,7 @@ export async function startServer(
   let restarting: Promise<void> | null = null;
   const restart = async (why: string | null): Promise<void> => {
     if (why === null) return;
-    server.clientGate.close(why);
+    server.clientGate.closeUntilReopened(why);
     if (isAskedToStop || restarting !== null) return;
     restarting = shutDown();
     await restarting;
@@ -290,7 +290,7 @@ export async function startServer(
 export function createMemberComponents(
   options: ServerOptions,
   openPorts: ListeningPorts = new ListeningPorts(options.system),
-  callers: IncomingClusterCalls = new IncomingClusterCalls(
+  callers: CallingClusterTracker = new CallingClusterTracker(
     options.system.clock,
     options.dialer.network.resolver,
   ),
@@ -301,15 +301,15 @@ export function createMemberComponents(
   const plainLog = system.createLogger("server", String(id));
   const journal = new Journal({ memberId: id, processId, clock, timeOfDay: system.timeOfDay, log: plainLog });
   const log = journalledLogger(plainLog, journal);
-  const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
+  const secretPath = resolve(options.clusterSecretPath ?? clusterSecretPath(stateDirectory));
   const authenticator = new Authenticator(
-    { ...options, secretPath },
+    { ...options, clusterSecretPath: secretPath },
     system.secretFileOperations.open(secretPath),
   );
   const ended = Promise.withResolvers<void>();
   return {
     processId,
-    incomingClusterCalls: callers,
+    callingClusterTracker: callers,
     ended,
     openPorts,
     clientGate: new ClientGate(),
@@ -319,7 +319,7 @@ export function createMemberComponents(
     exitWithError: ended.reject,
     system,
     authenticator,
-    secretPath,
+    clusterSecretPath: secretPath,
     options,
     log,
     metrics: new ServerMetrics(new RepairTracker(log, clock), () => clock.nowMs()),
@@ -359,7 +359,7 @@ function handleNodeFailure(
   { options, log, system }: MemberComponents,
   { fs, storage }: MemberFiles,
   node: Node,
-  ports: Ports,
+  ports: MemberRpcServers,
   end: (failure: unknown) => void,
 ): void {
   if (failure instanceof CorruptStateError || failure instanceof DivergedHistoryError) {
@@ -412,7 +412,7 @@ function handleNodeFailure(
  */
 function warnOnAddressMismatch({ options, log, addresses }: MemberComponents, node: Node): void {
   const own = findMemberById(node.status().configuration, options.id);
-  if (own === null || !options.peerListenOptions.isDefaultAddress) return;
+  if (own === null || !options.peerListenOptions.isAddressFromConfigFile) return;
   const [address, listening] = [addresses.advertisedAddress(own), serverAddress(options.config, options.id)];
   if (address === listening) return;
   log.warn("the other servers use a different address than this one listens on: set --listen", {

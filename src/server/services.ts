@@ -14,10 +14,10 @@ import { LoadAccounting } from "../api/load/accounting.ts";
 import { FinishedCallPublisher } from "../api/load/finished-calls.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { collectServerHealth } from "../api/http/member-health.ts";
-import { keyValueService, type KeyValueServiceContext } from "../api/native/key-value-service.ts";
+import { keyValueService, type NativeKeyValueServiceContext } from "../api/native/key-value-service.ts";
 import { FrontEndServicesOnMember } from "../api/native/member-frontend.ts";
-import { OpenSnapshots } from "../api/native/open-snapshots.ts";
-import { KnownUsers } from "../auth/known-users.ts";
+import { OpenSnapshotCache } from "../api/native/open-snapshots.ts";
+import { LatestAuthStateTracker } from "../auth/known-users.ts";
 import { createSlowApplyLogger, createCallLogger } from "../api/load/call-log.ts";
 import { Members } from "../api/members.ts";
 import { requirePeersCanAuthenticate } from "../api/peer/peer-check.ts";
@@ -31,24 +31,24 @@ import { startRateLimiting, type RateLimitingService } from "./rate-limits.ts";
 import { createMemoryAndDiskUsageMeter } from "./usage-meter.ts";
 import { listPeerDialFailures } from "./peer-watch.ts";
 import { collectVitals } from "./vitals.ts";
-import { reasonToRefuseAdmission } from "./membership/resizer.ts";
+import { reasonToRefuseNewMember } from "./membership/resizer.ts";
 import { portAccessRules } from "./port-guard.ts";
 import { createClaimRpcHandler } from "./lifecycle/facts/callers.ts";
 import { TimeSeriesRecorder } from "../api/series/series-recorder.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts";
-import { continuesFieldIfFormerStandby } from "../api/native/standby-service.ts";
+import { sourceClusterFieldAfterTakeover } from "../api/native/standby-service.ts";
 
 export interface ApiComponents {
   readonly guard: AuthGuard;
-  readonly users: KnownUsers;
+  readonly users: LatestAuthStateTracker;
   readonly authorizer: Authorizer;
   readonly members: Members;
   readonly finishedCallPublisher: FinishedCallPublisher;
   /** The peer port's call queue. Long-running client calls from all ports are scheduled on it too. */
   readonly callQueue: FairScheduler;
   readonly keyValueHandlers: Handlers<"KeyValueStore">;
-  readonly frontEnd: FrontEndServicesOnMember;
+  readonly frontEndServices: FrontEndServicesOnMember;
   readonly etcd: EtcdServices;
   readonly rateLimitingService: RateLimitingService;
   readonly seriesRecorder: TimeSeriesRecorder;
@@ -74,7 +74,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   const access = buildAuthComponents(server, files, engine);
   const { guard, users, authorizer, tokens, requiresClusterSecret } = access;
   const members = new Members(node, machine, addresses, options.publishedAttributes, files.identity, {
-    urls: authenticator.dialer.peerUrls,
+    urls: authenticator.dialer.urls,
     isTls: options.peerListenOptions.tls !== null,
   });
   const { callQueue } = server.openPorts.getOrCreatePort("peer", 0);
@@ -94,7 +94,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
         authenticator,
         configuration,
         addresses,
-        requiresClusterSecret && options.secretPath === null,
+        requiresClusterSecret && options.clusterSecretPath === null,
       );
   };
   const etcd = new EtcdServices({
@@ -115,7 +115,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     authenticator,
     authorizer,
     tokens,
-    passwords: new PasswordService(clock, newSecret(), options.bcryptCost),
+    passwordService: new PasswordService(clock, newSecret(), options.bcryptCost),
     newSecret,
     waitUntilUsersSavedToDisk: () => users.whenSaved(),
     checkPeersCanAuthenticate: checkMembers,
@@ -153,7 +153,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     finishedCallPublisher: finished,
     callQueue,
     keyValueHandlers: keyValueService(context),
-    frontEnd,
+    frontEndServices: frontEnd,
     etcd,
     rateLimitingService: rates,
     seriesRecorder: series,
@@ -192,7 +192,7 @@ function buildAuthComponents(
   { node, machine, addAppliedListener }: Engine,
 ): AuthComponents {
   const { config, stateDirectory } = options;
-  const users = new KnownUsers(machine, savedAuthState, (auth) =>
+  const users = new LatestAuthStateTracker(machine, savedAuthState, (auth) =>
     saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
       log.error("users and roles were not saved: after StartRaft they may be old", { error }),
     ),
@@ -233,8 +233,8 @@ function nativeApiContext(
   { guard, users, authorizer, requiresClusterSecret }: AuthComponents,
   members: Members,
   etcd: EtcdServices,
-): KeyValueServiceContext {
-  const { options, log, addresses, authenticator, secretPath, metrics, system } = server;
+): NativeKeyValueServiceContext {
+  const { options, log, addresses, authenticator, clusterSecretPath, metrics, system } = server;
   const { clock } = system;
   const { config, id, stateDirectory, releaseVersion } = options;
   const startMs = clock.nowMs();
@@ -249,7 +249,7 @@ function nativeApiContext(
     forwardHandler: routing.forwardHandler,
     members,
     authorizer,
-    snapshots: new OpenSnapshots(clock),
+    snapshots: new OpenSnapshotCache(clock),
     identity,
     addresses,
     authenticator,
@@ -259,7 +259,7 @@ function nativeApiContext(
     version: releaseVersion,
     processId: server.processId,
     onClaimedAsClusterMember: createClaimRpcHandler(server, identity, node),
-    joinRefusalReason: (address) => reasonToRefuseAdmission(server, identity.clusterId, address),
+    joinRefusalReason: (address) => reasonToRefuseNewMember(server, identity.clusterId, address),
     readFile: createReadFileRpcHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
     health: () => collectServerHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
     usage: createMemoryAndDiskUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),
@@ -273,19 +273,19 @@ function nativeApiContext(
     rightsOf: (call) => ({
       ...callerRights(call, guard, users.auth),
       ...(node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS && { retryScope: identity.clusterId }),
-      ...continuesFieldIfFormerStandby(machine),
+      ...sourceClusterFieldAfterTakeover(machine),
     }),
     onPeerVersionTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
-      secretPath: requiresClientCertificates(options.peerListenOptions) ? "" : secretPath,
+      secretPath: requiresClientCertificates(options.peerListenOptions) ? "" : clusterSecretPath,
       // A caller's proof of the secret is valid only for the port number that it dialled, and a tunnel changes the
       // port. So if this server uses tunnels (`peerAddressOverrides`), its own calls would be refused. `refusesCaller`
       // reports a failure in either direction.
       refusesCaller:
         requiresClusterSecret &&
         (options.peerAddressOverrides.length > 0 || !authenticator.isFromServer(call)),
-      users: authenticator.isFromServer(call) ? encodeAuthState(users.authWithoutOverrides) : "",
-      authEnabled: users.authWithoutOverrides.isEnabled,
+      users: authenticator.isFromServer(call) ? encodeAuthState(users.newestLocalAuthState) : "",
+      authEnabled: users.newestLocalAuthState.isEnabled,
       formerClusters: identity.formerClusters ?? [],
     }),
   };
@@ -295,7 +295,11 @@ function nativeApiContext(
  * Warns that any program can pose as a peer. The warning is logged once authentication is enabled, because an operator
  * then expects the cluster to be protected.
  */
-function warnOfUnauthenticatedPeers(log: Logger, authorizer: Authorizer, users: KnownUsers): void {
+function warnOfUnauthenticatedPeers(
+  log: Logger,
+  authorizer: Authorizer,
+  users: LatestAuthStateTracker,
+): void {
   const warn = (): void => {
     if (!users.auth.isEnabled) return;
     log.warn(

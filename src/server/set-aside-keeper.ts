@@ -21,16 +21,16 @@ import {
   hasEvidenceOfLostLogTail,
 } from "../engine/storage/rebuild/set-aside.ts";
 import {
-  type LineageOfUnusedFiles,
+  type LineageOfSetAsideFiles,
   mayHaveWritesMissingFromCluster,
-  readLineageOfUnusedFiles,
+  readLineageOfSetAsideFiles,
 } from "../engine/storage/recovery/former-history.ts";
 import { listServerIdsOnDisk, serverPaths, type ServerPaths } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { deleteRemovedMemberFiles, listRemovedMemberFiles } from "./lifecycle/facts/own-files.ts";
 import type { MemberComponents } from "./options.ts";
-import type { DirectoryNeedingReview } from "./recording/incidents.ts";
+import type { SetAsideDirForOperatorReview } from "./recording/incidents.ts";
 import { readValueForRepair } from "../engine/kv/store/value-copy.ts";
 
 const CLEANUP_POLL_MS = 1000;
@@ -47,11 +47,11 @@ const MAX_RETAINED_DIRECTORIES = 2;
  */
 const SET_ASIDE_DIRECTORY_PATTERN = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
 
-interface SetAsideDirectory extends DirectoryNeedingReview {
+interface SetAsideDirectory extends SetAsideDirForOperatorReview {
   /** Reads the lineage of each member's files in the directory, including nested set-aside directories. */
-  readonly readLineages: () => Promise<readonly LineageOfUnusedFiles[]>;
+  readonly readLineages: () => Promise<readonly LineageOfSetAsideFiles[]>;
   /** The cached result of `readLineages`; null until that call has succeeded. */
-  cachedLineages: readonly LineageOfUnusedFiles[] | null;
+  cachedLineages: readonly LineageOfSetAsideFiles[] | null;
 }
 
 export class SetAsideFileCleaner {
@@ -73,7 +73,7 @@ export class SetAsideFileCleaner {
     this.#memberFiles = member;
     this.#engine = engine;
     this.#filePaths = serverPaths(process.options.stateDirectory, process.options.id);
-    process.incidents.directoriesNeedingReview = () =>
+    process.incidents.setAsideDirsForOperatorReview = () =>
       [...this.#directories.values()].filter((each) => this.#needsOperatorReview(each));
   }
 
@@ -81,13 +81,17 @@ export class SetAsideFileCleaner {
    * Lists the set-aside directories without reading them. Called before the member serves, so that an early `raftkv
    * check` cannot miss them.
    */
-  async scanDirectories(): Promise<void> {
+  async refreshDirectoryList(): Promise<void> {
     const { fs, identity } = this.#memberFiles;
     const { stateDir, serverId } = this.#filePaths;
     const { configuration } = this.#engine.node.status();
     const found = new Map<string, SetAsideDirectory>();
-    const add = (path: string, kind: DirectoryNeedingReview["kind"], clusterId: string | null): void => {
-      const read = (): Promise<readonly LineageOfUnusedFiles[]> =>
+    const add = (
+      path: string,
+      kind: SetAsideDirForOperatorReview["kind"],
+      clusterId: string | null,
+    ): void => {
+      const read = (): Promise<readonly LineageOfSetAsideFiles[]> =>
         readLineagesOfSetAsideFiles(fs, path, clusterId);
       found.set(
         path,
@@ -129,7 +133,7 @@ export class SetAsideFileCleaner {
     const { fs, diskSpace } = this.#memberFiles;
     const { log, system, incidents } = this.#memberComponents;
     const { intent, stateDirectory } = this.#memberComponents.options;
-    await this.scanDirectories();
+    await this.refreshDirectoryList();
     for (const each of this.#directories.values())
       each.cachedLineages ??= await each.readLineages().catch(nullIfRaftKvError);
     const removed =
@@ -149,7 +153,7 @@ export class SetAsideFileCleaner {
     const isOld = ({ stateDir }: ServerPaths): boolean =>
       nowMs - (this.#firstSeenAtMs.get(stateDir) ?? nowMs) >= RETENTION_MS;
     const mayDelete = ({ stateDir }: ServerPaths): boolean =>
-      !incidents.directoriesNeedingReview().some(({ path }) => path === stateDir);
+      !incidents.setAsideDirsForOperatorReview().some(({ path }) => path === stateDir);
     const unwanted = all
       .filter((each, at) => needsSpace || at < all.length - MAX_RETAINED_DIRECTORIES || isOld(each))
       .filter((each) => votersOf(configuration).length > 1 || hasOnlyGarbageCollectedFiles(fs, each))
@@ -204,13 +208,13 @@ async function readLineagesOfSetAsideFiles(
   fs: FileSystem,
   path: string,
   clusterId: string | null,
-): Promise<readonly LineageOfUnusedFiles[]> {
-  const histories: LineageOfUnusedFiles[] = [];
+): Promise<readonly LineageOfSetAsideFiles[]> {
+  const histories: LineageOfSetAsideFiles[] = [];
   for (const id of await listServerIdsOnDisk(fs, path)) {
     const files = serverPaths(path, id);
     const nested = (await listSetAsideDirectories(fs, files)).filter(({ stateFile }) => fs.exists(stateFile));
     for (const each of [files, ...nested])
-      histories.push(await readLineageOfUnusedFiles(fs, each, clusterId));
+      histories.push(await readLineageOfSetAsideFiles(fs, each, clusterId));
   }
   return histories;
 }
@@ -230,7 +234,7 @@ export async function verifyLeaderCheckpoint(
   if (leader === null) return false;
   using remote = remoteFileChunkReader(
     authenticator.privilegedDialer,
-    addresses.dialAddress(leader),
+    addresses.addressToDial(leader),
     identity.clusterId,
   );
   return (await findDamagedValues(remote.source, verifiedSegments)).length === 0;

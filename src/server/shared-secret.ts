@@ -8,7 +8,7 @@
  */
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
-import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../api/peer/peer-check.ts";
+import { askIfPeerAuthWouldSucceed, PEER_AUTH_HINT } from "../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { MemberSetupContext } from "./lifecycle/steps/new-server.ts";
 
@@ -20,15 +20,15 @@ let hasWarnedOfFailedSecretFetch = false;
  * logged, because the secret is not needed until authentication is enabled.
  */
 export async function fetchSecret(
-  { fs, stateDirectory, id, secretPath, authenticator, system }: MemberSetupContext,
+  { fs, stateDirectory, id, clusterSecretPath, authenticator, system }: MemberSetupContext,
   address: string,
 ): Promise<void> {
-  if (fs.exists(secretPath) || !isLocalAddress(address)) return;
+  if (fs.exists(clusterSecretPath) || !isLocalAddress(address)) return;
   try {
-    const member = await askIfAcceptedAsPeerWithAuth(authenticator, address);
+    const member = await askIfPeerAuthWouldSucceed(authenticator, address);
     if (member.secretPath === "") return;
     await makeDirectoryDurably(fs, stateDirectory);
-    system.secretFileOperations.copy(member.secretPath, secretPath);
+    system.secretFileOperations.copy(member.secretPath, clusterSecretPath);
   } catch (error) {
     const message = `the secret of the cluster was not copied. For authentication, ${PEER_AUTH_HINT}`;
     if (!hasWarnedOfFailedSecretFetch) createLogger("server", String(id)).warn(message, { error });

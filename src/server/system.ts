@@ -23,7 +23,7 @@ import { newRouterId } from "../routing/grpc-link.ts";
 import { createEngine, type Engine, type EngineDependencies } from "./engine.ts";
 import { anonymousMemoryBytes, residentBytes } from "../base/observability/metrics.ts";
 
-interface DiskSize {
+interface TotalAndFreeDiskSpace {
   readonly totalBytes: number;
   readonly freeBytes: number;
 }
@@ -47,7 +47,7 @@ export interface OperatingSystem {
   readonly createLogger: (...name: readonly string[]) => Logger;
   readonly createFileSystem: (...meters: ConstructorParameters<typeof OsFileSystem>) => FileSystem;
   /** Resolves to null if the file system of `directory` reports no size. */
-  readonly diskSize: (directory: string) => Promise<DiskSize | null>;
+  readonly diskSize: (directory: string) => Promise<TotalAndFreeDiskSpace | null>;
   /** Resolves to the size of the files in `directory`. A file that cannot be measured counts as 0. */
   readonly directoryBytes: (directory: string) => Promise<number>;
   readonly memoryLimitBytes: () => number;

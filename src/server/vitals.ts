@@ -20,7 +20,7 @@ export function collectVitals(
   const { quotaBytes } = options.config.space;
   const { longestRecentFsyncMsIfDiskSlow } = fsyncMonitor;
   const { earliestExpiry } = certificateMonitor;
-  const { openCountWithinLimit, max } = sharedConnectionLimit();
+  const { connectionCountWithoutOverflow, maxConnections } = sharedConnectionLimit();
   return {
     memoryBytes: system.anonymousMemoryBytes(),
     memoryLimitBytes: resources.memoryBytes,
@@ -29,8 +29,8 @@ export function collectVitals(
     storeBytes: capacity.quotaUsageBytes,
     ...(quotaBytes === null ? {} : { quotaBytes }),
     ...(resources.freeDiskBytes === null ? {} : { freeDiskBytes: resources.freeDiskBytes }),
-    connections: openCountWithinLimit,
-    connectionsLimit: max,
+    connections: connectionCountWithoutOverflow,
+    connectionsLimit: maxConnections,
     ...(longestRecentFsyncMsIfDiskSlow === null ? {} : { slowSyncMs: longestRecentFsyncMsIfDiskSlow }),
     ...(earliestExpiry === null
       ? {}

@@ -162,13 +162,13 @@ interface SnapshotSettings {
 }
 
 /** A retry window larger than the number of calls in any run, so that servers never evict a call's result. */
-export const RETRY_WINDOW_FITTING_ALL_CALLS = 65_536;
+export const NEVER_EVICTING_RETRY_WINDOW_SIZE = 65_536;
 
 /** A time that no run reaches. */
 export const NEVER_US = 3_600_000_000;
 
 /** The smallest cluster in which a server can be replaced, because the others form a majority without it. */
-export const MIN_SERVERS_FOR_REPLACEMENT = 3;
+export const MIN_CLUSTER_SIZE_TO_REPLACE_SERVER = 3;
 
 const RETENTION_CHOICES: readonly [AutoCompactionRetention, AutoCompactionRetention] = [
   { mode: "periodic", ms: 1000 },
@@ -250,7 +250,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
     },
     frontends: random.int(1, 3),
     frontendRestart: random.pick([0, 0.01, 0.1]),
-    retryWindow: random.pick([2, 8, RETRY_WINDOW_FITTING_ALL_CALLS, RETRY_WINDOW_FITTING_ALL_CALLS]),
+    retryWindow: random.pick([2, 8, NEVER_EVICTING_RETRY_WINDOW_SIZE, NEVER_EVICTING_RETRY_WINDOW_SIZE]),
     batchShare: random.pick([0, 0.1, 0.4]),
     faultsAtOnce: random.pick([1, 4]),
     swapShare: random.pick([0, 0.3]),
@@ -282,7 +282,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
 }
 
 /** Returns the cluster version at bootstrap: the latest, unless the run simulates an upgrade. */
-export function firstClusterVersionOption({ upgradeAtUs }: SimulationSettings): {
+export function initialClusterVersionOption({ upgradeAtUs }: SimulationSettings): {
   readonly firstVersion?: number;
 } {
   return upgradeAtUs === 0 ? { firstVersion: MAX_SUPPORTED_CLUSTER_VERSION } : {};
@@ -307,7 +307,8 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     fsyncError: disk.fsyncError > 0,
     slowDisk: disk.slow > 0,
     clockDrift: clockDrift > 0,
-    serverReplaced: (membership || faults.includes("diskLost")) && servers >= MIN_SERVERS_FOR_REPLACEMENT,
+    serverReplaced:
+      (membership || faults.includes("diskLost")) && servers >= MIN_CLUSTER_SIZE_TO_REPLACE_SERVER,
     snapshotTaken: snapshot.everyEntries > 0,
     snapshotInstalled: snapshot.everyEntries > 0 && many,
     appliedInSteps: settings.rangeClients > 0 && settings.store.stepKeys < 10,
@@ -315,7 +316,7 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     checkpointRepeated: hasCheckpoints,
     segmentReused: hasCheckpoints && snapshot.everyEntries > 0 && many,
     oldEntriesSent: hasCheckpoints && snapshot.everyEntries > 0 && many,
-    damageFound: faults.includes("segmentDamage") && servers >= MIN_SERVERS_FOR_REPLACEMENT,
+    damageFound: faults.includes("segmentDamage") && servers >= MIN_CLUSTER_SIZE_TO_REPLACE_SERVER,
     memberAdded: membership,
     memberPromoted: membership,
     memberRemoved: membership && many,
@@ -323,7 +324,7 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     readdedOldFiles: membership && many,
     readdedNewFiles: membership && many,
     removedWhileDown: membership && many,
-    replacedRemoved: membership && servers >= MIN_SERVERS_FOR_REPLACEMENT,
+    replacedRemoved: membership && servers >= MIN_CLUSTER_SIZE_TO_REPLACE_SERVER,
     changeNextLeader: membership && many,
     transferDone: transfer && many,
     transferFailed: transfer && many,

@@ -25,7 +25,7 @@ import { checkLinearizability } from "./linearizability/linearizability.ts";
 import {
   enabledFaults,
   settingsFromSeed,
-  RETRY_WINDOW_FITTING_ALL_CALLS,
+  NEVER_EVICTING_RETRY_WINDOW_SIZE,
   type SimulationSettings,
 } from "./settings.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "./trace.ts";
@@ -33,7 +33,7 @@ import { runAuthAdministrator } from "./world/clients/administrator.ts";
 import { SimClient, type ClientKind } from "./world/clients/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
 import { runLockContender } from "./world/clients/contender.ts";
-import { DirectClient } from "./world/clients/direct-client.ts";
+import { DirectToServerClient } from "./world/clients/direct-client.ts";
 import { SimFrontend } from "./world/clients/frontend.ts";
 import { runHistoryReader } from "./world/clients/historian.ts";
 import { runLeaseWorkload } from "./world/clients/leaseholder.ts";
@@ -41,7 +41,7 @@ import { runRangeWorkload } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
-import { SMALL_STORE_THRESHOLDS } from "./world/small-thresholds.ts";
+import { LOWERED_ALGORITHM_THRESHOLDS } from "./world/small-thresholds.ts";
 import { runTenantWorkload } from "./faults/targeted/tenants.ts";
 import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
@@ -90,7 +90,7 @@ const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
 /** Runs one seed to its end or to the first violation. */
 export function simulate(options: SimulationOptions): SimulationResult {
   const { seed, settings = settingsFromSeed(seed), onTrace = null } = options;
-  return withAlgorithmThresholds(settings.hasSmallThresholds ? SMALL_STORE_THRESHOLDS : {}, () => {
+  return withAlgorithmThresholds(settings.hasSmallThresholds ? LOWERED_ALGORITHM_THRESHOLDS : {}, () => {
     if (settings.lifecycle !== null) return new LifecycleRun(seed, settings, onTrace).run();
     const simulation = new Simulation(options);
     return simulation.result(simulation.run());
@@ -132,9 +132,9 @@ class Simulation {
       },
     };
     return createCluster(environment, {
-      onActionRanInServer: (server) => (this.#serverOfLastEvent = server),
+      afterEachEventLoopCallback: (server) => (this.#serverOfLastEvent = server),
       onCrashPoint: (server, point) => this.#randomFaults?.onCrashPoint(server, point),
-      onStartRefused: (server) => this.#randomFaults?.onStartRefused(server),
+      onServerRefusedToStart: (server) => this.#randomFaults?.onServerRefusedToStart(server),
       onFilesReplaced: (server) => this.#randomFaults?.onFilesReplaced(server),
       onCaughtUp: (server) => this.#randomFaults?.onCaughtUp(server),
     });
@@ -202,17 +202,20 @@ class Simulation {
     const { clients, retryWindow } = this.#settings;
     const frontends = this.#newFrontends();
     const kinds =
-      retryWindow < RETRY_WINDOW_FITTING_ALL_CALLS ? CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW : CLIENT_KINDS;
+      retryWindow < NEVER_EVICTING_RETRY_WINDOW_SIZE ? CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW : CLIENT_KINDS;
     return range(clients).map((id) => {
       const frontend = random.pick(frontends);
       return new SimClient(id, random.pick(kinds), this.#cluster, this.#operationHistory, frontend);
     });
   }
 
-  #startWorkloadClients(): readonly DirectClient[] {
+  #startWorkloadClients(): readonly DirectToServerClient[] {
     const { leaseholders, historians, administrators, rangeClients, contenders } = this.#settings;
-    const begin = (name: string, work: (client: DirectClient) => Promise<void>): DirectClient => {
-      const client = new DirectClient(name, this.#cluster);
+    const begin = (
+      name: string,
+      work: (client: DirectToServerClient) => Promise<void>,
+    ): DirectToServerClient => {
+      const client = new DirectToServerClient(name, this.#cluster);
       work(client).catch(this.#cluster.fail);
       return client;
     };
@@ -267,7 +270,7 @@ class Simulation {
   #checkAfterEvent(server: SimServer): void {
     if (server.node === null) return;
     const { checks } = this.#cluster;
-    const status = checks.checkAfterEvent(checks.nodeViewWithEvictedEntries(server.node));
+    const status = checks.checkAfterEvent(checks.nodeViewIncludingEvictedEntries(server.node));
     this.#trace.addToHash(server.id);
     this.#trace.addToHash(status.currentTerm);
     this.#trace.addToHash(status.commitIndex * 4096 + status.lastLogIndex);

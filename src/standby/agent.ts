@@ -16,9 +16,9 @@ import { StandbyWriter } from "./claim.ts";
 import { readStandbyNotes } from "./notes.ts";
 import { fenceAlarmMemberId } from "./rpc/fence.ts";
 import { isTransientFailure, type ClusterLink } from "./rpc/link.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
-import { FollowSession } from "./session.ts";
+import { StandbySyncSession } from "./session.ts";
 import { connectSource, requireClusterIsRecordedSource, sourceAccessOptions } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { FencePoller } from "./takeover/fence-watch.ts";
@@ -30,7 +30,7 @@ import {
   copyUsersPeriodically,
 } from "./maintenance.ts";
 
-const STATE_POLL_INTERVAL_MS = 250;
+const STANDBY_STATE_POLL_INTERVAL_MS = 250;
 /**
  * If the active agent writes nothing to the standby for this long, another agent replaces it as the writer. The timeout
  * is longer during a takeover.
@@ -48,10 +48,10 @@ const STOP_TIMEOUT_MS = 1000;
  * waiting time to the stored debt `logEntriesMs` (rpc/budget.ts). If a starting agent finds a debt above this value, it
  * assumes that it is in a crash loop.
  */
-const RATE_DEBT_IMPLYING_CRASH_LOOP_MS = 20_000;
+const CRASH_LOOP_DEBT_THRESHOLD_MS = 20_000;
 
 export class StandbyAgent {
-  readonly #dependencies: FollowDependencies;
+  readonly #dependencies: StandbySyncDependencies;
   readonly #standby: StandbyClient;
   readonly #stopCondition: ConditionVariable;
   readonly #failureLog: FailureLog;
@@ -59,7 +59,7 @@ export class StandbyAgent {
   #writer: StandbyWriter | null = null;
   #sourceLink: ClusterLink | null = null;
 
-  constructor(parts: FollowDependencies) {
+  constructor(parts: StandbySyncDependencies) {
     this.#dependencies = parts;
     this.#standby = new StandbyClient(parts);
     this.#stopCondition = new ConditionVariable(parts.clock);
@@ -102,7 +102,7 @@ export class StandbyAgent {
     if (
       isKnown &&
       rateLimiterState &&
-      (rateLimiterState.sessionsMs > 0 || rateLimiterState.logEntriesMs > RATE_DEBT_IMPLYING_CRASH_LOOP_MS)
+      (rateLimiterState.sessionsMs > 0 || rateLimiterState.logEntriesMs > CRASH_LOOP_DEBT_THRESHOLD_MS)
     )
       return;
     // A standby with an alarm or a full disk cannot store data, so the agent does not call the source.
@@ -149,7 +149,7 @@ export class StandbyAgent {
         // End the backoff early if the source's fence is lifted, because the source can accept writes again. The agent
         // must quickly mark the standby's copy as incomplete, or a takeover could finish without those writes.
         await this.#stopCondition.until(() => this.#fencePoller.isFenceLifted, restMs);
-        if (this.#fencePoller.isFenceLifted) await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
+        if (this.#fencePoller.isFenceLifted) await this.#stopCondition.pause(STANDBY_STATE_POLL_INTERVAL_MS);
       }
     }
     if (!this.#stopCondition.isClosed())
@@ -171,7 +171,7 @@ export class StandbyAgent {
 
   async #waitUntilNoOtherWriter(): Promise<StandbyState> {
     const { clock, log } = this.#dependencies;
-    for (let [seen, seenMs] = ["", 0]; ; await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS)) {
+    for (let [seen, seenMs] = ["", 0]; ; await this.#stopCondition.pause(STANDBY_STATE_POLL_INTERVAL_MS)) {
       const askedMs = clock.nowMs();
       const { state } = await this.#standby.fetchStandbyState();
       const isSlow = clock.nowMs() - askedMs > AGENT_FAILOVER_TIMEOUT_MS / 3;
@@ -219,7 +219,7 @@ export class StandbyAgent {
         !this.#fencePoller.isFenceLifted &&
         !this.#stopCondition.isClosed()
       )
-        await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
+        await this.#stopCondition.pause(STANDBY_STATE_POLL_INTERVAL_MS);
       await writer.requireFreeSpaceByTestWrite();
       using source = (this.#sourceLink = await connectSource(
         sourceAccessOptions(parts, state),
@@ -229,7 +229,7 @@ export class StandbyAgent {
       budget.increaseReconnectBackoff();
       await writer.saveNotes();
       const { watchAfterRevision, initialTask } = await planCatchUp({ dependencies: parts, source, writer });
-      const session = new FollowSession({ dependencies: parts, source, writer }, watchAfterRevision);
+      const session = new StandbySyncSession({ dependencies: parts, source, writer }, watchAfterRevision);
       await session.run(
         initialTask,
         copyLeasesPeriodically,

@@ -14,7 +14,7 @@ import { RPCS } from "../client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST, countKeysAtRevision } from "./rpc/calls.ts";
 import type { StandbyWriter } from "./claim.ts";
 import { fetchLastChangedKeys } from "./continuation.ts";
-import { LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
+import { BULK_DATA_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
 /** How many key versions are sampled from before the standby's current revision, and how many from after it. */
@@ -32,7 +32,7 @@ interface SampledKeyVersion extends Pick<
 interface SampleOfSnapshotKeys {
   readonly keyVersions: readonly SampledKeyVersion[];
   /** The highest create revision or mod revision of any key in the snapshot, ignoring those above the standby's revision. */
-  readonly lastCommonRevision: number;
+  readonly newestKeyRevisionStandbyReached: number;
 }
 
 /**
@@ -48,13 +48,14 @@ export async function checkSnapshotDescendsFromStandby(
   snapshot: SourceSnapshot,
   writer: StandbyWriter,
 ): Promise<SnapshotAncestry> {
-  const { keyVersions, lastCommonRevision } = await sampleSnapshotKeys(snapshot, writer);
-  if (!(await samplesMatchStandby(keyVersions, snapshot, writer))) return "other";
-  const { keys, hasNewKey } = await keysChangedAfter(lastCommonRevision, writer);
-  // The standby has a put after `lastCommonRevision` for each of `keys`. If the snapshot has only an older version of
+  const { keyVersions, newestKeyRevisionStandbyReached } = await sampleSnapshotKeys(snapshot, writer);
+  if (!(await sampledKeyVersionsMatchStandby(keyVersions, snapshot, writer))) return "other";
+  const { keys, hasNewKey } = await keysChangedAfter(newestKeyRevisionStandbyReached, writer);
+  // The standby has a put after `newestKeyRevisionStandbyReached` for each of `keys`. If the snapshot has only an older version of
   // such a key, the source has lost that put.
   for await (const [{ key, version, modRevision }] of snapshot.keyVersions())
-    if (version > 0 && modRevision <= lastCommonRevision && keys.has(key.toString("latin1"))) return "other";
+    if (version > 0 && modRevision <= newestKeyRevisionStandbyReached && keys.has(key.toString("latin1")))
+      return "other";
   return hasNewKey ? "unproven" : "kin";
 }
 
@@ -74,7 +75,7 @@ async function keysChangedAfter(
     serializable: true,
   };
   for (;;) {
-    const { kvs, more } = await standby.call(RPCS.range, page, LONG_CALL_TIMEOUT_MS);
+    const { kvs, more } = await standby.call(RPCS.range, page, BULK_DATA_CALL_TIMEOUT_MS);
     for (const { key, lease, create_revision: created } of kvs) {
       found.keys.add(key.toString("latin1"));
       found.hasNewKey ||= created > revision && lease === 0n;
@@ -84,7 +85,7 @@ async function keysChangedAfter(
   }
 }
 
-async function samplesMatchStandby(
+async function sampledKeyVersionsMatchStandby(
   samples: readonly SampledKeyVersion[],
   snapshot: SourceSnapshot,
   { standby, state }: StandbyWriter,
@@ -110,7 +111,7 @@ async function samplesMatchStandby(
     limit: 1,
     serializable: true,
   };
-  return (await standby.call(RPCS.range, old, LONG_CALL_TIMEOUT_MS)).kvs.length === 0;
+  return (await standby.call(RPCS.range, old, BULK_DATA_CALL_TIMEOUT_MS)).kvs.length === 0;
 }
 
 async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
@@ -148,5 +149,5 @@ async function sampleSnapshotKeys(
     const [oldest = ""] = nearest;
     if (nearest.size > SAMPLED_KEY_COUNT && nearest.delete(oldest)) samples.delete(oldest);
   }
-  return { keyVersions: [...samples.values()], lastCommonRevision: common };
+  return { keyVersions: [...samples.values()], newestKeyRevisionStandbyReached: common };
 }

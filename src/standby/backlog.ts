@@ -7,13 +7,13 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
-import { revisionByteLength, type RevisionChanges } from "./rpc/changes.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import { byteLengthOfChanges, type RevisionChanges } from "./rpc/changes.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 
 const MAX_BATCHES_IN_MEMORY = 8;
 const MAX_SPILL_FILE_BYTES = 1024 ** 3;
 const REVISION_FIELD_NUMBER = 1;
-const ITEM_FIELD_NUMBER = 2;
+const ENCODED_CHANGE_FIELD_NUMBER = 2;
 
 /** The revisions that are written to the standby together. */
 interface RevisionBatch {
@@ -25,13 +25,13 @@ interface RevisionBatch {
 
 /** A queue of revisions that overflows into a temporary file. Its methods fail with RaftKvError. */
 export class RevisionBacklog implements AsyncDisposable {
-  readonly #dependencies: Pick<FollowDependencies, "maxWriteBytes" | "createScratchFile">;
+  readonly #dependencies: Pick<StandbySyncDependencies, "maxWriteBytes" | "createScratchFile">;
   readonly #batches: RevisionBatch[] = [];
   /** The batch that `closeLastBatchAndCountBatches` has closed, which accepts no more revisions. */
   #batchClosedToAppends: RevisionBatch | undefined;
   #spillFile: ScratchFile | null = null;
 
-  constructor(parts: Pick<FollowDependencies, "maxWriteBytes" | "createScratchFile">) {
+  constructor(parts: Pick<StandbySyncDependencies, "maxWriteBytes" | "createScratchFile">) {
     this.#dependencies = parts;
   }
 
@@ -41,7 +41,7 @@ export class RevisionBacklog implements AsyncDisposable {
 
   /** Appends one revision. Calls must not overlap. */
   async add(changes: RevisionChanges): Promise<void> {
-    const [last, bytes] = [this.#batches.at(-1), revisionByteLength(changes)];
+    const [last, bytes] = [this.#batches.at(-1), byteLengthOfChanges(changes)];
     if (
       last !== undefined &&
       last !== this.#batchClosedToAppends &&
@@ -96,5 +96,8 @@ export class RevisionBacklog implements AsyncDisposable {
 }
 
 function revisionToProtobufFields({ revision, items }: RevisionChanges): readonly Field[] {
-  return [[REVISION_FIELD_NUMBER, revision], ...items.map((item): Field => [ITEM_FIELD_NUMBER, item])];
+  return [
+    [REVISION_FIELD_NUMBER, revision],
+    ...items.map((item): Field => [ENCODED_CHANGE_FIELD_NUMBER, item]),
+  ];
 }

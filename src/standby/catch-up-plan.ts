@@ -4,9 +4,9 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision, standbyPreconditionError } from "./rpc/calls.ts";
-import { corruptAlarmMemberIds, fenceAlarmMemberId } from "./rpc/fence.ts";
-import type { FollowContext } from "./claim.ts";
+import { fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
+import { fetchMemberIdsOfCorruptAlarms, fenceAlarmMemberId } from "./rpc/fence.ts";
+import type { StandbySyncContext } from "./claim.ts";
 import { compareHistories } from "./continuation.ts";
 import {
   catchUpFromSnapshot,
@@ -15,8 +15,8 @@ import {
   loadSourceSnapshot,
 } from "./loading.ts";
 import { estimateBacklogBytes, hasSameLeader, readSourcePosition } from "./rpc/position.ts";
-import type { FollowTask } from "./session.ts";
-import { waitBeforeNextSnapshotMs } from "./snapshot.ts";
+import type { StandbySyncTask } from "./session.ts";
+import { timeUntilSnapshotAllowedMs } from "./snapshot.ts";
 import { requireClusterIsRecordedSource } from "./source.ts";
 import { forceRecheckOfUsers, hasUsers } from "./users.ts";
 
@@ -28,11 +28,11 @@ const DIVERGED_MESSAGE = "the source has another history than before, as after a
  */
 interface CatchUpPlan {
   readonly watchAfterRevision: Revision;
-  readonly initialTask: FollowTask;
+  readonly initialTask: StandbySyncTask;
 }
 
 /** Checks the source's history, and chooses how to catch up. Rejects with RaftKvError if the standby cannot follow now. */
-export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> {
+export async function planCatchUp(context: StandbySyncContext): Promise<CatchUpPlan> {
   const { dependencies, source, writer } = context;
   if (writer.state.loads === 0)
     return planSnapshotCatchUp(context, (session) => loadSourceSnapshot(session, "first"));
@@ -48,14 +48,14 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
     "elsewhere",
     isListedWithMembers ? "source" : "stranger",
   );
-  const latest = await latestRevision(source);
+  const latest = await fetchLatestRevision(source);
   if (latest !== writer.state.revision) await writer.saveNotes({}, { kind: "changed" });
   const verdict = await compareHistories(source, writer);
   // Before acting on a mismatch, make sure that the connected cluster is the real source. A copy of the source, such as
   // one restored for a drill, must not make the standby stop following or reload its data.
   if (verdict !== "continued")
     await requireClusterIsRecordedSource(dependencies, source, writer.state, "stranger");
-  if (verdict === "continued" ? await hasSourceLostAllUsers(context) : latest === 1)
+  if (verdict === "continued" ? await wasKeylessSourceWiped(context) : latest === 1)
     throw stopFollowingAndCreateError(writer, "the source has come back empty");
   if (verdict === "parted") throw stopFollowingAndCreateError(writer, DIVERGED_MESSAGE);
   if (verdict === "different") {
@@ -71,7 +71,7 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   return verdict === "compacted" ? planCatchUpFromCompactedSource(context) : planForSameHistory(context);
 }
 
-async function planCatchUpFromCompactedSource(context: FollowContext): Promise<CatchUpPlan> {
+async function planCatchUpFromCompactedSource(context: StandbySyncContext): Promise<CatchUpPlan> {
   const { writer } = context;
   const { phase } = writer;
   if (phase.name === "held")
@@ -83,14 +83,14 @@ async function planCatchUpFromCompactedSource(context: FollowContext): Promise<C
   return planSnapshotCatchUp(context, (session) => loadSourceSnapshot(session, "compacted"));
 }
 
-async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> {
+async function planForSameHistory(context: StandbySyncContext): Promise<CatchUpPlan> {
   const { dependencies, source, writer } = context;
   const { sourcePosition, meanRevisionBytes } = writer.notes.progress;
   const [own, now] = [writer.state.revision, await readSourcePosition(source)];
   writer.applyPhaseEvent({ kind: "continued" });
   // If the source still has the fence alarm that this standby raised, a takeover is unfinished. The standby forgets a
   // takeover whenever it stops following, so apply the event "fencing" to put it back into the phase "fenced".
-  if ((await corruptAlarmMemberIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
+  if ((await fetchMemberIdsOfCorruptAlarms(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
     writer.applyPhaseEvent({ kind: "fencing" });
   writer.updateNotes({ source: { addresses: dependencies.source.addresses } });
   if (writer.phase.name === "following" && !hasSameLeader(sourcePosition, now)) forceRecheckOfUsers(context);
@@ -102,9 +102,13 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
   return { watchAfterRevision: own, initialTask: (session) => session.copyUsers("quick") };
 }
 
-async function planSnapshotCatchUp(context: FollowContext, prepare: FollowTask): Promise<CatchUpPlan> {
-  const waitMs = await waitBeforeNextSnapshotMs(context, "keys");
-  if (waitMs <= 0) return { watchAfterRevision: await latestRevision(context.source), initialTask: prepare };
+async function planSnapshotCatchUp(
+  context: StandbySyncContext,
+  prepare: StandbySyncTask,
+): Promise<CatchUpPlan> {
+  const waitMs = await timeUntilSnapshotAllowedMs(context, "keys");
+  if (waitMs <= 0)
+    return { watchAfterRevision: await fetchLatestRevision(context.source), initialTask: prepare };
   const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s, unless you run "raftkv follow run --reload"`;
   const { lastConnectionError } = context.writer.notes.agent;
   throw new RaftKvError(
@@ -117,6 +121,6 @@ async function planSnapshotCatchUp(context: FollowContext, prepare: FollowTask):
  * Detects that a source that never had keys was wiped. There are no revisions to compare, so the only sign is that
  * the standby has users while the source has none.
  */
-async function hasSourceLostAllUsers({ source, writer }: FollowContext): Promise<boolean> {
+async function wasKeylessSourceWiped({ source, writer }: StandbySyncContext): Promise<boolean> {
   return writer.state.revision === 1 && (await hasUsers(writer.standby)) && !(await hasUsers(source));
 }

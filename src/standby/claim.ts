@@ -14,21 +14,21 @@ import { hasErrorName } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { encodeCopiedLease } from "../engine/kv/standby/items.ts";
 import {
-  EMPTY_STANDBY_STEP,
-  encodeStandbyStep,
-  type StandbyStep,
+  EMPTY_STANDBY_UPDATE,
+  encodeStandbyUpdate,
+  type StandbyUpdate,
 } from "../engine/kv/standby/standby-step.ts";
 import { codecOfNativeMessage } from "../net/wire/definition.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { LINK_CALL_TIMEOUT_MS, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import { DEFAULT_MEMBER_CALL_TIMEOUT_MS, BULK_DATA_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 import { readStandbyNotes, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";
 import { nextPhase, type StandbyPhaseEvent, type Phase } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
 
 const STANDBY_WRITE_RPC = typedRpc("raft.Standby", "TakeStep");
-const HEARTBEAT_INTERVAL_MS = 1000;
+const AGENT_HEARTBEAT_INTERVAL_MS = 1000;
 /**
  * A large write is uploaded in chunks, and its timeout grows by this much per chunk. The standby does not answer the
  * agent's writes until it has applied all chunks.
@@ -36,38 +36,38 @@ const HEARTBEAT_INTERVAL_MS = 1000;
 const TIMEOUT_PER_CHUNK_MS = 1000;
 const MAX_ATTEMPTS_TO_GET_WRITE_ACCESS = 10;
 /** A lease id that no client uses. Revoking it tests whether the standby accepts writes, without changing data. */
-const WRITE_PROBE_LEASE_ID = 0x52414654_524f4f4dn;
+const DUMMY_LEASE_ID_FOR_TEST_WRITE = 0x52414654_524f4f4dn;
 
-type StandbyWrite = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
+type StandbyWrite = Partial<Omit<StandbyUpdate, "agent" | "sequence" | "notes">>;
 
 /** What copying needs: a connection to the source, and the standby's exclusive writer. */
-export interface FollowContext<C = StandbyWriter> {
-  readonly dependencies: FollowDependencies;
+export interface StandbySyncContext<C = StandbyWriter> {
+  readonly dependencies: StandbySyncDependencies;
   readonly source: ClusterLink;
   readonly writer: C;
 }
 
-/** A read-only `FollowContext`, for checks that do not need the right to write to the standby. */
-export type ReadOnlyFollowContext = FollowContext<Pick<StandbyWriter, "state" | "notes">>;
+/** A read-only `StandbySyncContext`, for checks that do not need the right to write to the standby. */
+export type ReadOnlyStandbySyncContext = StandbySyncContext<Pick<StandbyWriter, "state" | "notes">>;
 
 export class StandbyWriter implements Disposable {
   readonly standby: StandbyClient;
   readonly agentId: number;
   /** Why this agent may no longer write to the standby, or null while it may. */
   failure: RaftKvError | null = null;
-  readonly #dependencies: FollowDependencies;
-  readonly #heartbeatCondition: ConditionVariable;
+  readonly #dependencies: StandbySyncDependencies;
+  readonly #heartbeatConditionVariable: ConditionVariable;
   #state: StandbyState | null = null;
   #notes: Notes = readStandbyNotes(null);
   /** The standby's wall-clock time minus the local clock. */
   #standbyClockOffsetMs = 0;
   #writeQueueTail: Promise<unknown> = Promise.resolve();
 
-  private constructor(parts: FollowDependencies, standby: StandbyClient) {
+  private constructor(parts: StandbySyncDependencies, standby: StandbyClient) {
     this.#dependencies = parts;
     this.standby = standby;
-    this.agentId = parts.newAgentId();
-    this.#heartbeatCondition = new ConditionVariable(parts.clock);
+    this.agentId = parts.generateAgentId();
+    this.#heartbeatConditionVariable = new ConditionVariable(parts.clock);
   }
 
   /**
@@ -75,7 +75,7 @@ export class StandbyWriter implements Disposable {
    * stores its progress every second, as a heartbeat. Rejects with RaftKvError.
    */
   static async acquireWriteAccess(
-    parts: FollowDependencies,
+    parts: StandbySyncDependencies,
     standby: StandbyClient,
     former: StandbyState | null,
     update: NotesUpdate = {},
@@ -100,7 +100,7 @@ export class StandbyWriter implements Disposable {
    * writer whenever it reconnects. If it does so between this method's read and write, the method tries again.
    */
   static async acquireWriteAccessWithRetries(
-    parts: FollowDependencies,
+    parts: StandbySyncDependencies,
     standby: StandbyClient,
   ): Promise<StandbyWriter> {
     for (let attempts = 1; ; attempts++) {
@@ -163,7 +163,7 @@ export class StandbyWriter implements Disposable {
   /** Rejects with RaftKvError if the standby has no free space, so that no data is fetched from the source in vain. */
   async requireFreeSpaceByTestWrite(): Promise<void> {
     try {
-      await this.write({ items: encodeCopiedLease({ id: WRITE_PROBE_LEASE_ID, ttlSeconds: 0 }) });
+      await this.write({ items: encodeCopiedLease({ id: DUMMY_LEASE_ID_FOR_TEST_WRITE, ttlSeconds: 0 }) });
     } catch (error) {
       if (!hasErrorName(error, "noSpace")) throw error;
       const advice =
@@ -195,7 +195,7 @@ export class StandbyWriter implements Disposable {
    * last chunk and the number of uploaded chunks. The caller sends both in a final write, which applies all chunks
    * atomically. Calls must not overlap.
    */
-  async uploadInChunks(items: Iterable<Buffer>): Promise<Pick<StandbyStep, "items" | "parts">> {
+  async uploadInChunks(items: Iterable<Buffer>): Promise<Pick<StandbyUpdate, "items" | "parts">> {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];
     for (const item of items) {
       if (bytes >= this.#dependencies.maxWriteBytes) {
@@ -216,7 +216,7 @@ export class StandbyWriter implements Disposable {
     update: NotesUpdate = {},
     phaseEvent: StandbyPhaseEvent = { kind: "loadGivenUp" },
   ): Promise<boolean> {
-    this.#heartbeatCondition.close();
+    this.#heartbeatConditionVariable.close();
     this.updateNotes(update);
     const saving = this.saveNotes({ agent: { hasReleasedWriteAccess: true } }, phaseEvent);
     this.#writeQueueTail = this.#writeQueueTail.then(() => this[Symbol.dispose]());
@@ -224,7 +224,7 @@ export class StandbyWriter implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#heartbeatCondition.close();
+    this.#heartbeatConditionVariable.close();
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
@@ -247,10 +247,11 @@ export class StandbyWriter implements Disposable {
     const sequence = (this.#state?.sequence ?? 0) + 1;
     const request = {
       clusterId: standby.clusterId,
-      step: encodeStandbyStep({ ...EMPTY_STANDBY_STEP, ...step, agent: agentId, sequence, notes }),
+      step: encodeStandbyUpdate({ ...EMPTY_STANDBY_UPDATE, ...step, agent: agentId, sequence, notes }),
     };
     const applyingMs = TIMEOUT_PER_CHUNK_MS * (step.parts ?? 0);
-    const timeoutMs = applyingMs + (step.items === undefined ? LINK_CALL_TIMEOUT_MS : LONG_CALL_TIMEOUT_MS);
+    const timeoutMs =
+      applyingMs + (step.items === undefined ? DEFAULT_MEMBER_CALL_TIMEOUT_MS : BULK_DATA_CALL_TIMEOUT_MS);
     const { state } = await standby.withMemberConnection(
       (link) => link.call(STANDBY_WRITE_RPC, request, timeoutMs),
       retryTimeoutMs + applyingMs,
@@ -266,8 +267,8 @@ export class StandbyWriter implements Disposable {
   async #sendHeartbeats(): Promise<void> {
     for (;;) {
       const { sequence } = this.state;
-      await this.#heartbeatCondition.pause(HEARTBEAT_INTERVAL_MS);
-      if (this.#heartbeatCondition.isClosed()) return;
+      await this.#heartbeatConditionVariable.pause(AGENT_HEARTBEAT_INTERVAL_MS);
+      if (this.#heartbeatConditionVariable.isClosed()) return;
       if (sequence === this.state.sequence) await this.saveNotes();
     }
   }

@@ -4,8 +4,13 @@
  */
 import type { Revision } from "../engine/kv/key-version.ts";
 import { RPCS } from "../client-core/rpcs.ts";
-import { ALL_KEYS_REQUEST, type RpcTarget } from "./rpc/calls.ts";
-import { keyReadCostBytes, isResponseTooLarge, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
+import { ALL_KEYS_REQUEST, type UnaryRpcClient } from "./rpc/calls.ts";
+import {
+  keyReadCostBytes,
+  isResponseTooLarge,
+  BULK_DATA_CALL_TIMEOUT_MS,
+  type ClusterLink,
+} from "./rpc/link.ts";
 
 const MAX_PAGE_BYTES = 512 * 1024;
 const MAX_PAGE_KEYS = 2048;
@@ -16,11 +21,11 @@ export class KeyspaceComparison {
   firstDifferingKey: Buffer | null = null;
   isFinished = false;
   readonly #source: ClusterLink;
-  readonly #standby: RpcTarget;
+  readonly #standby: UnaryRpcClient;
   #nextKey: Buffer = ALL_KEYS_REQUEST.key;
   #pageKeyLimit = FIRST_PAGE_KEY_LIMIT;
 
-  constructor(source: ClusterLink, standby: RpcTarget) {
+  constructor(source: ClusterLink, standby: UnaryRpcClient) {
     this.#source = source;
     this.#standby = standby;
   }
@@ -57,7 +62,7 @@ export class KeyspaceComparison {
       limit: this.#pageKeyLimit,
       serializable: true,
     };
-    const { kvs: found, more } = await this.#standby.call(RPCS.range, page, LONG_CALL_TIMEOUT_MS);
+    const { kvs: found, more } = await this.#standby.call(RPCS.range, page, BULK_DATA_CALL_TIMEOUT_MS);
     const endAfter = (count: number): Buffer => {
       const last = more || count < found.length ? found[count - 1] : undefined;
       return last === undefined ? ALL_KEYS_REQUEST.range_end : Buffer.concat([last.key, Buffer.of(0)]);

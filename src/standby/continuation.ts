@@ -10,7 +10,7 @@ import { isCompacted } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { decodeCopiedVersionsAndLeases } from "../engine/kv/standby/items.ts";
 import { RPCS } from "../client-core/rpcs.ts";
-import { latestRevision } from "./rpc/calls.ts";
+import { fetchLatestRevision } from "./rpc/calls.ts";
 import { changesAfter, WatchCompactedError } from "./rpc/changes.ts";
 import type { StandbyWriter } from "./claim.ts";
 import { KeyspaceComparison } from "./comparison.ts";
@@ -18,7 +18,7 @@ import type { ClusterLink } from "./rpc/link.ts";
 import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 
 /** How many revisions are compared with the source, counting back from the standby's current revision. */
-const COMPARED_REVISION_COUNT = 64;
+const REVISIONS_CHECKED_FOR_DIVERGENCE = 64;
 /**
  * How many keys of each revision are compared. One is not enough, because two different transactions can make the same
  * change to one key, such as a counter.
@@ -51,7 +51,7 @@ export async function compareHistories(
   writer: StandbyWriter,
 ): Promise<HistoryComparisonResult> {
   const { standby, state, notes } = writer;
-  const latest = await latestRevision(source);
+  const latest = await fetchLatestRevision(source);
   if (source.clusterId !== notes.source.clusterId || latest < state.revision) return "parted";
   const now = await readSourcePosition(source);
   const isSuspect = writer.phase.name === "held" || !hasSameLeader(notes.progress.sourcePosition, now);
@@ -79,7 +79,7 @@ export async function compareHistories(
 /**
  * Compares the standby's last changes with the source, and resolves to:
  * - "differs" if a change does not match.
- * - "short" if they match, but fewer than `COMPARED_REVISION_COUNT` revisions were available.
+ * - "short" if they match, but fewer than `REVISIONS_CHECKED_FOR_DIVERGENCE` revisions were available.
  * - "long" otherwise.
  *
  * The keys are read one by one, because a watch of these revisions would make etcd decode all later revisions too.
@@ -101,10 +101,14 @@ async function compareLastChangesWithSource(
     const outcome =
       isSame ?? (await isKeySameInBothClusters(source, writer, { key, revision: writer.state.revision }));
     if (outcome === false) return "differs";
-    if (outcome === null || (count >= COMPARED_REVISION_COUNT / 8 && writer.standbyWallClockMs > endMs))
+    if (
+      outcome === null ||
+      (count >= REVISIONS_CHECKED_FOR_DIVERGENCE / 8 && writer.standbyWallClockMs > endMs)
+    )
       break;
   }
-  return hasHitCompaction || new Set(changed.map(({ revision }) => revision)).size < COMPARED_REVISION_COUNT
+  return hasHitCompaction ||
+    new Set(changed.map(({ revision }) => revision)).size < REVISIONS_CHECKED_FOR_DIVERGENCE
     ? "short"
     : "long";
 }
@@ -130,7 +134,7 @@ async function isKeySameInBothClusters(
 
 /** Samples the keys that changed in the standby's most recent revisions, a few per revision. The newest change comes first. */
 export function fetchLastChangedKeys({ standby, state }: StandbyWriter): Promise<readonly ChangedKey[]> {
-  const after = Math.max(1, state.revision - COMPARED_REVISION_COUNT, state.compactedRevision);
+  const after = Math.max(1, state.revision - REVISIONS_CHECKED_FOR_DIVERGENCE, state.compactedRevision);
   return standby.withMemberConnection(async (link) => {
     const changed: ChangedKey[] = [];
     if (after >= state.revision) return changed;

@@ -6,7 +6,7 @@ import type { SourceRateLimiter } from "./rpc/budget.ts";
 import type { ClusterLinkOptions } from "./rpc/link.ts";
 
 /** The dependencies and settings of the agent and of a takeover. The simulator supplies simulated ones. */
-export interface FollowDependencies {
+export interface StandbySyncDependencies {
   readonly source: ClusterLinkOptions & { readonly budget: SourceRateLimiter };
   readonly standby: ClusterLinkOptions;
   readonly clock: Clock;
@@ -14,13 +14,13 @@ export interface FollowDependencies {
   /** How long calls to the standby, and the first call to a new source, are retried. */
   readonly retryTimeoutMs: number;
   /** The pause between two comparisons of all keys of the source and the standby. */
-  readonly compareEveryMs: number;
+  readonly keyspaceComparisonIntervalMs: number;
   /** The approximate size limit of one write to the standby. */
   readonly maxWriteBytes: number;
   /** Creates a temporary file. Rejects with RaftKvError if there is no free disk space for `bytes`. */
   readonly createScratchFile: (bytes?: number) => Promise<ScratchFile>;
   readonly probePort: (address: string) => Promise<PortState>;
   /** Returns a random number above 0. */
-  readonly newAgentId: () => number;
+  readonly generateAgentId: () => number;
   readonly generateAuthTokenKey: () => string;
 }

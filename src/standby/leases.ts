@@ -2,9 +2,9 @@
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
 import { decodeCopiedVersionsAndLeases, encodeCopiedLease } from "../engine/kv/standby/items.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { latestRevision } from "./rpc/calls.ts";
+import { fetchLatestRevision } from "./rpc/calls.ts";
 import type { StandbyWriter } from "./claim.ts";
-import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
+import { BULK_DATA_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
 const LIST_LEASES_RPC = typedRpc("etcdserverpb.Lease", "LeaseLeases");
 const LEASE_TTL_RPC = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
@@ -23,8 +23,8 @@ export async function fetchSourceLeases(
   source: ClusterLink,
   known: TtlSecondsByLease,
 ): Promise<TtlSecondsByLease> {
-  await latestRevision(source);
-  const { leases } = await source.call(LIST_LEASES_RPC, {}, LONG_CALL_TIMEOUT_MS);
+  await fetchLatestRevision(source);
+  const { leases } = await source.call(LIST_LEASES_RPC, {}, BULK_DATA_CALL_TIMEOUT_MS);
   return fetchLeaseTtls(
     source,
     leases.map(({ ID }) => ID),

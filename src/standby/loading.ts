@@ -3,19 +3,19 @@
  * its data instead, because it may have their only copy.
  */
 import type { RaftKvError } from "../base/errors.ts";
-import { countKeysAtRevision, latestRevision, standbyPreconditionError } from "./rpc/calls.ts";
-import { StandbyWriter, type FollowContext } from "./claim.ts";
+import { countKeysAtRevision, fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
+import { StandbyWriter, type StandbySyncContext } from "./claim.ts";
 import { checkSnapshotDescendsFromStandby } from "./ancestry-check.ts";
 import { advertisedAddresses } from "./members.ts";
 import type { NotesUpdate } from "./notes.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 import { phaseOf } from "./phase.ts";
 import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
-import type { FollowSession } from "./session.ts";
+import type { StandbySyncSession } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { mightBeFencedAndSkippingAuth, copyUsersFromSnapshot, fetchAuthEnabledAndRevision } from "./users.ts";
+import { sourceMightBeFencedAndSkippingAuth, copyUsersFromSnapshot, fetchAuthStatusText } from "./users.ts";
 
 const SNAPSHOT_LOAD_REASONS = {
   first: "the standby was empty",
@@ -43,11 +43,11 @@ export function stopFollowingAndCreateError(writer: StandbyWriter, why: string):
  * Copies the missing revisions from a snapshot. For etcd, sending a snapshot is far cheaper than replaying many old
  * revisions to a watch. Rejects with RaftKvError.
  */
-export async function catchUpFromSnapshot(session: FollowSession): Promise<void> {
+export async function catchUpFromSnapshot(session: StandbySyncSession): Promise<void> {
   const { dependencies, writer } = session;
   dependencies.log.info("the standby is far behind, so it catches up from a snapshot");
   const position = await readSourcePosition(session.source);
-  const usersMark = (await fetchAuthEnabledAndRevision(session)) ?? "";
+  const usersMark = (await fetchAuthStatusText(session)) ?? "";
   await using snapshot = await SourceSnapshot.download(session);
   await copyUsersFromSnapshot(session, snapshot, usersMark);
   if (snapshot.compactedRevision > writer.state.revision)
@@ -59,7 +59,7 @@ export async function catchUpFromSnapshot(session: FollowSession): Promise<void>
 
 /** Replaces the standby's data with a new snapshot of the source. Rejects with RaftKvError. */
 export async function loadSourceSnapshot(
-  context: FollowContext,
+  context: StandbySyncContext,
   reason: keyof typeof SNAPSHOT_LOAD_REASONS,
 ): Promise<void> {
   const { dependencies, source, writer } = context;
@@ -69,11 +69,11 @@ export async function loadSourceSnapshot(
     writer.standbyWallClockMs,
   ];
   const position = await readSourcePosition(source);
-  const usersMark = (await fetchAuthEnabledAndRevision(context)) ?? "";
+  const usersMark = (await fetchAuthStatusText(context)) ?? "";
   const advertised = await advertisedAddresses(source);
   await using snapshot = await SourceSnapshot.download(context);
   const keepsUsers =
-    (await mightBeFencedAndSkippingAuth(context)) ||
+    (await sourceMightBeFencedAndSkippingAuth(context)) ||
     (writer.notes.users.isCopyingDisabled && reason !== "asked");
   const ancestry = reason === "compacted" ? await checkSnapshotDescendsFromStandby(snapshot, writer) : "kin";
   if (ancestry === "unproven" && !hasSameLeader(writer.notes.progress.sourcePosition, position))
@@ -91,7 +91,7 @@ export async function loadSourceSnapshot(
     { kind: "loadBegun" },
   );
   const { users, usersDigest } = await snapshot.readEncodedUsers();
-  const staged = await writer.uploadInChunks(snapshot.encodedLeasesAndVersions());
+  const staged = await writer.uploadInChunks(snapshot.encodedLeasesAndKeyVersions());
   const { revision, compactedRevision } = snapshot;
   const { notes } = writer;
   const outcome: NotesUpdate = {
@@ -119,7 +119,7 @@ export async function loadSourceSnapshot(
       ? { isCopyPending: usersDigest !== notes.users.usersAndRolesDigest }
       : {
           usersAndRolesDigest: usersDigest,
-          authEnabledAndRevision: usersMark,
+          authStatusText: usersMark,
           isCopyingDisabled: false,
           isCopyPending: false,
         },
@@ -138,7 +138,7 @@ export async function loadSourceSnapshot(
  * Implements --reload: replaces the standby's data, even if the source is an unrelated cluster. Resolves to the new
  * revision. Rejects with RaftKvError.
  */
-export async function reloadStandbyFromSource(parts: FollowDependencies): Promise<number> {
+export async function reloadStandbyFromSource(parts: StandbySyncDependencies): Promise<number> {
   using standby = new StandbyClient(parts);
   using source = await connectSource(parts.source, parts.clock);
   const state = await standby.fetchStandbyStateOrFail();
@@ -147,7 +147,7 @@ export async function reloadStandbyFromSource(parts: FollowDependencies): Promis
   if (phaseOf(state).name === "sealed")
     throw standbyPreconditionError("a takeover has begun: finish it, or use --abort");
   const hasData = state.revision > 1 || (await countKeysAtRevision(standby, 0)) > 0;
-  if (hasData && (await latestRevision(source)) === 1)
+  if (hasData && (await fetchLatestRevision(source)) === 1)
     throw standbyPreconditionError("the source is empty: to follow it, create a new standby");
   const writer = await StandbyWriter.acquireWriteAccessWithRetries(parts, standby);
   try {

@@ -1,18 +1,18 @@
 /** The agent's periodic tasks: copying leases and users, tracking the source's members and fence, and comparing keys. */
 import { isCompacted } from "../client-core/classify.ts";
-import { FALLBACK_LEASE_TTL_SECONDS } from "../engine/kv/log-rules.ts";
+import { STANDBY_ASSUMED_LEASE_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { KeyspaceComparison } from "./comparison.ts";
-import { corruptAlarmMemberIds, fenceAlarmMemberId } from "./rpc/fence.ts";
+import { fetchMemberIdsOfCorruptAlarms, fenceAlarmMemberId } from "./rpc/fence.ts";
 import { reconcileLeases, expireCachedTtls, fetchSourceLeases, fetchStandbyLeases } from "./leases.ts";
 import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
-import type { FollowSession } from "./session.ts";
+import type { StandbySyncSession } from "./session.ts";
 import { adoptSourceRateLimits } from "./source.ts";
-import { returnToFollowing } from "./users.ts";
+import { abandonUnfinishedTakeover } from "./users.ts";
 
 const LEASES_POLL_MS = 1000;
 /** If the source has at most this many leases, every poll fetches all their TTLs instead of using cached ones. */
-const MAX_LEASES_WITHOUT_TTL_CACHE = 100;
+const MAX_LEASES_TO_REFETCH_EVERY_POLL = 100;
 const FENCE_POLL_MS = 250;
 const USERS_POLL_MS = 2000;
 /** A periodic task pauses for this multiple of its running time, to limit the load on the source. */
@@ -21,24 +21,25 @@ const PAUSE_TO_TASK_DURATION_RATIO = 10;
  * The periodic comparison of the standby's keys with the source's may start this late, or stall for this long, before
  * it is reported as overdue.
  */
-const COMPARISON_GRACE_MS = 60_000;
+const MAX_COMPARISON_LATENESS_MS = 60_000;
 
 /**
  * Runs `work` periodically until the connection to the source ends. `isThorough` is true for the first call, and then
- * at most once per `compareEveryMs`.
+ * at most once per `keyspaceComparisonIntervalMs`.
  */
 async function runPeriodically(
-  session: FollowSession,
+  session: StandbySyncSession,
   everyMs: number,
   work: (isThorough: boolean) => Promise<void>,
 ): Promise<void> {
-  const { clock, compareEveryMs } = session.dependencies;
+  const { clock, keyspaceComparisonIntervalMs } = session.dependencies;
   for (let [thoroughMs, formerMs] = [-Infinity, 0]; ;) {
     const startMs = clock.nowMs();
     const isThorough = startMs >= thoroughMs;
     await work(isThorough);
     const tookMs = clock.nowMs() - startMs;
-    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, PAUSE_TO_TASK_DURATION_RATIO * tookMs);
+    if (isThorough)
+      thoroughMs = startMs + Math.max(keyspaceComparisonIntervalMs, PAUSE_TO_TASK_DURATION_RATIO * tookMs);
     // The pause is based on the faster of the last two calls of `work`, because one slow call may only have waited for
     // an election.
     await session.pause(Math.max(everyMs, PAUSE_TO_TASK_DURATION_RATIO * Math.min(tookMs, formerMs)));
@@ -46,23 +47,24 @@ async function runPeriodically(
   }
 }
 
-export async function copyLeasesPeriodically(session: FollowSession): Promise<void> {
+export async function copyLeasesPeriodically(session: StandbySyncSession): Promise<void> {
   const { source, writer, dependencies } = session;
   let known = await fetchStandbyLeases(writer);
-  for (const [id, ttlSeconds] of known) if (ttlSeconds === FALLBACK_LEASE_TTL_SECONDS) known.delete(id);
+  for (const [id, ttlSeconds] of known)
+    if (ttlSeconds === STANDBY_ASSUMED_LEASE_TTL_SECONDS) known.delete(id);
   let formerMs = writer.standbyWallClockMs;
   let isLogged = false;
   return runPeriodically(session, LEASES_POLL_MS, async () => {
     // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
     const { standbyWallClockMs } = writer;
-    if (known.size <= MAX_LEASES_WITHOUT_TTL_CACHE) known.clear();
-    else expireCachedTtls(known, formerMs, standbyWallClockMs, dependencies.compareEveryMs);
+    if (known.size <= MAX_LEASES_TO_REFETCH_EVERY_POLL) known.clear();
+    else expireCachedTtls(known, formerMs, standbyWallClockMs, dependencies.keyspaceComparisonIntervalMs);
     formerMs = standbyWallClockMs;
     known = await fetchSourceLeases(source, known);
-    if (known.size > MAX_LEASES_WITHOUT_TTL_CACHE && !isLogged) {
+    if (known.size > MAX_LEASES_TO_REFETCH_EVERY_POLL && !isLogged) {
       isLogged = true;
       dependencies.log.info(
-        `the source has more than ${MAX_LEASES_WITHOUT_TTL_CACHE} leases, so a reused id without keys keeps its old TTL until its turn comes`,
+        `the source has more than ${MAX_LEASES_TO_REFETCH_EVERY_POLL} leases, so a reused id without keys keeps its old TTL until its turn comes`,
         { leases: known.size },
       );
     }
@@ -70,7 +72,7 @@ export async function copyLeasesPeriodically(session: FollowSession): Promise<vo
   });
 }
 
-export function copyUsersPeriodically(session: FollowSession): Promise<void> {
+export function copyUsersPeriodically(session: StandbySyncSession): Promise<void> {
   return runPeriodically(session, USERS_POLL_MS, (isThorough) =>
     session.copyUsers(isThorough ? "thorough" : "quick"),
   );
@@ -80,7 +82,7 @@ export function copyUsersPeriodically(session: FollowSession): Promise<void> {
  * Keeps the stored addresses of the source's members up to date. A takeover with --source-is-lost needs them to check
  * that no member responds, because the operator may not have listed every member.
  */
-export function pollSourceMembers(session: FollowSession): Promise<void> {
+export function pollSourceMembers(session: StandbySyncSession): Promise<void> {
   const { source, writer } = session;
   return runPeriodically(session, USERS_POLL_MS, async () => {
     writer.updateNotes({ source: { advertisedAddresses: await advertisedAddresses(source) } });
@@ -89,30 +91,32 @@ export function pollSourceMembers(session: FollowSession): Promise<void> {
 }
 
 /** Returns the standby to normal following if a takeover was interrupted and the source's fence has since been lifted. */
-export function pollFence(session: FollowSession): Promise<void> {
+export function pollFence(session: StandbySyncSession): Promise<void> {
   const { source, writer } = session;
   return runPeriodically(session, FENCE_POLL_MS, async () => {
     if (
       !isTakingOver(writer.phase) ||
-      (await corruptAlarmMemberIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId))
+      (await fetchMemberIdsOfCorruptAlarms(source)).includes(fenceAlarmMemberId(writer.standby.clusterId))
     )
       return;
-    await returnToFollowing(session);
+    await abandonUnfinishedTakeover(session);
   });
 }
 
-export async function compareAllKeysPeriodically(session: FollowSession): Promise<void> {
+export async function compareAllKeysPeriodically(session: StandbySyncSession): Promise<void> {
   const { writer, dependencies } = session;
-  const { compareEveryMs } = dependencies;
+  const { keyspaceComparisonIntervalMs } = dependencies;
   let waitMs = Math.min(
-    compareEveryMs,
-    writer.notes.comparison.lastFoundEqualAtMs + compareEveryMs - writer.standbyWallClockMs,
+    keyspaceComparisonIntervalMs,
+    writer.notes.comparison.lastFoundEqualAtMs + keyspaceComparisonIntervalMs - writer.standbyWallClockMs,
   );
-  for (; ; waitMs = compareEveryMs) {
+  for (; ; waitMs = keyspaceComparisonIntervalMs) {
     if (waitMs > 0)
       writer.updateNotes({
         comparison: {
-          nextComparisonDeadlineMs: Math.ceil(writer.standbyWallClockMs + waitMs + COMPARISON_GRACE_MS),
+          nextComparisonDeadlineMs: Math.ceil(
+            writer.standbyWallClockMs + waitMs + MAX_COMPARISON_LATENESS_MS,
+          ),
         },
       });
     await session.pause(Math.max(0, waitMs));
@@ -124,7 +128,7 @@ export async function compareAllKeysPeriodically(session: FollowSession): Promis
  * Compares all keys of both clusters at the standby's current revision, and stores the result in the standby. If that
  * revision is compacted meanwhile, the comparison continues at a later revision.
  */
-export async function compareAllKeys(session: FollowSession): Promise<void> {
+export async function compareAllKeys(session: StandbySyncSession): Promise<void> {
   const { writer, source } = session;
   const { clock, log } = session.dependencies;
   const comparison = new KeyspaceComparison(source, writer.standby);
@@ -135,12 +139,12 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
       await comparison.compareNextPage(revision);
       // Postpone the time at which this comparison is reported as overdue, in proportion to how long this attempt has
       // run. Earlier attempts do not count, so a comparison that keeps restarting still becomes overdue.
-      const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARISON_GRACE_MS);
+      const allowedMs = Math.ceil(clock.nowMs() - startMs + MAX_COMPARISON_LATENESS_MS);
       const last = writer.notes.comparison;
       const dueMs =
         last.lastFoundEqualAtMs === 0
           ? equalMs
-          : last.lastFoundEqualAtMs + session.dependencies.compareEveryMs;
+          : last.lastFoundEqualAtMs + session.dependencies.keyspaceComparisonIntervalMs;
       writer.updateNotes({
         comparison: {
           nextComparisonDeadlineMs: Math.max(last.nextComparisonDeadlineMs, Math.ceil(dueMs) + 2 * allowedMs),

@@ -9,7 +9,7 @@ import { RPCS } from "../client-core/rpcs.ts";
 import { STATUS_RPC, parseEtcdVersion } from "./rpc/calls.ts";
 import { isTransientFailure, ClusterLink, type ClusterLinkOptions } from "./rpc/link.ts";
 
-export const IDENTIFY_TIMEOUT_MS = 1000;
+export const IDENTIFY_SERVER_TIMEOUT_MS = 1000;
 
 /** The identity that a server reports. A field is "" if the server has refused to reveal it. */
 interface ReportedIdentity {
@@ -54,7 +54,7 @@ export async function identifyServerAt(
   how: "call" | "callWithoutLoginRetry",
 ): Promise<ReportedIdentity | null> {
   using link = new ClusterLink(cluster, address);
-  const status = await link[how](STATUS_RPC, {}, IDENTIFY_TIMEOUT_MS).catch(raftKvErrorOrRethrow);
+  const status = await link[how](STATUS_RPC, {}, IDENTIFY_SERVER_TIMEOUT_MS).catch(raftKvErrorOrRethrow);
   if (status instanceof RaftKvError)
     return isTransientFailure(status) ? null : await identifyServerFromWatchHeader(cluster, link);
   return identityFromHeader(status.header, status.version);
@@ -68,7 +68,7 @@ async function identifyServerFromWatchHeader(
   { dialer }: ClusterLinkOptions,
   link: ClusterLink,
 ): Promise<ReportedIdentity> {
-  const timer = dialer.network.clock.setTimer(IDENTIFY_TIMEOUT_MS, () => link[Symbol.dispose]());
+  const timer = dialer.network.clock.setTimer(IDENTIFY_SERVER_TIMEOUT_MS, () => link[Symbol.dispose]());
   const answers = link.stream(RPCS.watch, { create_request: { key: Buffer.from("health") } });
   const first = await answers.next().catch(nullIfRaftKvError);
   timer.cancel();
@@ -106,8 +106,8 @@ export async function allMembersHaveMinVersion(
       (answer) => answer?.memberId === id && parseEtcdVersion(answer.version).minor >= minor,
     );
   };
-  source.noMemberRunsOlderMinorVersion ??= (
+  source.allMembersRunAtLeastThisMinorVersion ??= (
     await Promise.all((await advertisedMembers(source)).map(isAsNew))
   ).every(Boolean);
-  return source.noMemberRunsOlderMinorVersion;
+  return source.allMembersRunAtLeastThisMinorVersion;
 }

@@ -42,14 +42,14 @@ interface ProgressNotes {
   readonly meanRevisionBytes: number;
 }
 
-interface SnapshotLoadNotes {
+interface NotesOnLastSnapshotLoad {
   /** Why the last snapshot was loaded, or is being loaded. */
   readonly reason: string;
   /** The highest source revision that was seen before a snapshot replaced the standby's data. */
   readonly revisionBeforeLoad: Revision;
 }
 
-interface ComparisonNotes {
+interface NotesOnKeyspaceComparison {
   /** When a comparison last found both clusters equal, or 0 if none has since the standby last loaded a snapshot. */
   readonly lastFoundEqualAtMs: number;
   readonly lastFoundEqualAtRevision: Revision;
@@ -66,9 +66,9 @@ interface NotesOnCopiedUsers {
    * Whether the source had authentication enabled, and its auth revision, when its users were last copied. For example
    * "true 7".
    */
-  readonly authEnabledAndRevision: string;
+  readonly authStatusText: string;
   /**
-   * A hash of the copied users and roles. `authEnabledAndRevision` alone does not identify them, because a restored source can
+   * A hash of the copied users and roles. `authStatusText` alone does not identify them, because a restored source can
    * reach the same auth revision with different users.
    */
   readonly usersAndRolesDigest: string;
@@ -104,8 +104,8 @@ export interface Notes {
   readonly phase: Phase;
   readonly source: SourceNotes;
   readonly progress: ProgressNotes;
-  readonly snapshotLoad: SnapshotLoadNotes;
-  readonly comparison: ComparisonNotes;
+  readonly snapshotLoad: NotesOnLastSnapshotLoad;
+  readonly comparison: NotesOnKeyspaceComparison;
   readonly users: NotesOnCopiedUsers;
   readonly agent: AgentNotes;
 }
@@ -158,7 +158,7 @@ export function readStandbyNotes(state: StandbyState | null): Notes {
       nextComparisonDeadlineMs: stored.compareByMs,
     },
     users: {
-      authEnabledAndRevision: stored.usersMark,
+      authStatusText: stored.usersMark,
       usersAndRolesDigest: stored.usersDigest,
       isCopyPending: stored.awaitsUsers,
       isCopyingDisabled: stored.hasFrozenUsers,
@@ -200,7 +200,7 @@ export function toStoredNotes(notes: Notes): StandbyNotes {
     differentRevision: comparison.mismatchRevision,
     differentMember: comparison.mismatchingSourceAddress,
     compareByMs: comparison.nextComparisonDeadlineMs,
-    usersMark: users.authEnabledAndRevision,
+    usersMark: users.authStatusText,
     usersDigest: users.usersAndRolesDigest,
     awaitsUsers: users.isCopyPending,
     hasFrozenUsers: users.isCopyingDisabled,

@@ -7,17 +7,17 @@ import { raftKvErrorOrRethrow, nullIfRaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { SourcePosition } from "../net/wire/wire.ts";
 import { RevisionBacklog } from "./backlog.ts";
-import { latestRevision } from "./rpc/calls.ts";
+import { fetchLatestRevision } from "./rpc/calls.ts";
 import { changesAfter, type RevisionChanges } from "./rpc/changes.ts";
-import type { StandbyWriter, FollowContext } from "./claim.ts";
+import type { StandbyWriter, StandbySyncContext } from "./claim.ts";
 import { fetchLeasesOfKeys } from "./leases.ts";
 import {
   isResponseTooLarge,
-  LONG_CALL_TIMEOUT_MS,
+  BULK_DATA_CALL_TIMEOUT_MS,
   MAX_LINK_MESSAGE_BYTES,
   type ClusterLink,
 } from "./rpc/link.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 import { fetchConnectedMemberPosition, readSourcePosition } from "./rpc/position.ts";
 import { WatchLagMonitor } from "./rpc/watch-guard.ts";
 import {
@@ -25,7 +25,7 @@ import {
   copyUsers,
   forceRecheckOfUsers,
   usersSeemUpToDate,
-  usersCheckPauseMs,
+  minPauseBetweenUserChecksMs,
   type UserChangeDetectionEffort,
 } from "./users.ts";
 
@@ -33,13 +33,13 @@ const LAG_MEASUREMENT_INTERVAL_MS = 1000;
 /** The minimum pause between batches of writes to the standby, because fewer, larger writes are cheaper. */
 const MIN_PAUSE_BETWEEN_WRITE_BATCHES_MS = 20;
 
-export type FollowTask = (session: FollowSession) => Promise<void>;
+export type StandbySyncTask = (session: StandbySyncSession) => Promise<void>;
 
-export class FollowSession implements FollowContext {
-  readonly dependencies: FollowDependencies;
+export class StandbySyncSession implements StandbySyncContext {
+  readonly dependencies: StandbySyncDependencies;
   readonly source: ClusterLink;
   readonly writer: StandbyWriter;
-  readonly #progressCondition: ConditionVariable;
+  readonly #progressConditionVariable: ConditionVariable;
   readonly #backlog: RevisionBacklog;
   readonly #watchLagMonitor: WatchLagMonitor;
   #lastReceivedSourceRevision: Revision;
@@ -48,11 +48,11 @@ export class FollowSession implements FollowContext {
   #userCopyingQueueTail: Promise<void> = Promise.resolve();
 
   /** When the session runs, it watches the source for the revisions after `start`. */
-  constructor({ dependencies, source, writer }: FollowContext, start: Revision = writer.state.revision) {
+  constructor({ dependencies, source, writer }: StandbySyncContext, start: Revision = writer.state.revision) {
     this.dependencies = dependencies;
     this.source = source;
     this.writer = writer;
-    this.#progressCondition = new ConditionVariable(dependencies.clock);
+    this.#progressConditionVariable = new ConditionVariable(dependencies.clock);
     this.#backlog = new RevisionBacklog(dependencies);
     this.#watchLagMonitor = new WatchLagMonitor(
       dependencies.clock,
@@ -66,12 +66,14 @@ export class FollowSession implements FollowContext {
    * buffered. Then copying and the tasks in `others` run concurrently, until one of them resolves or rejects. When this
    * method ends, the connection is closed and all tasks have stopped.
    */
-  async run(prepare: FollowTask, ...others: readonly FollowTask[]): Promise<void> {
+  async run(prepare: StandbySyncTask, ...others: readonly StandbySyncTask[]): Promise<void> {
     await using _ = this.#backlog;
     const prepared = prepare(this);
     const later = [() => this.#runCopyLoop(), () => this.#measureLagPeriodically(), ...others];
     // If the watch fails, `prepare` still finishes, so that a snapshot download is not wasted.
-    const watching = [this.#readWatch(), this.#monitorWatchLag()].map((task) => task.finally(() => prepared));
+    const watching = [this.#receiveWatchEventsIntoBacklog(), this.#monitorWatchLag()].map((task) =>
+      task.finally(() => prepared),
+    );
     const tasks = [...watching, ...later.map((task) => prepared.then(() => task(this)))];
     try {
       await Promise.race(tasks);
@@ -80,7 +82,7 @@ export class FollowSession implements FollowContext {
       this.writer.updateNotes({ agent: { lastConnectionError: raftKvErrorOrRethrow(error).message } });
       throw error;
     } finally {
-      this.#progressCondition.close();
+      this.#progressConditionVariable.close();
       this.source[Symbol.dispose]();
       await Promise.all(tasks.map((task) => task.catch(nullIfRaftKvError)));
       await this.#flushBacklog().catch(nullIfRaftKvError);
@@ -104,7 +106,7 @@ export class FollowSession implements FollowContext {
 
   /** Resolves to the latest revision of the source. */
   async refreshSourceRevision(): Promise<Revision> {
-    const revision = await latestRevision(this.source);
+    const revision = await fetchLatestRevision(this.source);
     this.writer.recordSourceRevision(revision);
     return revision;
   }
@@ -133,16 +135,17 @@ export class FollowSession implements FollowContext {
     // Errors are ignored here, because the revisions must be stored even if the source has just failed.
     const leases = (await fetchLeasesOfKeys(this.source, versions).catch(nullIfRaftKvError)) ?? [];
     await writer.write(await writer.uploadInChunks([...leases, ...versions]));
-    this.#progressCondition.notifyAll();
+    this.#progressConditionVariable.notifyAll();
   }
 
   async #waitUntil(holds: () => boolean, timeoutMs?: number): Promise<boolean> {
-    const isTrue = await this.#progressCondition.until(holds, timeoutMs);
-    if (this.#progressCondition.isClosed()) throw this.source.unavailableError("the connection has ended");
+    const isTrue = await this.#progressConditionVariable.until(holds, timeoutMs);
+    if (this.#progressConditionVariable.isClosed())
+      throw this.source.unavailableError("the connection has ended");
     return isTrue;
   }
 
-  async #readWatch(): Promise<void> {
+  async #receiveWatchEventsIntoBacklog(): Promise<void> {
     try {
       for await (const changes of changesAfter(this.source, this.#lastReceivedSourceRevision, false)) {
         this.writer.recordSourceRevision(changes.revision);
@@ -152,7 +155,7 @@ export class FollowSession implements FollowContext {
           );
         this.#lastReceivedSourceRevision = changes.revision;
         await this.#backlog.add(changes);
-        this.#progressCondition.notifyAll();
+        this.#progressConditionVariable.notifyAll();
         const fault = this.#watchLagMonitor.recordRevisionAndGetStopReason(changes);
         if (fault !== null) throw this.source.unavailableError(fault);
       }
@@ -168,12 +171,12 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Polls the source, to detect when the watch falls too far behind. The polls use `LONG_CALL_TIMEOUT_MS`, because they
+   * Polls the source, to detect when the watch falls too far behind. The polls use `BULK_DATA_CALL_TIMEOUT_MS`, because they
    * may queue behind the chunks of a snapshot.
    */
   #monitorWatchLag(): Promise<void> {
     return this.#watchLagMonitor.run(
-      () => fetchConnectedMemberPosition(this.source, LONG_CALL_TIMEOUT_MS),
+      () => fetchConnectedMemberPosition(this.source, BULK_DATA_CALL_TIMEOUT_MS),
       (ms) => this.pause(ms),
     );
   }
@@ -190,7 +193,10 @@ export class FollowSession implements FollowContext {
       this.#usersMayBeStale = false;
       for (let step = 0; step < steps; step++) await this.copyRevisions(this.#backlog.take());
       await this.pause(
-        Math.max(MIN_PAUSE_BETWEEN_WRITE_BATCHES_MS, startMs + usersCheckPauseMs(this) - clock.nowMs()),
+        Math.max(
+          MIN_PAUSE_BETWEEN_WRITE_BATCHES_MS,
+          startMs + minPauseBetweenUserChecksMs(this) - clock.nowMs(),
+        ),
       );
     }
   }

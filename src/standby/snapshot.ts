@@ -10,7 +10,7 @@ import { KEY_VALUE_FIELDS } from "../engine/kv/txn/etcd-fields.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import { BoltReader } from "../etcd-files/bbolt/reader.ts";
 import { readKeyVersions } from "../etcd-files/import-keys.ts";
-import { importUsers } from "../etcd-files/import-users.ts";
+import { importAuthState } from "../etcd-files/import-users.ts";
 import { checkSchema, readEtcdLeases } from "../etcd-files/import.ts";
 import { compactedRevisionIn } from "../etcd-files/items.ts";
 import { readRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
@@ -19,9 +19,9 @@ import { typedRpc } from "../client-core/rpcs.ts";
 import type { SnapshotPurpose } from "./rpc/budget.ts";
 import { requireRootPermissions, STATUS_RPC } from "./rpc/calls.ts";
 import type { RevisionChanges } from "./rpc/changes.ts";
-import type { FollowContext } from "./claim.ts";
+import type { StandbySyncContext } from "./claim.ts";
 import type { ClusterLink } from "./rpc/link.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 
 const SNAPSHOT_RPC = typedRpc("etcdserverpb.Maintenance", "Snapshot");
 const TIME_SLICE_MS = 20;
@@ -30,16 +30,16 @@ const TIME_SLICE_MS = 20;
  * delays other clients.
  */
 const MAX_DOWNLOAD_BYTES_PER_MS = 40_000;
-const THROTTLE_TOLERANCE_MS = 2;
+const MAX_DOWNLOAD_PACING_DRIFT_MS = 2;
 
 type SnapshotKeyVersion = ReturnType<typeof readKeyVersions> extends Iterable<infer Each> ? Each : never;
 
 /** Resolves to how long the agent must wait before its rate limiter allows another snapshot download. */
-export async function waitBeforeNextSnapshotMs(
-  { dependencies, source }: FollowContext,
+export async function timeUntilSnapshotAllowedMs(
+  { dependencies, source }: StandbySyncContext,
   use: SnapshotPurpose,
 ): Promise<number> {
-  return dependencies.source.budget.waitBeforeNextSnapshotMs(await expectedSnapshotBytes(source), use);
+  return dependencies.source.budget.timeUntilSnapshotAllowedMs(await expectedSnapshotBytes(source), use);
 }
 
 async function expectedSnapshotBytes(source: ClusterLink): Promise<number> {
@@ -54,9 +54,9 @@ export class SourceSnapshot implements AsyncDisposable {
   readonly compactedRevision: Revision;
   /** The snapshot's revision. It is valid only after `items` has been read to its end. */
   revision: Revision;
-  readonly #dependencies: FollowDependencies;
+  readonly #dependencies: StandbySyncDependencies;
 
-  private constructor(bolt: BoltReader, parts: FollowDependencies) {
+  private constructor(bolt: BoltReader, parts: StandbySyncDependencies) {
     this.#dependencies = parts;
     checkSchema(bolt);
     this.bolt = bolt;
@@ -64,7 +64,7 @@ export class SourceSnapshot implements AsyncDisposable {
     this.revision = Math.max(1, this.compactedRevision);
   }
 
-  static async download({ dependencies, source, writer }: FollowContext): Promise<SourceSnapshot> {
+  static async download({ dependencies, source, writer }: StandbySyncContext): Promise<SourceSnapshot> {
     const bytes = await expectedSnapshotBytes(source);
     const file = await dependencies.createScratchFile(bytes);
     try {
@@ -74,7 +74,7 @@ export class SourceSnapshot implements AsyncDisposable {
       // during it.
       await writer.saveNotes();
       await downloadInto(file, source, dependencies.clock).catch((error: unknown) => {
-        dependencies.source.budget.refundUnsentBytes(bytes, file.size);
+        dependencies.source.budget.refundBytesNotDownloaded(bytes, file.size);
         throw error;
       });
       return new SourceSnapshot(
@@ -89,7 +89,7 @@ export class SourceSnapshot implements AsyncDisposable {
 
   /** Resolves to the snapshot's users and roles, encoded for the standby, and to a digest for detecting changes. */
   async readEncodedUsers(): Promise<{ readonly users: string; readonly usersDigest: string }> {
-    const imported = importUsers(this.bolt);
+    const imported = importAuthState(this.bolt);
     // A snapshot from RaftKV holds the users twice: in etcd's format and in RaftKV's. Prefer RaftKV's format, because
     // etcd's cannot represent every password hash.
     const own = (await readRaftkvBucket(this.bolt))?.state.auth;
@@ -102,7 +102,7 @@ export class SourceSnapshot implements AsyncDisposable {
     };
   }
 
-  *encodedLeasesAndVersions(): Generator<Buffer, void, void> {
+  *encodedLeasesAndKeyVersions(): Generator<Buffer, void, void> {
     for (const lease of readEtcdLeases(this.bolt)) yield encodeCopiedLease(lease);
     for (const version of readKeyVersions(this.bolt)) {
       this.revision = Math.max(this.revision, version[0].modRevision);
@@ -171,8 +171,9 @@ async function downloadInto(file: ScratchFile, source: ClusterLink, clock: Clock
     file.append(content);
     tail = bytes.subarray(content.length);
     dueMs =
-      Math.max(dueMs, clock.nowMs() - THROTTLE_TOLERANCE_MS) + message.length / MAX_DOWNLOAD_BYTES_PER_MS;
-    if (dueMs > clock.nowMs() + THROTTLE_TOLERANCE_MS) await pause(clock, dueMs - clock.nowMs());
+      Math.max(dueMs, clock.nowMs() - MAX_DOWNLOAD_PACING_DRIFT_MS) +
+      message.length / MAX_DOWNLOAD_BYTES_PER_MS;
+    if (dueMs > clock.nowMs() + MAX_DOWNLOAD_PACING_DRIFT_MS) await pause(clock, dueMs - clock.nowMs());
   }
   if (!hash.digest().equals(tail)) throw source.unavailableError("its snapshot does not match its SHA-256");
 }

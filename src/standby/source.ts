@@ -7,11 +7,11 @@ import { pause, type Clock } from "../base/clock.ts";
 import { keepAnswersOfMajorityCluster } from "../net/target-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { latestRevision, standbyPreconditionError } from "./rpc/calls.ts";
+import { fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { readStandbyNotes } from "./notes.ts";
 import { isTransientFailure, ClusterLink, type ClusterLinkOptions } from "./rpc/link.ts";
 import { advertisedAddresses, identifyServerAt } from "./members.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 
 const LIST_LIMITS_RPC = typedRpc("raft.Limits", "ListLimits");
@@ -45,7 +45,7 @@ export async function connectSource(
  * fails a load balancer's health check.
  */
 export function sourceAccessOptions(
-  { source }: FollowDependencies,
+  { source }: StandbySyncDependencies,
   state: StandbyState,
   mayBeFenced: boolean = isTakingOver(phaseOf(state)),
 ): ClusterLinkOptions {
@@ -62,7 +62,7 @@ async function connectToAny(
   const ready = new Set<ClusterLink>();
   const first = Promise.withResolvers<void>();
   const asking = askAll(links, async (link) => {
-    await latestRevision(link);
+    await fetchLatestRevision(link);
     await adoptSourceRateLimits(cluster, link);
     ready.add(link);
     first.resolve();
@@ -136,7 +136,7 @@ type RelationToRecordedSource = "source" | "stranger" | "copy" | "elsewhere";
 
 /** Compares the connected cluster with the source that the standby has recorded. Rejects with ClusterCallError. */
 async function compareClusterToRecordedSource(
-  parts: FollowDependencies,
+  parts: StandbySyncDependencies,
   link: ClusterLink,
   state: StandbyState,
 ): Promise<RelationToRecordedSource> {
@@ -158,7 +158,7 @@ async function compareClusterToRecordedSource(
  * mismatch that are accepted too.
  */
 export async function requireClusterIsRecordedSource(
-  parts: FollowDependencies,
+  parts: StandbySyncDependencies,
   link: ClusterLink,
   state: StandbyState,
   ...tolerated: readonly RelationToRecordedSource[]
@@ -177,7 +177,7 @@ export async function requireClusterIsRecordedSource(
 }
 
 /** Resolves to a warning if the former source runs again after a takeover, and to null otherwise. */
-export async function fetchWarningIfFormerSourceRuns(
+export async function probeFormerSourceAndGetWarning(
   cluster: ClusterLinkOptions,
   state: StandbyState,
 ): Promise<string | null> {

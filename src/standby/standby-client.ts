@@ -6,8 +6,13 @@ import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { standbyPreconditionError, STATUS_RPC } from "./rpc/calls.ts";
-import { LINK_CALL_TIMEOUT_MS, isTransientFailure, ClusterLink, LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
-import type { FollowDependencies } from "./dependencies.ts";
+import {
+  DEFAULT_MEMBER_CALL_TIMEOUT_MS,
+  isTransientFailure,
+  ClusterLink,
+  BULK_DATA_CALL_TIMEOUT_MS,
+} from "./rpc/link.ts";
+import type { StandbySyncDependencies } from "./dependencies.ts";
 
 const READ_STANDBY_RPC = typedRpc("raft.Standby", "ReadStandby");
 const RETRY_DELAY_MS = 100;
@@ -15,13 +20,13 @@ const RETRY_DELAY_MS = 100;
 export class StandbyClient implements Disposable {
   /** The cluster id of the first response. Later connections to a cluster with another id are rejected. */
   clusterId = "";
-  readonly #dependencies: Pick<FollowDependencies, "standby" | "clock" | "retryTimeoutMs">;
+  readonly #dependencies: Pick<StandbySyncDependencies, "standby" | "clock" | "retryTimeoutMs">;
   #link: ClusterLink | null = null;
   #cachedLinkPromise: Promise<ClusterLink> | null = null;
   #nextAddressIndex = 0;
   #isClosed = false;
 
-  constructor(parts: Pick<FollowDependencies, "standby" | "clock" | "retryTimeoutMs">) {
+  constructor(parts: Pick<StandbySyncDependencies, "standby" | "clock" | "retryTimeoutMs">) {
     this.#dependencies = parts;
   }
 
@@ -29,7 +34,7 @@ export class StandbyClient implements Disposable {
     return this.call(
       READ_STANDBY_RPC,
       { withLeases },
-      withLeases ? LONG_CALL_TIMEOUT_MS : LINK_CALL_TIMEOUT_MS,
+      withLeases ? BULK_DATA_CALL_TIMEOUT_MS : DEFAULT_MEMBER_CALL_TIMEOUT_MS,
     );
   }
 

@@ -9,13 +9,13 @@
  * agent sets `isCopyPending` instead, and only root can read the standby's keys until the users arrive (rule Y7).
  */
 import { typedRpc } from "../client-core/rpcs.ts";
-import { probeAuthEnabled, latestRevision, USER_LIST_RPC, type RpcTarget } from "./rpc/calls.ts";
+import { probeAuthEnabled, fetchLatestRevision, USER_LIST_RPC, type UnaryRpcClient } from "./rpc/calls.ts";
 import type { ClusterLink, ClusterLinkOptions } from "./rpc/link.ts";
-import type { FollowContext, ReadOnlyFollowContext } from "./claim.ts";
+import type { StandbySyncContext, ReadOnlyStandbySyncContext } from "./claim.ts";
 import { allMembersHaveMinVersion } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
-import { waitBeforeNextSnapshotMs, SourceSnapshot } from "./snapshot.ts";
-import { corruptAlarmMemberIds } from "./rpc/fence.ts";
+import { timeUntilSnapshotAllowedMs, SourceSnapshot } from "./snapshot.ts";
+import { fetchMemberIdsOfCorruptAlarms } from "./rpc/fence.ts";
 
 const AUTH_STATUS_RPC = typedRpc("etcdserverpb.Auth", "AuthStatus");
 /**
@@ -36,10 +36,10 @@ const MIN_ETCD_MINOR_FOR_SAFE_FENCE = 6;
  */
 const INITIAL_AUTH_REVISION = 1;
 /**
- * Prepended to the stored `authEnabledAndRevision` to invalidate it. The stored value then cannot equal the source's, which makes
+ * Prepended to the stored `authStatusText` to invalidate it. The stored value then cannot equal the source's, which makes
  * the agent check the users against a snapshot.
  */
-const PREFIX_FORCING_RECHECK_OF_USERS = "doubted ";
+const PREFIX_INVALIDATING_AUTH_STATUS_TEXT = "doubted ";
 
 /**
  * The minimum pause between two reads of the auth revision from etcd's /metrics, by which the agent detects changed
@@ -63,8 +63,8 @@ export const USERS_NOT_COPIED_MESSAGE =
  * For etcd, the auth revision is read from the /metrics endpoint if possible. The fallback is AuthStatus. That call
  * adds an entry to etcd's log, so it is made only if authentication is enabled or `mayLog` is true.
  */
-export async function fetchAuthEnabledAndRevision(
-  context: ReadOnlyFollowContext,
+export async function fetchAuthStatusText(
+  context: ReadOnlyStandbySyncContext,
   mayLog: boolean = false,
 ): Promise<string | null> {
   const { dependencies, source, writer } = context;
@@ -73,7 +73,7 @@ export async function fetchAuthEnabledAndRevision(
     // Disabling authentication increments etcd's auth revision. So if the notes say that it was enabled at this same
     // revision, it is still enabled. Enabling it does not increment the revision, so only a probe can detect that.
     const isEnabled =
-      writer.notes.users.authEnabledAndRevision.endsWith(`true ${revision}`) ||
+      writer.notes.users.authStatusText.endsWith(`true ${revision}`) ||
       (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
     return `${isEnabled} ${revision}`;
   }
@@ -87,11 +87,10 @@ export async function fetchAuthEnabledAndRevision(
 }
 
 /** Resolves to whether the source is known to have a change of users that still has to be copied. */
-export async function hasUncopiedUserChanges(context: ReadOnlyFollowContext): Promise<boolean> {
-  const { authEnabledAndRevision, isCopyingDisabled } = context.writer.notes.users;
+export async function hasUncopiedUserChanges(context: ReadOnlyStandbySyncContext): Promise<boolean> {
+  const { authStatusText, isCopyingDisabled } = context.writer.notes.users;
   return (
-    !isCopyingDisabled &&
-    ((await fetchAuthEnabledAndRevision(context, true)) ?? authEnabledAndRevision) !== authEnabledAndRevision
+    !isCopyingDisabled && ((await fetchAuthStatusText(context, true)) ?? authStatusText) !== authStatusText
   );
 }
 
@@ -100,27 +99,25 @@ export async function hasUncopiedUserChanges(context: ReadOnlyFollowContext): Pr
  * source that was rolled back can reach the same auth revision with different users. Does nothing if the source has
  * never had a user.
  */
-export function forceRecheckOfUsers({ writer }: FollowContext): void {
-  const { authEnabledAndRevision: usersMark } = writer.notes.users;
+export function forceRecheckOfUsers({ writer }: StandbySyncContext): void {
+  const { authStatusText: usersMark } = writer.notes.users;
   if (
     usersMark !== `false ${INITIAL_AUTH_REVISION}` &&
-    !usersMark.startsWith(PREFIX_FORCING_RECHECK_OF_USERS)
+    !usersMark.startsWith(PREFIX_INVALIDATING_AUTH_STATUS_TEXT)
   )
-    writer.updateNotes({ users: { authEnabledAndRevision: PREFIX_FORCING_RECHECK_OF_USERS + usersMark } });
+    writer.updateNotes({ users: { authStatusText: PREFIX_INVALIDATING_AUTH_STATUS_TEXT + usersMark } });
 }
 
 /**
  * Returns whether the source is an etcd whose authentication is off, so that its users have no effect. Two signs must
  * agree: the source serves the agent's anonymous calls, and the notes do not record authentication as enabled ("true").
  */
-function sourceIsEtcdWithAuthDisabled({ source, writer }: FollowContext): boolean {
-  return (
-    !source.isRaftKv && source.isAnonymous && !writer.notes.users.authEnabledAndRevision.includes("true")
-  );
+function sourceIsEtcdWithAuthDisabled({ source, writer }: StandbySyncContext): boolean {
+  return !source.isRaftKv && source.isAnonymous && !writer.notes.users.authStatusText.includes("true");
 }
 
 /** Returns the least time between two calls of `usersSeemUpToDate`. */
-export function usersCheckPauseMs(context: FollowContext): number {
+export function minPauseBetweenUserChecksMs(context: StandbySyncContext): number {
   const { dependencies, source } = context;
   if (
     source.isRaftKv ||
@@ -135,19 +132,22 @@ export function usersCheckPauseMs(context: FollowContext): number {
  * Resolves to true unless there is a sign that the source's users or permissions differ from the standby's. Rejects
  * with RaftKvError.
  */
-export async function usersSeemUpToDate(context: FollowContext): Promise<boolean> {
+export async function usersSeemUpToDate(context: StandbySyncContext): Promise<boolean> {
   if (sourceIsEtcdWithAuthDisabled(context)) {
     // If authentication has been enabled, this read makes the connection log in, so that it is no longer anonymous.
-    await latestRevision(context.source);
+    await fetchLatestRevision(context.source);
     if (context.source.isAnonymous) return true;
   }
   if (context.writer.notes.users.isCopyPending || context.writer.notes.users.isCopyingDisabled) return false;
-  const mark = await fetchAuthEnabledAndRevision(context);
+  const mark = await fetchAuthStatusText(context);
   return !(await haveUsersChanged(context, mark));
 }
 
-async function haveUsersChanged({ source, writer }: FollowContext, mark: string | null): Promise<boolean> {
-  const copiedMark = writer.notes.users.authEnabledAndRevision.replace(PREFIX_FORCING_RECHECK_OF_USERS, "");
+async function haveUsersChanged(
+  { source, writer }: StandbySyncContext,
+  mark: string | null,
+): Promise<boolean> {
+  const copiedMark = writer.notes.users.authStatusText.replace(PREFIX_INVALIDATING_AUTH_STATUS_TEXT, "");
   if (mark !== null) return mark !== copiedMark;
   const isEnabled = await probeAuthEnabled(source);
   // If authentication is enabled, and the auth revision was readable at the last copy but is not now, assume that the
@@ -172,17 +172,20 @@ export type UserChangeDetectionEffort = "quick" | "thorough" | "final";
  * Either way, nobody can read with a revoked permission, so the caller may go on to copy the revisions that it received
  * before this call. Calls must not overlap. Rejects with RaftKvError.
  */
-export async function copyUsers(context: FollowContext, depth: UserChangeDetectionEffort): Promise<void> {
+export async function copyUsers(
+  context: StandbySyncContext,
+  depth: UserChangeDetectionEffort,
+): Promise<void> {
   const { source, writer } = context;
   if (writer.notes.users.isCopyingDisabled) return;
   const hadUsers = await hasUsers(writer.standby);
-  const usersMark = await fetchAuthEnabledAndRevision(context, hadUsers || depth === "final");
+  const usersMark = await fetchAuthStatusText(context, hadUsers || depth === "final");
   const awaitsUsers =
     (usersMark === null && writer.notes.users.isCopyPending) || (await haveUsersChanged(context, usersMark));
   // The snapshot download below may fail, so first record whether the standby's users are stale.
   if (awaitsUsers || writer.notes.users.isCopyPending)
     await writer.saveNotes({ users: { isCopyPending: awaitsUsers } }, { kind: "changed" });
-  if (usersMark === writer.notes.users.authEnabledAndRevision) return;
+  if (usersMark === writer.notes.users.authStatusText) return;
   const isDue = awaitsUsers || depth === "final" || (hadUsers && depth === "thorough");
   if (usersMark === null && !isDue) return;
   if (usersMark !== null && writer.phase.name === "sealed") await writer.saveNotes({}, { kind: "changed" });
@@ -193,7 +196,7 @@ export async function copyUsers(context: FollowContext, depth: UserChangeDetecti
     awaitsUsers &&
     !(await hasAuthEnabled(writer.standby)) &&
     (usersMark?.startsWith("true") ?? (await probeAuthEnabled(source)));
-  const waitMs = await waitBeforeNextSnapshotMs(context, holdsKeys ? "keys" : "users");
+  const waitMs = await timeUntilSnapshotAllowedMs(context, holdsKeys ? "keys" : "users");
   if (waitMs <= 0) {
     await using snapshot = await SourceSnapshot.download(context);
     await copyUsersFromSnapshot(context, snapshot, usersMark ?? "");
@@ -204,7 +207,7 @@ export async function copyUsers(context: FollowContext, depth: UserChangeDetecti
   }
 }
 
-export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
+export async function hasAuthEnabled(standby: UnaryRpcClient): Promise<boolean> {
   return (await standby.call(AUTH_STATUS_RPC, {})).enabled;
 }
 
@@ -212,26 +215,26 @@ export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
  * Copies the snapshot's users, unless an unauthorized client could have changed them. That is possible while etcd
  * before 3.6 is fenced, because it skips permission checks in that state.
  *
- * The caller must get `usersMark` from `fetchAuthEnabledAndRevision` before it downloads the snapshot. If the snapshot
+ * The caller must get `usersMark` from `fetchAuthStatusText` before it downloads the snapshot. If the snapshot
  * misses a change, the stored mark is then outdated too, so the next `copyUsers` detects the change.
  */
 export async function copyUsersFromSnapshot(
-  context: FollowContext,
+  context: StandbySyncContext,
   snapshot: SourceSnapshot,
   usersMark: string,
 ): Promise<void> {
   const { dependencies, writer } = context;
   const { users, usersDigest } = await snapshot.readEncodedUsers();
   if (usersDigest === writer.notes.users.usersAndRolesDigest) {
-    await writer.saveNotes({ users: { authEnabledAndRevision: usersMark, isCopyPending: false } });
-  } else if (writer.notes.users.isCopyingDisabled || (await mightBeFencedAndSkippingAuth(context))) {
+    await writer.saveNotes({ users: { authStatusText: usersMark, isCopyPending: false } });
+  } else if (writer.notes.users.isCopyingDisabled || (await sourceMightBeFencedAndSkippingAuth(context))) {
     await writer.saveNotes({ users: { isCopyingDisabled: true } });
     dependencies.log.warn(USERS_NOT_COPIED_MESSAGE);
   } else {
     await writer.write(
       { users },
       {
-        users: { authEnabledAndRevision: usersMark, usersAndRolesDigest: usersDigest, isCopyPending: false },
+        users: { authStatusText: usersMark, usersAndRolesDigest: usersDigest, isCopyPending: false },
       },
     );
     dependencies.log.info("the users and roles of the source are copied");
@@ -242,18 +245,18 @@ export async function copyUsersFromSnapshot(
  * etcd before 3.6 checks no permissions while it is fenced, so any client could change its users. Resolves to whether
  * this source may be affected.
  */
-export async function fenceDisablesPermissionChecks(
-  { dependencies, source }: Omit<FollowContext, "writer">,
-  standby: RpcTarget,
+export async function couldFenceDisablePermissionChecks(
+  { dependencies, source }: Omit<StandbySyncContext, "writer">,
+  standby: UnaryRpcClient,
 ): Promise<boolean> {
-  return (await mightSkipAuthWhenFenced(dependencies.source, source)) && hasAuthEnabled(standby);
+  return (await sourceMightSkipAuthWhenFenced(dependencies.source, source)) && hasAuthEnabled(standby);
 }
 
 /**
  * etcd before 3.6 checks no permissions while it is fenced. Resolves to true unless all members are known to be newer,
  * or RaftKV.
  */
-export async function mightSkipAuthWhenFenced(
+export async function sourceMightSkipAuthWhenFenced(
   cluster: ClusterLinkOptions,
   source: ClusterLink,
 ): Promise<boolean> {
@@ -263,10 +266,10 @@ export async function mightSkipAuthWhenFenced(
 }
 
 /** Resolves to true if the source is possibly fenced now, and a fence would let unauthorized clients change its users. */
-export async function mightBeFencedAndSkippingAuth(context: FollowContext): Promise<boolean> {
+export async function sourceMightBeFencedAndSkippingAuth(context: StandbySyncContext): Promise<boolean> {
   const { source, writer } = context;
-  const mayBeFenced = isTakingOver(writer.phase) || (await corruptAlarmMemberIds(source)).length > 0;
-  return mayBeFenced && writer.state.loads > 0 && fenceDisablesPermissionChecks(context, writer.standby);
+  const mayBeFenced = isTakingOver(writer.phase) || (await fetchMemberIdsOfCorruptAlarms(source)).length > 0;
+  return mayBeFenced && writer.state.loads > 0 && couldFenceDisablePermissionChecks(context, writer.standby);
 }
 
 /**
@@ -274,12 +277,13 @@ export async function mightBeFencedAndSkippingAuth(context: FollowContext): Prom
  * checks, anybody could have changed its users. In that case the standby stops copying users, unless they are proven to
  * be unchanged.
  */
-export async function returnToFollowing(context: FollowContext): Promise<void> {
+export async function abandonUnfinishedTakeover(context: StandbySyncContext): Promise<void> {
   const { writer } = context;
   if (!isTakingOver(writer.phase)) return;
   await writer.saveNotes({}, { kind: "changed" });
   const isSuspect =
-    (await fenceDisablesPermissionChecks(context, writer.standby)) && !(await areUsersProvenEqual(context));
+    (await couldFenceDisablePermissionChecks(context, writer.standby)) &&
+    !(await areUsersProvenEqual(context));
   await writer.saveNotes(isSuspect ? { users: { isCopyingDisabled: true } } : {}, { kind: "unfenced" });
 }
 
@@ -287,16 +291,16 @@ export async function returnToFollowing(context: FollowContext): Promise<void> {
  * Resolves to whether the source's users are known to equal the standby's. Resolves to false if the check needs a
  * snapshot, and the rate limiter allows none now.
  */
-async function areUsersProvenEqual(context: FollowContext): Promise<boolean> {
-  const { authEnabledAndRevision: usersMark, usersAndRolesDigest: usersDigest } = context.writer.notes.users;
-  const mark = await fetchAuthEnabledAndRevision(context, true);
+async function areUsersProvenEqual(context: StandbySyncContext): Promise<boolean> {
+  const { authStatusText: usersMark, usersAndRolesDigest: usersDigest } = context.writer.notes.users;
+  const mark = await fetchAuthStatusText(context, true);
   if (mark !== null && usersMark !== "") return mark === usersMark;
-  if ((await waitBeforeNextSnapshotMs(context, "users")) > 0) return false;
+  if ((await timeUntilSnapshotAllowedMs(context, "users")) > 0) return false;
   await using snapshot = await SourceSnapshot.download(context);
   context.dependencies.source.budget.resetSnapshotBackoff();
   return (await snapshot.readEncodedUsers()).usersDigest === usersDigest;
 }
 
-export async function hasUsers(cluster: RpcTarget): Promise<boolean> {
+export async function hasUsers(cluster: UnaryRpcClient): Promise<boolean> {
   return (await cluster.call(USER_LIST_RPC, {})).users.length > 0;
 }

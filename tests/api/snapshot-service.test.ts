@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { createSnapshotMethod, type SnapshotContext } from "../../src/api/etcd/cluster/snapshot-service.ts";
+import { serveSnapshotRpc, type SnapshotContext } from "../../src/api/etcd/cluster/snapshot-service.ts";
 import type { ReadReadiness } from "../../src/engine/node/linearizable-reads.ts";
 import type { RaftStatus } from "../../src/engine/raft/status.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
@@ -66,7 +66,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     end: () => resolve("sent"),
     fail: ({ message }: Error) => resolve(message),
   };
-  createSnapshotMethod(context as unknown as SnapshotContext)[1](call as unknown as ServerCall);
+  serveSnapshotRpc(context as unknown as SnapshotContext)[1](call as unknown as ServerCall);
   events.push(await promise);
   expect(machine.store.segments.pins.oldestRevision).toBe(Infinity);
   return events.join("; ");

@@ -13,9 +13,14 @@ import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { GrpcServer } from "../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
-import { unary } from "../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, recordListenStart } from "../../src/auth/cluster-secret.ts";
-import { AuthGuard, NO_USERS, type UserAuthView, type AuthGuardOptions } from "../../src/auth/guard.ts";
+import {
+  AuthGuard,
+  AUTH_DISABLED_VIEW,
+  type UserAuthView,
+  type AuthGuardOptions,
+} from "../../src/auth/guard.ts";
 import { cachedIdentityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
 import {
   PRIVILEGE_CLASS_BY_PATH,
@@ -43,7 +48,10 @@ const USERS: UserAuthView = {
 };
 
 const directory = mkdtempSync(join(tmpdir(), "raftkv-rights-"));
-const authenticator = new Authenticator({ dialer: ANONYMOUS_PLAINTEXT_DIALER, secretPath: at("secret") });
+const authenticator = new Authenticator({
+  dialer: ANONYMOUS_PLAINTEXT_DIALER,
+  clusterSecretPath: at("secret"),
+});
 const serverCredentials = authenticator.privilegedDialer.credentials;
 const credentials = new Map<string, TlsCredentials>();
 
@@ -84,11 +92,11 @@ async function serve(
   const guard = new AuthGuard({
     isEncrypted: true,
     arePeersProven: true,
-    getAuthState: () => NO_USERS,
+    getAuthState: () => AUTH_DISABLED_VIEW,
     authenticator,
     ...options,
   });
-  const method = unary((request, served) => {
+  const method = createUnaryMethod((request, served) => {
     onCall(served);
     served.send(frameMessage(request));
     served.end();

@@ -8,7 +8,7 @@ import { AuthGuard } from "../../src/auth/guard.ts";
 import { ResponseHeaderEncoder } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { WriteCaller } from "../../src/routing/pending-writes.ts";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { StoreAccess, type StoreCaller } from "../../src/api/etcd/store-access.ts";
 import { createUserAuthView, permissionsNeededToRead, Authorizer } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
@@ -35,7 +35,7 @@ const ANN = {
   record: new CallRecord(),
   remainingMs: null,
 } as unknown as StoreCaller;
-PLAIN_AUTHENTICATOR.identify(ANN as never, () => "ann");
+NO_CREDENTIALS_AUTHENTICATOR.identify(ANN as never, () => "ann");
 
 /**
  * Returns a server that has applied these changes after `WRITER`. `missing` was acknowledged by others, and it applies that when it
@@ -68,7 +68,7 @@ function serverAfter(
   };
   const refusals: string[] = [];
   const guard = {
-    authenticator: PLAIN_AUTHENTICATOR,
+    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     // A token counts once this server knows that authentication is enabled.
     identityOf: () => (machine.auth.isEnabled ? { kind: "user", name: "ann" } : { kind: "anonymous" }),
     mayCallMethod: () => true,
@@ -162,7 +162,7 @@ test("a caller that was checked loses its right with its role, and with a new pa
 test("I4: the keys of a lease are checked once, however many puts of a transaction name it", () => {
   const leases = new Leases();
   leases.grant(1n, 60);
-  leases.moveKey("leased", 0n, 1n);
+  leases.moveKeyBetweenLeases("leased", 0n, 1n);
   const put = { kind: "put", key: "k", value: "", lease: 1n, wantsFormer: false } as const;
   const inner = { kind: "transaction", compare: [], success: [put], failure: [put] } as const;
   const needs = [...permissionsNeededForOperation({ ...inner, success: [inner] }, { leases })];
@@ -174,7 +174,7 @@ test("a stream from before authentication was enabled goes on if its certificate
   const authority = createUserAuthView(machine, () => "");
   const guard = new AuthGuard({
     isEncrypted: true,
-    authenticator: PLAIN_AUTHENTICATOR,
+    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     getAuthState: () => authority,
   });
   const rights = new Authorizer(guard, { status: () => ({}) } as Node, machine, machine);

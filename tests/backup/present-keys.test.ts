@@ -4,18 +4,18 @@ import { readBackupFile } from "../../src/backup/backup-file.ts";
 import {
   countLiveKeys,
   openSnapshotKeyReader,
-  type LiveSnapshotKey,
+  type LiveKeyInSnapshot,
   type SnapshotKeyReader,
 } from "../../src/backup/present-keys.ts";
 import { requireDefined } from "../../src/base/assert.ts";
 import { FULL_KEY_RANGE } from "../../src/engine/kv/store/revision-store.ts";
 import { recordedDisk } from "../engine/storage/releases/recorded.ts";
 
-function contentOf({ key, value, lease }: LiveSnapshotKey): LiveSnapshotKey {
+function contentOf({ key, value, lease }: LiveKeyInSnapshot): LiveKeyInSnapshot {
   return { key, value, lease };
 }
 
-async function readAll(keys: SnapshotKeyReader): Promise<readonly LiveSnapshotKey[]> {
+async function readAll(keys: SnapshotKeyReader): Promise<readonly LiveKeyInSnapshot[]> {
   const pages = await Array.fromAsync(keys.pages(FULL_KEY_RANGE));
   return pages.flatMap((page) => Array.from(page, contentOf));
 }

@@ -2,7 +2,7 @@ import { afterEach, expect, test } from "bun:test";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { EtcdClient } from "../../src/cli-client/etcd-client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
-import { unary } from "../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { RPC } from "../../src/net/methods.ts";
 import { NOT_PROPOSED_ERROR } from "../../src/net/wire/etcd-errors.ts";
@@ -19,7 +19,7 @@ const KEY = { key: Buffer.from("k") };
 async function startMember(clusterId: bigint, continues = 0n) {
   const member = { address: "", isAvailable: true };
   const answering = (answer: Buffer) =>
-    unary((_, call) => {
+    createUnaryMethod((_, call) => {
       if (!member.isAvailable) return call.fail(new GrpcError(STATUS.unavailable, "no leader"));
       call.send(frameMessage(answer));
       call.end();
@@ -63,7 +63,7 @@ test.each([
   ["etcd", "unknownOutcome", new GrpcError(STATUS.deadlineExceeded, NOT_PROPOSED_ERROR.message)],
   ["etcd's proxy", "unknownOutcome", new GrpcError(STATUS.unknown, NOT_PROPOSED_ERROR.message)],
 ])("a put whose deadline is exceeded at %s fails as %s", async (_server, code, error) => {
-  const { port } = await startServer({ [RPC.KV.Put.path]: unary((_, call) => call.fail(error)) });
+  const { port } = await startServer({ [RPC.KV.Put.path]: createUnaryMethod((_, call) => call.fail(error)) });
   using client = new EtcdClient(`127.0.0.1:${port}`, 60_000);
   expect(await client.call("KV/Put", KEY).catch((failure: unknown) => failure)).toMatchObject({ code });
 });

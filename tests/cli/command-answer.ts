@@ -1,11 +1,11 @@
 import { runCommandLine } from "../../src/cli/command-line.ts";
-import { failureResult, type FinishedResult } from "../../src/cli/shared/result.ts";
+import { failureResult, type FinishedCommand } from "../../src/cli/shared/result.ts";
 
 /** Runs a command in this process. Returns what main.ts would print, and the exit code. */
 export async function runCommand(
   args: readonly string[],
   signal: AbortSignal = new AbortController().signal,
-): Promise<FinishedResult> {
+): Promise<FinishedCommand> {
   try {
     const result = await runCommandLine(args);
     if (result.kind === "done") return result;

@@ -4,8 +4,8 @@ import { byteStringOf } from "../../src/base/byte-string.ts";
 import { MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { decodePut, decodeTransaction } from "../../src/engine/kv/txn/transaction-codec.ts";
 import type { PutOperation } from "../../src/engine/kv/txn/transaction.ts";
-import type { Method } from "../../src/net/grpc/server/server-call.ts";
-import { unary } from "../../src/net/grpc/server/unary-method.ts";
+import type { GrpcMethodImplementation } from "../../src/net/grpc/server/server-call.ts";
+import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 
 export interface FakeFrontend extends AsyncDisposable {
   readonly address: string;
@@ -45,8 +45,8 @@ export async function fakeFrontend(
     TransferLeadership: missing,
     ...handlers,
   });
-  const serving = (putsOf: (request: MessageCursor) => readonly PutOperation[]): Method =>
-    unary((request, call) => {
+  const serving = (putsOf: (request: MessageCursor) => readonly PutOperation[]): GrpcMethodImplementation =>
+    createUnaryMethod((request, call) => {
       const respond = async (): Promise<Buffer> => (
         await write(putsOf(new MessageCursor(request)).map(withString)),
         Buffer.alloc(0)

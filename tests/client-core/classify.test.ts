@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { errorNameOf, type ErrorName } from "../../src/client-core/error-names.ts";
-import { classify, errorStatusOf, hasErrorName } from "../../src/client-core/classify.ts";
+import { classifyErrorStatus, errorStatusOf, hasErrorName } from "../../src/client-core/classify.ts";
 import {
   ETCD_ERRORS,
   etcdError,
@@ -46,6 +46,8 @@ test("the status among the causes decides, unless an earlier attempt is in doubt
 
 test("C2: only from RaftKV does an exceeded deadline show that a write was not proposed", () => {
   expect(
-    [true, false].map((isRaftKv) => classify(errorStatusOf(NOT_PROPOSED_ERROR), isRaftKv).writeEffect),
+    [true, false].map(
+      (isRaftKv) => classifyErrorStatus(errorStatusOf(NOT_PROPOSED_ERROR), isRaftKv).writeEffect,
+    ),
   ).toEqual(["none", "unknown"]);
 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { callWithLoginRetry } from "../../src/client-core/direct.ts";
-import { Login, type Account } from "../../src/client-core/login.ts";
+import { LoginManager, type Account } from "../../src/client-core/login.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { errorOfStatus } from "../../src/net/rpc-client.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
@@ -18,7 +18,7 @@ const FAILURES: Readonly<Record<string, GrpcError>> = {
 
 function setUp(...passwords: string[]) {
   const time = { ms: 0 };
-  const login = new Login(async () => passwords.map((password) => ({ name: "u", password })), {
+  const login = new LoginManager(async () => passwords.map((password) => ({ name: "u", password })), {
     nowMs: () => time.ms,
   });
   /** Makes a call whose first attempts are refused. Resolves to all that was sent, and the outcome. */
@@ -70,7 +70,7 @@ test.each(["off", "leaderless"])("a login that was %s does not delay the next on
 
 test("a failed login keeps a valid token, and a user never falls back to the secret while rights count", async () => {
   const { login, call, passwords } = setUp();
-  const credentials = login.credentials(() => [["secret", "root"]]);
+  const credentials = login.credentialsProvider(() => [["secret", "root"]]);
   const after = async (password: string, refusal: GrpcError): Promise<string> => {
     passwords[0] = password;
     await call(refusal);

@@ -44,7 +44,7 @@ test.each(["keeps", "rotates"])(
         new SocketChannel(grpc, address, {
           resolveHostToIps: lookUp,
           performTlsHandshake: null,
-          earlierDialsToAddress: round,
+          timesAddressWasDialed: round,
         }),
       metadataFor: () => ({}),
       addresses: [`members:${port}`],

@@ -12,12 +12,12 @@ test.each([
 ])("after %p, a foreign cluster counts as the replacement: %p", (details, isReplaced) => {
   const detector = new ClusterReplacementDetector(["a", "b"]);
   detector.recordOwnClusterAnswer("a");
-  expect(detector.recordMismatchAndCheckReplaced("a", 0)).toBe(false);
+  expect(detector.recordOtherClusterAndCheckReplaced("a", 0)).toBe(false);
   const cause = Object.assign(new Error(details), {
     code: STATUS.unavailable,
     details,
     metadata: new Metadata(),
   });
   detector.resetIfErrorMeansNoLeader(toAttemptFailure(cause, { address: "b", isRaftKv: true }).error);
-  expect(detector.recordMismatchAndCheckReplaced("a", 5000)).toBe(isReplaced);
+  expect(detector.recordOtherClusterAndCheckReplaced("a", 5000)).toBe(isReplaced);
 });

@@ -77,7 +77,7 @@ describe.each([...VERSIONS])("a snapshot of etcd %s", (version) => {
       expect([store.compactedRevision, store.revision]).toEqual([6, 14]);
       const answers = await answersIn(fs);
       expect(answers.map((_, at) => keysAt(store, 6 + at))).toEqual(answers);
-      const changes = [...store.history.between(7, 14)];
+      const changes = [...store.history.versionsInRevisionRange(7, 14)];
       expect(changes.length).toBe(5 + 100 + 12 + 1);
       expect(Array.from(store.leases.all(), ({ ttlSeconds, keys }) => [ttlSeconds, [...keys]])).toEqual([
         [9000, ["leased"]],

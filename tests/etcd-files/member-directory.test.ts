@@ -3,7 +3,7 @@ import { createLogger } from "../../src/base/observability/logger.ts";
 import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { needsConversion } from "../../src/etcd-files/conversion-files.ts";
 import {
-  reconcileWithPlaceholderDb,
+  moveDataFilesToMatchPlaceholder,
   markPlaceholderDbNeeded,
   writePlaceholderDb,
 } from "../../src/etcd-files/member-directory.ts";
@@ -43,7 +43,7 @@ test("files at cluster version 1 get no member/, which 08cada9 refuses, and are 
     new KvStateMachine(),
     createLogger("server"),
   ).writeOnceIfClusterVersionAllows();
-  expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
+  expect(await moveDataFilesToMatchPlaceholder(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["raftkv-id", "server_0", "server_0.json"]);
 });
 
@@ -51,7 +51,7 @@ test("files of 08cada9 get a stand-in only in a member/ that the operator has ma
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
   await writePlaceholderDb(fs, "/d", "a");
-  expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
+  expect(await moveDataFilesToMatchPlaceholder(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["server_0", "server_0.json"]);
   await fs.makeDirectory("/d/member");
   expect(await needsConversion(fs, "/d")).toBe(false);
@@ -61,15 +61,17 @@ test("files of 08cada9 get a stand-in only in a member/ that the operator has ma
 
 test("the files stay while member/ does, and are set aside when it is emptied", async () => {
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
-  expect([await reconcileWithPlaceholderDb(fs, "/d", "x"), await needsConversion(fs, "/d")]).toEqual([
+  expect([await moveDataFilesToMatchPlaceholder(fs, "/d", "x"), await needsConversion(fs, "/d")]).toEqual([
     NO_MOVES,
     false,
   ]);
   await fs.removeFile("/d/member/snap/db");
   const { storage } = await openServerStorage(fs, "/d", 0);
-  await expect(reconcileWithPlaceholderDb(fs, "/d", "x")).rejects.toThrow("another process has locked it");
+  await expect(moveDataFilesToMatchPlaceholder(fs, "/d", "x")).rejects.toThrow(
+    "another process has locked it",
+  );
   await storage.close();
-  await reconcileWithPlaceholderDb(fs, "/d", "x");
+  await moveDataFilesToMatchPlaceholder(fs, "/d", "x");
   expect(await fs.listDirectory("/d")).toEqual(["member", "raftkv-set-aside-a"]);
   expect(await needsConversion(fs, "/d")).toBe(false);
   expect(await clusterIn(fs, "/d/raftkv-set-aside-a")).toBe("a");
@@ -79,7 +81,7 @@ test("files of etcd in the place of member/ are converted", async () => {
   const fs = await createWithPlaceholderDb((await etcdDisk("3.7.4", "/restored")).mount(), "a");
   await fs.rename("/d/member", "/old");
   await fs.rename("/restored/member", "/d/member");
-  expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toMatchObject({
+  expect(await moveDataFilesToMatchPlaceholder(fs, "/d", "x")).toMatchObject({
     directoryOfSetAsideFiles: "/d/raftkv-set-aside-a",
   });
   expect(await needsConversion(fs, "/d")).toBe(true);
@@ -88,24 +90,24 @@ test("files of etcd in the place of member/ are converted", async () => {
 test("a member that has rejoined does not get its older files back", async () => {
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.rename("/d/member", "/old");
-  await reconcileWithPlaceholderDb(fs, "/d", "x");
+  await moveDataFilesToMatchPlaceholder(fs, "/d", "x");
   await create(fs, "a");
   await markPlaceholderDbNeeded(fs, "/d");
   await writePlaceholderDb(fs, "/d", "b");
   await fs.rename("/d/member", "/new");
   await fs.rename("/old", "/d/member");
-  await expect(reconcileWithPlaceholderDb(fs, "/d", "x")).rejects.toThrow("writes could be lost");
+  await expect(moveDataFilesToMatchPlaceholder(fs, "/d", "x")).rejects.toThrow("writes could be lost");
   expect([await clusterIn(fs, "/d"), await clusterIn(fs, "/d/raftkv-set-aside-a")]).toEqual(["a", "a"]);
 });
 
 test("a start that needs the data does not set it aside", async () => {
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.rename("/d/member", "/old");
-  await expect(reconcileWithPlaceholderDb(fs, "/d", "x", true)).rejects.toThrow(
+  await expect(moveDataFilesToMatchPlaceholder(fs, "/d", "x", true)).rejects.toThrow(
     'delete "member" and "raftkv-id"',
   );
   await fs.removeFile("/d/raftkv-id");
-  expect([await reconcileWithPlaceholderDb(fs, "/d", "x", true), await clusterIn(fs, "/d")]).toEqual([
+  expect([await moveDataFilesToMatchPlaceholder(fs, "/d", "x", true), await clusterIn(fs, "/d")]).toEqual([
     NO_MOVES,
     "a",
   ]);
@@ -115,11 +117,11 @@ test("a copy of member/ alone is refused, and so is a damaged one", async () => 
   const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.makeDirectory("/e");
   await fs.rename("/d/member", "/e/member");
-  await expect(reconcileWithPlaceholderDb(fs, "/e", "x")).rejects.toThrow("has no data itself");
+  await expect(moveDataFilesToMatchPlaceholder(fs, "/e", "x")).rejects.toThrow("has no data itself");
   await fs.rename("/e/member", "/d/member");
   for (const size of [0, 1024]) {
     await fs.writeFile("/d/member/snap/db", new Uint8Array(size));
-    await expect(reconcileWithPlaceholderDb(fs, "/d", "x")).rejects.toThrow("is damaged");
+    await expect(moveDataFilesToMatchPlaceholder(fs, "/d", "x")).rejects.toThrow("is damaged");
   }
   expect(await clusterIn(fs, "/d")).toBe("a");
 });
@@ -132,7 +134,7 @@ longTest.each([
     const disk = new MemoryDisk();
     const first = await createWithPlaceholderDb(disk.mount(), "a");
     await first.rename("/d/member", "/old");
-    await reconcileWithPlaceholderDb(first, "/d", "x");
+    await moveDataFilesToMatchPlaceholder(first, "/d", "x");
     await createWithPlaceholderDb(first, "b");
     await first.rename("/d/member", "/new");
     await first.rename("/old", "/d/member");
@@ -140,11 +142,11 @@ longTest.each([
     const dying = disk.mount(({ sequenceNumber }) =>
       sequenceNumber === step ? { kind: "die", when: "after" } : null,
     );
-    isDone = (await reconcileWithPlaceholderDb(dying, "/d", "x").catch(() => null)) !== null;
+    isDone = (await moveDataFilesToMatchPlaceholder(dying, "/d", "x").catch(() => null)) !== null;
     disk.crash(() => keepsUnsynced);
     const fs = disk.mount();
-    await reconcileWithPlaceholderDb(fs, "/d", "y");
-    expect(await reconcileWithPlaceholderDb(fs, "/d", "z")).toEqual(NO_MOVES);
+    await moveDataFilesToMatchPlaceholder(fs, "/d", "y");
+    expect(await moveDataFilesToMatchPlaceholder(fs, "/d", "z")).toEqual(NO_MOVES);
     expect([await clusterIn(fs, "/d"), await clusterIn(fs, "/d/raftkv-set-aside-b")]).toEqual(["a", "b"]);
   }
 });

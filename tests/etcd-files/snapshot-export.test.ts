@@ -140,7 +140,7 @@ function visible(store: RevisionStore): unknown {
   const { revision, compactedRevision } = store;
   const oldest: string[] = [];
   scan(store, FULL_KEY_RANGE, Math.max(1, compactedRevision), (version) => oldest.push(shown(version)));
-  const changes = Array.from(store.history.between(compactedRevision, revision), shown);
+  const changes = Array.from(store.history.versionsInRevisionRange(compactedRevision, revision), shown);
   const leased = LEASES.map((id) => [...(store.leases.get(id)?.keys ?? [])].toSorted());
   return { revision, compactedRevision, oldest, changes, leased };
 }

@@ -1,6 +1,6 @@
 /** A frontend takes large answers from its servers only when their clients have room. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
@@ -12,8 +12,8 @@ import type { ClientCall } from "../../src/net/grpc/client/client-call.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage, LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
-import { streamingMethod } from "../../src/net/grpc/server/streaming-method.ts";
-import { unary } from "../../src/net/grpc/server/unary-method.ts";
+import { createStreamingMethod } from "../../src/net/grpc/server/streaming-method.ts";
+import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { OK_REPLY } from "../../src/leader-proxy/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
 import { ANSWER_LOST_ERROR, etcdError } from "../../src/net/wire/etcd-errors.ts";
@@ -42,7 +42,7 @@ let madeBytes: number;
 beforeEach(async () => {
   fakes = await FakeCluster.start(2);
   fakes.store(0).lead(1);
-  current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+  current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
   current.set(fakes.cluster);
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: MIB };
   frontend = new RpcServer();
@@ -130,7 +130,7 @@ function sendInPieces(call: ServerCall, response: Buffer): void {
 }
 
 function serve(id: number, path: string, response: Buffer): void {
-  const method = unary((_, call) => {
+  const method = createUnaryMethod((_, call) => {
     sendInPieces(call, response);
     call.end();
   });
@@ -196,7 +196,7 @@ longTest("calls that are cancelled give their room back", async () => {
 
 longTest("I4: a large event for many unread watch streams stays at the server", async () => {
   const event = encodeMessage([[11, encodeMessage([[2, encodeMessage([[5, Buffer.alloc(2 * MIB)]])]])]]);
-  const serveWatch = streamingMethod(async ({ call }) => sendInPieces(call, event));
+  const serveWatch = createStreamingMethod(async ({ call }) => sendInPieces(call, event));
   fakes.store(0).addMethods([[WATCH, serveWatch]]);
   const client = connect();
   const calls = Array.from({ length: 40 }, () => new SlowCall(client, WATCH, Buffer.alloc(0)));
@@ -207,7 +207,7 @@ longTest("I4: a large event for many unread watch streams stays at the server", 
 
 /** Lets server 0 send the beginning of a response and lose the leadership. */
 function failAfter(bytes: number, path: string, response: Buffer): void {
-  const method = unary((_, call) => {
+  const method = createUnaryMethod((_, call) => {
     if (fakes.store(0).role !== "leader") throw etcdError("server stopped");
     call.send(lengthPrefixOf(response.length));
     call.send(response.subarray(0, bytes));
@@ -236,7 +236,7 @@ longTest.each([
   const response = responseOf(6 * MIB);
   failAfter(3 * MIB, RANGE, response);
   const revisions: number[] = [];
-  const method = unary((request, call) => {
+  const method = createUnaryMethod((request, call) => {
     const cursor = new MessageCursor(request);
     revisions.push(cursor.seekToTag(integerTag(4)) ? cursor.readInteger() : 0);
     sendInPieces(call, responseOf(6 * MIB, 1000, filler));
@@ -250,7 +250,7 @@ longTest.each([
 longTest("a long transaction that reads continues at the next leader, at the same revision", async () => {
   const response = responseOf(6 * MIB);
   failAfter(3 * MIB, TXN, response);
-  const method = unary((request, call) => {
+  const method = createUnaryMethod((request, call) => {
     sendInPieces(call, responseOf(revisionOfRetriedRead(request) === 42 ? 6 * MIB : 0, 1000));
     call.end();
   });
@@ -276,13 +276,15 @@ longTest("I3: such a read is not gathered beyond 64 MiB, so it fails with its se
 
 longTest("a long range continues at the next leader if its server falls silent", async () => {
   const response = responseOf(6 * MIB);
-  const freeze = unary((_, call) => {
+  const freeze = createUnaryMethod((_, call) => {
     call.send(lengthPrefixOf(response.length));
     call.send(response.subarray(0, 3 * MIB));
     void call.whenDrained().then(() => {
       if (call.isOver) return call.end();
       fakes.store(0).role = "follower";
-      fakes.store(0).addMethods([[RANGE, unary((__, next) => next.fail(etcdError("server stopped")))]]);
+      fakes
+        .store(0)
+        .addMethods([[RANGE, createUnaryMethod((__, next) => next.fail(etcdError("server stopped")))]]);
       return fakes.store(1).lead(2);
     });
   });

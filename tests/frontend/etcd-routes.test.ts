@@ -1,6 +1,6 @@
 /** How calls of etcd's clients reach the leader, and what the clients get when there is none. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { isServingAndHasLeader } from "../../src/api/http/probes.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
@@ -10,8 +10,11 @@ import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
-import { streamingMethod, type ServerStreamHandler } from "../../src/net/grpc/server/streaming-method.ts";
-import { unary } from "../../src/net/grpc/server/unary-method.ts";
+import {
+  createStreamingMethod,
+  type ServerStreamHandler,
+} from "../../src/net/grpc/server/streaming-method.ts";
+import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { GUARANTEED_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
@@ -39,7 +42,7 @@ let client: EtcdApi;
 beforeEach(async () => {
   fakes = await FakeCluster.start(2);
   fakes.store(0).lead(1);
-  current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+  current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
   current.set(fakes.cluster);
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
   const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 1000 });
@@ -60,11 +63,11 @@ afterEach(async () => {
 
 /** Serves a method with one request at a fake server. */
 function serve(id: number, path: string, answer: (call: ServerCall, request: Buffer) => void): void {
-  fakes.store(id).addMethods([[path, unary((request, call) => answer(call, request))]]);
+  fakes.store(id).addMethods([[path, createUnaryMethod((request, call) => answer(call, request))]]);
 }
 
 function serveStream(id: number, path: string, run: ServerStreamHandler): void {
-  fakes.store(id).addMethods([[path, streamingMethod(run)]]);
+  fakes.store(id).addMethods([[path, createStreamingMethod(run)]]);
 }
 
 function succeed(call: ServerCall): void {
@@ -178,7 +181,7 @@ test("a read gets its refusal also after a lost attempt", async () => {
 test("C7: a follower does not relay the 'leader changed' of an earlier release", async () => {
   serve(0, PUT, (call) => call.fail(etcdError("leader changed")));
   const leader = new LegacyLeaderGrpcClient(
-    PLAIN_AUTHENTICATOR,
+    NO_CREDENTIALS_AUTHENTICATOR,
     current.connection?.clientForMember(0)?.address ?? "",
   );
   const caller = { connection: null, header: () => null, remainingMs: null };

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { frontEndService, createDisabledServerManager } from "../../src/api/native/frontend-service.ts";
+import { frontEndService, createProcessManagerThatRefuses } from "../../src/api/native/frontend-service.ts";
 import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
 import { createGetAndPutHandlers, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
@@ -18,7 +18,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     await using fakes = await FakeCluster.start(2);
     fakes.store(0).lead(1);
     fakes.store(0).onRemove = async () => ({ success: true });
-    const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+    const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
     current.set(fakes.cluster);
     const service = frontEndService({
       handleTimelineRpc: journalService(current, null).Timeline,
@@ -29,7 +29,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
       ),
       membership: new MembershipProxy(current),
       serverManager: {
-        ...createDisabledServerManager("frontend"),
+        ...createProcessManagerThatRefuses("frontend"),
         stopRemovedServer: () => Promise.reject(new RaftKvError(code, "it does not end")),
       },
       version: "test",

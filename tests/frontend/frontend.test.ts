@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontend, type Frontend } from "../../src/frontend/frontend.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
@@ -47,7 +47,7 @@ async function start(initialServers: number | null, its: Config = config): Promi
   const frontend = await startFrontend({
     config: its,
     tls: null,
-    authenticator: PLAIN_AUTHENTICATOR,
+    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     initialServerCount: initialServers,
     version: "test",
     command: FAKE_COMMAND,

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
@@ -26,7 +26,7 @@ class Scene implements AsyncDisposable {
   readonly membership: MembershipProxy;
   /** What onMembers was called with. */
   readonly reported: Cluster[] = [];
-  readonly current = new CurrentCluster(PLAIN_AUTHENTICATOR, {
+  readonly current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR, {
     onMembers: (cluster) => this.reported.push(cluster),
   });
 
@@ -135,7 +135,7 @@ describe("a membership change", () => {
   });
 
   test("without a cluster is answered at once", async () => {
-    const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+    const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
     current.set(null);
     expect(codeOf(await new MembershipProxy(current).add(ADD, null))).toEqual([true, "NO_CLUSTER"]);
   });
@@ -221,8 +221,8 @@ describe("admitting a running server as a voter", () => {
       return { success: true };
     };
     await Promise.all([
-      scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS)),
-      scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS)),
+      scene.membership.addOrPromoteToVoter(2, deadlineIn(PATIENT_MS)),
+      scene.membership.addOrPromoteToVoter(2, deadlineIn(PATIENT_MS)),
     ]);
     expect(calls).toEqual(["add", "promote", "promote"]);
     expect(scene.known).toEqual([0, 1, 2]);
@@ -231,7 +231,7 @@ describe("admitting a running server as a voter", () => {
   test("M2: fails after the leader has refused three times", async () => {
     await using scene = await Scene.create();
     const attempts = scene.onAdd(async () => REFUSAL);
-    await expect(scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
+    await expect(scene.membership.addOrPromoteToVoter(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
       code: "failedPrecondition",
       message: REFUSAL.error,
     });
@@ -241,7 +241,7 @@ describe("admitting a running server as a voter", () => {
   longTest("fails before the deadline if there is no leader", async () => {
     await using scene = await Scene.create();
     scene.store(0).role = "follower";
-    await expect(scene.membership.ensureVoter(2, deadlineIn(BRIEF_MS))).rejects.toMatchObject({
+    await expect(scene.membership.addOrPromoteToVoter(2, deadlineIn(BRIEF_MS))).rejects.toMatchObject({
       code: "unavailable",
     });
   });
@@ -259,7 +259,7 @@ describe("admitting a running server as a voter", () => {
       isAsked = true;
       return { success: true };
     };
-    await expect(scene.membership.ensureVoter(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
+    await expect(scene.membership.addOrPromoteToVoter(2, deadlineIn(PATIENT_MS))).rejects.toMatchObject({
       code: "unavailable",
       message: "the cluster was replaced or stopped",
     });

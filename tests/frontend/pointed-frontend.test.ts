@@ -1,6 +1,6 @@
 /** A frontend that only routes (raftkv --servers). */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { RaftKvError } from "../../src/base/errors.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontendWithoutSupervisor, type Frontend } from "../../src/frontend/frontend.ts";
@@ -52,7 +52,7 @@ async function point(...seeds: readonly SeedServer[]): Promise<void> {
   frontend = await startFrontendWithoutSupervisor({
     config,
     tls: null,
-    authenticator: PLAIN_AUTHENTICATOR,
+    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     seeds,
     version: "test",
   });

@@ -1,6 +1,6 @@
 /** PutMany is routed, retried and limited like Put. Its writes are not decoded. */
 import { expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { Router } from "../../src/frontend/router.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
@@ -20,7 +20,7 @@ function routerTo(current: CurrentCluster): Router {
 }
 
 function routerToFakes(fakes: FakeCluster): Router {
-  const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+  const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
   current.set(fakes.cluster);
   return routerTo(current);
 }
@@ -134,7 +134,7 @@ longTest("I3: a batch that exceeds the frontend's memory limit is answered with 
 });
 
 test("a PutMany is answered at once while there is no cluster", async () => {
-  const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+  const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
   current.set(null);
   const reply = await routerTo(current).putMany(batchOf(), PATIENT_MS);
   expect(reply).toMatchObject({ wrongLeader: true, code: "NO_CLUSTER" });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { serverSideTimeoutMs } from "../../src/base/deadline.ts";
 import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
@@ -18,7 +18,7 @@ const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 
 
 /** A router with its current cluster. */
 class Routing {
-  readonly current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+  readonly current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
   readonly #router = new Router({ currentCluster: this.current, limits, requestTimeoutMs: PATIENT_MS });
 
   routeTo(cluster: Cluster | "changing" | null): void {
@@ -240,13 +240,13 @@ describe("when the cluster's members change", () => {
     const before = members.map((member) => (member.id === 2 ? { ...member, address: nowhere } : member));
     const router = new Routing();
     router.routeTo({ clusterId, members: before });
-    const idle = new CurrentCluster(PLAIN_AUTHENTICATOR);
+    const idle = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
     idle.set({ clusterId, members: before });
     expect(meaning(await router.put(putOf(), PATIENT_MS))).toEqual(SERVED);
     expect(fakes.store(2).puts).toHaveLength(1);
     expect(router.current.connection?.cluster.members).toEqual(members);
     await waitFor("the new address without a call", async () => {
-      await idle.refresh();
+      await idle.refreshMemberList();
       return idle.connection?.cluster.members[2]?.address === members[2]?.address;
     });
     idle.set(null);
@@ -265,7 +265,7 @@ describe("when the cluster's members change", () => {
     const slow = router.put(putOf(), PATIENT_MS);
     await waitFor("the attempt", () => leader.puts.length === 2);
     leader.configure(members.slice(1), 2);
-    await router.current.refresh();
+    await router.current.refreshMemberList();
     expect(router.current.connection?.clientForMember(0)).toBeNull();
     const later = router.put(putOf(), PATIENT_MS);
     answer.resolve({ success: true });
@@ -350,7 +350,7 @@ describe("outcomes", () => {
       },
     };
     const router = new Router({
-      currentCluster: new CurrentCluster(PLAIN_AUTHENTICATOR),
+      currentCluster: new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR),
       limits: broken,
       requestTimeoutMs: PATIENT_MS,
     });

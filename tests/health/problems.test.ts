@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { probeHandlersByPath } from "../../src/api/http/probes.ts";
+import { healthEndpointHandlersByPath } from "../../src/api/http/probes.ts";
 import {
   informationalClusterNotices,
   clusterProblems,
@@ -85,7 +85,7 @@ test.each<[Partial<ServerStatus>, readonly number[]]>([
   [{ stall: "disk" }, [503, 200, 503, 503, 200]],
   [{ diverged: [{ id: 2, address: "", voter: true }] }, [200, 200, 200, 200, 200]],
 ])("the probes of a server with %j answer %j", async (parts, expected) => {
-  const answers = probeHandlersByPath({
+  const answers = healthEndpointHandlersByPath({
     problems: () => serverProblems(serverStatus({ leaderId: 0, ...parts })),
   });
   const statusOf = async (probe: string): Promise<number | undefined> => {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { standbyLagMs, standbyProblems } from "../../src/health/standby.ts";
 import type { StandbyNotes } from "../../src/net/wire/wire.ts";
-import { standbyEvents } from "../../src/server/recording/standby.ts";
+import { eventsForStandbyStateChange } from "../../src/server/recording/standby.ts";
 import { storedNotesOrDefaults } from "../../src/standby/notes.ts";
 
 function stateAt(timeMs: number, changed: Partial<StandbyNotes> = {}, loads = 1) {
@@ -51,6 +51,6 @@ test.each([
   ["usersFrozen", {}, { hasFrozenUsers: true }],
   ["sealed", { isTakingOver: true }, { isTakingOver: true, sealedMs: 1 }],
 ])("the event %s is recorded once", (cause, before, after) => {
-  expect(standbyEvents(stateAt(0, before), stateAt(0, after))).toMatchObject([{ cause }]);
-  expect(standbyEvents(stateAt(0, after), stateAt(0, after))).toEqual([]);
+  expect(eventsForStandbyStateChange(stateAt(0, before), stateAt(0, after))).toMatchObject([{ cause }]);
+  expect(eventsForStandbyStateChange(stateAt(0, after), stateAt(0, after))).toEqual([]);
 });

@@ -20,7 +20,9 @@ test("C2: an admission stays unknown if its last attempt finds no leader", async
     waitForConnection: async () => connection,
     authenticator: { privilegedDialer: { credentials: () => [] } },
   };
-  await expect(new MembershipProxy(current as never).ensureVoter(3, deadlineIn(400))).rejects.toMatchObject({
+  await expect(
+    new MembershipProxy(current as never).addOrPromoteToVoter(3, deadlineIn(400)),
+  ).rejects.toMatchObject({
     code: "unknownOutcome",
   });
 });

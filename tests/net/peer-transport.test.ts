@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import type { PeerReply } from "../../src/engine/node/peer-message.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
@@ -37,7 +37,7 @@ function transportFor(electionTimeoutMs: number): PeerTransport {
     "c",
     ({ address }) => (address === "" ? `127.0.0.1:${port}` : address),
     electionTimeoutMs,
-    PLAIN_AUTHENTICATOR.privilegedDialer,
+    NO_CREDENTIALS_AUTHENTICATOR.privilegedDialer,
   );
 }
 

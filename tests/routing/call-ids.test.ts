@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { CallIdAllocator, formatCallIds, parseCallIds } from "../../src/routing/call-ids.ts";
+import { RetryIdAllocator, formatCallIds, parseCallIds } from "../../src/routing/call-ids.ts";
 
 test("C1: a call is pending until it and all calls before it are answered", () => {
-  const ids = new CallIdAllocator(7);
+  const ids = new RetryIdAllocator(7);
   const next = () => formatCallIds(ids.next());
   const finish = (routerCall: number, routerId = 7) => ids.markFinished({ routerId, routerCall, pending: 1 });
   expect([next(), next(), next()]).toEqual(["7/1/1", "7/2/1", "7/3/1"]);

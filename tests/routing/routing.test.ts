@@ -53,7 +53,7 @@ async function start(snapshots = {}) {
       ...writer,
     });
   const ask = (id: number, isChange: boolean) =>
-    at(id).askLeaderRouting.askLeader("who", Buffer.alloc(0), {
+    at(id).leaderOnlyRequestRouting.askLeader("who", Buffer.alloc(0), {
       deadlineMs: clock.nowMs() + 7000,
       changesState: isChange,
       hasPermission: () => true,

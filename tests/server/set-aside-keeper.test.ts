@@ -17,7 +17,7 @@ longTest("P15: set-aside files stay on a small disk until their space is needed"
       .mount()
       .writeFile(`${DATA_DIRECTORY}/server_0/${EARLIER_INCARNATION_MARKER_FILE}`, new Uint8Array());
     member.start();
-    await site.requireEventually("the member has rejoined", () => site.isVoting(member));
+    await site.requireEventually("the member has rejoined", () => site.isEligibleToVote(member));
     await site.sleep(30_000);
     expect(hasSetAside()).toBe(true);
     disk.capacityBytes = disk.usedBytes;

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import type { FollowContext } from "../../src/standby/claim.ts";
+import type { StandbySyncContext } from "../../src/standby/claim.ts";
 import { compareHistories } from "../../src/standby/continuation.ts";
 import { longTest } from "../long-test.ts";
 import { after, ask, puts, type History } from "./histories.ts";
@@ -10,7 +10,7 @@ const COMPACTED = { common: "a=1", later: "a=2 compact" };
 const HIDDEN = { common: PAGE, lost: "x=1 z=1", later: "x=2 z=1 compact" };
 
 /** Makes the standby remember a term that is so much higher. */
-function shiftTerm({ writer }: FollowContext, by: number): void {
+function shiftTerm({ writer }: StandbySyncContext, by: number): void {
   const { sourcePosition } = writer.notes.progress;
   writer.updateNotes({
     progress: {
@@ -20,13 +20,13 @@ function shiftTerm({ writer }: FollowContext, by: number): void {
 }
 
 /** Fails the reads of single keys, or those of pages. */
-function failReads({ source }: FollowContext, ofPages: boolean): void {
+function failReads({ source }: StandbySyncContext, ofPages: boolean): void {
   const read = source.readRangeThrottled.bind(source);
   source.readRangeThrottled = (asked) =>
     "range_end" in asked === ofPages ? Promise.reject(source.unavailableError("down")) : read(asked);
 }
 
-longTest.each<[string, History, string, ((connected: FollowContext) => void) | null]>([
+longTest.each<[string, History, string, ((connected: StandbySyncContext) => void) | null]>([
   ["the same history", { common: "a=1 b=1 -a" }, "continued", null],
   ["no changes at all", { common: "" }, "continued", null],
   ["later changes", { common: puts("a", 70), later: "a69=2 -a68" }, "continued", null],

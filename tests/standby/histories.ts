@@ -9,7 +9,7 @@ import {
   etcdRequest,
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
-import { StandbyWriter, type FollowContext } from "../../src/standby/claim.ts";
+import { StandbyWriter, type StandbySyncContext } from "../../src/standby/claim.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -70,7 +70,10 @@ function requestOf(text: string): SimEtcdRequest {
 }
 
 /** Resolves to the answer, or to the text of the error. */
-export async function ask(pair: SourceAndStandby, question: (connected: FollowContext) => Promise<unknown>) {
+export async function ask(
+  pair: SourceAndStandby,
+  question: (connected: StandbySyncContext) => Promise<unknown>,
+) {
   let answer: unknown;
   const refusal = await refusalOf(pair, async (parts) => {
     using claim = await StandbyWriter.acquireWriteAccessWithRetries(parts, new StandbyClient(parts));

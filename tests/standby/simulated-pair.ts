@@ -5,7 +5,7 @@ import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
 import type { FollowCommandFunction } from "../../src/sim/standby/follow-process.ts";
 import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
-import type { FollowDependencies } from "../../src/standby/dependencies.ts";
+import type { StandbySyncDependencies } from "../../src/standby/dependencies.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Takeover } from "../../src/standby/takeover/takeover.ts";
 
@@ -24,7 +24,7 @@ export async function run(pair: SourceAndStandby, command: FollowCommandFunction
 }
 
 export async function takeOver(
-  parts: FollowDependencies,
+  parts: StandbySyncDependencies,
   tell: (line: string) => void = () => {},
 ): Promise<void> {
   using takeover = new Takeover(parts, new StandbyClient(parts), []);
@@ -43,7 +43,7 @@ export async function interruptTakeover(pair: SourceAndStandby): Promise<void> {
 /** Starts the only agent. Resolves to its warnings, which grow. */
 export async function replaceAgent(
   pair: SourceAndStandby,
-  change: (parts: FollowDependencies) => FollowDependencies = (parts) => parts,
+  change: (parts: StandbySyncDependencies) => StandbySyncDependencies = (parts) => parts,
 ): Promise<string[]> {
   await pair.stopOrKillAgents();
   const warnings: string[] = [];
@@ -90,7 +90,10 @@ export function lookalikeOf({ network, machines }: ClusterSite): string {
   return address;
 }
 
-export function withSource(parts: FollowDependencies, ...addresses: readonly string[]): FollowDependencies {
+export function withSource(
+  parts: StandbySyncDependencies,
+  ...addresses: readonly string[]
+): StandbySyncDependencies {
   return { ...parts, source: { ...parts.source, addresses } };
 }
 

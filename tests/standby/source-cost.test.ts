@@ -14,7 +14,7 @@ import {
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
 import { SourceRateLimiter } from "../../src/standby/rpc/budget.ts";
-import type { FollowDependencies } from "../../src/standby/dependencies.ts";
+import type { StandbySyncDependencies } from "../../src/standby/dependencies.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
@@ -24,7 +24,7 @@ const ALLOWANCE = { readBytesPerSecond: 1e6, maxThrottleDelayMs: 3_600_000, maxW
 
 function startAgent(
   pair: SourceAndStandby,
-  change: (parts: FollowDependencies) => Partial<FollowDependencies> = () => ({}),
+  change: (parts: StandbySyncDependencies) => Partial<StandbySyncDependencies> = () => ({}),
 ): Promise<unknown> {
   return replaceAgent(pair, (parts) => ({
     ...parts,
@@ -125,7 +125,7 @@ longTest("a new agent does not ask for all TTLs again", () =>
     await pair.waitForStandbyCatchUp();
     await pair.stopOrKillAgents();
     const { calls } = costOf(pair);
-    await startAgent(pair, () => ({ compareEveryMs: 300_000 }));
+    await startAgent(pair, () => ({ keyspaceComparisonIntervalMs: 300_000 }));
     await source.sleep(8000);
     expect(costOf(pair).calls - calls).toBeWithin(10, 200);
   }),
@@ -146,7 +146,7 @@ longTest.each<Partial<UsageLimit>>([
       source,
       nativeRequest(SET_LIMIT_RPC, { scope: "prefix" as const, name: "", isDryRun: false, ...limit }),
     );
-    await startAgent(pair, () => ({ compareEveryMs: 1000 }));
+    await startAgent(pair, () => ({ keyspaceComparisonIntervalMs: 1000 }));
     const waits: number[] = [];
     await run(pair, async ({ clock }) => {
       for (; waits.length < 15; await source.sleep(700)) {

@@ -9,7 +9,7 @@ import { RPC } from "../../src/net/methods.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
 import type { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
-import { authRequest } from "../../src/sim/world/clients/auth-messages.ts";
+import { etcdRequestForAuthChange } from "../../src/sim/world/clients/auth-messages.ts";
 import { etcdRequest, type SimEtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { ClusterLink } from "../../src/standby/rpc/link.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
@@ -65,7 +65,7 @@ async function followingWith(source: ClusterSite, changes: readonly AuthChange[]
   source.enableAuthentication = async () => {};
   const pair = await following(source);
   await pair.stopOrKillAgents();
-  for (const change of changes) await send(source, authRequest(change));
+  for (const change of changes) await send(source, etcdRequestForAuthChange(change));
   await putSecret(source, "old");
   await pair.waitForStandbyCatchUp();
   return pair;
@@ -74,7 +74,7 @@ async function followingWith(source: ClusterSite, changes: readonly AuthChange[]
 /** Starts an agent that gets a snapshot only while `budget.hasSnapshot` is true. */
 async function rationAgent(pair: SourceAndStandby, budget: { hasSnapshot: boolean }): Promise<void> {
   await replaceAgent(pair, (parts) => {
-    parts.source.budget.waitBeforeNextSnapshotMs = () => (budget.hasSnapshot ? 0 : 100_000);
+    parts.source.budget.timeUntilSnapshotAllowedMs = () => (budget.hasSnapshot ? 0 : 100_000);
     return parts;
   });
   await pair.source.sleep(5000);
@@ -151,7 +151,7 @@ longTest.each(LOSSES.flatMap((loss) => [true, false].map((has) => [loss.kind, ha
       using ann = clientOf(pair, "ann");
       const seen = await watch(ann);
       await rationAgent(pair, { hasSnapshot });
-      await send(source, authRequest(loss));
+      await send(source, etcdRequestForAuthChange(loss));
       await putSecret(source, "new secret");
       await untilRead(pair, "root");
       expect(await read(ann)).not.toBe("new secret");
@@ -166,7 +166,7 @@ longTest("Y7: the refusal outlasts restarts, lets watches retry, and ends when t
     const budget = { hasSnapshot: false };
     const earlier = await watch(clientOf(pair, "bob"));
     await rationAgent(pair, budget);
-    await send(source, authRequest(DELETE_ANN));
+    await send(source, etcdRequestForAuthChange(DELETE_ANN));
     await putSecret(source, "new secret");
     await untilRead(pair, "root");
     const later = await watch(clientOf(pair, "bob"));
@@ -190,7 +190,7 @@ longTest.each([
     const pair = await followingWith(source, USERS);
     const budget = { hasSnapshot: false };
     await rationAgent(pair, budget);
-    await send(source, authRequest(change));
+    await send(source, etcdRequestForAuthChange(change));
     await putSecret(source, "new secret");
     await source.sleep(8000);
     expect(await read(clientOf(pair, null))).toBe(expected);
@@ -238,7 +238,7 @@ longTest("Y7: a download that fails leaves only root served", () =>
       ...parts,
       createScratchFile: () => Promise.reject(new RaftKvError("diskFull", "no disk space")),
     }));
-    await send(source, authRequest(DELETE_ANN));
+    await send(source, etcdRequestForAuthChange(DELETE_ANN));
     await putSecret(source, "new secret");
     await source.sleep(8000);
     expect(await read(clientOf(pair, "ann"))).toContain(ONLY_ROOT);
@@ -249,15 +249,15 @@ longTest("Y7: a takeover with stale users serves them, and warns until the opera
   withSource(async (source) => {
     const pair = await followingWith(source, [...USERS, ENABLE]);
     await rationAgent(pair, { hasSnapshot: false });
-    await send(source, authRequest(DELETE_ANN));
+    await send(source, etcdRequestForAuthChange(DELETE_ANN));
     await putSecret(source, "new secret");
     await untilRead(pair, "root");
     expect(await loseSource(pair)).toContain("revoked");
     await untilRead(pair, "bob");
-    await send(pair.standby, authRequest({ kind: "addRole", role: "unrelated" }));
+    await send(pair.standby, etcdRequestForAuthChange({ kind: "addRole", role: "unrelated" }));
     const [, role = ""] = /raftkv role add ([\w-]+)/.exec((await warningOf(pair)) ?? "") ?? [];
     expect(role).not.toBe("");
-    await send(pair.standby, authRequest({ kind: "addRole", role }));
+    await send(pair.standby, etcdRequestForAuthChange({ kind: "addRole", role }));
     expect(await warningOf(pair)).toBeUndefined();
   }),
 );

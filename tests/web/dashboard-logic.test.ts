@@ -1,6 +1,11 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { editableText, formatDuration, preview, toUtf8ByteString } from "../../src/web/dashboard/format.ts";
+import {
+  editableText,
+  formatDuration,
+  truncateValueForDisplay,
+  toUtf8ByteString,
+} from "../../src/web/dashboard/format.ts";
 import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
 import { keysViewStateToUrlHash, keysViewStateFromUrlHash } from "../../src/web/dashboard/keys/key-link.ts";
 import type { SeriesPoint } from "../../src/net/wire/wire.ts";
@@ -117,7 +122,7 @@ test("a value is edited as text only if a text field keeps every byte", () => {
 });
 
 test("a preview ends between two characters", () => {
-  expect(preview(toUtf8ByteString("€".repeat(1000)))).toBe("€".repeat(54));
+  expect(truncateValueForDisplay(toUtf8ByteString("€".repeat(1000)))).toBe("€".repeat(54));
 });
 
 test("a change names its time, its lease, and as much of its author as the member has given", () => {

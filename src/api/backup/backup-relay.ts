@@ -8,16 +8,16 @@ import { callMemberOnBehalfOfClient } from "../call-as-client.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
 /** The timeout for relaying a call that has no deadline. */
-const DEFAULT_TIMEOUT_MS = 60_000;
+const DEFAULT_RELAY_TIMEOUT_MS = 60_000;
 /** The timeout for relaying a progress report. A member that misses one report gets the next. */
-const PROGRESS_RELAY_TIMEOUT_MS = 400;
+const BACKUP_REPORT_RELAY_TIMEOUT_MS = 400;
 
 /** Returns the Backup service of a frontend. It relays each call to the member that the request names, or else to the leader. */
 export function backupRelayService(current: CurrentCluster): Handlers<"Backup"> {
   const relayed =
     (method: keyof ServiceRpcs["Backup"]) =>
     (args: BackupTarget, call: CallContext): Promise<object> =>
-      relay(current, method, args, call, call.remainingMs ?? DEFAULT_TIMEOUT_MS);
+      relay(current, method, args, call, call.remainingMs ?? DEFAULT_RELAY_TIMEOUT_MS);
   return {
     ReadLog: relayed("ReadLog"),
     TakeBase: relayed("TakeBase"),
@@ -44,7 +44,7 @@ export function broadcastArchiveReport(
   const members = current.connection?.cluster.members.filter(({ id }) => id !== except) ?? [];
   return Promise.allSettled(
     members.map(({ id }) =>
-      relay(current, "ReportArchived", { ...report, to: id }, call, PROGRESS_RELAY_TIMEOUT_MS),
+      relay(current, "ReportArchived", { ...report, to: id }, call, BACKUP_REPORT_RELAY_TIMEOUT_MS),
     ),
   );
 }

@@ -18,7 +18,7 @@ import type {
 import { entriesToWire } from "../../net/wire/codec.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { Members } from "../members.ts";
-import type { OpenSnapshots } from "../native/open-snapshots.ts";
+import type { OpenSnapshotCache } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { MIN_VERSION_FOR_LINEAGE } from "../../engine/kv/cluster-version.ts";
 import {
@@ -46,7 +46,7 @@ export interface BackupContext {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   readonly members: Pick<Members, "list">;
   readonly clock: Clock;
-  readonly snapshots: OpenSnapshots;
+  readonly snapshots: OpenSnapshotCache;
   readonly authorizer: Pick<Authorizer, "authorOf"> & {
     check(...args: Parameters<Authorizer["check"]>): unknown;
   };
@@ -190,7 +190,7 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
   const wantsEntries = from > 0 && args.clusterId === identity.clusterId;
   const timeOfDayMs = node.wallClock.localWallClockMs;
   const isCurrent =
-    (!wantsEntries || logFeed.doesRestFitInOneRead(from)) && (await tryCatchUpWithLeader(context));
+    (!wantsEntries || logFeed.canReaderCatchUpInOneRead(from)) && (await tryCatchUpWithLeader(context));
   if (wantsEntries && isCurrent) await logFeed.untilApplied(from, waitMs);
   const batch = wantsEntries
     ? await logFeed.read(from)
@@ -227,20 +227,20 @@ function tryCatchUpWithLeader({ node, clock }: BackupContext): Promise<boolean> 
   return Promise.race([read, late.promise]).finally(() => timer.cancel());
 }
 
-function requireStandbyLoaded({ logFeed }: Node): void {
+function throwIfStandbyAwaitsFirstCopy({ logFeed }: Node): void {
   if (logFeed.isStandbyAwaitingFirstCopy)
     throw new RaftKvError("unavailable", "the standby has not loaded its source yet");
 }
 
 async function takeBaseSnapshot({ node, snapshots }: BackupContext): Promise<BaseReply> {
-  requireStandbyLoaded(node);
+  throwIfStandbyAwaitsFirstCopy(node);
   await node.maintenance.takeSnapshot();
   const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
   const mark = source === null ? null : node.logFeed.stateSummaryAt(source.info.position.index);
   // Check again. While the snapshot was being taken, the cluster may have become a standby that has not loaded its
   // source yet.
-  requireStandbyLoaded(node);
+  throwIfStandbyAwaitsFirstCopy(node);
   if (
     source === null ||
     mark === null ||

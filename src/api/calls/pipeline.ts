@@ -15,14 +15,14 @@
 import type { MethodDeclaration } from "../../net/declaration.ts";
 import { ERROR_WIRE_MAPPINGS } from "../../net/wire/error-codes.ts";
 import { GrpcError, STATUS, toGrpcErrorOrNull } from "../../net/grpc/status.ts";
-import type { Method, ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import {
   type ServerStreamHandler,
   type ServerStream,
-  streamingMethod,
+  createStreamingMethod,
 } from "../../net/grpc/server/streaming-method.ts";
 import type { StoreAccess } from "../etcd/store-access.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
@@ -30,7 +30,7 @@ import { responseSizeEstimator } from "../etcd/kv/answer-size.ts";
 import { checkHasLeaderIfRequired } from "../etcd/leader-requirement.ts";
 import { schemaDecoder, cachingRequestDecoder, nativeMethodCodec } from "./request.ts";
 import { sendBytes, sendReply } from "./responses.ts";
-import { unary } from "../../net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../net/grpc/server/unary-method.ts";
 import {
   withMultiplexing,
   type MultiplexedRequestHandler,
@@ -38,7 +38,7 @@ import {
 import type { AuthGuard } from "../../auth/guard.ts";
 import { requireDefined } from "../../base/assert.ts";
 
-export type ServedMethod = readonly [path: string, method: Method];
+export type ServedMethod = readonly [path: string, method: GrpcMethodImplementation];
 
 /**
  * Handles a unary call; `bytes` is the encoded request. Resolves to the response as an object, a Buffer or a
@@ -94,8 +94,8 @@ export function serveUnary<Request>(
   };
   // A Range needs no size estimate, because its response is built only when the client can receive it.
   const answerSize = rpc.path === RPC.KV.Range.path ? null : responseSizeEstimator(rpc);
-  const method = unary(serve, isUrgentPeerMethod(rpc) ? null : pipeline.queue, answerSize);
-  const borrowing: Method = (call) => {
+  const method = createUnaryMethod(serve, isUrgentPeerMethod(rpc) ? null : pipeline.queue, answerSize);
+  const borrowing: GrpcMethodImplementation = (call) => {
     call.canReuseRequestBuffer = true;
     return method(call);
   };
@@ -142,7 +142,7 @@ export function serveStream<Request>(
   };
   const mapped: ServerStreamHandler = (stream) =>
     serve(stream).catch((error: unknown) => Promise.reject(toGrpcError(rpc, error)));
-  return [rpc.path, streamingMethod(mapped, pipeline.queue)];
+  return [rpc.path, createStreamingMethod(mapped, pipeline.queue)];
 }
 
 export function isUrgentPeerMethod({ peer }: MethodDeclaration): boolean {

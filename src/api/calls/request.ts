@@ -2,7 +2,7 @@
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
 import type { MethodDeclaration } from "../../net/declaration.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { KeyAccess } from "../../net/requests/request-format.ts";
+import type { AccessedKeys } from "../../net/requests/request-format.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
 import { type RpcWithGrpcFraming, type ServiceName, services } from "../../net/wire/definition.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -38,7 +38,7 @@ export function keysOfRequest(
   decode: Decoder<unknown>,
   call: Pick<ServerCall, "record">,
   bytes: Buffer,
-): KeyAccess | null {
+): AccessedKeys | null {
   try {
     return rpc.format.keys?.(decode(call, bytes)) ?? null;
   } catch (error) {

@@ -2,7 +2,7 @@
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { RpcWithGrpcFraming } from "../../net/wire/definition.ts";
-import { trackSending } from "../load/long-answers.ts";
+import { trackSendCompletion } from "../load/long-answers.ts";
 
 /**
  * A response above this size is sent in chunks, and does not count against the memory limit for buffered responses. It
@@ -26,7 +26,10 @@ export function sendBytes(call: ServerCall, message: Buffer | ChunkedMessage): v
     return call.fail(new GrpcError(STATUS.resourceExhausted, what));
   }
   call.sendChunked(
-    trackSending(call, isWhole ? { byteLength: message.length, chunks: splitIntoChunks(message) } : message),
+    trackSendCompletion(
+      call,
+      isWhole ? { byteLength: message.length, chunks: splitIntoChunks(message) } : message,
+    ),
   );
   call.end();
 }

@@ -9,26 +9,26 @@ const MAX_REPAIR_WAIT_MS = 7000;
  * A call stops waiting for a repair this long before its deadline, so that the client gets an error about the damaged
  * value instead of a timeout.
  */
-const DEADLINE_MARGIN_MS = 200;
+const STOP_WAITING_BEFORE_DEADLINE_MS = 200;
 
 /** A streamed response yields this empty chunk to pause sending while a damaged value is being repaired. */
-export const AWAITING_REPAIR_CHUNK: Uint8Array = new Uint8Array(0);
+export const EMPTY_CHUNK_WHILE_REPAIRING: Uint8Array = new Uint8Array(0);
 
 /**
- * Returns AWAITING_REPAIR_CHUNK if `error` reports a damaged value that is still being fetched from another member.
+ * Returns EMPTY_CHUNK_WHILE_REPAIRING if `error` reports a damaged value that is still being fetched from another member.
  * Throws otherwise, and also once the fetch is overdue, which takes a few seconds. A longer wait would be costly,
  * because a paused response is polled in every event loop turn.
  */
-export function pauseChunkIfRepairingElseThrow(error: unknown): Uint8Array {
+export function emptyChunkIfRepairingElseThrow(error: unknown): Uint8Array {
   if (error instanceof DamagedValueError && error.intactCopySearchState === "sought")
-    return AWAITING_REPAIR_CHUNK;
-  throw damageToGrpcError(error);
+    return EMPTY_CHUNK_WHILE_REPAIRING;
+  throw toGrpcErrorIfDamagedValue(error);
 }
 
 /** Converts a DamagedValueError to a gRPC error. Returns other errors unchanged. */
-export function damageToGrpcError(error: DamagedValueError): GrpcError;
-export function damageToGrpcError(error: unknown): unknown;
-export function damageToGrpcError(error: unknown): unknown {
+export function toGrpcErrorIfDamagedValue(error: DamagedValueError): GrpcError;
+export function toGrpcErrorIfDamagedValue(error: unknown): unknown;
+export function toGrpcErrorIfDamagedValue(error: unknown): unknown {
   if (!(error instanceof DamagedValueError)) return error;
   return new GrpcError(
     error.intactCopySearchState === "lost" ? STATUS.dataLoss : STATUS.unavailable,
@@ -46,7 +46,7 @@ export function waitForValueRepair(
   return new Promise((resolve) => {
     const waitMs = Math.max(
       0,
-      Math.min(MAX_REPAIR_WAIT_MS, (call?.remainingMs ?? Infinity) - DEADLINE_MARGIN_MS),
+      Math.min(MAX_REPAIR_WAIT_MS, (call?.remainingMs ?? Infinity) - STOP_WAITING_BEFORE_DEADLINE_MS),
     );
     const timer = clock.setTimer(waitMs, () => {
       cancel();

@@ -2,7 +2,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { HEADER_FIELD, RESPONSE_HEADER_FIELDS } from "../../engine/kv/txn/etcd-fields.ts";
+import { RESPONSE_HEADER_FIELD, RESPONSE_HEADER_FIELDS } from "../../engine/kv/txn/etcd-fields.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, etcdMemberIdOf, type InheritedEtcdIds } from "../../engine/storage/member-ids.ts";
 import { encodeFields, type OutgoingEtcdMessage, type EtcdMessages } from "../../net/wire/etcd-codec.ts";
@@ -14,9 +14,9 @@ import { encodeFields, type OutgoingEtcdMessage, type EtcdMessages } from "../..
 export const ETCD_VERSION = "3.7.0";
 
 /** Returns the revision in the header of a response. */
-export function encodedResponseRevision(response: Buffer): Revision {
+export function revisionInResponseHeader(response: Buffer): Revision {
   const cursor = new MessageCursor(response);
-  if (cursor.nextTag() !== bytesTag(HEADER_FIELD)) return 0;
+  if (cursor.nextTag() !== bytesTag(RESPONSE_HEADER_FIELD)) return 0;
   const header = cursor.readMessage();
   return header.seekToTag(integerTag(RESPONSE_HEADER_FIELDS.revision)) ? header.readInteger() : 0;
 }
@@ -76,7 +76,7 @@ export class ResponseHeaderEncoder {
     writer.writeField(RESPONSE_HEADER_FIELDS.raft_term, this.#getTerm());
     writer.writeField(RESPONSE_HEADER_FIELDS.revision, revision);
     writer.writeBytes(this.#encodedIdFields);
-    writer.prependFieldHeader(HEADER_FIELD, before);
+    writer.prependFieldHeader(RESPONSE_HEADER_FIELD, before);
     return writer.toBuffer(0);
   }
 }

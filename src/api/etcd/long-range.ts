@@ -4,7 +4,7 @@ import type { ExpiringRevisionPin } from "../../engine/watch/client-pin.ts";
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
-import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
+import { toGrpcErrorIfDamagedValue, waitForValueRepair } from "./damaged-value.ts";
 
 /**
  * A multi-step read reserves at least this much of its connection's memory budget for responses. The budget allows four
@@ -32,7 +32,7 @@ export async function runStepsWithMemoryBudget<R>(
     const step = queue.canRunNow ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
     if (step.value instanceof DamagedValueError) {
-      await waitForRepair(queue, call, steps, step.value);
+      await waitForValueRepairOrAbortSteps(queue, call, steps, step.value);
       continue;
     }
     if (step.value === undefined) call.record.timesYieldedToOtherCalls += 1;
@@ -55,32 +55,33 @@ export async function runStepsWithMemoryBudget<R>(
  */
 export async function runStepsOnQueue<R>(
   queue: FairScheduler,
-  call: (Pick<ServerCall, "isOver" | "connection"> & CallWithDeadline) | null,
+  call: (Pick<ServerCall, "isOver" | "connection"> & CallWithOptionalDeadline) | null,
   steps: Generator<unknown, R, void>,
   pin: ExpiringRevisionPin | null = null,
 ): Promise<R> {
   const next = (): IteratorResult<unknown, R> => runNextStep(call, steps, pin);
   let step = next();
   while (step.done !== true) {
-    if (step.value instanceof DamagedValueError) await waitForRepair(queue, call, steps, step.value);
+    if (step.value instanceof DamagedValueError)
+      await waitForValueRepairOrAbortSteps(queue, call, steps, step.value);
     step = await queue.run(next, call?.connection);
   }
   return step.value;
 }
 
-type CallWithDeadline = Partial<Pick<ServerCall, "remainingMs">>;
+type CallWithOptionalDeadline = Partial<Pick<ServerCall, "remainingMs">>;
 
 /**
  * Waits until a damaged value can be read again. If the call's deadline comes first, throws `damaged` into `steps` as a
  * gRPC error.
  */
-async function waitForRepair(
+async function waitForValueRepairOrAbortSteps(
   { clock }: FairScheduler,
-  call: CallWithDeadline | null,
+  call: CallWithOptionalDeadline | null,
   steps: Generator<unknown, unknown, void>,
   damaged: DamagedValueError,
 ): Promise<void> {
-  if (!(await waitForValueRepair(clock, call, damaged))) steps.throw(damageToGrpcError(damaged));
+  if (!(await waitForValueRepair(clock, call, damaged))) steps.throw(toGrpcErrorIfDamagedValue(damaged));
 }
 
 function runNextStep<T, R>(
@@ -93,7 +94,7 @@ function runNextStep<T, R>(
   try {
     return pin?.isHeld === false ? steps.throw(SLOW_READER_ERROR) : steps.next();
   } catch (error) {
-    throw damageToGrpcError(error);
+    throw toGrpcErrorIfDamagedValue(error);
   }
 }
 
@@ -103,7 +104,7 @@ const SLOW_READER_ERROR = new GrpcError(
 );
 
 /** Wraps a streamed message so that it fails if a chunk is requested after the pin has expired. */
-export function guardedByPin(
+export function failChunksOncePinExpires(
   { byteLength, chunks }: ChunkedMessage,
   pin: ExpiringRevisionPin,
 ): ChunkedMessage {

@@ -20,7 +20,7 @@ import { REQUEST_OP_FIELDS } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import {
   DELETE_RANGE_RESPONSE_FIELDS,
-  HEADER_FIELD,
+  RESPONSE_HEADER_FIELD,
   PUT_RESPONSE_FIELDS,
   RANGE_RESPONSE_FIELDS,
   RESPONSE_HEADER_FIELDS,
@@ -28,7 +28,7 @@ import {
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../net/grpc/server/server-call.ts";
 import { borrowBuffer, returnBufferToPool } from "../../net/grpc/spare-buffers.ts";
-import { AWAITING_REPAIR_CHUNK, pauseChunkIfRepairingElseThrow } from "./damaged-value.ts";
+import { EMPTY_CHUNK_WHILE_REPAIRING, emptyChunkIfRepairingElseThrow } from "./damaged-value.ts";
 
 /** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
 export const KEYS_PER_CHUNK = 1024;
@@ -73,7 +73,7 @@ export function* buildResponseInSteps(
   if (body.byteLength > MAX_EAGER_ENCODE_BYTES) return { byteLength, chunks: coalesceChunks(chunks) };
   const parts: Uint8Array[] = [];
   for (const chunk of chunks) {
-    if (chunk === AWAITING_REPAIR_CHUNK) return yield* retryAfterRepair(encoded);
+    if (chunk === EMPTY_CHUNK_WHILE_REPAIRING) return yield* retryAfterRepair(encoded);
     if (chunk === CHUNK_NOT_READY_YET) yield count;
     else parts.push(chunk);
   }
@@ -120,7 +120,7 @@ function* resultToChunkedMessage(
   const parts = [singleChunkMessage(encodeResult({ ...result, results: [] }))];
   const { results } = result;
   for (let at = 0; at < results.length; at++) {
-    const { end, byteLength } = findSmallResultBatch(results, at);
+    const { end, byteLength } = findResultsThatFitOneChunk(results, at);
     if (end > at) {
       const write: ItemEncoder = (out, position) =>
         writeResponseOp(out, results[position] as OperationResult, false);
@@ -136,7 +136,7 @@ function* resultToChunkedMessage(
       [RESPONSE_HEADER_FIELDS.revision, each.kind === "transaction" ? 0 : each.revision],
     ]);
     const response = concatMessages([
-      wrapInProtobufField(HEADER_FIELD, singleChunkMessage(header)),
+      wrapInProtobufField(RESPONSE_HEADER_FIELD, singleChunkMessage(header)),
       yield* resultToChunkedMessage(each, pace),
     ]);
     parts.push(
@@ -153,7 +153,7 @@ function* resultToChunkedMessage(
  * Finds how many consecutive small results, beginning at `start`, fit in one chunk. Encoding one chunk per result would
  * be ten times slower.
  */
-function findSmallResultBatch(
+function findResultsThatFitOneChunk(
   results: readonly OperationResult[],
   start: number,
 ): { readonly end: number; readonly byteLength: number } {
@@ -231,7 +231,7 @@ function* encodeChunks(
         left -= 1;
       } catch (error) {
         out.truncateTo(before);
-        yield pauseChunkIfRepairingElseThrow(error);
+        yield emptyChunkIfRepairingElseThrow(error);
       }
       if (pace?.shouldYield() === true) yield CHUNK_NOT_READY_YET;
     }
@@ -252,7 +252,7 @@ function* coalesceChunks(chunks: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const chunk of chunks) {
-    if (chunk === CHUNK_NOT_READY_YET || chunk === AWAITING_REPAIR_CHUNK) {
+    if (chunk === CHUNK_NOT_READY_YET || chunk === EMPTY_CHUNK_WHILE_REPAIRING) {
       yield chunk;
       continue;
     }

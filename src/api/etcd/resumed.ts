@@ -12,7 +12,7 @@ const CATCH_UP_POLL_MS = 20;
  * Waits until this member has caught up after its restart. Rejects with GrpcError well before the call's deadline, so
  * that the client can try another member.
  */
-export async function waitForRestartCatchUp(
+export async function waitUntilCaughtUpAfterRestart(
   node: Node,
   clock: Clock,
   { remainingMs }: Pick<ServerCall, "remainingMs">,

@@ -8,7 +8,7 @@ import { LeaseExpiryManager } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { historyService } from "../native/history-service.ts";
-import { limitService } from "../limits/limit-service.ts";
+import { usageLimitService } from "../limits/limit-service.ts";
 import { QuotaGate } from "../limits/quota-gate.ts";
 import { QuotaUsage } from "../limits/quota-usage.ts";
 import { LimitViolationTracker } from "../limits/limit-tally.ts";
@@ -30,7 +30,7 @@ import { leaseService } from "./lease/lease-service.ts";
 import { lockService } from "./locks/lock-service.ts";
 import type { PasswordService } from "../../auth/passwords.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
-import { createSnapshotMethod } from "./cluster/snapshot-service.ts";
+import { serveSnapshotRpc } from "./cluster/snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
 import { createWatchMethod } from "./watch/watch-service.ts";
@@ -68,7 +68,7 @@ export interface EtcdServicesOptions {
   readonly authorizer: Authorizer;
   readonly audit: ClientActionAuditor;
   readonly tokens: Tokens;
-  readonly passwords: PasswordService;
+  readonly passwordService: PasswordService;
   /** Returns a cryptographically random string. */
   readonly newSecret: () => string;
   /** Resolves when this member has saved its current users and roles to disk. */
@@ -99,7 +99,7 @@ export class EtcdServices {
     const access = new StoreAccess(node, machine, routing, headers, clock, authorizer, capacity);
     const quotaUsage = new QuotaUsage(machine);
     node.addObserver({
-      afterTurn: () => quotaUsage.runScanStep() && node.wake(),
+      afterTurn: () => quotaUsage.advancePrefixUsageScan() && node.wake(),
       halted: () => quotaUsage.stop(),
     });
     routing.forwardHandler.quotaGate = new QuotaGate({
@@ -138,10 +138,10 @@ export class EtcdServices {
       ...clusterService(context),
       ...clusterChangeMethods(context),
       createAlarmMethod(context),
-      createSnapshotMethod(context),
+      serveSnapshotRpc(context),
       ...hashService(context, node.hasher, hashes),
       ...authService(context),
-      ...limitService({ ...context, limitViolationTracker: this.limitViolationTracker, quotaUsage }),
+      ...usageLimitService({ ...context, limitViolationTracker: this.limitViolationTracker, quotaUsage }),
       ...historyService(context, options.timeOfDay),
       createPrefixSizesMethod(context),
       ...standbyService(context),

@@ -25,16 +25,16 @@ import {
   NOT_PROPOSED_ERROR,
   ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
-import type { AskLeaderHandler, HooksBeforeWaitingForApply } from "../../routing/forward-handler.ts";
+import type { LeaderOnlyRequestHandler, HooksToAvoidWaitingForApply } from "../../routing/forward-handler.ts";
 import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
-import type { AskLeaderOptions } from "../../routing/leader-request-routing.ts";
+import type { LeaderOnlyRequestOptions } from "../../routing/leader-request-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
 import { ROUTING_RETRY_DELAY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaderEncoder } from "./header.ts";
-import { waitForRestartCatchUp } from "./resumed.ts";
+import { waitUntilCaughtUpAfterRestart } from "./resumed.ts";
 import { writeResponseFields } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
-import type { KeyAccess } from "../../net/requests/request-format.ts";
+import type { AccessedKeys } from "../../net/requests/request-format.ts";
 import { FIRST_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 import type { CachedResponse } from "../../engine/kv/retries/remembered-calls.ts";
@@ -86,8 +86,12 @@ export class StoreAccess {
   }
 
   /** Waits until this member has caught up to a read index, checks the caller's permissions for `keys`, and runs `handle`. */
-  catchUpAuthorizeAndRun<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
-    return this.runLinearizableRead(call, this.#authorizer.permissionsForKeys(keys), handle);
+  catchUpAuthorizeAndRun<R>(
+    call: StoreCaller,
+    keys: AccessedKeys | null,
+    handle: () => Promise<R>,
+  ): Promise<R> {
+    return this.runLinearizableRead(call, this.#authorizer.lazyPermissionsNeededForKeys(keys), handle);
   }
 
   /**
@@ -98,7 +102,7 @@ export class StoreAccess {
     call: StoreCaller,
     needs: GetRequiredPermissions,
     read: () => R | Promise<R>,
-    deadlineMs = this.#beginWaitAndGetDeadline(call),
+    deadlineMs = this.#beginRaftWaitAndGetDeadline(call),
     attempt: Promise<ReadReadiness> = this.#node.awaitLinearizableRead(),
   ): Promise<R> {
     return attempt.then((readiness) => {
@@ -133,7 +137,7 @@ export class StoreAccess {
    * GrpcError.
    */
   waitForRestartCatchUp(call: StoreCaller): Promise<void> {
-    return waitForRestartCatchUp(this.#node, this.#clock, call);
+    return waitUntilCaughtUpAfterRestart(this.#node, this.#clock, call);
   }
 
   /**
@@ -141,18 +145,18 @@ export class StoreAccess {
    * member. The returned function resolves to the encoded response without its header. It rejects with GrpcError, for
    * example if the caller lacks a permission.
    */
-  registerLeaderHandler(
+  registerHandlerToRunOnLeader(
     path: string,
-    answerer: AskLeaderHandler,
+    answerer: LeaderOnlyRequestHandler,
     {
       isChange = false,
       urgency = null,
-    }: { readonly isChange?: boolean; readonly urgency?: HooksBeforeWaitingForApply | null } = {},
+    }: { readonly isChange?: boolean; readonly urgency?: HooksToAvoidWaitingForApply | null } = {},
   ): (call: StoreCaller, request: Buffer, needs: GetRequiredPermissions) => Promise<Buffer> {
     this.#routing.forwardHandler.registerHandler(path, answerer, urgency);
     return async (call, request, needs) => {
-      const asker: AskLeaderOptions = {
-        deadlineMs: this.#beginWaitAndGetDeadline(call),
+      const asker: LeaderOnlyRequestOptions = {
+        deadlineMs: this.#beginRaftWaitAndGetDeadline(call),
         changesState: isChange,
         hasPermission: () => this.#authorizer.allows(call, needs),
         caller: call,
@@ -162,7 +166,7 @@ export class StoreAccess {
       for (let mustCatchUp = this.#authorizer.isAuthEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.prepareLinearizableRead(call, needs);
         const named = isChange ? { ...asker, author: this.#authorizer.authorOf(call) } : asker;
-        const outcome = await this.#routing.askLeaderRouting.askLeader(path, request, named);
+        const outcome = await this.#routing.leaderOnlyRequestRouting.askLeader(path, request, named);
         if (outcome === "denied") continue;
         if (outcome === "timedOut") throw etcdError("request timed out");
         if (outcome instanceof GrpcError) throw outcome;
@@ -219,7 +223,7 @@ export class StoreAccess {
     const write = {
       call,
       command,
-      requiredPermissions: this.#authorizer.permissionsForCommand(command),
+      getRequiredPermissions: this.#authorizer.lazyPermissionsNeededForCommand(command),
       needsLeadership: false,
       userOwningRetryIds,
       handleOutcome: use,
@@ -234,11 +238,11 @@ export class StoreAccess {
    * only if nothing was proposed. See `WriteCaller.needsLeadership` for the last parameter.
    */
   routeWrite(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<AuthorizedWriteOutcome> {
-    const needs = this.#authorizer.permissionsForCommand(command);
+    const needs = this.#authorizer.lazyPermissionsNeededForCommand(command);
     return this.#routeWithSpaceCheck({
       call,
       command,
-      requiredPermissions: needs,
+      getRequiredPermissions: needs,
       needsLeadership,
       userOwningRetryIds: "",
       handleOutcome: (outcome) => outcome,
@@ -250,7 +254,7 @@ export class StoreAccess {
    * the client's session, because the write could then be applied twice.
    */
   #routeRetry<R>(write: ClientWrite<R>, routed: RetryIds, sinceRevision: number): Promise<R> {
-    return this.runLinearizableRead(write.call, write.requiredPermissions, () => {
+    return this.runLinearizableRead(write.call, write.getRequiredPermissions, () => {
       if (this.#machine.mayHaveEvictedCall(routed, sinceRevision)) throw ANSWER_LOST_ERROR;
       return this.#routeWithSpaceCheck(write);
     });
@@ -260,11 +264,11 @@ export class StoreAccess {
     const capacity = this.#capacity;
     return capacity === null || capacity.limitThatCommandWouldExceed(write.command) === null
       ? this.#write(write)
-      : this.#writeIfSpace(write, capacity);
+      : this.#checkCapacityThenWrite(write, capacity);
   }
 
   #write<R>(write: ClientWrite<R>): Promise<R> {
-    const deadlineMs = this.#beginWaitAndGetDeadline(write.call);
+    const deadlineMs = this.#beginRaftWaitAndGetDeadline(write.call);
     const { command } = write;
     const declaration = declarationOf(command);
     return declaration.minClusterVersion(command) > FIRST_CLUSTER_VERSION ||
@@ -275,7 +279,7 @@ export class StoreAccess {
 
   /** Catches up before the attempt, because this member's permissions, users, lease keys or cluster version may be stale. */
   #catchUpAndAttemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
-    return this.runLinearizableRead(write.call, write.requiredPermissions, () => {
+    return this.runLinearizableRead(write.call, write.getRequiredPermissions, () => {
       if (!mayUseRetryIds(write, this.#authorizer.userOf(write.call), this.#authorizer))
         throw etcdError("permission denied");
       return this.#attemptWrite(write, deadlineMs);
@@ -293,11 +297,11 @@ export class StoreAccess {
       });
   }
 
-  async #writeIfSpace<R>(write: ClientWrite<R>, capacity: StoreCapacity): Promise<R> {
+  async #checkCapacityThenWrite<R>(write: ClientWrite<R>, capacity: StoreCapacity): Promise<R> {
     // Catch up with the leader first, because the space check needs the current keys and compactions. Check permissions
     // first too, because the result of the space check can reveal whether a key exists.
-    await this.prepareLinearizableRead(write.call, write.requiredPermissions);
-    const refusal = await capacity.freeSpaceOrRefuse(write.command);
+    await this.prepareLinearizableRead(write.call, write.getRequiredPermissions);
+    const refusal = await capacity.reclaimSpaceOrRefuseCommand(write.command);
     if (refusal === null) return this.#write(write);
     if (refusal === "quota") throw etcdError("mvcc: database space exceeded");
     throw grpcErrorWithReason("other", STATUS.resourceExhausted, `etcdserver: ${refusal.message}`);
@@ -311,7 +315,7 @@ export class StoreAccess {
   }
 
   /** Returns the call's deadline, and records that the call has begun to wait for consensus. */
-  #beginWaitAndGetDeadline(call: StoreCaller): number {
+  #beginRaftWaitAndGetDeadline(call: StoreCaller): number {
     const nowMs = this.#clock.nowMs();
     call.record.raftWaitBeganAtMs ||= nowMs;
     call.record.raftWaitEndedAtMs = 0;
@@ -326,7 +330,7 @@ type OutcomeHandler<R> = (outcome: AuthorizedWriteOutcome) => R | Promise<R>;
 interface ClientWrite<R> {
   readonly call: StoreCaller;
   readonly command: Command;
-  readonly requiredPermissions: GetRequiredPermissions;
+  readonly getRequiredPermissions: GetRequiredPermissions;
   readonly needsLeadership: boolean;
   /** The only user who may use the write's retry ids, or "" for any user. */
   readonly userOwningRetryIds: ByteString;
@@ -355,12 +359,12 @@ class WriteAttempt<R> implements WriteCaller {
   }
 
   hasPermission(): boolean {
-    const { call, command, requiredPermissions } = this.#clientWrite;
+    const { call, command, getRequiredPermissions } = this.#clientWrite;
     const rights = this.#authorizer;
     return (
       mayUseRetryIds(this.#clientWrite, this.#user, rights) &&
-      rights.allows(call, requiredPermissions) &&
-      (command.kind === "auth" || rights.isCallerUnchanged(call, this.#user))
+      rights.allows(call, getRequiredPermissions) &&
+      (command.kind === "auth" || rights.callStillBelongsToUser(call, this.#user))
     );
   }
 }

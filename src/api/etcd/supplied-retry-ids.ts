@@ -5,7 +5,7 @@
 import { hash } from "node:crypto";
 import { MIN_CLIENT_SESSION_ID } from "../../engine/kv/log-rules.ts";
 import { RETRY_IDS_HEADER, parseRetryIdsHeader } from "../../net/wire/client-call.ts";
-import { ROUTED_CALL_HEADER, parseCallIds } from "../../routing/call-ids.ts";
+import { FORWARDED_RETRY_IDS_HEADER, parseCallIds } from "../../routing/call-ids.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { RetryIds } from "../../engine/kv/commands/command.ts";
@@ -39,7 +39,7 @@ let lastParsedSession = { name: "", routerId: 0, user: "" };
 /** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
 export function suppliedRetryIdsOf(call: { header(name: string): string | null }): CallerSuppliedRetryIds {
   const clientHeader = call.header(RETRY_IDS_HEADER);
-  const frontendHeader = call.header(ROUTED_CALL_HEADER);
+  const frontendHeader = call.header(FORWARDED_RETRY_IDS_HEADER);
   try {
     if (clientHeader !== null) return parseClientRetryIds(clientHeader);
     return frontendHeader === null

@@ -20,7 +20,7 @@ interface IdleClient {
   readonly removeFromPool: () => void;
 }
 
-const idleClients = new WeakMap<ByteStream, IdleClient>();
+const idleClientByConnection = new WeakMap<ByteStream, IdleClient>();
 
 export interface PooledClient {
   readonly client: GrpcClient;
@@ -40,14 +40,15 @@ export function acquireGatewayClient(
   serve: (connection: ByteStream) => void,
   clock: EventLoopClock,
 ): PooledClient {
-  const spare = idleClients.get(origin);
+  const spare = idleClientByConnection.get(origin);
   const client = spare?.client ?? newClient(origin, serve);
   spare?.removeFromPool();
   let isReleased = false;
   const release = (isReusable: boolean): void => {
     if (isReleased) return;
     isReleased = true;
-    if (isReusable && !origin.destroyed && !idleClients.has(origin)) returnToPool(origin, client, clock);
+    if (isReusable && !origin.destroyed && !idleClientByConnection.has(origin))
+      returnToPool(origin, client, clock);
     else client.close();
   };
   return { client, release };
@@ -57,7 +58,7 @@ function returnToPool(origin: ByteStream, client: GrpcClient, clock: EventLoopCl
   const forget = (): void => {
     timer.cancel();
     origin.off("close", drop);
-    idleClients.delete(origin);
+    idleClientByConnection.delete(origin);
   };
   const drop = (): void => {
     forget();
@@ -65,7 +66,7 @@ function returnToPool(origin: ByteStream, client: GrpcClient, clock: EventLoopCl
   };
   const timer = clock.setTimer(IDLE_TIMEOUT_MS, drop);
   origin.on("close", drop);
-  idleClients.set(origin, { client, removeFromPool: forget });
+  idleClientByConnection.set(origin, { client, removeFromPool: forget });
 }
 
 function newClient(origin: ByteStream, serve: (connection: ByteStream) => void): GrpcClient {

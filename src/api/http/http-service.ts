@@ -24,8 +24,8 @@ import {
 import {
   plainTextResponse,
   collectHealthProbeMetrics,
-  probeHandlersByPath,
-  type ProbeHandler,
+  healthEndpointHandlersByPath,
+  type HealthEndpointHandler,
   type HealthSource,
 } from "./probes.ts";
 
@@ -66,10 +66,10 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
 }
 
 function overloadMetrics(): readonly Metric[] {
-  const { openCountWithinLimit, max, refusedConnectionCount } = sharedConnectionLimit();
+  const { connectionCountWithoutOverflow, maxConnections, refusedConnectionCount } = sharedConnectionLimit();
   return [
-    gauge("raftkv_connections", "The open connections of all ports.", openCountWithinLimit),
-    gauge("raftkv_connections_limit", "The connections that all ports together serve.", max),
+    gauge("raftkv_connections", "The open connections of all ports.", connectionCountWithoutOverflow),
+    gauge("raftkv_connections_limit", "The connections that all ports together serve.", maxConnections),
     counter(
       "raftkv_connections_refused_total",
       "Connections and calls refused at that limit.",
@@ -86,8 +86,8 @@ function overloadMetrics(): readonly Metric[] {
 function createHttpRouter(options: HttpServiceOptions): HttpHandler {
   const { version, metrics, serveGrpc, pages, servesJson = true } = options;
   const versions = { version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION, storage: ETCD_VERSION };
-  const answers = new Map<string, ProbeHandler>([
-    ...probeHandlersByPath(options),
+  const answers = new Map<string, HealthEndpointHandler>([
+    ...healthEndpointHandlersByPath(options),
     [
       "/metrics",
       () =>
@@ -110,7 +110,7 @@ function createHttpRouter(options: HttpServiceOptions): HttpHandler {
     // Run each costly request in a separate event loop turn. A thousand /metrics requests in one turn would block a
     // leader for 3 s.
     if (answer === undefined || path === "/metrics") await waitForOwnEventLoopTurn();
-    if (request.exchange.destroyed) return new Response(null, { status: 499 });
+    if (request.responseEvents.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)
       return (isRead ? await pages?.(path) : null) ?? plainTextResponse("404 page not found\n", 404);
     return isRead

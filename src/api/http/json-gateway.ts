@@ -72,9 +72,9 @@ const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
  */
 const jsonConversionQueue = new FairScheduler();
 
-/** A call whose response may be large reserves this much of `responseMemory`, until the response's first chunk is encoded. */
+/** A call whose response may be large reserves this much of `responseMemorySemaphore`, until the response's first chunk is encoded. */
 const BYTES_RESERVED_PER_LARGE_RESPONSE = 1024 * 1024;
-const responseMemory = new MemorySemaphore({
+const responseMemorySemaphore = new MemorySemaphore({
   totalBytes: 64 * BYTES_RESERVED_PER_LARGE_RESPONSE,
   perClientBytes: 32 * BYTES_RESERVED_PER_LARGE_RESPONSE,
   reservationTimeoutMs: 1000,
@@ -115,7 +115,7 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
 
 /** Resolves when memory for the request's response has been reserved. */
 async function reserveResponseMemory({ connection }: HttpRequest): Promise<MemoryReservation> {
-  const share = memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemory);
+  const share = memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemorySemaphore);
   memoryBudgetByConnection.set(connection, share);
   const granted = Promise.withResolvers<void>();
   const claim = share.reserve(BYTES_RESERVED_PER_LARGE_RESPONSE, granted.resolve);
@@ -145,12 +145,12 @@ async function callGrpcMethod(
     runOnScheduler: (work) => runOnScheduler(request, work),
   });
   const close = (): void => {
-    request.exchange.off("close", close);
+    request.responseEvents.off("close", close);
     const { isOver } = responses.call;
     if (!isOver) responses.call.cancel();
     release(isOver);
   };
-  request.exchange.once("close", close);
+  request.responseEvents.once("close", close);
   responses.call.send(requests, true);
   // Treat an HTTP/1 half-close as cancellation only for calls that may block indefinitely, such as Watch and Lock. `nc`
   // half-closes right after its request, and still expects the response.
@@ -182,15 +182,15 @@ async function runOnScheduler<R>(request: HttpRequest, work: () => R): Promise<R
   return jsonConversionQueue.canRunNow ? checked() : jsonConversionQueue.run(checked, request.connection);
 }
 
-function throwIfDisconnected({ exchange }: HttpRequest): void {
-  if (exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
+function throwIfDisconnected({ responseEvents }: HttpRequest): void {
+  if (responseEvents.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
 }
 
 /** The HTTP body of a call: one JSON response, or one line per response of a stream. */
 class JsonResponseBody {
   readonly cancel: () => void;
   readonly #converter: JsonResponseConverter;
-  readonly #isStream: boolean;
+  readonly #isStreamingRpc: boolean;
   readonly #adjustBufferedBytes: (bytes: number) => void;
   #firstChunk: Buffer | null = null;
   /** Whether a response message has been sent only in part. */
@@ -208,7 +208,7 @@ class JsonResponseBody {
     cancel: () => void,
   ) {
     this.#converter = responses;
-    this.#isStream = isStream;
+    this.#isStreamingRpc = isStream;
     this.#adjustBufferedBytes = hold;
     this.cancel = cancel;
   }
@@ -231,7 +231,7 @@ class JsonResponseBody {
         this.#dataLossErrorSentInBody = error;
         return controller.enqueue(Buffer.from(`\n${errorLine(error)}`));
       }
-      if (this.#isMidMessage || !this.#isStream) throw error;
+      if (this.#isMidMessage || !this.#isStreamingRpc) throw error;
       controller.enqueue(Buffer.from(errorLine(error)));
       controller.close();
     }
@@ -239,7 +239,7 @@ class JsonResponseBody {
 
   async #readNextChunk(): Promise<Buffer | null> {
     const responses = this.#converter;
-    const maxWhole = this.#isStream ? MAX_UNSPLIT_LINE_BYTES : MAX_UNCHUNKED_BYTES;
+    const maxWhole = this.#isStreamingRpc ? MAX_UNSPLIT_LINE_BYTES : MAX_UNCHUNKED_BYTES;
     const maxLength = this.#isMidMessage ? CHUNK_BYTES : maxWhole;
     const parts: string[] = [];
     let length = 0;
@@ -262,8 +262,8 @@ class JsonResponseBody {
     }
     const wasCut = this.#isMidMessage;
     this.#isMidMessage = responses.isMidMessage;
-    if (this.#isStream && !wasCut) parts.unshift('{"result":');
-    if (this.#isStream && !this.#isMidMessage) parts.push("}\n");
+    if (this.#isStreamingRpc && !wasCut) parts.unshift('{"result":');
+    if (this.#isStreamingRpc && !this.#isMidMessage) parts.push("}\n");
     // Write the parts straight into the buffer, because joining them first would copy them twice.
     const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + Buffer.byteLength(part), 0));
     parts.reduce((at, part) => at + bytes.write(part, at), 0);

@@ -35,7 +35,7 @@ export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buff
   if (values.length === 0) return [Buffer.alloc(0)];
   return values.map((json) => {
     writer.clear();
-    writeMessage(type, json, "");
+    writeJsonObjectAsProtobuf(type, json, "");
     return writer.toBuffer(0);
   });
 }
@@ -44,7 +44,7 @@ export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buff
  * Encodes one message. `path` is the message's location in the request, such as "success[0].request_put". Errors report
  * that path but never the value, which may be a password.
  */
-function writeMessage(type: protobuf.Type, json: Json, path: string): void {
+function writeJsonObjectAsProtobuf(type: protobuf.Type, json: Json, path: string): void {
   if (json.kind !== "object") throw invalidArgumentError(`${path || "the request"} must be an object`);
   const seen = new Set<protobuf.Field>();
   const chosen = new Map<protobuf.OneOf, string>();
@@ -86,7 +86,7 @@ function writeRepeatedField(field: protobuf.Field, json: Json, path: string): vo
 function writeValue(field: protobuf.Field, json: Json, path: string): void {
   const { id, type, resolvedType } = field;
   if (resolvedType instanceof protobuf.Type)
-    return writer.writeMessageField(id, () => writeMessage(resolvedType, json, path));
+    return writer.writeMessageField(id, () => writeJsonObjectAsProtobuf(resolvedType, json, path));
   if (json.kind === "object" || json.kind === "array")
     throw invalidArgumentError(`${path} must be a single value`);
   if (resolvedType instanceof protobuf.Enum) {

@@ -7,7 +7,7 @@ import protobuf from "protobufjs";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client/client-call.ts";
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
-import { hasDelayHeader } from "../limits/delay-notice.ts";
+import { hasDelayedByRateLimitHeader } from "../limits/delay-notice.ts";
 import { LENGTH_PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
@@ -67,7 +67,7 @@ export class JsonResponseConverter implements ResponseHandler {
   }
 
   began(headers: readonly HeaderField[]): void {
-    if (hasDelayHeader(headers)) this.#options.onDelayed?.();
+    if (hasDelayedByRateLimitHeader(headers)) this.#options.onDelayed?.();
   }
 
   bytes(bytes: Buffer): void {
@@ -118,7 +118,7 @@ export class JsonResponseConverter implements ResponseHandler {
       const inner = field?.resolvedType instanceof protobuf.Type ? field.resolvedType : null;
       if (end > BYTES_PER_STEP && field !== undefined && (inner !== null || field.type === "bytes")) {
         await this.#takeBytes(start);
-        yield `${names.advanceAndGetValuePrefix(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
+        yield `${names.beginFieldOrContinueList(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
         yield* inner === null
           ? this.#streamBase64(end - start)
           : this.#streamFieldsAsJson(inner, end - start);
@@ -201,7 +201,7 @@ class FieldNameWriter {
   #isInsideList = false;
 
   /** Returns the punctuation and field name that precede the next value or list elements. */
-  advanceAndGetValuePrefix(name: string, isList: boolean): string {
+  beginFieldOrContinueList(name: string, isList: boolean): string {
     if (isList && name === this.#lastFieldName) return ",";
     const text = `${this.closingBracketIfInList()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
     this.#lastFieldName = name;
@@ -255,7 +255,7 @@ function fieldsToJson(type: protobuf.Type, cursor: MessageCursor, names: FieldNa
   for (const [id, value] of jsonValuesByFieldNumber(type, cursor).entries()) {
     const field = type.fieldsById[id];
     if (field !== undefined && value !== undefined)
-      text += names.advanceAndGetValuePrefix(field.name, field.repeated) + value;
+      text += names.beginFieldOrContinueList(field.name, field.repeated) + value;
   }
   return text;
 }

@@ -52,7 +52,7 @@ class Parser {
     if (this.#tryConsume("["))
       return { kind: "array", items: this.#parseList("]", () => this.#parseValue(depth + 1)) };
     for (const kind of JSON_LITERALS) if (this.#tryConsume(kind)) return { kind };
-    const text = this.#match(NUMBER_PATTERN);
+    const text = this.#consumeMatch(NUMBER_PATTERN);
     if (text === "") throw this.#syntaxError("a value");
     return { kind: "number", text };
   }
@@ -93,7 +93,7 @@ class Parser {
 
   /** Skips white space, and returns the character after it. */
   #peek(): string | undefined {
-    if (this.#text.charAt(this.#offset) <= " ") this.#match(WHITESPACE_PATTERN);
+    if (this.#text.charAt(this.#offset) <= " ") this.#consumeMatch(WHITESPACE_PATTERN);
     return this.#text[this.#offset];
   }
 
@@ -103,7 +103,7 @@ class Parser {
     return isNext;
   }
 
-  #match(pattern: RegExp): string {
+  #consumeMatch(pattern: RegExp): string {
     pattern.lastIndex = this.#offset;
     const found = pattern.exec(this.#text)?.[0] ?? "";
     this.#offset += found.length;

@@ -12,7 +12,7 @@ import type { HealthSource } from "./probes.ts";
 import { standbyState } from "../native/standby-service.ts";
 
 /** How long an HTTP health check retries its linearizable read, so that a leader change does not fail the check. */
-const READ_TIMEOUT_MS = 5000;
+const LINEARIZABLE_READ_TIMEOUT_MS = 5000;
 const READ_RETRY_DELAY_MS = 50;
 
 /**
@@ -84,8 +84,8 @@ export function memberHealthSource(node: Node, health: () => ServerHealth, clock
     problems: () => serverProblems(health()),
     read() {
       const late = Promise.withResolvers<string>();
-      const timer = clock.setTimer(READ_TIMEOUT_MS, () => late.resolve(TIMEOUT_MESSAGE));
-      return Promise.race([read(clock.nowMs() + READ_TIMEOUT_MS), late.promise]).finally(() =>
+      const timer = clock.setTimer(LINEARIZABLE_READ_TIMEOUT_MS, () => late.resolve(TIMEOUT_MESSAGE));
+      return Promise.race([read(clock.nowMs() + LINEARIZABLE_READ_TIMEOUT_MS), late.promise]).finally(() =>
         timer.cancel(),
       );
     },

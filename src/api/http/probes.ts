@@ -13,7 +13,7 @@ export interface HealthSource {
   readonly isLearner?: () => boolean;
 }
 
-export type ProbeHandler = (query: URLSearchParams) => Response | Promise<Response>;
+export type HealthEndpointHandler = (query: URLSearchParams) => Response | Promise<Response>;
 
 /** Returns why the check fails; null if it passes. */
 type HealthCheck = (kinds: ReadonlySet<ProblemKind>) => string | null | Promise<string | null>;
@@ -74,7 +74,9 @@ const healthRequestCounts = { success: 0, failures: 0 };
 const countsByHealthCheck = new Map<string, HealthCheckStats>();
 
 /** Returns the probe handlers, keyed by HTTP path. */
-export function probeHandlersByPath(source: HealthSource): ReadonlyMap<string, ProbeHandler> {
+export function healthEndpointHandlersByPath(
+  source: HealthSource,
+): ReadonlyMap<string, HealthEndpointHandler> {
   const { read, isBehind, isLearner } = source;
   const ready: Readonly<Record<string, HealthCheck>> = {
     data_corruption: (kinds) => (kinds.has("corrupt") ? "alarm activated: CORRUPT" : null),
@@ -89,23 +91,23 @@ export function probeHandlersByPath(source: HealthSource): ReadonlyMap<string, P
   return new Map([
     ["/health", (query) => serveHealthProbe(source, query)],
     // /livez always passes, because a restart does not help a member that is waiting for its cluster.
-    ...probeHandlersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
-    ...probeHandlersOf("readyz", ready, source),
+    ...healthEndpointHandlersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
+    ...healthEndpointHandlersOf("readyz", ready, source),
   ]);
 }
 
-function probeHandlersOf(
+function healthEndpointHandlersOf(
   type: string,
   checks: Readonly<Record<string, HealthCheck>>,
   source: HealthSource,
-): (readonly [string, ProbeHandler])[] {
+): (readonly [string, HealthEndpointHandler])[] {
   const all = Object.entries(checks);
-  for (const [name] of all) getOrCreateCheckCounts(type, name);
+  for (const [name] of all) getOrCreateHealthCheckStats(type, name);
   const included = (query: URLSearchParams) =>
     all.filter(([name]) => !query.getAll("exclude").includes(name));
   return [
     [`/${type}`, async (query) => runChecks(type, included(query), await fetchProblemKinds(source), query)],
-    ...all.map((one): readonly [string, ProbeHandler] => [
+    ...all.map((one): readonly [string, HealthEndpointHandler] => [
       `/${type}/${one[0]}`,
       async (query) => runChecks(type, [one], await fetchProblemKinds(source), query),
     ]),
@@ -166,12 +168,12 @@ export function plainTextResponse(
 }
 
 /** Returns a check's counters, creating them if needed. Once created, they appear in /metrics. */
-function getOrCreateCheckCounts(type: string, name: string): HealthCheckStats {
+function getOrCreateHealthCheckStats(type: string, name: string): HealthCheckStats {
   return countsByHealthCheck.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
 }
 
 function recordCheckResult(type: string, name: string, isOk: boolean): void {
-  const counts = getOrCreateCheckCounts(type, name);
+  const counts = getOrCreateHealthCheckStats(type, name);
   counts.isOk = isOk;
   counts[isOk ? "success" : "error"] += 1;
 }

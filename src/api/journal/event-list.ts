@@ -32,7 +32,7 @@ export class EventList {
   /** The events by id, in order of arrival. */
   readonly #events = new Map<string, JournalEvent>();
   readonly #groupsByKindAndCause = new Map<string, EventKindGroup>();
-  #bytes = 0;
+  #totalSizeBytes = 0;
 
   constructor(events: readonly JournalEvent[] = []) {
     for (const event of events) this.addOrUpdate(event);
@@ -49,7 +49,7 @@ export class EventList {
   /** Adds an event, or updates the one with its id. */
   addOrUpdate(event: JournalEvent): void {
     this.#put(event);
-    while (this.#bytes > MAX_LIST_BYTES) this.#evictFromLargestGroup();
+    while (this.#totalSizeBytes > MAX_LIST_BYTES) this.#evictFromLargestGroup();
   }
 
   #put(given: JournalEvent): void {
@@ -82,7 +82,7 @@ export class EventList {
 
   #addGroupBytes(group: EventKindGroup, bytes: number): void {
     group.bytes += bytes;
-    this.#bytes += bytes;
+    this.#totalSizeBytes += bytes;
   }
 }
 

@@ -7,7 +7,7 @@ import type { EventKind } from "../../base/observability/event-kinds.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { BLANK_EVENT, EventList, MAX_LIST_BYTES, decodeEvents, encodeEvent } from "./event-list.ts";
-import { RecordFile, type LoadedTextRecords } from "./record-file.ts";
+import { DiagnosticRecordFile, type LoadedTextRecords } from "./record-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -46,7 +46,7 @@ export class Journal {
   sendEventToPeers: (event: JournalEvent) => void = () => {};
   readonly #options: JournalOptions;
   #eventList = new EventList();
-  #file: RecordFile | null = null;
+  #file: DiagnosticRecordFile | null = null;
   #lastEventNumber = 0;
   /** Maps each `topic` of `storeOrCountRepeat` to the id of the stored event in which that topic's repeats are counted. */
   readonly #firstEventIdByDedupKey = new Map<string, string>();
@@ -71,14 +71,14 @@ export class Journal {
         text: "found its journal damaged: earlier events may be missing",
       });
     };
-    this.#file = new RecordFile({
+    this.#file = new DiagnosticRecordFile({
       fs,
       clock,
       path,
       maxBytes: MAX_JOURNAL_BYTES,
       onLoaded: load,
       onIoError: (why) => log.warn("events are not saved, and stay in memory", { why }),
-      currentRecords: () => this.#eventList.all().map(encodeEvent),
+      getRecordsForRewrite: () => this.#eventList.all().map(encodeEvent),
     });
     for (const event of this.#eventList.all()) this.#file.append(encodeEvent(event));
   }
@@ -127,7 +127,7 @@ export class Journal {
   /** Stores an event. If its id is already known, replaces the stored copy only if `event` adds repeats or an author. */
   storeIfNewOrMoreComplete(event: JournalEvent): void {
     const known = this.#eventList.get(event.id);
-    if (known !== undefined && !addsRepeatsOrAuthor(event, known)) return;
+    if (known !== undefined && !isMoreCompleteCopyOfEvent(event, known)) return;
     this.#eventList.addOrUpdate(event);
     this.#file?.append(encodeEvent(event));
   }
@@ -173,7 +173,7 @@ export class Journal {
  * Compares two copies of the same event. Returns true if `copy` has a higher repeat count, or has an author that
  * `other` lacks. Only the member that served a client's request knows the author.
  */
-export function addsRepeatsOrAuthor(copy: JournalEvent, other: JournalEvent): boolean {
+export function isMoreCompleteCopyOfEvent(copy: JournalEvent, other: JournalEvent): boolean {
   return copy.repeats > other.repeats || (copy.address !== "" && other.address === "");
 }
 

@@ -7,7 +7,7 @@
  */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { electionText, type ElectionCause } from "./event-texts.ts";
-import { addsRepeatsOrAuthor } from "./journal.ts";
+import { isMoreCompleteCopyOfEvent } from "./journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 /** Reports from two members can describe the same incident only if their times differ by less than this. */
@@ -34,25 +34,25 @@ const CRASH_TEXTS: Readonly<Record<string, string>> = {
 };
 
 /** A mutable copy of an event, to which later events can add details. */
-type Incident = { -readonly [Field in keyof JournalEvent]: JournalEvent[Field] };
+type MutableJournalEvent = { -readonly [Field in keyof JournalEvent]: JournalEvent[Field] };
 
 /** Merges the members' journals into one list of incidents, oldest first. */
 export function mergeJournals(journals: readonly (readonly JournalEvent[])[]): readonly JournalEvent[] {
   const copies = new Map<string, JournalEvent>();
   for (const event of journals.flat()) {
     const known = copies.get(event.id);
-    if (known === undefined || addsRepeatsOrAuthor(event, known)) copies.set(event.id, event);
+    if (known === undefined || isMoreCompleteCopyOfEvent(event, known)) copies.set(event.id, event);
   }
   const all = [...copies.values()].toSorted(byTime);
   const certain = mergeIntoIncidents(all.filter(({ seenDuring }) => seenDuring === undefined));
   const incidents = mergeIntoIncidents(all.filter((event) => isCredibleOutageReport(event, certain)));
-  estimateCrashTimes(incidents);
+  backdateUnobservedCrashes(incidents);
   return addElectionCauses(incidents.toSorted(byTime));
 }
 
-function mergeIntoIncidents(sorted: readonly JournalEvent[]): readonly Incident[] {
+function mergeIntoIncidents(sorted: readonly JournalEvent[]): readonly MutableJournalEvent[] {
   const outages = new OutageTracker();
-  return Array.from(sorted, (event): Incident => ({ ...event })).filter((event) =>
+  return Array.from(sorted, (event): MutableJournalEvent => ({ ...event })).filter((event) =>
     outages.addIfNewIncident(event),
   );
 }
@@ -63,7 +63,7 @@ function mergeIntoIncidents(sorted: readonly JournalEvent[]): readonly Incident[
  */
 function isCredibleOutageReport(
   { seenDuring, member, timeMs }: JournalEvent,
-  certain: readonly Incident[],
+  certain: readonly MutableJournalEvent[],
 ): boolean {
   if (seenDuring === undefined) return true;
   const leaderless = certain.filter(
@@ -85,7 +85,7 @@ function byTime(a: JournalEvent, b: JournalEvent): number {
  * - A member that was already partitioned records nothing new. It still counts as running.
  * - A member that has just resumed from a pause may wrongly report no leader. Its report does not start an outage.
  */
-function estimateCrashTimes(events: readonly Incident[]): void {
+function backdateUnobservedCrashes(events: readonly MutableJournalEvent[]): void {
   let outage: { readonly timeMs: number; readonly running: Set<MemberId | undefined> } | null = null;
   const cutOff = new Set<MemberId | undefined>();
   const wokeAtMs = new Map<MemberId | undefined, number>();
@@ -111,16 +111,16 @@ function estimateCrashTimes(events: readonly Incident[]): void {
 
 class OutageTracker {
   /** The event that began each member's current outage, or null if the member is known to be back. */
-  readonly #openOutages = new Map<MemberId, Incident | null>();
+  readonly #openOutages = new Map<MemberId, MutableJournalEvent | null>();
 
   /** Outages that cannot have begun with a crash, because the unreachable member kept recording events. */
-  readonly #outagesWithoutCrash = new Set<Incident>();
+  readonly #outagesWithoutCrash = new Set<MutableJournalEvent>();
 
   /**
    * Returns true if the event is a new incident. Returns false if it only repeats an earlier incident or was merged
    * into one. Pass the events in chronological order.
    */
-  addIfNewIncident(event: Incident): boolean {
+  addIfNewIncident(event: MutableJournalEvent): boolean {
     const { member = -1, kind } = event;
     const open = this.#openOutages.get(member);
     switch (kind) {
@@ -172,9 +172,9 @@ class OutageTracker {
  * Returns whether the event `later` is part of the outage that began with the event `open`. If so, merges the details
  * of `later` into `open`.
  */
-function tryMergeEventIntoOutage(open: Incident, later: Incident): boolean {
+function tryMergeEventIntoOutage(open: MutableJournalEvent, later: MutableJournalEvent): boolean {
   const isClose = later.timeMs - open.timeMs < SAME_INCIDENT_WINDOW_MS;
-  const complete = (fields: Partial<Incident>): boolean => Boolean(Object.assign(open, fields));
+  const complete = (fields: Partial<MutableJournalEvent>): boolean => Boolean(Object.assign(open, fields));
   if (open.kind === "unreachable" && open.cause !== "partition") {
     if (later.kind === "crashed")
       return complete({
@@ -199,7 +199,7 @@ function tryMergeEventIntoOutage(open: Incident, later: Incident): boolean {
 }
 
 /** Sets the cause of each election from the event that ended the previous leadership, such as a crash or a transfer. */
-function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[] {
+function addElectionCauses(events: readonly MutableJournalEvent[]): readonly JournalEvent[] {
   const explained = new Set<JournalEvent>();
   let former: JournalEvent | null = null;
   /** The events since the last election that could have ended a leadership. */
@@ -218,7 +218,7 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
       // A crash that no peer noticed is dated at the crashed member's restart. That time cannot be used to compute how
       // long the cluster had no leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
-      if (newLeaderMayHaveMissedLoss(loss, event))
+      if (mayUnderstateLeaderlessTime(loss, event))
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);
       Object.assign(event, {
         formerLeader: leader,
@@ -238,7 +238,7 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
  * Returns whether the new leader may have noticed late that the former leader was lost, for example because the new
  * leader was paused. If so, the `leaderlessMs` in its election event may be too short.
  */
-function newLeaderMayHaveMissedLoss(
+function mayUnderstateLeaderlessTime(
   loss: JournalEvent,
   { timeMs, leaderlessMs = Infinity }: JournalEvent,
 ): boolean {
@@ -247,7 +247,7 @@ function newLeaderMayHaveMissedLoss(
 }
 
 function isCauseOfElection(loss: JournalEvent, election: JournalEvent): boolean {
-  if (newLeaderMayHaveMissedLoss(loss, election)) return true;
+  if (mayUnderstateLeaderlessTime(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
   // A leader can remain the leader after a pause or a transfer request. Such an event therefore explains the election
   // only if the new leader observed the matching cause: "silent" for a pause, and "transfer" for a request.

@@ -22,13 +22,13 @@ export interface LoadedTextRecords {
   readonly isDamaged: boolean;
 }
 
-export interface RecordFileOptions {
+export interface DiagnosticRecordFileOptions {
   readonly fs: FileSystem;
   readonly clock: Clock;
   readonly path: string;
   /**
    * The file is rewritten when it would exceed this size. The limit must be well above the total size of
-   * `currentRecords()`. A rewrite temporarily needs disk space for a second copy of those records.
+   * `getRecordsForRewrite()`. A rewrite temporarily needs disk space for a second copy of those records.
    */
   readonly maxBytes: number;
   /**
@@ -39,11 +39,11 @@ export interface RecordFileOptions {
   /** Called when a read or write fails, but only once for consecutive failures. */
   readonly onIoError: (why: string) => void;
   /** Called when the file is rewritten. Returns all records that the new file must contain. */
-  readonly currentRecords: () => readonly string[];
+  readonly getRecordsForRewrite: () => readonly string[];
 }
 
-export class RecordFile {
-  readonly #options: RecordFileOptions;
+export class DiagnosticRecordFile {
+  readonly #options: DiagnosticRecordFileOptions;
   /** The expected size of the file, or null until it is loaded. */
   #fileBytes: number | null = null;
   /** The records waiting to be appended, or null if the whole file must be rewritten. */
@@ -54,7 +54,7 @@ export class RecordFile {
   #lastError: string | null = null;
   #isClosed = false;
 
-  constructor(parts: RecordFileOptions) {
+  constructor(parts: DiagnosticRecordFileOptions) {
     this.#options = parts;
     this.#scheduleSave();
   }
@@ -137,8 +137,8 @@ export class RecordFile {
   }
 
   async #rewrite(): Promise<void> {
-    const { fs, path, currentRecords } = this.#options;
-    const content = Buffer.concat(currentRecords().map(encodeTextRecord));
+    const { fs, path, getRecordsForRewrite } = this.#options;
+    const content = Buffer.concat(getRecordsForRewrite().map(encodeTextRecord));
     this.#fileBytes = content.length;
     try {
       await replaceFile(fs, path, content);

@@ -5,7 +5,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { TxnComparison, TxnOperation } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
-import { checkOverlappingScanLimit } from "../etcd/kv/transaction-check.ts";
+import { throwIfTooManyScansCoverOneKey } from "../etcd/kv/transaction-check.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
 
@@ -13,14 +13,14 @@ import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
  * Limits on a transaction's work. A member of release 0.1 blocks its event loop while it applies a transaction, and
  * could lose contact with its leader.
  */
-const V1_MAX_COMPARED_KEYS = 100_000;
-const V1_MAX_OVERLAPPING_SCANS = 32;
+const CLUSTER_V1_MAX_COMPARED_KEYS = 100_000;
+const CLUSTER_V1_MAX_SCANS_OF_ONE_KEY = 32;
 
 /**
  * Returns whether the default request limits must be enforced although higher limits are configured. A member of
  * release 0.1 cannot handle requests above the defaults.
  */
-export function mustUseV1RequestLimits({ machine, requestLimits }: EtcdContext): boolean {
+export function mustUseClusterV1RequestLimits({ machine, requestLimits }: EtcdContext): boolean {
   return machine.clusterInfo.version === FIRST_CLUSTER_VERSION && exceedsDefaultLimits(requestLimits);
 }
 
@@ -34,17 +34,17 @@ export function requireHashedPasswordSupport({ clusterInfo }: Pick<StateReader, 
 }
 
 /** Refuses a transaction that compares or scans too many keys. */
-export function checkV1TransactionLimits(
+export function checkClusterV1TransactionLimits(
   { store, clusterInfo }: Pick<StateReader, "store" | "clusterInfo">,
   transaction: TxnOperation,
 ): void {
   if (clusterInfo.version > FIRST_CLUSTER_VERSION) return;
-  checkOverlappingScanLimit(transaction, V1_MAX_OVERLAPPING_SCANS);
+  throwIfTooManyScansCoverOneKey(transaction, CLUSTER_V1_MAX_SCANS_OF_ONE_KEY);
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {
     if (onlyKeyOf(range) !== null) continue;
     compared += store.count(range);
-    if (compared > V1_MAX_COMPARED_KEYS) throw etcdError("too many operations in txn request");
+    if (compared > CLUSTER_V1_MAX_COMPARED_KEYS) throw etcdError("too many operations in txn request");
   }
 }
 

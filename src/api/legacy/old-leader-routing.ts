@@ -9,13 +9,13 @@ import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-c
 import type { Command, RetryIds } from "../../engine/kv/commands/command.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { CallIdAllocator, formatCallIds } from "../../routing/call-ids.ts";
+import { RetryIdAllocator, formatCallIds } from "../../routing/call-ids.ts";
 import type {
   ForwardRequest,
   ForwardReply,
   LeaderLink,
-  AskLeaderRequest,
-  LeaderReply,
+  LeaderOnlyRequest,
+  ReplyToLeaderOnlyRequest,
   NoReplyCause,
 } from "../../routing/leader-link.ts";
 import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
@@ -28,7 +28,7 @@ type LegacyLeaderClient = Pick<LegacyLeaderGrpcClient, "write" | "call" | "close
 /** Connects to a leader of release 0.1. Returns null if `id` is not a member. */
 type LegacyLeaderConnector = (id: MemberId) => LegacyLeaderClient | null;
 
-interface TrackedWrite {
+interface InFlightWrite {
   readonly command: Command;
   readonly retryIds: RetryIds;
   readonly writer: WriteCaller;
@@ -47,7 +47,7 @@ export function createLegacyCompatibleRouting(
   connect: LegacyLeaderConnector,
 ): Routing {
   const link = new LegacyLeaderLink(parts, connect);
-  const { writeRouting, askLeaderRouting, forwardHandler } = createRouting({ ...parts, link });
+  const { writeRouting, leaderOnlyRequestRouting, forwardHandler } = createRouting({ ...parts, link });
   const { node } = parts;
   return {
     forwardHandler,
@@ -57,11 +57,11 @@ export function createLegacyCompatibleRouting(
           ? writeRouting.write(command, writer)
           : link.write(writeRouting, command, writer),
     },
-    askLeaderRouting: {
+    leaderOnlyRequestRouting: {
       askLeader(topic, body, asker) {
         if (node.clusterVersion === FIRST_CLUSTER_VERSION && asker.caller !== undefined)
           link.callerByRequestBody.set(body, asker.caller);
-        return askLeaderRouting.askLeader(topic, body, asker);
+        return leaderOnlyRequestRouting.askLeader(topic, body, asker);
       },
     },
   };
@@ -72,9 +72,9 @@ class LegacyLeaderLink implements LeaderLink {
   readonly callerByRequestBody = new WeakMap<Buffer, RemoteOrInternalCall>();
   readonly #dependencies: RoutingDependencies;
   readonly #connect: LegacyLeaderConnector;
-  readonly #retryIdAllocator: CallIdAllocator;
+  readonly #retryIdAllocator: RetryIdAllocator;
   /** The in-flight writes, keyed by their formatted retry ids. */
-  readonly #inFlightWrites = new Map<string, TrackedWrite>();
+  readonly #inFlightWrites = new Map<string, InFlightWrite>();
   #detectedLegacyLeader: { readonly term: Term; readonly leader: LegacyLeaderClient } | null = null;
 
   constructor(parts: RoutingDependencies, connect: LegacyLeaderConnector) {
@@ -82,7 +82,7 @@ class LegacyLeaderLink implements LeaderLink {
     this.#connect = connect;
     // Normal routing already numbers its writes under `routerId`, so this allocator needs another id to avoid
     // duplicates. `routerId` is random, so `routerId + 1` is just as unlikely to collide with another process's id.
-    this.#retryIdAllocator = new CallIdAllocator(parts.routerId + 1);
+    this.#retryIdAllocator = new RetryIdAllocator(parts.routerId + 1);
   }
 
   /**
@@ -92,7 +92,7 @@ class LegacyLeaderLink implements LeaderLink {
   async write(writes: Routing["writeRouting"], command: Command, writer: WriteCaller): Promise<WriteOutcome> {
     const ids = command.routed ?? this.#retryIdAllocator.next();
     const key = formatCallIds(ids);
-    const noted: TrackedWrite = { command, retryIds: ids, writer, refusal: null, isApplied: false };
+    const noted: InFlightWrite = { command, retryIds: ids, writer, refusal: null, isApplied: false };
     this.#inFlightWrites.set(key, noted);
     const outcome = await writes.write(decodeCommand(encodeCommand(command, ids)), {
       ...writer,
@@ -114,8 +114,8 @@ class LegacyLeaderLink implements LeaderLink {
 
   askLeader(
     to: MemberId,
-    leaderRequest: AskLeaderRequest,
-    settle: (reply: LeaderReply | NoReplyCause) => void,
+    leaderRequest: LeaderOnlyRequest,
+    settle: (reply: ReplyToLeaderOnlyRequest | NoReplyCause) => void,
   ): void {
     const old = this.#legacyLeaderClient;
     const caller = old === null ? undefined : this.callerByRequestBody.get(leaderRequest.body);
@@ -186,7 +186,7 @@ class LegacyLeaderLink implements LeaderLink {
     return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
   }
 
-  async #sendWrite(old: LegacyLeaderClient, write: TrackedWrite | undefined): Promise<LegacyLeaderReply> {
+  async #sendWrite(old: LegacyLeaderClient, write: InFlightWrite | undefined): Promise<LegacyLeaderReply> {
     if (write?.writer.caller === undefined) return "unseen";
     const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#dependencies.clock.nowMs()));
     const reply = await old.write(write.writer.caller, write.command, write.retryIds, timeoutMs);

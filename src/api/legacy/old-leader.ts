@@ -8,7 +8,7 @@ import { classifyPutReply } from "../../leader-proxy/attempt-outcome.ts";
 import type { Command, RetryIds } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { HEADER_FIELD } from "../../engine/kv/txn/etcd-fields.ts";
+import { RESPONSE_HEADER_FIELD } from "../../engine/kv/txn/etcd-fields.ts";
 import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
@@ -16,9 +16,9 @@ import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
-import { formatCallIds, ROUTED_CALL_HEADER } from "../../routing/call-ids.ts";
+import { formatCallIds, FORWARDED_RETRY_IDS_HEADER } from "../../routing/call-ids.ts";
 import type { NoReplyCause } from "../../routing/leader-link.ts";
-import { etcdRequestOf, type EtcdPathAndRequest } from "./old-requests.ts";
+import { encodeCommandAsEtcdRequest, type EtcdPathAndRequest } from "./old-requests.ts";
 import { METHODS } from "../../net/methods.ts";
 
 /**
@@ -76,9 +76,9 @@ export class LegacyLeaderGrpcClient {
   ): Promise<LegacyLeaderReply> {
     if (METHODS.get(caller.header(":path") ?? "")?.isNative === true)
       return this.#sendNativePut(caller, command, ids, timeoutMs);
-    const request = etcdRequestOf(command);
+    const request = encodeCommandAsEtcdRequest(command);
     if (request === null) return "unseen";
-    return this.call(caller, request, timeoutMs, [[ROUTED_CALL_HEADER, formatCallIds(ids)]]);
+    return this.call(caller, request, timeoutMs, [[FORWARDED_RETRY_IDS_HEADER, formatCallIds(ids)]]);
   }
 
   call(
@@ -153,7 +153,7 @@ function toLegacyLeaderReply(result: GenericResponse | RaftKvError): LegacyLeade
 
 function withoutHeader(response: Buffer): Buffer {
   const cursor = new MessageCursor(response);
-  if (cursor.nextTag() !== bytesTag(HEADER_FIELD)) return response;
+  if (cursor.nextTag() !== bytesTag(RESPONSE_HEADER_FIELD)) return response;
   cursor.readMessage();
   return response.subarray(cursor.offset);
 }

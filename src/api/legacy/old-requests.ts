@@ -25,7 +25,7 @@ export function rememberAuthRequest(change: AuthChange, request: EtcdPathAndRequ
 }
 
 /** Returns the etcd request that produces a command, or null if there is no such request. */
-export function etcdRequestOf(command: Command): EtcdPathAndRequest | null {
+export function encodeCommandAsEtcdRequest(command: Command): EtcdPathAndRequest | null {
   switch (command.kind) {
     case "put":
       return encodeEtcdRequest(RPC.KV.Put, "PutRequest", { key: command.key, value: command.value });

@@ -19,6 +19,6 @@ export function notifyClientOfRateLimitDelay(call: Pick<ServerCall, "sendHeaders
   call.sendHeaders([[DELAYED_BY_RATE_LIMIT_HEADER, "1"]]);
 }
 
-export function hasDelayHeader(headers: readonly HeaderField[]): boolean {
+export function hasDelayedByRateLimitHeader(headers: readonly HeaderField[]): boolean {
   return headerValue(headers, DELAYED_BY_RATE_LIMIT_HEADER) !== null;
 }

@@ -2,9 +2,9 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import type { GetRequiredPermissions } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { MIN_VERSION_FOR_LIMITS } from "../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_USAGE_LIMITS } from "../../engine/kv/cluster-version.ts";
 import {
-  isSameSubject,
+  isSamePrefixOrUser,
   limitValidationError,
   MAX_USAGE_LIMIT_COUNT,
   LIMIT_KINDS,
@@ -35,7 +35,7 @@ const MEMBER_REPLY_TIMEOUT_MS = 1000;
 
 const ROOT_PERMISSION_REQUIREMENT: GetRequiredPermissions = () => ["root"];
 
-export interface LimitContext extends EtcdContext {
+export interface UsageLimitServiceContext extends EtcdContext {
   readonly node: Pick<Node, "status">;
   readonly members: Pick<Members, "list" | "dialAddressOf">;
   readonly authenticator: Authenticator;
@@ -43,7 +43,7 @@ export interface LimitContext extends EtcdContext {
   readonly quotaUsage: QuotaUsage;
 }
 
-export function limitService(context: LimitContext): readonly ServedMethod[] {
+export function usageLimitService(context: UsageLimitServiceContext): readonly ServedMethod[] {
   return [
     serveUnary(context, RPC.Limits.SetLimit, (limit, call) => setLimit(context, limit, call)),
     serveUnary(context, RPC.Limits.RemoveLimit, (limit, call) => removeLimit(context, limit, call)),
@@ -57,18 +57,18 @@ export function limitService(context: LimitContext): readonly ServedMethod[] {
 }
 
 async function setLimit(
-  { access, machine }: LimitContext,
+  { access, machine }: UsageLimitServiceContext,
   limit: UsageLimit,
   call: ServerCall,
 ): Promise<LimitChange> {
   const problem = limitValidationError(limit);
   if (problem !== null) throw new RaftKvError("invalidArgument", problem);
   const { version, limits } = machine.clusterInfo;
-  if (version < MIN_VERSION_FOR_LIMITS) {
-    const why = `limits need cluster version ${MIN_VERSION_FOR_LIMITS}, and this cluster has ${version}: upgrade all members`;
+  if (version < MIN_VERSION_FOR_USAGE_LIMITS) {
+    const why = `limits need cluster version ${MIN_VERSION_FOR_USAGE_LIMITS}, and this cluster has ${version}: upgrade all members`;
     throw new RaftKvError("failedPrecondition", why);
   }
-  const former = limits.find((each) => isSameSubject(each, limit)) ?? null;
+  const former = limits.find((each) => isSamePrefixOrUser(each, limit)) ?? null;
   if (former === null && limits.length >= MAX_USAGE_LIMIT_COUNT)
     throw new RaftKvError(
       "failedPrecondition",
@@ -79,12 +79,12 @@ async function setLimit(
 }
 
 async function removeLimit(
-  { access, machine }: LimitContext,
+  { access, machine }: UsageLimitServiceContext,
   { scope, name }: UsageLimit,
   call: ServerCall,
 ): Promise<LimitChange> {
   const subject = { scope, name };
-  const former = machine.clusterInfo.limits.find((each) => isSameSubject(each, subject)) ?? null;
+  const former = machine.clusterInfo.limits.find((each) => isSamePrefixOrUser(each, subject)) ?? null;
   if (former !== null)
     await access.write(call, { kind: "clusterInfo", change: { kind: "noLimit", subject } });
   return { former };
@@ -94,7 +94,7 @@ function localLimitStatuses({
   machine,
   limitViolationTracker,
   quotaUsage,
-}: LimitContext): readonly LimitStatus[] {
+}: UsageLimitServiceContext): readonly LimitStatus[] {
   return machine.clusterInfo.limits.map((limit) => ({
     limit,
     uses: LIMIT_KINDS.filter((measure) => limit[measure] !== undefined).map((measure) => ({
@@ -108,7 +108,7 @@ function localLimitStatuses({
   }));
 }
 
-async function listClusterLimits(context: LimitContext): Promise<LimitList> {
+async function listClusterLimits(context: UsageLimitServiceContext): Promise<LimitList> {
   const { machine, members, node, authenticator } = context;
   const others =
     machine.clusterInfo.limits.length === 0 ? [] : members.list().filter(({ id }) => id !== node.status().id);
@@ -117,7 +117,7 @@ async function listClusterLimits(context: LimitContext): Promise<LimitList> {
   );
   const theirs = answers.flatMap((statuses) => statuses ?? []);
   const limits = localLimitStatuses(context).map(({ limit, uses }) => {
-    const parts = theirs.filter((each) => isSameSubject(each.limit, limit)).flatMap((each) => each.uses);
+    const parts = theirs.filter((each) => isSamePrefixOrUser(each.limit, limit)).flatMap((each) => each.uses);
     return { limit, uses: uses.map((use) => parts.reduce(combineMemberUsage, use)) };
   });
   const silent = others.filter((_, at) => answers[at] === null);

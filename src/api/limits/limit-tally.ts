@@ -14,7 +14,7 @@ import {
 import type { Clock } from "../../base/clock.ts";
 
 /** The minimum interval between repeats of a warning about one quota or rate limit. */
-const LOG_INTERVAL_MS = 10_000;
+const VIOLATION_WARNING_INTERVAL_MS = 10_000;
 /**
  * How long a limit is still reported as reached after its last hit, so that the report stays stable while a client
  * pauses between retries.
@@ -144,7 +144,7 @@ export class LimitViolationTracker {
     };
     this.#log.warn(message, fields, "limitReached");
     throttle.callsSinceLastLog = 0;
-    throttle.nextLogAtMs = nowMs + LOG_INTERVAL_MS;
+    throttle.nextLogAtMs = nowMs + VIOLATION_WARNING_INTERVAL_MS;
   }
 
   #getOrCreateViolationCounter(limit: UsageLimit, measure: LimitKind): ViolationCounter {

@@ -16,14 +16,14 @@ import { QUOTA_KINDS, type UsageLimit, type QuotaKind } from "../../engine/kv/li
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ProposalQuotaGate, ReleaseQuota } from "../../routing/forward-handler.ts";
-import { QUOTA_UNDECIDED_RETRY_LATER } from "../../routing/leader-link.ts";
+import { QUOTA_ERROR_MEANING_RETRY_LATER } from "../../routing/leader-link.ts";
 import { describeLimitTarget, type LimitViolationTracker } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 import {
-  grossQuotaUsageIncrease,
+  quotaUsageAddedByPuts,
   effectIfAppliedNow,
   netQuotaUsageChange,
-  effectOfAllBranches,
+  writeEffectOfAllTxnBranches,
   type WriteEffect,
   type QuotaUsageDelta,
   growthIfAllKeysNew,
@@ -48,7 +48,7 @@ export class QuotaGate implements ProposalQuotaGate {
    * store changes.
    */
   readonly #reservedUsageByLimit = new Map<UsageLimit, QuotaUsageDelta>();
-  #reservedUsageCachedAtRevision = 0;
+  #revisionOfReservedUsageCache = 0;
 
   constructor(parts: QuotaGateDependencies) {
     this.#dependencies = parts;
@@ -68,17 +68,18 @@ export class QuotaGate implements ProposalQuotaGate {
 
   reserveQuotaOrRefuse(bytes: Buffer): ReleaseQuota | string {
     const command = decodeCommand(bytes);
-    const effect = effectOfAllBranches(command);
+    const effect = writeEffectOfAllTxnBranches(command);
     const limits = this.#limitsWithQuotas.filter(({ name }) =>
       effect.writtenBytesByKey.keys().some((key) => key.startsWith(name)),
     );
-    const refusal = limits.length === 0 ? null : this.#checkAllQuotas(command, effect, limits);
+    const refusal =
+      limits.length === 0 ? null : this.#checkQuotasAndGetRefusalReason(command, effect, limits);
     if (refusal !== null) return refusal;
     this.#inFlightWrites.add(effect);
     for (const limit of limits) {
       const reserved = this.#reservedUsageByLimit.get(limit);
       if (reserved !== undefined)
-        grossQuotaUsageIncrease(
+        quotaUsageAddedByPuts(
           this.#dependencies.machine.store,
           limit.name,
           effect.writtenBytesByKey,
@@ -91,7 +92,11 @@ export class QuotaGate implements ProposalQuotaGate {
     };
   }
 
-  #checkAllQuotas(command: Command, possible: WriteEffect, limits: readonly UsageLimit[]): string | null {
+  #checkQuotasAndGetRefusalReason(
+    command: Command,
+    possible: WriteEffect,
+    limits: readonly UsageLimit[],
+  ): string | null {
     const { machine, usage, limitViolationTracker } = this.#dependencies;
     const verdicts = limits.flatMap((limit) =>
       QUOTA_KINDS.filter((quota) => limit[quota] !== undefined).map((quota) => ({
@@ -108,7 +113,7 @@ export class QuotaGate implements ProposalQuotaGate {
       enforced === undefined &&
       verdicts.some(({ limit, verdict }) => verdict === "later" && !limit.isDryRun)
     )
-      return QUOTA_UNDECIDED_RETRY_LATER;
+      return QUOTA_ERROR_MEANING_RETRY_LATER;
     for (const { limit, quota } of exceeded) limitViolationTracker.recordViolation(limit, quota);
     if (enforced === undefined) return null;
     const { limit, quota } = enforced;
@@ -125,7 +130,7 @@ export class QuotaGate implements ProposalQuotaGate {
     const { store } = machine;
     // A new leader cannot judge the usage until it has applied the entries of earlier terms.
     if (node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
-    const most = grossQuotaUsageIncrease(store, limit.name, possible.writtenBytesByKey)[quota];
+    const most = quotaUsageAddedByPuts(store, limit.name, possible.writtenBytesByKey)[quota];
     // A put that overwrites a key normally needs no more quota. The exception arises while an entry is partly applied:
     // 1. The entry deletes the key, which frees quota. The store still shows the key.
     // 2. An in-flight write takes the freed quota.
@@ -178,15 +183,15 @@ export class QuotaGate implements ProposalQuotaGate {
 
   #usageReservedByInFlightWrites(limit: UsageLimit): QuotaUsageDelta {
     const { store } = this.#dependencies.machine;
-    if (store.revision !== this.#reservedUsageCachedAtRevision) this.#reservedUsageByLimit.clear();
-    this.#reservedUsageCachedAtRevision = store.revision;
+    if (store.revision !== this.#revisionOfReservedUsageCache) this.#reservedUsageByLimit.clear();
+    this.#revisionOfReservedUsageCache = store.revision;
     const known = this.#reservedUsageByLimit.get(limit);
     if (known !== undefined) return known;
     const largest: WriteEffect["writtenBytesByKey"] = new Map();
     for (const { writtenBytesByKey } of this.#inFlightWrites)
       for (const [key, bytes] of writtenBytesByKey)
         if (key.startsWith(limit.name)) largest.set(key, Math.max(bytes, largest.get(key) ?? 0));
-    const reserved = grossQuotaUsageIncrease(store, limit.name, largest);
+    const reserved = quotaUsageAddedByPuts(store, limit.name, largest);
     this.#reservedUsageByLimit.set(limit, reserved);
     return reserved;
   }

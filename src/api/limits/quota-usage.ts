@@ -22,7 +22,7 @@ export class QuotaUsage {
   #store: StoreReader | null = null;
   #lastSeenLimits: readonly UsageLimit[] | null = null;
   #prefixUsages: readonly PrefixUsage[] = [];
-  #isScanning = false;
+  #isScanningPrefixUsage = false;
 
   constructor(machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">) {
     this.#machine = machine;
@@ -40,31 +40,31 @@ export class QuotaUsage {
   }
 
   /** Picks up changed quotas, and advances the initial scan that sums a prefix's bytes. Returns whether more steps are needed. */
-  runScanStep(): boolean {
+  advancePrefixUsageScan(): boolean {
     const { store, clusterInfo, isApplying } = this.#machine;
     // Start no scan while an entry is partly applied. Both the scan and the `onResize` listener would miss the changes
     // that the entry has already made.
     if ((clusterInfo.limits !== this.#lastSeenLimits || store !== this.#store) && !isApplying)
-      this.#trackLimits(store, clusterInfo.limits);
-    if (!this.#isScanning || store !== this.#store) return false;
+      this.#updateTrackedPrefixes(store, clusterInfo.limits);
+    if (!this.#isScanningPrefixUsage || store !== this.#store) return false;
     const sum = this.#prefixUsages.find(({ initialScan }) => initialScan !== null);
     if (sum?.initialScan?.steps.next().done === true) endUsageScan(sum);
-    this.#isScanning = sum !== undefined;
-    return this.#isScanning;
+    this.#isScanningPrefixUsage = sum !== undefined;
+    return this.#isScanningPrefixUsage;
   }
 
   stop(): void {
-    this.#trackLimits(this.#machine.store, []);
+    this.#updateTrackedPrefixes(this.#machine.store, []);
   }
 
-  #trackLimits(store: StoreReader, limits: readonly UsageLimit[]): void {
+  #updateTrackedPrefixes(store: StoreReader, limits: readonly UsageLimit[]): void {
     const kept = store === this.#store ? this.#prefixUsages : [];
     const sums = limits
       .filter(({ bytes }) => bytes !== undefined)
       .map(({ name }) => kept.find(({ prefix }) => prefix === name) ?? startUsageScan(store, name));
     for (const sum of this.#prefixUsages) if (!sums.includes(sum)) endUsageScan(sum);
     [this.#store, this.#lastSeenLimits, this.#prefixUsages] = [store, limits, sums];
-    this.#isScanning = sums.length > 0;
+    this.#isScanningPrefixUsage = sums.length > 0;
     const onResize = (key: ByteString, bytes: number): void => {
       for (const sum of sums) if (key.startsWith(sum.prefix)) sum.bytes += bytes;
     };

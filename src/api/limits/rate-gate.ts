@@ -7,14 +7,14 @@ import type { Authorizer } from "../../auth/rights.ts";
 import { failedReply } from "../../leader-proxy/frontend-reply.ts";
 import type { RateLimitKind } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
-import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { CallHandler, GrpcMethodImplementation, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { grpcErrorWithReason, etcdError } from "../../net/wire/etcd-errors.ts";
 import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "./delay-notice.ts";
 import { describeLimitTarget } from "./limit-tally.ts";
 import type { RateReservation } from "./rate-reservation.ts";
-import type { RateQueue } from "./rate-queue.ts";
+import type { TokenBucketQueue } from "./rate-queue.ts";
 import type { MemberRateLimiter } from "./rates.ts";
 import type { MethodDeclaration } from "../../net/declaration.ts";
 import { type Decoder, cachingRequestDecoder, keysOfRequest, nativeMethodCodec } from "../calls/request.ts";
@@ -41,7 +41,7 @@ const GUARANTEED_QUEUE_BYTES_PER_LIMIT = 4 * 1024 * 1024;
  * A call that still waits for a rate limit is rejected shortly before its deadline. The margin is a third of the call's
  * timeout, but at most this long.
  */
-const MAX_REJECT_BEFORE_DEADLINE_MS = 2000;
+const MAX_EARLY_REJECTION_MARGIN_MS = 2000;
 
 const RATE_UNIT_NAMES: Readonly<Record<RateLimitKind, string>> = {
   writesPerSecond: "writes",
@@ -72,11 +72,15 @@ export class RateGate {
    * Returns the method with rate limits applied. Requests are decoded on `turns`, the work queue of the port that
    * serves the method.
    */
-  wrap(path: string, method: Method, turns: FairScheduler): Method {
+  wrapWithRateLimits(
+    path: string,
+    method: GrpcMethodImplementation,
+    turns: FairScheduler,
+  ): GrpcMethodImplementation {
     const { rateLimiter, requestLimits } = this.dependencies;
     const rpc = METHODS.get(path);
     if (rpc?.format.keys === undefined || rpc.unrated) return method;
-    const route = { gate: this, rpc, decode: cachingRequestDecoder(rpc, requestLimits), turnQueue: turns };
+    const route = { gate: this, rpc, decode: cachingRequestDecoder(rpc, requestLimits), scheduler: turns };
     return (call) =>
       rateLimiter.hasNoLimits ? method(call) : new RateLimitedCall(route, call, method(call));
   }
@@ -91,7 +95,7 @@ interface RateLimitedMethod {
   readonly gate: RateGate;
   readonly rpc: MethodDeclaration;
   readonly decode: Decoder<unknown>;
-  readonly turnQueue: FairScheduler;
+  readonly scheduler: FairScheduler;
 }
 
 class RateLimitedCall implements CallHandler {
@@ -120,18 +124,18 @@ class RateLimitedCall implements CallHandler {
     if (this.#isAdmitted) return this.#handler.onMessage(message);
     if (this.#heldRequest !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     const call = this.#call;
-    const { turnQueue } = this.#method;
+    const { scheduler } = this.#method;
     this.#heldRequest = message;
     call.chargeMemory(message.length);
     // Open the flow-control window, which some clients need even to send END_STREAM.
     call.replenishWindow();
-    if (turnQueue.canRunNow) this.run();
-    else turnQueue.add(this, call.connection);
+    if (scheduler.canRunNow) this.run();
+    else scheduler.add(this, call.connection);
   }
 
-  onClientFinished(): void {
+  onClientHalfClosed(): void {
     this.#isHalfClosed = true;
-    if (this.#heldRequest === null) this.#handler.onClientFinished();
+    if (this.#heldRequest === null) this.#handler.onClientHalfClosed();
   }
 
   onCancelled(): void {
@@ -227,7 +231,7 @@ class RateLimitedCall implements CallHandler {
     // Reject the call well before its deadline. The error needs time to reach the client, and a call that is admitted
     // at the last moment needs time to run. A burst needs even more margin: its calls have used up part of their
     // timeout before they get here, and thousands of rejections must be sent together.
-    const marginMs = Math.min(MAX_REJECT_BEFORE_DEADLINE_MS, remainingMs / 3);
+    const marginMs = Math.min(MAX_EARLY_REJECTION_MARGIN_MS, remainingMs / 3);
     this.#deadlineTimer = gate.dependencies.clock.setTimer(remainingMs - marginMs, () =>
       this.#rejectAsRateLimited("has delayed the call until its deadline"),
     );
@@ -256,7 +260,7 @@ class RateLimitedCall implements CallHandler {
     }
     try {
       this.#handler.onMessage(request);
-      if (this.#isHalfClosed) this.#handler.onClientFinished();
+      if (this.#isHalfClosed) this.#handler.onClientHalfClosed();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
@@ -276,7 +280,7 @@ class RateLimitedCall implements CallHandler {
   }
 }
 
-function rateLimitError({ limit, measure }: RateQueue, why: string): GrpcError {
+function rateLimitError({ limit, measure }: TokenBucketQueue, why: string): GrpcError {
   const what = `${limit[measure]} ${RATE_UNIT_NAMES[measure]} per second for ${describeLimitTarget(limit)}`;
   const text = `the limit of ${what} ${why}: nothing was written or read`;
   return grpcErrorWithReason("overloaded", STATUS.resourceExhausted, `etcdserver: ${text}`);

@@ -26,14 +26,14 @@ const ARRIVAL_ORDER_TOLERANCE_MS = 150;
  * ARRIVAL_ORDER_TOLERANCE_MS: it waits as long as another member reports an older waiting call. Otherwise every member
  * would admit a large call at the same time.
  */
-const MAX_REFILL_MS_FOR_SMALL_CALL = 100;
+const COSTLY_CALL_REFILL_THRESHOLD_MS = 100;
 
 /**
  * Calls of at least this size are spaced out even if tokens are available, because a burst of them would stall other
  * clients. The pause after a call is half the time that the bucket needs to regain the tokens spent on the call.
  */
-const MIN_BYTES_TO_PAUSE_AFTER_CALL = 256 * 1024;
-const MAX_PAUSE_BETWEEN_CALLS_MS = 25;
+const LARGE_CALL_THRESHOLD_BYTES = 256 * 1024;
+const MAX_PAUSE_AFTER_LARGE_CALL_MS = 25;
 
 /** How long another member's report of its waiting calls stays valid. */
 const PEER_REPORT_TTL_MS = 300;
@@ -52,12 +52,12 @@ const USAGE_WINDOW_SECONDS = 3;
  * A call's priority in a rate limit's queue: 2 for a range deletion, 1 for a key deletion, 0 otherwise. Deletions clean
  * up after a flood of writes, so they may skip the queue, using up to half of the allowed rate.
  */
-export type RateQueuePriority = 0 | 1 | 2;
+export type TokenBucketQueuePriority = 0 | 1 | 2;
 
-export interface RateQueueWaiter {
+export interface TokenBucketWaiter {
   /** The number of tokens that the call costs. Null if the cost is the size of its response, which is not known yet. */
   readonly tokenCost: number | null;
-  readonly priority?: RateQueuePriority | undefined;
+  readonly priority?: TokenBucketQueuePriority | undefined;
   readonly enqueuedAtMs: number;
   /** Called when the call is admitted, with the amount charged for it. */
   onAdmitted(spent: number): void;
@@ -76,7 +76,7 @@ export interface MemberIdAndClock {
   readonly clock: Clock;
 }
 
-export class RateQueue {
+export class TokenBucketQueue {
   readonly measure: RateLimitKind;
   #limit: UsageLimit;
   readonly #memberId: number;
@@ -85,14 +85,14 @@ export class RateQueue {
   #tokenBalance: number;
   #refilledAtMs: number;
   #admissionPausedUntilMs = 0;
-  readonly #waiters = new Set<RateQueueWaiter>();
+  readonly #waiters = new Set<TokenBucketWaiter>();
   /** The entries of `#waiters`, indexed by priority. */
   readonly #waitersByPriority = [
-    new Set<RateQueueWaiter>(),
-    new Set<RateQueueWaiter>(),
-    new Set<RateQueueWaiter>(),
+    new Set<TokenBucketWaiter>(),
+    new Set<TokenBucketWaiter>(),
+    new Set<TokenBucketWaiter>(),
   ] as const;
-  #nextPriorityAdmissionAtMs = -Infinity;
+  #nextDeletionMayOvertakeAtMs = -Infinity;
   /**
    * For each other member that has reported waiting calls: when its oldest call began to wait (`sinceMs`), and when the
    * report expires (`untilMs`).
@@ -102,12 +102,12 @@ export class RateQueue {
    * The admitted calls whose response size is still unknown. The value is the time at which the call stops counting
    * towards MAX_CALLS_AWAITING_RESPONSE_SIZE.
    */
-  readonly #responseSizeDeadlineByCall = new Map<RateQueueWaiter, number>();
+  readonly #responseSizeDeadlineByCall = new Map<TokenBucketWaiter, number>();
   #lastResponseBytes: number | null = null;
   /** The tokens used in each recent second. */
   readonly #usageBySecond = new Map<number, number>();
   #tokensSpentSinceLastReport = 0;
-  #lastReportHadWaiters = false;
+  #lastUsageReportHadWaiters = false;
   #admissionTimer: Timer | null = null;
   #isLimitRemoved = false;
 
@@ -150,12 +150,12 @@ export class RateQueue {
    * Returns whether a new call would have to wait if the limit were enforced. The result can therefore be true for a
    * dry-run limit too.
    */
-  wouldDelay(waiter: RateQueueWaiter): boolean {
+  wouldDelay(waiter: TokenBucketWaiter): boolean {
     return !this.#isLimitRemoved && (this.#waiters.size > 0 || this.#msUntilAdmission(waiter) > 0);
   }
 
   /** Returns how many waiting calls have the priority of the given waiter. */
-  queueLengthFor({ priority = 0 }: RateQueueWaiter): number {
+  queueLengthFor({ priority = 0 }: TokenBucketWaiter): number {
     return this.#waitersByPriority[priority].size;
   }
 
@@ -163,7 +163,7 @@ export class RateQueue {
    * Deducts a call's cost from the bucket, and returns that cost. If the cost depends on the size of the response, it
    * is estimated, and `recordResponseSize` must be called later.
    */
-  chargeCall(waiter: RateQueueWaiter): number {
+  chargeCall(waiter: TokenBucketWaiter): number {
     if (waiter.tokenCost === null)
       this.#responseSizeDeadlineByCall.set(waiter, this.#clock.nowMs() + MAX_WAIT_FOR_RESPONSE_SIZE_MS);
     const amount = waiter.tokenCost ?? this.#lastResponseBytes ?? 0;
@@ -172,19 +172,19 @@ export class RateQueue {
     return amount;
   }
 
-  add(waiter: RateQueueWaiter): void {
+  add(waiter: TokenBucketWaiter): void {
     this.#waiters.add(waiter);
     if (this.#waitersByPriority[waiter.priority ?? 0].add(waiter).size === 1) this.#scheduleAdmission(0);
     this.#onUsageReportDue();
   }
 
-  remove(waiter: RateQueueWaiter): void {
+  remove(waiter: TokenBucketWaiter): void {
     this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
     if (this.#waiters.delete(waiter)) this.#scheduleAdmission(0);
   }
 
   /** Records the actual size of a response, or 0 if there was none. */
-  recordResponseSize(waiter: RateQueueWaiter, bytes: number): void {
+  recordResponseSize(waiter: TokenBucketWaiter, bytes: number): void {
     if (bytes > 0) this.#lastResponseBytes = bytes;
     if (this.#responseSizeDeadlineByCall.delete(waiter)) this.#scheduleAdmission(0);
   }
@@ -193,9 +193,9 @@ export class RateQueue {
   spendTokens(amount: number): void {
     this.#refillAndDeduct(amount);
     this.recordUsage(amount);
-    if (amount >= MIN_BYTES_TO_PAUSE_AFTER_CALL)
+    if (amount >= LARGE_CALL_THRESHOLD_BYTES)
       this.#admissionPausedUntilMs =
-        this.#refilledAtMs + Math.min(MAX_PAUSE_BETWEEN_CALLS_MS, this.msNeededToRefill(amount) / 2);
+        this.#refilledAtMs + Math.min(MAX_PAUSE_AFTER_LARGE_CALL_MS, this.msNeededToRefill(amount) / 2);
     this.#tokensSpentSinceLastReport += amount;
     this.#onUsageReportDue();
     if (amount < 0) this.#scheduleAdmission(0);
@@ -223,9 +223,9 @@ export class RateQueue {
   takeUsageReport(): RateLimitUsage | null {
     const [first] = this.#waiters;
     const spent = this.#tokensSpentSinceLastReport;
-    if (spent === 0 && first === undefined && !this.#lastReportHadWaiters) return null;
+    if (spent === 0 && first === undefined && !this.#lastUsageReportHadWaiters) return null;
     this.#tokensSpentSinceLastReport = 0;
-    this.#lastReportHadWaiters = first !== undefined;
+    this.#lastUsageReportHadWaiters = first !== undefined;
     return { spent, waitedMs: first && Math.floor(this.#clock.nowMs() - first.enqueuedAtMs) };
   }
 
@@ -258,7 +258,7 @@ export class RateQueue {
    * if skipping is pointless: all calls in this queue have the deletion's priority, and no other member reports waiting
    * calls.
    */
-  #nextDeleteCallToSkipQueue(nowMs: number): RateQueueWaiter | undefined {
+  #findDeletionThatMayOvertake(nowMs: number): TokenBucketWaiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
     const isFlooded =
       this.#waiters.size > lane.size ||
@@ -267,15 +267,15 @@ export class RateQueue {
   }
 
   /** Returns how many milliseconds the call at the head of the queue must still wait, assuming that nothing else changes. */
-  #msUntilAdmission({ tokenCost, enqueuedAtMs }: RateQueueWaiter): number {
+  #msUntilAdmission({ tokenCost, enqueuedAtMs }: TokenBucketWaiter): number {
     const nowMs = this.#clock.nowMs();
     this.#refillAndDeduct(0);
-    const lackMs = this.#msOfTokensReservedForPeers(nowMs) - this.#tokenBalance / this.#tokensPerMs;
+    const lackMs = this.#delayToStaggerMembersMs(nowMs) - this.#tokenBalance / this.#tokensPerMs;
     if (lackMs >= 0) return Math.max(1, lackMs);
     if (this.#limit.isDryRun) return 0;
     if (nowMs < this.#admissionPausedUntilMs) return this.#admissionPausedUntilMs - nowMs;
     const slackMs =
-      this.msNeededToRefill(tokenCost) > MAX_REFILL_MS_FOR_SMALL_CALL ? 0 : ARRIVAL_ORDER_TOLERANCE_MS;
+      this.msNeededToRefill(tokenCost) > COSTLY_CALL_REFILL_THRESHOLD_MS ? 0 : ARRIVAL_ORDER_TOLERANCE_MS;
     for (const other of this.#longestWaitByMemberId.values())
       if (other.untilMs > nowMs && other.sinceMs + slackMs < enqueuedAtMs) return other.untilMs - nowMs;
     if (tokenCost !== null) return 0;
@@ -296,7 +296,7 @@ export class RateQueue {
    * once, and admit calls in bursts. So each member waits for a different fill level. With three waiting members, the
    * levels are 0, 1/3 and 2/3 of the bucket, in order of member id.
    */
-  #msOfTokensReservedForPeers(nowMs: number): number {
+  #delayToStaggerMembersMs(nowMs: number): number {
     let [waiting, lower] = [1, 0];
     for (const [id, { untilMs }] of this.#longestWaitByMemberId) {
       if (untilMs <= nowMs) continue;
@@ -317,14 +317,14 @@ export class RateQueue {
     for (let [first] = this.#waiters; first !== undefined; [first] = this.#waiters) {
       const isFree = this.#isLimitRemoved || this.#limit.isDryRun;
       const nowMs = this.#clock.nowMs();
-      const deletion = this.#nextDeleteCallToSkipQueue(nowMs);
+      const deletion = this.#findDeletionThatMayOvertake(nowMs);
       const overtakingMs =
-        deletion === undefined ? Infinity : Math.ceil(this.#nextPriorityAdmissionAtMs - nowMs);
+        deletion === undefined ? Infinity : Math.ceil(this.#nextDeletionMayOvertakeAtMs - nowMs);
       const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#msUntilAdmission(first));
       if (delayMs > 0) return this.#scheduleAdmission(delayMs);
       const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
       if (overtakingMs <= 0)
-        this.#nextPriorityAdmissionAtMs =
+        this.#nextDeletionMayOvertakeAtMs =
           nowMs + 2 * (1 + this.#longestWaitByMemberId.size) * this.msNeededToRefill(waiter.tokenCost);
       this.#waiters.delete(waiter);
       this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);

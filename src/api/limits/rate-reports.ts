@@ -15,8 +15,8 @@ const REPORT_RATES_RPC = services.KeyValueStore.ReportRates;
  * The maximum number of unanswered usage reports to one member. Without a limit, reports would pile up for a paused
  * member. On resuming, it would charge them all to its token buckets, and delay calls needlessly.
  */
-const MAX_IN_FLIGHT_REPORTS = 10;
-const REPORT_TIMEOUT_MS = 30_000;
+const MAX_IN_FLIGHT_USAGE_REPORTS = 10;
+const USAGE_REPORT_RPC_TIMEOUT_MS = 30_000;
 
 interface Peer {
   readonly client: RpcClient<"KeyValueStore">;
@@ -57,9 +57,9 @@ export class RateUsageExchange {
         inFlightReportCount: 0,
       };
       this.#peers.set(to, peer);
-      if (peer.inFlightReportCount === MAX_IN_FLIGHT_REPORTS) continue;
+      if (peer.inFlightReportCount === MAX_IN_FLIGHT_USAGE_REPORTS) continue;
       peer.inFlightReportCount += 1;
-      const options = { timeoutMs: REPORT_TIMEOUT_MS, hidesTimeout: true };
+      const options = { timeoutMs: USAGE_REPORT_RPC_TIMEOUT_MS, hidesTimeout: true };
       sendUnaryRequest(
         peer.client.grpc,
         REPORT_RATES_RPC.path,

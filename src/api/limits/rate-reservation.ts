@@ -1,13 +1,13 @@
 /** Acquires a call's tokens from each rate limit that applies to the call, one limit after another. */
 import type { Clock } from "../../base/clock.ts";
 import type { LimitViolationTracker } from "./limit-tally.ts";
-import type { RateQueue, RateQueueWaiter } from "./rate-queue.ts";
+import type { TokenBucketQueue, TokenBucketWaiter } from "./rate-queue.ts";
 
-export interface RateLimitCharge extends Pick<RateQueueWaiter, "tokenCost" | "priority"> {
-  readonly queue: RateQueue;
+export interface RateLimitCharge extends Pick<TokenBucketWaiter, "tokenCost" | "priority"> {
+  readonly queue: TokenBucketQueue;
 }
 
-interface QueuedCharge extends RateQueueWaiter, RateLimitCharge {
+interface QueuedCharge extends TokenBucketWaiter, RateLimitCharge {
   spentTokens: number;
 }
 
@@ -17,25 +17,25 @@ interface ReservationDependencies {
 }
 
 export class RateReservation {
-  readonly #remainingCharges: RateLimitCharge[];
+  readonly #chargesStillToApply: RateLimitCharge[];
   readonly #dependencies: ReservationDependencies;
-  readonly #paidCharges: QueuedCharge[] = [];
+  readonly #appliedCharges: QueuedCharge[] = [];
   /**
    * The queues of dry-run limits that would have delayed the call. The size of the response must still be added to
    * their usage statistics.
    */
-  readonly #queuesOfExceededDryRunLimits: RateQueue[] = [];
+  readonly #queuesOfExceededDryRunLimits: TokenBucketQueue[] = [];
   #queuedCharge: QueuedCharge | null = null;
   #responseBytes = 0;
   #isFinished = false;
 
   constructor(charges: RateLimitCharge[], parts: ReservationDependencies) {
-    this.#remainingCharges = charges;
+    this.#chargesStillToApply = charges;
     this.#dependencies = parts;
   }
 
   /** The queue in which the call is waiting, or null. */
-  get currentWaitQueue(): RateQueue | null {
+  get currentWaitQueue(): TokenBucketQueue | null {
     return this.#queuedCharge?.queue ?? null;
   }
 
@@ -50,9 +50,9 @@ export class RateReservation {
    */
   acquireOrEnqueue(onPassed: () => void): boolean {
     for (
-      let charge = this.#remainingCharges.shift();
+      let charge = this.#chargesStillToApply.shift();
       charge !== undefined;
-      charge = this.#remainingCharges.shift()
+      charge = this.#chargesStillToApply.shift()
     ) {
       const { queue, tokenCost, priority } = charge;
       const queuedCharge: QueuedCharge = {
@@ -63,14 +63,14 @@ export class RateReservation {
         spentTokens: 0,
         onAdmitted: (spent) => {
           queuedCharge.spentTokens = spent;
-          this.#paidCharges.push(queuedCharge);
+          this.#appliedCharges.push(queuedCharge);
           this.#queuedCharge = null;
           if (this.acquireOrEnqueue(onPassed)) onPassed();
         },
       };
       if (!queue.wouldDelay(queuedCharge)) {
         queuedCharge.spentTokens = queue.chargeCall(queuedCharge);
-        this.#paidCharges.push(queuedCharge);
+        this.#appliedCharges.push(queuedCharge);
         continue;
       }
       this.#dependencies.limitViolationTracker.recordViolation(queue.limit, queue.measure);
@@ -100,7 +100,7 @@ export class RateReservation {
   cancelAndRefund(): void {
     this.#queuedCharge?.queue.remove(this.#queuedCharge);
     this.#queuedCharge = null;
-    for (const charge of this.#paidCharges.splice(0)) {
+    for (const charge of this.#appliedCharges.splice(0)) {
       charge.queue.spendTokens(-charge.spentTokens);
       charge.queue.recordResponseSize(charge, 0);
     }
@@ -110,7 +110,7 @@ export class RateReservation {
   chargeResponseBytes(bytes: number): void {
     this.#responseBytes += bytes;
     for (const queue of this.#queuesOfExceededDryRunLimits) queue.recordUsage(bytes);
-    for (const charge of this.#paidCharges) {
+    for (const charge of this.#appliedCharges) {
       if (charge.tokenCost !== null || (this.#responseBytes <= charge.spentTokens && !this.#isFinished))
         continue;
       charge.queue.spendTokens(this.#responseBytes - charge.spentTokens);
@@ -122,7 +122,7 @@ export class RateReservation {
   finish(): void {
     this.#isFinished = true;
     this.chargeResponseBytes(0);
-    for (const charge of this.#paidCharges)
+    for (const charge of this.#appliedCharges)
       if (charge.tokenCost === null) charge.queue.recordResponseSize(charge, this.#responseBytes);
   }
 }

@@ -10,7 +10,7 @@ import {
 import { tokensForRequest, type RequestCost, isWriteRate } from "./request-cost.ts";
 import type { LimitViolationTracker } from "./limit-tally.ts";
 import { RateReservation, type RateLimitCharge } from "./rate-reservation.ts";
-import { RateQueue, type MemberIdAndClock, type RateLimitUsage } from "./rate-queue.ts";
+import { TokenBucketQueue, type MemberIdAndClock, type RateLimitUsage } from "./rate-queue.ts";
 
 /** The minimum interval between usage reports to the other members. A member without rate-limited calls sends none. */
 const MIN_USAGE_BROADCAST_INTERVAL_MS = 50;
@@ -26,8 +26,8 @@ export interface MemberRateLimiterOptions extends MemberIdAndClock {
   readonly broadcastUsage: (uses: readonly RateUsageReport[]) => void;
 }
 
-interface RateQueueWithKeyRange {
-  readonly queue: RateQueue;
+interface TokenBucketQueueWithKeyRange {
+  readonly queue: TokenBucketQueue;
   /** The keys under the limit's prefix, or null for a per-user limit. */
   readonly range: KeyRange | null;
 }
@@ -41,8 +41,8 @@ export class MemberRateLimiter {
   hasNoLimits = true;
   readonly #options: MemberRateLimiterOptions;
   #limits: readonly UsageLimit[] = [];
-  #queuesByLimitId = new Map<ByteString, RateQueueWithKeyRange>();
-  #isReportScheduled = false;
+  #queuesByLimitId = new Map<ByteString, TokenBucketQueueWithKeyRange>();
+  #isUsageReportScheduled = false;
   #lastUsageBroadcastAtMs = -Infinity;
 
   constructor(parts: MemberRateLimiterOptions) {
@@ -61,7 +61,7 @@ export class MemberRateLimiter {
         const name = rateLimitId(limit, rate);
         const queue =
           former.get(name)?.queue ??
-          new RateQueue(limit, rate, this.#options, () => this.#scheduleUsageReport());
+          new TokenBucketQueue(limit, rate, this.#options, () => this.#scheduleUsageReport());
         queue.updateLimit(limit);
         this.#queuesByLimitId.set(name, { queue, range });
       }
@@ -106,12 +106,12 @@ export class MemberRateLimiter {
 
   #scheduleUsageReport(): void {
     const { clock, broadcastUsage } = this.#options;
-    if (this.#isReportScheduled) return;
-    this.#isReportScheduled = true;
+    if (this.#isUsageReportScheduled) return;
+    this.#isUsageReportScheduled = true;
     clock.setTimer(
       Math.max(0, this.#lastUsageBroadcastAtMs + MIN_USAGE_BROADCAST_INTERVAL_MS - clock.nowMs()),
       () => {
-        this.#isReportScheduled = false;
+        this.#isUsageReportScheduled = false;
         const uses = [...this.#queuesByLimitId].flatMap(([name, { queue }]) => {
           const use = queue.takeUsageReport();
           return use === null ? [] : [{ ...use, name }];

@@ -4,11 +4,11 @@ import { onlyKeyOf, singleKeyRange, type KeyRange, intersection } from "../../en
 import type { RateLimitKind } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
-import type { KeyAccess } from "../../net/requests/request-format.ts";
-import type { RateQueuePriority } from "./rate-queue.ts";
+import type { AccessedKeys } from "../../net/requests/request-format.ts";
+import type { TokenBucketQueuePriority } from "./rate-queue.ts";
 
 /** One read or one write. */
-export interface ChargedAccess {
+export interface RateLimitedOperation {
   readonly isWrite: boolean;
   /** The keys accessed, or null if the request names no keys. In that case only per-user limits apply. */
   readonly range: KeyRange | null;
@@ -21,9 +21,9 @@ export interface RequestCost {
    * The reads and writes of each branch that the request may take, such as a transaction's success and failure
    * branches. Only the most expensive branch is charged.
    */
-  readonly accessesByTxnBranch: readonly (readonly ChargedAccess[])[];
+  readonly accessesByTxnBranch: readonly (readonly RateLimitedOperation[])[];
   /** The call's priority while it waits for a rate limit on writes. */
-  readonly priority?: RateQueuePriority;
+  readonly priority?: TokenBucketQueuePriority;
 }
 
 type Store = StateReader["store"];
@@ -76,7 +76,7 @@ function rangesOverlap(a: KeyRange, b: KeyRange): boolean {
  * holds the ranges that the caller may see; null means all.
  */
 export function requestCostOf(
-  { operation, isFiltered }: KeyAccess,
+  { operation, isFiltered }: AccessedKeys,
   store: Store,
   visible: readonly KeyRange[] | null = null,
 ): RequestCost {
@@ -85,7 +85,7 @@ export function requestCostOf(
   if (isFiltered && operation.kind === "range")
     return {
       accessesByTxnBranch: (visible ?? [operation.range]).map((each) => [
-        chargedAccessForRead(intersection(each, operation.range)),
+        toRateLimitedRead(intersection(each, operation.range)),
       ]),
     };
   const isOfRange = operation.kind === "delete" && onlyKeyOf(operation.range) === null;
@@ -102,9 +102,9 @@ function containsOperationKind(operation: KvOperation, kind: KvOperation["kind"]
 }
 
 function accessesByBranch(operation: KvOperation, store: Store): RequestCost["accessesByTxnBranch"] {
-  if (operation.kind !== "transaction") return [listChargedAccesses(operation, store)];
-  const success = operation.success.flatMap((each) => listChargedAccesses(each, store));
-  const failure = operation.failure.flatMap((each) => listChargedAccesses(each, store));
+  if (operation.kind !== "transaction") return [listRateLimitedOperations(operation, store)];
+  const success = operation.success.flatMap((each) => listRateLimitedOperations(each, store));
+  const failure = operation.failure.flatMap((each) => listRateLimitedOperations(each, store));
   // If the success branch writes, do not charge for single-key reads in the failure branch. Kubernetes sends its writes
   // as "put, or else get" transactions, and they must not wait for a read limit behind a flood of range reads.
   if (success.some(({ isWrite }) => isWrite))
@@ -120,9 +120,11 @@ function accessesByBranch(operation: KvOperation, store: Store): RequestCost["ac
 }
 
 /** Returns an operation's reads and writes, including both branches of a nested transaction. */
-function listChargedAccesses(operation: KvOperation, store: Store): ChargedAccess[] {
+function listRateLimitedOperations(operation: KvOperation, store: Store): RateLimitedOperation[] {
   if (operation.kind === "transaction")
-    return [...operation.success, ...operation.failure].flatMap((each) => listChargedAccesses(each, store));
+    return [...operation.success, ...operation.failure].flatMap((each) =>
+      listRateLimitedOperations(each, store),
+    );
   if (operation.kind === "put") {
     const { key, value } = operation;
     const bytes = value === null ? storedKeyValueBytes(key, store) : key.length + value.length;
@@ -132,13 +134,13 @@ function listChargedAccesses(operation: KvOperation, store: Store): ChargedAcces
   if (operation.kind === "delete")
     return [{ isWrite: true, range, keyValueBytesIfKnown: range.start.length }];
   const key = onlyKeyOf(range);
-  if (key === null || operation.revision > 0) return [chargedAccessForRead(range)];
+  if (key === null || operation.revision > 0) return [toRateLimitedRead(range)];
   if (HEALTH_CHECK_KEY_PATTERN.test(key) && storedKeyValueBytes(key, store) === key.length) return [];
   const bytes = operation.keysOnly || operation.countOnly ? key.length : storedKeyValueBytes(key, store);
   return [{ isWrite: false, range, keyValueBytesIfKnown: bytes }];
 }
 
-function chargedAccessForRead(range: KeyRange): ChargedAccess {
+function toRateLimitedRead(range: KeyRange): RateLimitedOperation {
   return { isWrite: false, range, keyValueBytesIfKnown: null };
 }
 

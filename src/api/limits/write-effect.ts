@@ -27,7 +27,7 @@ export interface WriteEffect {
 }
 
 /** Returns every key that a command may put, delete or compare, whichever transaction branches run. */
-export function effectOfAllBranches(command: Command): WriteEffect {
+export function writeEffectOfAllTxnBranches(command: Command): WriteEffect {
   if (command.kind === "operation") return collectWriteEffect([command.operation]);
   const effect = collectWriteEffect([]);
   for (const put of possiblePuts(command)) {
@@ -87,7 +87,7 @@ function collectWriteEffect(
 }
 
 /** Returns the keys and bytes that the puts add under a prefix. A put that shrinks a value counts as zero. */
-export function grossQuotaUsageIncrease(
+export function quotaUsageAddedByPuts(
   store: StoreReader,
   prefix: ByteString,
   puts: WriteEffect["writtenBytesByKey"],

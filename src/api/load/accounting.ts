@@ -50,20 +50,20 @@ interface PerSecondBucket {
 
 export class LoadAccounting {
   readonly #dependencies: LoadAccountingDependencies;
-  readonly #startMs: number;
+  readonly #createdAtEpochMs: number;
   #perSecondBuckets: readonly PerSecondBucket[] = [];
   /** null until a call is counted in the current second. */
-  #currentSecondTables: LoadTables | null = null;
+  #loadTablesForThisSecond: LoadTables | null = null;
   #endOfSecondTimer: Timer | null = null;
-  #callsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
-  #failedCallsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
+  #callsUntilSamplingStarts = CALLS_PER_SECOND_BEFORE_SAMPLING;
+  #failedCallsUntilSamplingStarts = CALLS_PER_SECOND_BEFORE_SAMPLING;
   #callsThisSecond = 0;
-  #callsPerSample = DEFAULT_CALLS_PER_SAMPLE;
+  #sampleOneInEveryNCalls = DEFAULT_CALLS_PER_SAMPLE;
   #callsUntilNextSample = 1;
 
   constructor(parts: LoadAccountingDependencies) {
     this.#dependencies = parts;
-    this.#startMs = parts.timeOfDay();
+    this.#createdAtEpochMs = parts.timeOfDay();
     parts.finishedCallPublisher.addListener((finished) => this.#sampleCall(finished));
   }
 
@@ -74,7 +74,10 @@ export class LoadAccounting {
     const tables = new LoadTables();
     for (const second of this.#perSecondBuckets)
       if (second.epochSecond >= now - seconds && second.epochSecond <= now) tables.addAll(second.tables);
-    const sinceMs = Math.max(1000 * (now - seconds), this.#startMs <= nowMs ? this.#startMs : 0);
+    const sinceMs = Math.max(
+      1000 * (now - seconds),
+      this.#createdAtEpochMs <= nowMs ? this.#createdAtEpochMs : 0,
+    );
     const windowMs = Math.max(1, Math.round(nowMs - sinceMs));
     this.addOpenWatchLoad(tables, windowMs);
     return { windowMs, tables };
@@ -86,7 +89,8 @@ export class LoadAccounting {
    */
   collectNewLoadInto(tables: LoadTables, isLast: boolean): void {
     for (const second of this.#perSecondBuckets) {
-      if (second.isAddedToMinuteTotals || (second.tables === this.#currentSecondTables && !isLast)) continue;
+      if (second.isAddedToMinuteTotals || (second.tables === this.#loadTablesForThisSecond && !isLast))
+        continue;
       tables.addAll(second.tables);
       second.isAddedToMinuteTotals = true;
     }
@@ -96,14 +100,14 @@ export class LoadAccounting {
     this.#endOfSecondTimer?.cancel();
     // Calls can still finish after `stop()`, and would start a new timer if this field were null. Dummy tables prevent
     // that.
-    this.#currentSecondTables = new LoadTables();
+    this.#loadTablesForThisSecond = new LoadTables();
   }
 
   #sampleCall(finished: FinishedCall): void {
     this.#callsThisSecond += 1;
-    if (this.#callsLeftToCountExactly > 0) this.#callsLeftToCountExactly -= 1;
-    else if (finished.hasFailed && this.#failedCallsLeftToCountExactly > 0)
-      this.#failedCallsLeftToCountExactly -= 1;
+    if (this.#callsUntilSamplingStarts > 0) this.#callsUntilSamplingStarts -= 1;
+    else if (finished.hasFailed && this.#failedCallsUntilSamplingStarts > 0)
+      this.#failedCallsUntilSamplingStarts -= 1;
     else if (
       finished.bytesIn + finished.bytesOut < MIN_CALL_BYTES_TO_ALWAYS_COUNT &&
       finished.call.record.timesYieldedToOtherCalls === 0
@@ -111,14 +115,14 @@ export class LoadAccounting {
       this.#callsUntilNextSample -= 1;
       if (this.#callsUntilNextSample > 0) return;
       // Randomise the sampling interval: a fixed one could always miss one of several alternating clients.
-      this.#callsUntilNextSample = this.#dependencies.randomInt(1, 2 * this.#callsPerSample - 1);
-      return this.#recordCall(finished, this.#callsPerSample);
+      this.#callsUntilNextSample = this.#dependencies.randomInt(1, 2 * this.#sampleOneInEveryNCalls - 1);
+      return this.#recordCall(finished, this.#sampleOneInEveryNCalls);
     }
     this.#recordCall(finished, 1);
   }
 
   #recordCall(finished: FinishedCall, times: number): void {
-    const tables = this.#currentSecondTables ?? this.#openTablesForCurrentSecond();
+    const tables = this.#loadTablesForThisSecond ?? this.#startCountingLoadForThisSecond();
     const { methodPath } = finished;
     const rpc = METHODS.get(methodPath);
     if (rpc?.uncounted) return;
@@ -130,10 +134,10 @@ export class LoadAccounting {
     };
     tables.addLoadOfClient(finished.client(), example, load, times);
     for (const [prefix, share] of splitLoadByKeyPrefix(load, uses)) tables.prefixes.add(prefix, share, times);
-    if (this.#callsLeftToCountExactly === 0) tables.total.isEstimate = true;
+    if (this.#callsUntilSamplingStarts === 0) tables.total.isEstimate = true;
   }
 
-  #openTablesForCurrentSecond(): LoadTables {
+  #startCountingLoadForThisSecond(): LoadTables {
     const nowMs = this.#dependencies.timeOfDay();
     const number = Math.floor(nowMs / 1000);
     const past = this.#perSecondBuckets.filter(
@@ -150,25 +154,25 @@ export class LoadAccounting {
       );
     const tables = second?.tables ?? new LoadTables();
     this.#perSecondBuckets = [...past, { epochSecond: number, tables, isAddedToMinuteTotals: false }];
-    this.#currentSecondTables = tables;
+    this.#loadTablesForThisSecond = tables;
     this.#endOfSecondTimer = this.#dependencies.clock.setTimer(1000 - (nowMs % 1000), () =>
-      this.#endSecond(),
+      this.#finishCountingLoadForThisSecond(),
     );
     return tables;
   }
 
-  #endSecond(): void {
+  #finishCountingLoadForThisSecond(): void {
     const isBusy = this.#callsThisSecond > CALLS_PER_SECOND_BEFORE_SAMPLING;
-    this.#callsPerSample = isBusy
+    this.#sampleOneInEveryNCalls = isBusy
       ? Math.ceil(this.#callsThisSecond / TARGET_SAMPLES_PER_SECOND)
       : DEFAULT_CALLS_PER_SAMPLE;
-    this.#callsLeftToCountExactly = isBusy ? 0 : CALLS_PER_SECOND_BEFORE_SAMPLING;
-    this.#failedCallsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
+    this.#callsUntilSamplingStarts = isBusy ? 0 : CALLS_PER_SECOND_BEFORE_SAMPLING;
+    this.#failedCallsUntilSamplingStarts = CALLS_PER_SECOND_BEFORE_SAMPLING;
     this.#callsThisSecond = 0;
-    this.#currentSecondTables = null;
+    this.#loadTablesForThisSecond = null;
     // After a busy second, calls are sampled until `#endOfSecondTimer` finds that a second was not busy. Opening the
     // tables starts that timer. Open them now, so that exact counting resumes even if no call arrives.
-    if (isBusy) this.#openTablesForCurrentSecond();
+    if (isBusy) this.#startCountingLoadForThisSecond();
   }
 
   addOpenWatchLoad(tables: LoadTables, windowMs: number): void {

@@ -8,7 +8,7 @@ import { METHODS } from "../../net/methods.ts";
 import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall } from "./finished-calls.ts";
 import { commonKeyPrefixLength } from "./prefix-table.ts";
-import { MAX_SUMMARIZED_OPERATIONS, type KeyOperationSummary } from "./key-uses.ts";
+import { MAX_OPS_LISTED_PER_REQUEST, type KeyOperationSummary } from "./key-uses.ts";
 
 /** The weights for estimating a call's cost. One unit is roughly a microsecond of one member's time. */
 export const COST_WEIGHTS = {
@@ -41,8 +41,8 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSu
   // Cancellation is the normal end of a stream, so it does not count as an error.
   if (hasFailed && !(isLongLived && status === STATUS.cancelled)) load.errors = 1;
   if (!hasFailed) for (const use of uses) if (use.kind === "write") load.writes += 1;
-  if (uses.length === MAX_SUMMARIZED_OPERATIONS) {
-    load.writes *= load.bytesIn / (totalRequestBytes(uses) + 2 * MAX_SUMMARIZED_OPERATIONS);
+  if (uses.length === MAX_OPS_LISTED_PER_REQUEST) {
+    load.writes *= load.bytesIn / (totalRequestBytes(uses) + 2 * MAX_OPS_LISTED_PER_REQUEST);
     load.isEstimate = true;
   }
   load.cost =

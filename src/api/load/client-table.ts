@@ -17,7 +17,7 @@ export interface SampleCall {
   readonly key: ByteString;
 }
 
-export interface ClientRow extends CallingClient {
+export interface ClientLoadRow extends CallingClient {
   readonly load: LoadCounters;
   method: string;
   key: ByteString;
@@ -26,14 +26,14 @@ export interface ClientRow extends CallingClient {
    * subtracts its cost. A call that uses up the margin replaces `method` with its own. This is the Boyer-Moore majority
    * vote, which finds a method that causes more than half of the client's cost.
    */
-  dominantMethodCostMargin: number;
+  costLeadOverOtherMethods: number;
 }
 
 export class ClientLoadTable {
   hasDroppedRows = false;
-  #rows = new Map<string, ClientRow>();
+  #rows = new Map<string, ClientLoadRow>();
   /** Caches the most recently used row. Consecutive calls often come from one client, and then need no map lookup. */
-  #lastUsedRow: ClientRow | null = null;
+  #lastUsedRow: ClientLoadRow | null = null;
 
   add(client: CallingClient, example: SampleCall, load: LoadFigures, times = 1): void {
     const row =
@@ -42,19 +42,19 @@ export class ClientLoadTable {
         : this.#getOrCreateRow(client);
     this.#lastUsedRow = row;
     row.load.add(load, times);
-    row.dominantMethodCostMargin += (row.method === example.method ? times : -times) * load.cost;
-    if (row.dominantMethodCostMargin > 0) return;
-    row.dominantMethodCostMargin = -row.dominantMethodCostMargin;
+    row.costLeadOverOtherMethods += (row.method === example.method ? times : -times) * load.cost;
+    if (row.costLeadOverOtherMethods > 0) return;
+    row.costLeadOverOtherMethods = -row.costLeadOverOtherMethods;
     row.method = example.method;
-    row.key = truncateName(example.key);
+    row.key = truncateUserNameOrKey(example.key);
   }
 
-  #getOrCreateRow(client: CallingClient): ClientRow {
+  #getOrCreateRow(client: CallingClient): ClientLoadRow {
     const known = this.#rows.get(clientRowKey(client));
     if (known !== undefined) return known;
     if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
     const { address, port } = client;
-    const user = copyString(truncateName(client.user));
+    const user = copyString(truncateUserNameOrKey(client.user));
     const row = {
       address,
       port,
@@ -62,7 +62,7 @@ export class ClientLoadTable {
       load: new LoadCounters(),
       method: "",
       key: "",
-      dominantMethodCostMargin: 0,
+      costLeadOverOtherMethods: 0,
     };
     this.#rows.set(clientRowKey(row), row);
     return row;
@@ -73,7 +73,7 @@ export class ClientLoadTable {
     this.hasDroppedRows ||= other.hasDroppedRows;
   }
 
-  rows(): readonly ClientRow[] {
+  rows(): readonly ClientLoadRow[] {
     return [...this.#rows.values()];
   }
 
@@ -93,7 +93,7 @@ function clientRowKey({ address, port, user }: CallingClient): string {
   return `${address} ${port} ${user.slice(0, MAX_USER_NAME_OR_KEY_BYTES)}`;
 }
 
-function truncateName(text: ByteString): ByteString {
+function truncateUserNameOrKey(text: ByteString): ByteString {
   return text.length <= MAX_USER_NAME_OR_KEY_BYTES
     ? text
     : copyString(text.slice(0, MAX_USER_NAME_OR_KEY_BYTES));

@@ -1,7 +1,7 @@
 /** Publishes finished client calls to their listeners: load accounting and the call log. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthGuard } from "../../auth/guard.ts";
-import { cachedIdentityOf, type IdentifiableCall } from "../../auth/identity.ts";
+import { cachedIdentityOf, type CallWithCallerInfo } from "../../auth/identity.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
@@ -76,14 +76,14 @@ export class FinishedCallPublisher {
   /** Reports a finished client call. Calls between members are not reported. */
   reportCallEnded(path: string, call: ServerCall, status: number, elapsedMs: number): void {
     if (this.#listeners.length === 0) return;
-    const finished = this.#fillReusableCall(
+    const finished = this.#overwriteReusableCallRecord(
       "call",
       call,
       call.record.receivedBytes,
       call.record.sentBytes,
       null,
     );
-    finished.cachedPath = path;
+    finished.cachedMethodPath = path;
     finished.status = status;
     finished.elapsedMs = elapsedMs;
     for (const listener of this.#listeners) listener(finished);
@@ -98,11 +98,11 @@ export class FinishedCallPublisher {
     range: KeyRange | null,
   ): void {
     if (this.#listeners.length === 0) return;
-    const finished = this.#fillReusableCall(kind, call, bytesIn, bytesOut, range);
+    const finished = this.#overwriteReusableCallRecord(kind, call, bytesIn, bytesOut, range);
     for (const listener of this.#listeners) listener(finished);
   }
 
-  clientOf(call: IdentifiableCall): CallingClient {
+  clientOf(call: CallWithCallerInfo): CallingClient {
     const { authenticator } = this.#authGuard;
     const checked = cachedIdentityOf(call);
     const identity = checked.kind === "anonymous" ? authenticator.identityIgnoringToken(call) : checked;
@@ -113,7 +113,7 @@ export class FinishedCallPublisher {
     };
   }
 
-  #fillReusableCall(
+  #overwriteReusableCallRecord(
     kind: FinishedCall["kind"],
     call: ServerCall,
     bytesIn: number,
@@ -123,7 +123,7 @@ export class FinishedCallPublisher {
     const finished = (this.#reusableCallRecord ??= new ReusableFinishedCall(this, call));
     finished.kind = kind;
     finished.call = call;
-    finished.cachedPath = null;
+    finished.cachedMethodPath = null;
     finished.status = STATUS.ok;
     finished.elapsedMs = 0;
     finished.bytesIn = bytesIn;
@@ -136,7 +136,7 @@ export class FinishedCallPublisher {
 class ReusableFinishedCall implements FinishedCall {
   kind: FinishedCall["kind"] = "call";
   call: ServerCall;
-  cachedPath: string | null = null;
+  cachedMethodPath: string | null = null;
   status = 0;
   elapsedMs = 0;
   bytesIn = 0;
@@ -150,7 +150,7 @@ class ReusableFinishedCall implements FinishedCall {
   }
 
   get methodPath(): string {
-    return this.cachedPath ?? this.call.header(":path") ?? "";
+    return this.cachedMethodPath ?? this.call.header(":path") ?? "";
   }
 
   get hasFailed(): boolean {

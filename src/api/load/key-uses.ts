@@ -25,10 +25,10 @@ export interface KeyOperationSummary {
 const MAX_SUMMARY_KEY_BYTES = 256;
 
 /** The most operations listed for one request. The rest are ignored. */
-export const MAX_SUMMARIZED_OPERATIONS = 256;
+export const MAX_OPS_LISTED_PER_REQUEST = 256;
 
 /** The approximate protobuf overhead of a key and its value: their tags and lengths. */
-const PROTOBUF_OVERHEAD_BYTES = 4;
+const PROTOBUF_OVERHEAD_BYTES_PER_KEY = 4;
 
 /** Decode without a size limit, so that the keys of a request rejected for its size can still be reported. */
 const NO_SIZE_LIMIT: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
@@ -63,13 +63,13 @@ export function summarizeRequestOperations(
 }
 
 function appendOperationSummaries(uses: KeyOperationSummary[], operation: KvOperation): void {
-  if (uses.length >= MAX_SUMMARIZED_OPERATIONS) return;
+  if (uses.length >= MAX_OPS_LISTED_PER_REQUEST) return;
   if (operation.kind === "put")
     uses.push(summarizeKeyOperation("write", singleKeyRange(operation.key), operation.value?.length));
   else if (operation.kind !== "transaction")
     uses.push(summarizeKeyOperation(operation.kind === "range" ? "read" : "write", operation.range));
   else {
-    for (const { range } of operation.compare.slice(0, MAX_SUMMARIZED_OPERATIONS - uses.length))
+    for (const { range } of operation.compare.slice(0, MAX_OPS_LISTED_PER_REQUEST - uses.length))
       uses.push(summarizeKeyOperation("compare", range));
     for (const each of [...operation.success, ...operation.failure]) appendOperationSummaries(uses, each);
   }
@@ -82,7 +82,7 @@ export function summarizeKeyOperation(
 ): KeyOperationSummary {
   const { start, end } = range;
   const rangeEnd = onlyKeyOf(range) === null ? (end ?? "\0") : "";
-  const bytes = start.length + rangeEnd.length + valueBytes + PROTOBUF_OVERHEAD_BYTES;
+  const bytes = start.length + rangeEnd.length + valueBytes + PROTOBUF_OVERHEAD_BYTES_PER_KEY;
   return { kind, key: truncateKey(start), rangeEnd: truncateKey(rangeEnd), bytesInRequest: bytes };
 }
 

@@ -22,27 +22,31 @@ import {
 import type { TimeSeriesRecorder } from "../series/series-recorder.ts";
 import { memberName } from "../../health/naming.ts";
 
-const DEFAULT_WINDOW_SECONDS = 5;
+const DEFAULT_LOAD_WINDOW_SECONDS = 5;
 const DEFAULT_TOP_ROWS = 20;
 
-type MemberNameList = readonly { readonly id: MemberId; readonly name: string }[];
+type MemberIdsAndNames = readonly { readonly id: MemberId; readonly name: string }[];
 
 /** The load data of the member that serves the call. */
-export interface LocalLoadSource {
+export interface LocalLoadStatsSource {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   /** The member's load accounting, or null if it is disabled. */
   readonly loadAccounting: Pick<LoadAccounting, "recentLoad"> | null;
   readonly timeSeriesRecorder: Pick<TimeSeriesRecorder, "read" | "perMinuteStatsStore">;
   /** Returns the ids and names of all members. */
-  readonly memberNames: () => MemberNameList;
+  readonly memberNames: () => MemberIdsAndNames;
 }
 
 /** Returns the handlers of the Load service. `own` is this member's load data, or null at a frontend. */
-export function loadService(current: CurrentCluster, own: LocalLoadSource | null): Handlers<"Load"> {
+export function createLoadServiceHandlers(
+  current: CurrentCluster,
+  own: LocalLoadStatsSource | null,
+): Handlers<"Load"> {
   return {
     Top: async (args, call) => {
       const seconds =
-        requireInRange(args.seconds, TOP_COMMAND_MAX_SAMPLING_SECONDS, "seconds") || DEFAULT_WINDOW_SECONDS;
+        requireInRange(args.seconds, TOP_COMMAND_MAX_SAMPLING_SECONDS, "seconds") ||
+        DEFAULT_LOAD_WINDOW_SECONDS;
       const limit = requireInRange(args.limit, TOP_COMMAND_MAX_ROWS, "limit") || DEFAULT_TOP_ROWS;
       const atMs = args.atMs === undefined ? undefined : intervalStartMs(args.atMs, MINUTE_MS);
       const request = {
@@ -53,11 +57,11 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
         releaseTooOldErrorSuffix: "to count load",
         localMember: own && {
           identity: own.identity,
-          read: (): TopReply => localReplyToTopRpc(own, seconds, atMs),
+          read: (): TopReply => buildLocalLoadReply(own, seconds, atMs),
         },
       } as const;
       return askMembers(request, (all) => {
-        const answers = all.map((answer) => toErrorUnlessForRequestedTime(atMs, answer));
+        const answers = all.map((answer) => toErrorIfReplyIsForWrongTime(atMs, answer));
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
           const reasons = answers.map(
             ({ id, error }) => `${memberName(own?.memberNames() ?? [], id)}: ${error}`,
@@ -65,7 +69,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
           throw new RaftKvError("failedPrecondition", `no member has told its load: ${reasons.join("; ")}`);
         }
         return {
-          ...mergeRepliesToTopRpc(answers, limit, own?.memberNames() ?? []),
+          ...mergeLoadRepliesOfMembers(answers, limit, own?.memberNames() ?? []),
           ...(atMs !== undefined && { atMs }),
         };
       });
@@ -94,7 +98,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
  * Replaces a member's reply with an error unless the reply describes the load at `atMs`. A member of release 0.3
  * ignores `atMs` and returns its current load.
  */
-function toErrorUnlessForRequestedTime(
+function toErrorIfReplyIsForWrongTime(
   atMs: number | undefined,
   answer: MemberAnswer<TopReply>,
 ): MemberAnswer<TopReply> {
@@ -102,10 +106,10 @@ function toErrorUnlessForRequestedTime(
   return { ...answer, reply: null, error: "its release is too old to record its load: upgrade it" };
 }
 
-function mergeRepliesToTopRpc(
+function mergeLoadRepliesOfMembers(
   answers: readonly MemberAnswer<TopReply>[],
   limit: number,
-  known: MemberNameList,
+  known: MemberIdsAndNames,
 ): TopReply {
   const replies = answers.flatMap(({ reply }) => reply ?? []);
   const tables = new LoadTables();
@@ -124,7 +128,7 @@ function mergeRepliesToTopRpc(
   };
 }
 
-function localReplyToTopRpc(own: LocalLoadSource, seconds: number, atMs: number | undefined): TopReply {
+function buildLocalLoadReply(own: LocalLoadStatsSource, seconds: number, atMs: number | undefined): TopReply {
   const load =
     atMs === undefined
       ? own.loadAccounting?.recentLoad(seconds)
@@ -133,7 +137,7 @@ function localReplyToTopRpc(own: LocalLoadSource, seconds: number, atMs: number 
     const why =
       own.loadAccounting === null
         ? "its accounting is turned off"
-        : own.timeSeriesRecorder.perMinuteStatsStore.fileWarning;
+        : own.timeSeriesRecorder.perMinuteStatsStore.warningAboutFileError;
     throw new RaftKvError("failedPrecondition", why || "it has no record of that minute");
   }
   const members = own.memberNames().map(({ id, name }) => ({ id, name, error: "", load: null }));
@@ -146,7 +150,7 @@ function localReplyToTopRpc(own: LocalLoadSource, seconds: number, atMs: number 
 }
 
 function localReplyToSeriesRpc(
-  { timeSeriesRecorder, identity: { serverId: id }, memberNames }: LocalLoadSource,
+  { timeSeriesRecorder, identity: { serverId: id }, memberNames }: LocalLoadStatsSource,
   rangeMs: number,
 ): SeriesReply {
   const { nowMs, points } = timeSeriesRecorder.read(rangeMs);
@@ -155,7 +159,7 @@ function localReplyToSeriesRpc(
     name: findMemberName(id, memberNames()),
     error: "",
     points,
-    warning: timeSeriesRecorder.perMinuteStatsStore.fileWarning,
+    warning: timeSeriesRecorder.perMinuteStatsStore.warningAboutFileError,
   };
   return { stepMs: chartResolutionMs(rangeMs), nowMs, members: [member] };
 }
@@ -163,7 +167,7 @@ function localReplyToSeriesRpc(
 function mergeSeriesReplies(
   answers: readonly MemberAnswer<SeriesReply>[],
   rangeMs: number,
-  names: MemberNameList,
+  names: MemberIdsAndNames,
 ): SeriesReply {
   const times = answers.flatMap(({ reply }) => reply?.nowMs ?? []).toSorted((a, b) => a - b);
   const members = answers.map(
@@ -173,7 +177,7 @@ function mergeSeriesReplies(
   return { stepMs: chartResolutionMs(rangeMs), nowMs: times[times.length >> 1] ?? 0, members };
 }
 
-function findMemberName(id: MemberId, names: MemberNameList): string {
+function findMemberName(id: MemberId, names: MemberIdsAndNames): string {
   return names.find((each) => each.id === id && each.name !== "")?.name ?? "";
 }
 

@@ -71,12 +71,12 @@ export class LoadTables {
     const rows = this.prefixes
       .rows()
       .map(({ prefix, load }) => ({ prefix, load, isRest: false, isNested: false }));
-    return this.#toWireTables(rows, MAX_ROWS_PER_TABLE_IN_REPLY + 1);
+    return this.#toWireFormat(rows, MAX_ROWS_PER_TABLE_IN_REPLY + 1);
   }
 
   /** Returns the top `limit` rows of each table for display, with keys grouped into meaningful prefixes. */
   topRowsForDisplay(limit: number): WireLoadTables {
-    const tables = this.#toWireTables(groupPrefixesForDisplay(this.prefixes.rows()), limit);
+    const tables = this.#toWireFormat(groupPrefixesForDisplay(this.prefixes.rows()), limit);
     // Put the row for "all other keys" last, because it does not identify a source of load.
     return {
       ...tables,
@@ -84,7 +84,7 @@ export class LoadTables {
     };
   }
 
-  #toWireTables(prefixes: ReturnType<typeof groupPrefixesForDisplay>, limit: number): WireLoadTables {
+  #toWireFormat(prefixes: ReturnType<typeof groupPrefixesForDisplay>, limit: number): WireLoadTables {
     const { isEstimate } = this.total;
     const clientsOf = (table: ClientLoadTable): readonly ClientLoad[] =>
       costliestRows(table.rows(), limit).map(({ address, port, user, method, key, load }) => ({

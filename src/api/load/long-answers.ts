@@ -8,7 +8,7 @@ import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-ca
 const sendCompletionListeners = new WeakMap<ServerCall, (() => void) | null>();
 
 /** Wraps `message` so that its completion is tracked. The call must send the returned message. */
-export function trackSending(call: ServerCall, message: ChunkedMessage): ChunkedMessage {
+export function trackSendCompletion(call: ServerCall, message: ChunkedMessage): ChunkedMessage {
   sendCompletionListeners.set(call, null);
   const release = (): void => {
     const listener = sendCompletionListeners.get(call);

@@ -8,7 +8,7 @@ import { LoadCounters, totalLoadOf } from "./load-counters.ts";
 
 const MAX_ROWS = 1024;
 const ROWS_AFTER_SHRINK = 256;
-const MAX_PREFIX_BYTES = 128;
+const TRUNCATE_PREFIX_AT_BYTES = 128;
 
 export interface PrefixRow {
   readonly prefix: ByteString;
@@ -21,7 +21,7 @@ export class PrefixLoadTable {
   #rows = new Map<ByteString, PrefixRow>();
 
   add(key: ByteString, load: LoadFigures, times = 1): void {
-    const cut = key.length > MAX_PREFIX_BYTES ? key.slice(0, MAX_PREFIX_BYTES) : key;
+    const cut = key.length > TRUNCATE_PREFIX_AT_BYTES ? key.slice(0, TRUNCATE_PREFIX_AT_BYTES) : key;
     let row = this.#rows.get(cut);
     if (row === undefined) {
       if (this.#rows.size >= MAX_ROWS) this.shrink(ROWS_AFTER_SHRINK);

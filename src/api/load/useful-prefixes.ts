@@ -19,8 +19,8 @@ interface PrefixGroup extends PrefixRow {
 }
 
 /** With more sibling prefixes than this, only those with at least 1% of the total load get a row. */
-const MAX_SIBLING_PREFIXES_TO_SHOW_ALL = 40;
-const MIN_SIBLING_LOAD_FRACTION = 0.01;
+const MAX_SIBLINGS_BEFORE_HIDING_SOME = 40;
+const MIN_SHARE_OF_TOTAL_LOAD_TO_SHOW = 0.01;
 /** A nested prefix is shown only if it has at least this share of its parent's load, and MIN_SHARE_OF_TOTAL_TO_SHOW_ROW of all load. */
 const MIN_SHARE_OF_PARENT_TO_SHOW_ROW = 0.25;
 const MIN_SHARE_OF_TOTAL_TO_SHOW_ROW = 0.05;
@@ -54,8 +54,8 @@ export function groupPrefixesForDisplay(rows: readonly PrefixRow[]): readonly Di
     const candidates = depth === 0 ? children : children.filter((child) => depth === 1 && isKind(child));
     const own = candidates.filter(
       ({ load }) =>
-        candidates.length <= MAX_SIBLING_PREFIXES_TO_SHOW_ALL ||
-        load.cost >= MIN_SIBLING_LOAD_FRACTION * root.load.cost,
+        candidates.length <= MAX_SIBLINGS_BEFORE_HIDING_SOME ||
+        load.cost >= MIN_SHARE_OF_TOTAL_LOAD_TO_SHOW * root.load.cost,
     );
     const taken = new Set(own.flatMap((child) => child.rows));
     const rest = group.rows.filter((row) => !taken.has(row));
@@ -89,7 +89,7 @@ function childPrefixGroups({ prefix, rows }: PrefixGroup): readonly PrefixGroup[
   });
   return [
     ...Array.from(directories, ([name, within]) => createPrefixGroup(name, within)),
-    ...groupByLeadingWord(
+    ...groupByFirstWordOfKey(
       longer.filter((row) => !hasSlash(row)),
       prefix.length,
       prefix.length,
@@ -101,7 +101,7 @@ function childPrefixGroups({ prefix, rows }: PrefixGroup): readonly PrefixGroup[
  * Groups keys without slashes by a leading word, such as "user:" in "user:17". The word begins at offset `start`.
  * `equal` is the length of a prefix that all the keys are known to share.
  */
-function groupByLeadingWord(
+function groupByFirstWordOfKey(
   rows: readonly PrefixRow[],
   start: number,
   equal: number,
@@ -117,13 +117,13 @@ function groupByLeadingWord(
       !TRAILING_SEPARATOR_PATTERN.test(word) &&
       !/^\D\D\d/.test(added)
     )
-      return equal - start < 2 ? groupByLeadingWord(same, start, equal + 1) : [];
+      return equal - start < 2 ? groupByFirstWordOfKey(same, start, equal + 1) : [];
     const prefix = stem.slice(0, start + word.length);
     const [within, others] = [true, false].map((is) =>
       same.filter((row) => row.prefix.startsWith(prefix) === is),
     );
     return [createPrefixGroup(prefix, within ?? [])].concat(
-      groupByLeadingWord(others ?? [], start, equal + 1),
+      groupByFirstWordOfKey(others ?? [], start, equal + 1),
     );
   });
 }

@@ -87,7 +87,7 @@ function isWrite({ frontend, name }: MethodDeclaration): boolean {
  * polls are not counted. Neither are streams and blocking calls: they stay open for long, so even a routine restart
  * would show up as failed calls.
  */
-function classifyMethod(path: string): (typeof CALL_KINDS)[number] | null {
+function classifyAsReadWriteOrOther(path: string): (typeof CALL_KINDS)[number] | null {
   const method = METHODS.get(path);
   if (method === undefined || isPeerOnlyMethod(path) || isExcludedFromClientCallCounts(method)) return null;
   if (method.stream !== undefined || method.untimed === true) return null;
@@ -221,7 +221,9 @@ export class CallMetrics {
 
   #sumByKind(countOf: (calls: MethodCounters) => number): readonly Sample<number>[] {
     return CALL_KINDS.map((kind) => {
-      const ofKind = this.#countersByPath.entries().filter(([path]) => classifyMethod(path) === kind);
+      const ofKind = this.#countersByPath
+        .entries()
+        .filter(([path]) => classifyAsReadWriteOrOther(path) === kind);
       return [{ kind }, ofKind.reduce((sum, [, calls]) => sum + countOf(calls), 0)];
     });
   }

@@ -15,7 +15,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../engine/raft/status.ts";
 import type { TrafficCounters } from "../../net/grpc/http2/stream.ts";
 import type { RoundTrip } from "../../net/wire/wire.ts";
-import { hexMemberIdOf, type ClusterIdSettings } from "../../engine/storage/member-ids.ts";
+import { hexMemberIdOf, type EtcdIdSettings } from "../../engine/storage/member-ids.ts";
 
 /** The calls that only a leader makes. */
 const METHODS_SENT_BY_LEADER: ReadonlySet<string> = new Set([
@@ -29,20 +29,20 @@ const METHODS_SENT_BY_LEADER: ReadonlySet<string> = new Set([
 class SnapshotTransferStats {
   readonly durations = new Histogram();
   failureCount = 0;
-  #stopDurationTimer: (() => void) | null = null;
+  #stopTimingCurrentTransfer: (() => void) | null = null;
 
   get isRunning(): boolean {
-    return this.#stopDurationTimer !== null;
+    return this.#stopTimingCurrentTransfer !== null;
   }
 
   begin(): void {
-    this.#stopDurationTimer ??= this.durations.startTimer();
+    this.#stopTimingCurrentTransfer ??= this.durations.startTimer();
   }
 
   end(hasSucceeded: boolean): void {
-    if (hasSucceeded) this.#stopDurationTimer?.();
+    if (hasSucceeded) this.#stopTimingCurrentTransfer?.();
     else if (this.isRunning) this.failureCount += 1;
-    this.#stopDurationTimer = null;
+    this.#stopTimingCurrentTransfer = null;
   }
 }
 
@@ -56,7 +56,7 @@ class PeerStats {
   readonly roundTripDurations = new Histogram();
   readonly sentSnapshotStats = new SnapshotTransferStats();
   readonly receivedSnapshotStats = new SnapshotTransferStats();
-  unansweredRequests = 0;
+  failedRequestCount = 0;
   disconnections = 0;
   /** The number of consecutive slow round trips. */
   consecutiveSlowRoundTrips = 0;
@@ -129,7 +129,7 @@ export class PeerMetrics {
         const startMs = this.#nowMs();
         transport.send(to, request, (reply) => {
           if (reply === null) {
-            peer.unansweredRequests += 1;
+            peer.failedRequestCount += 1;
             if (peer.answeredLastRequest) peer.disconnections += 1;
             peer.sentSnapshotStats.end(false);
           } else if (isHeartbeat(request)) this.#recordRoundTrip(to, peer, this.#nowMs() - startMs);
@@ -159,7 +159,7 @@ export class PeerMetrics {
     });
   }
 
-  collect({ id, leaderId, configuration }: RaftStatus, cluster: ClusterIdSettings): readonly Metric[] {
+  collect({ id, leaderId, configuration }: RaftStatus, cluster: EtcdIdSettings): readonly Metric[] {
     const pair = (other: MemberId) => ({
       Local: hexMemberIdOf(cluster, id),
       Remote: hexMemberIdOf(cluster, other),
@@ -221,7 +221,7 @@ export class PeerMetrics {
       counter(
         "etcd_network_peer_sent_failures_total",
         "Requests to other servers that were not answered.",
-        by("To", (peer) => peer.unansweredRequests),
+        by("To", (peer) => peer.failedRequestCount),
       ),
       ...snapshotTransferMetrics(
         "etcd_network_snapshot_send",

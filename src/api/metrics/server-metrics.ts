@@ -12,7 +12,7 @@ import { ETCD_VERSION } from "../etcd/header.ts";
 import { CallMetrics } from "./call-metrics.ts";
 import { PeerMetrics } from "./peer-metrics.ts";
 import { EngineMetrics } from "./work-metrics.ts";
-import { hexMemberIdOf, type ClusterIdSettings } from "../../engine/storage/member-ids.ts";
+import { hexMemberIdOf, type EtcdIdSettings } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import { archiveWarnings } from "../../health/archives.ts";
 import { standbyLagMs, standbyProblems } from "../../health/standby.ts";
@@ -63,7 +63,7 @@ export class ServerMetrics {
     machine: StateReader,
     capacity: StoreCapacity,
     services: MetricSources,
-    cluster: ClusterIdSettings,
+    cluster: EtcdIdSettings,
   ): readonly Metric[] {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
     const { usage, compactedRevision } = machine.store;
@@ -285,12 +285,12 @@ function metricsOfStoreActivity(
     counter(
       "etcd_debugging_lease_renewed_total",
       "Renewals that this server saw as the leader.",
-      leaseExpiryManager.counts.renewed,
+      leaseExpiryManager.renewalAndExpiryCounts.renewed,
     ),
     counter(
       "etcd_debugging_server_lease_expired_total",
       "Leases that this server ended as the leader.",
-      leaseExpiryManager.counts.expired,
+      leaseExpiryManager.renewalAndExpiryCounts.expired,
     ),
     gauge("etcd_debugging_auth_revision", "The revision of users and roles.", auth.revision),
   ];

@@ -4,7 +4,7 @@ import type { Logger } from "../../base/observability/logger.ts";
 import { gauge, type Metric } from "../../base/observability/metrics.ts";
 import { SlowLog } from "../../base/observability/slow-log.ts";
 import type { Clock } from "../../base/clock.ts";
-import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
+import type { FileIoMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile } from "../../engine/storage/server-files.ts";
 
 /** As in etcd, even a single fsync that takes longer than this is logged. */
@@ -58,7 +58,7 @@ export class FsyncMonitor {
   }
 
   /** Wraps the meter of the file at `path`, so that this monitor also sees the file's fsync durations. */
-  wrapMeter(path: string, meter: FileMeter): FileMeter {
+  addFsyncMonitoringToMeter(path: string, meter: FileIoMeter): FileIoMeter {
     const file = basename(path);
     const isLog = isLogFile(file);
     return {

@@ -12,7 +12,7 @@ import {
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { NodeMetricsRecorder } from "../../engine/node/node-parts.ts";
-import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
+import type { FileIoMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile, isSegmentFile } from "../../engine/storage/server-files.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 
@@ -26,7 +26,7 @@ const LEASE_TTL_BUCKETS = Array.from({ length: 24 }, (_, exponent) => 2 ** expon
 /** Buckets from 1 ms to 9 minutes, for the histograms that etcd reports in milliseconds. */
 const MILLISECOND_BUCKETS = LEASE_TTL_BUCKETS.slice(0, 20);
 
-class FileWriteStats implements FileMeter {
+class FileWriteStats implements FileIoMeter {
   readonly appendDurations = new Histogram();
   readonly syncDurations = new Histogram();
   bytes = 0;
@@ -64,7 +64,7 @@ export class EngineMetrics implements NodeMetricsRecorder {
   #slowReadIndexCount = 0;
   #failedReadIndexCount = 0;
 
-  meterForFile(path: string): FileMeter {
+  meterForFile(path: string): FileIoMeter {
     const name = basename(path);
     if (isLogFile(name)) return this.#raftLogWriteStats;
     if (name.endsWith(".part")) return this.#receivedSnapshotWriteStats;

@@ -6,7 +6,7 @@ import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { WARN_SECONDS_BEFORE_CERT_EXPIRY } from "../../net/certificate-warning.ts";
 import { commonNameOf } from "../../net/grpc/tls/tls-admission.ts";
-import { clientsExpiringWithin } from "../../net/grpc/tls/tls-clients.ts";
+import { clientsWithCertExpiringWithin } from "../../net/grpc/tls/tls-clients.ts";
 import type { ExpiringClient, ExpiringClientsReply } from "../../net/wire/wire.ts";
 import { askMembers } from "../ask-members.ts";
 import type { Handlers } from "../rpc-server.ts";
@@ -35,7 +35,7 @@ export function createExpiringClientCertsHandler(
         // A frontend relies on the members to check the caller's permissions. It therefore adds its own clients to the
         // list only if a member has accepted the call.
         if (own === null && replies.length > 0) replies.push(localClientsWithExpiringCerts());
-        const earliest = toCappedReplyWithoutDuplicates(
+        const earliest = buildExpiringClientsReply(
           replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),
         );
         return {
@@ -48,12 +48,12 @@ export function createExpiringClientCertsHandler(
 }
 
 function localClientsWithExpiringCerts(): ExpiringClientsReply {
-  const clients = clientsExpiringWithin(1000 * WARN_SECONDS_BEFORE_CERT_EXPIRY);
+  const clients = clientsWithCertExpiringWithin(1000 * WARN_SECONDS_BEFORE_CERT_EXPIRY);
   // Deduplicate first: parsing a common name is slow, and thousands of connections can share one certificate.
   const distinct = new Map(
     clients.map((client) => [`${client.expiresAtMs} ${client.certificate.subject}`, client]),
   );
-  return toCappedReplyWithoutDuplicates(
+  return buildExpiringClientsReply(
     distinct.values().map(({ certificate, address, expiresAtMs }) => ({
       name: commonNameOf(certificate),
       address,
@@ -63,7 +63,7 @@ function localClientsWithExpiringCerts(): ExpiringClientsReply {
 }
 
 /** Returns the first MAX_LISTED_CLIENTS distinct certificates. */
-function toCappedReplyWithoutDuplicates(all: Iterable<ExpiringClient>): ExpiringClientsReply {
+function buildExpiringClientsReply(all: Iterable<ExpiringClient>): ExpiringClientsReply {
   const clients: ExpiringClient[] = [];
   const reply = { code: "OK", error: "", clients, missing: [] } as const;
   for (const client of all) {

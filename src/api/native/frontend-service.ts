@@ -1,5 +1,5 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import { budgetFromNow, type Deadline } from "../../base/deadline.ts";
+import { callTimeLimitFromNow, type Deadline } from "../../base/deadline.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
@@ -23,7 +23,7 @@ const WHO_AM_I_TIMEOUT_MS = 2000;
 const SERVER_START_TIMEOUT_MS = 30_000;
 
 /** Starts and stops the server processes of this machine. Every method may reject with RaftKvError. */
-export interface ServerManager {
+export interface ServerProcessManager {
   startRaft(servers: number): Promise<void>;
   /** Resolves to the directory that the files of the previous cluster were moved to; null if there were none. */
   newCluster(servers: number): Promise<string | null>;
@@ -39,7 +39,7 @@ export interface ServerManager {
 }
 
 /** Returns a manager that refuses to start or stop any server. Members and routing-only frontends use it. */
-export function createDisabledServerManager(who: "frontend" | "member"): ServerManager {
+export function createProcessManagerThatRefuses(who: "frontend" | "member"): ServerProcessManager {
   const refuse = (what: string) => (): Promise<never> =>
     Promise.reject(new RaftKvError("failedPrecondition", `this ${who} ${what}`));
   const refuseToStart = refuse(
@@ -64,7 +64,7 @@ export interface FrontEndServiceOptions {
   readonly handleCompareMembersRpc: Handlers<"FrontEnd">["CompareMembers"];
   readonly handleTimelineRpc: JournalHandlers["Timeline"];
   readonly membership: MembershipProxy;
-  readonly serverManager: ServerManager;
+  readonly serverManager: ServerProcessManager;
   readonly version: string;
   /**
    * The frontend's certificate monitor. Members serve the FrontEnd service too, but omit this option, because they
@@ -90,7 +90,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
     call: CallContext,
     run: () => Promise<Partial<WireReply> | void>,
   ): Promise<ReplyFromFrontend> => {
-    return catchAsReply(async () => {
+    return runAndConvertErrorToReply(async () => {
       await options.authorizeServerControl(call);
       return run();
     });
@@ -103,7 +103,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
     StopServer: ({ id, kill }, call) => start(call, () => serverManager.stopServer(id, kill)),
     ReplaceServer: ({ arg }, call) =>
       start(call, async () => {
-        const { deadline } = budgetFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
+        const { deadline } = callTimeLimitFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
         return { value: encodeWtf8((await serverManager.replaceServer(arg, deadline)) ?? "") };
       }),
     ...keyHandlers,
@@ -133,7 +133,9 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
   };
 }
 
-async function catchAsReply(run: () => Promise<Partial<WireReply> | void>): Promise<ReplyFromFrontend> {
+async function runAndConvertErrorToReply(
+  run: () => Promise<Partial<WireReply> | void>,
+): Promise<ReplyFromFrontend> {
   try {
     return { ...OK_REPLY, ...(await run()) };
   } catch (error) {
@@ -148,12 +150,16 @@ async function startServer(
   id: MemberId,
   call: CallContext,
 ): Promise<void> {
-  const { deadline } = budgetFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
+  const { deadline } = callTimeLimitFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
   const member = (): Member | null => findMemberById(currentCluster.connection?.cluster.members ?? [], id);
   const isNew = await serverManager.startServer(id, deadline);
   if (member()?.voter === true) return;
   try {
-    await membership.ensureVoter(id, deadline, currentCluster.authenticator.forwardingCredentialsOf(call));
+    await membership.addOrPromoteToVoter(
+      id,
+      deadline,
+      currentCluster.authenticator.forwardingCredentialsOf(call),
+    );
   } catch (error) {
     // If the leader refused to add the new server, stop its process, which would otherwise wait forever. After any
     // other error, keep it running, because the membership change may still commit.
@@ -175,7 +181,7 @@ async function removeMember(
     currentCluster.authenticator.forwardingCredentialsOf(call),
   );
   if (reply.code !== "OK") return reply;
-  return catchAsReply(async () => {
+  return runAndConvertErrorToReply(async () => {
     await serverManager.stopRemovedServer(id).catch((error: unknown) => {
       if (!(error instanceof RaftKvError)) throw error;
       // Use "internal", because the original error code could suggest that the removal did not happen.

@@ -1,6 +1,6 @@
 /** Implements the History service of raft.proto. Like etcd's services, it reports failures as gRPC statuses. */
 import { readChangesPage } from "../../engine/kv/history/changes-page.ts";
-import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
+import { convertBetweenRevisionAndTime } from "../../engine/kv/history/revision-time.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { runStepsOnQueue } from "../etcd/long-range.ts";
@@ -19,7 +19,7 @@ export function historyService(context: EtcdContext, timeOfDay?: () => number): 
       readChangesPage(machine.store, query, authorizer.historyVisibilityOf(call, query.range)),
     ),
     serveStoreQuery(context, RPC.History.Moment, function* (query) {
-      const moment = yield* resolveRevisionTime(
+      const moment = yield* convertBetweenRevisionAndTime(
         machine.store,
         query,
         (timeOfDay?.() ?? Infinity) + MAX_CLOCK_SKEW_MS,

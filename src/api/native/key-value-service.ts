@@ -30,7 +30,7 @@ import { SMALL_RESPONSE_BYTES } from "../etcd/kv/answer-size.ts";
 import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
-import type { OpenSnapshots } from "./open-snapshots.ts";
+import type { OpenSnapshotCache } from "./open-snapshots.ts";
 import { refusalForRead, type Refusal, STANDBY_REFUSAL } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { incarnationField } from "../../engine/raft/configuration.ts";
@@ -39,12 +39,12 @@ import type { Journal } from "../journal/journal.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CallMetrics } from "../metrics/call-metrics.ts";
 
-export interface KeyValueServiceContext extends WriteContext, PeerContext {
+export interface NativeKeyValueServiceContext extends WriteContext, PeerContext {
   readonly authorizer: Authorizer;
   readonly journal: Journal;
   readonly audit: ClientActionAuditor;
   readonly calls: Pick<CallMetrics, "frontendErrors">;
-  readonly snapshots: OpenSnapshots;
+  readonly snapshots: OpenSnapshotCache;
   /** Whether the peer port accepts only TLS connections. */
   readonly isEncrypted: boolean;
   readonly limits: WriteLimits;
@@ -60,7 +60,7 @@ export interface KeyValueServiceContext extends WriteContext, PeerContext {
   readonly rightsOf: (call: CallContext) => CallerRights;
 }
 
-export function keyValueService(context: KeyValueServiceContext): Handlers<"KeyValueStore"> {
+export function keyValueService(context: NativeKeyValueServiceContext): Handlers<"KeyValueStore"> {
   const { node, authorizer, limits } = context;
   return {
     ping: async () => ({ success: true }),
@@ -119,7 +119,7 @@ export function serverStatus({
   usage,
   vitals,
   uptimeAndPeerStats,
-}: KeyValueServiceContext): Partial<ServerStatus> {
+}: NativeKeyValueServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
   const timeOfDayMs = node.wallClock.localWallClockMs;
   const { lagMs: backupLagMs } = node.logFeed.archiveProgress;
@@ -160,7 +160,7 @@ export function serverStatus({
 
 export async function getValue(
   context: Pick<
-    KeyValueServiceContext,
+    NativeKeyValueServiceContext,
     "node" | "authorizer" | "limits" | "getValueLength" | "isEncrypted" | "clock"
   >,
   request: StringArg,

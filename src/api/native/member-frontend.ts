@@ -9,21 +9,21 @@ import { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import { MembershipProxy } from "../../leader-proxy/membership.ts";
 import { broadcastArchiveReport, backupRelayService } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
-import { loadService, type LocalLoadSource } from "../load/load-service.ts";
+import { createLoadServiceHandlers, type LocalLoadStatsSource } from "../load/load-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { frontEndService, createDisabledServerManager } from "./frontend-service.ts";
-import { serverStatus, type KeyValueServiceContext } from "./key-value-service.ts";
+import { frontEndService, createProcessManagerThatRefuses } from "./frontend-service.ts";
+import { serverStatus, type NativeKeyValueServiceContext } from "./key-value-service.ts";
 import { createGetAndPutHandlers } from "./member-keys.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { createCompareMembersHandler } from "./member-comparison.ts";
 import { journalService } from "../journal/journal-service.ts";
 import { createExpiringClientCertsHandler } from "./expiring-clients.ts";
 
-interface MemberContext extends KeyValueServiceContext {
+interface MemberContext extends NativeKeyValueServiceContext {
   /** Address overrides from --via: this member dials these peers at other addresses than their advertised ones. */
   readonly peerAddressOverrides: readonly PeerAddress[];
-  readonly loadAccounting: LocalLoadSource["loadAccounting"];
-  readonly timeSeriesRecorder: LocalLoadSource["timeSeriesRecorder"];
+  readonly loadAccounting: LocalLoadStatsSource["loadAccounting"];
+  readonly timeSeriesRecorder: LocalLoadStatsSource["timeSeriesRecorder"];
   readonly timeOfDay: () => number;
   readonly usesPeerPorts?: (call: CallContext) => boolean;
 }
@@ -41,7 +41,7 @@ export class FrontEndServicesOnMember {
     const current = new CurrentCluster(context.authenticator, {
       addresses: new Map(context.peerAddressOverrides.map(({ id, address }) => [id, address])),
     });
-    const names: LocalLoadSource["memberNames"] = () => serverStatus(context).names ?? [];
+    const names: LocalLoadStatsSource["memberNames"] = () => serverStatus(context).names ?? [];
     const journal = journalService(current, {
       ...context,
       memberNames: names,
@@ -59,7 +59,7 @@ export class FrontEndServicesOnMember {
         createCompareMembersHandler(current, context.clock, context.node),
       ),
       membership: new MembershipProxy(current),
-      serverManager: createDisabledServerManager("member"),
+      serverManager: createProcessManagerThatRefuses("member"),
       version: context.version,
       // This hook has nothing to do at a member, because the port's AuthGuard has already authorised the caller.
       authorizeServerControl: async () => {},
@@ -69,7 +69,7 @@ export class FrontEndServicesOnMember {
     this.#currentCluster = current;
     const tellOthers = this.#withLazyConnection((report: ReportArchivedArgs, call: CallContext) => {
       // `current` is not notified of membership changes, so refresh its member list if it is stale.
-      if (!isMemberListCurrent(current, context)) void current.refresh();
+      if (!isMemberListCurrent(current, context)) void current.refreshMemberList();
       return broadcastArchiveReport(current, report, call, context.identity.serverId);
     });
     const backup = backupService({ ...context, broadcastBackupProgress: tellOthers });
@@ -81,7 +81,7 @@ export class FrontEndServicesOnMember {
           ? forgetAtLeader
           : backup.ForgetArchive)(args, call),
     };
-    const load = loadService(current, { ...context, memberNames: names });
+    const load = createLoadServiceHandlers(current, { ...context, memberNames: names });
     this.handlersOfLoadService = {
       Top: this.#withRefreshedMemberList(load.Top),
       Series: this.#withRefreshedMemberList(load.Series),
@@ -133,7 +133,7 @@ export class FrontEndServicesOnMember {
   ): (args: A, call: CallContext) => Promise<R> {
     return this.#withLazyConnection(async (args: A, call: CallContext) => {
       if (args.to === undefined && !isMemberListCurrent(this.#currentCluster, this.#context))
-        await this.#currentCluster.refresh();
+        await this.#currentCluster.refreshMemberList();
       return handler(args, call);
     });
   }

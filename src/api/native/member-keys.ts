@@ -2,14 +2,14 @@
  * Implements the FrontEnd service's Get, Put and PutMany on a member. They report failures in the reply message instead
  * of the gRPC status.
  */
-import { parseRequestId } from "../../engine/kv/commands/write-ids.ts";
+import { validateRequestId } from "../../engine/kv/commands/write-ids.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
 import { permissionsNeededToRead } from "../../auth/rights.ts";
 import { failedReply, OK_REPLY, type ReplyFromFrontend } from "../../leader-proxy/frontend-reply.ts";
 import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
-import { getValue, type KeyValueServiceContext } from "./key-value-service.ts";
+import { getValue, type NativeKeyValueServiceContext } from "./key-value-service.ts";
 import {
   withDeadlineLeavingTimeToReply,
   catchAsFrontendReply,
@@ -17,7 +17,7 @@ import {
 } from "./native-write.ts";
 import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
-export function createGetAndPutHandlers(context: KeyValueServiceContext): KeyHandlers {
+export function createGetAndPutHandlers(context: NativeKeyValueServiceContext): KeyHandlers {
   return {
     Get: (request, call) => catchAsFrontendReply(() => get(context, request, call)),
     Put: (request, call) => writeOrForwardToLeader(context, call, () => parsePut(request, context.limits)),
@@ -27,12 +27,12 @@ export function createGetAndPutHandlers(context: KeyValueServiceContext): KeyHan
 }
 
 async function get(
-  context: KeyValueServiceContext,
+  context: NativeKeyValueServiceContext,
   request: GetKey,
   call: CallContext,
 ): Promise<ReplyFromFrontend> {
   const key = parseKey(request.key, context.limits);
-  parseRequestId(request);
+  validateRequestId(request);
   if (request.consistency !== "LOCAL") {
     await context.access.prepareLinearizableRead(
       withDeadlineLeavingTimeToReply(call, context.requestTimeoutMs),

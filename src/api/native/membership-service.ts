@@ -73,7 +73,7 @@ const DEFAULT_TIMEOUT_MS = 30_000;
  * A handler that is still waiting gives up this long before the caller's deadline, so that its reply arrives in time.
  * The margin is capped at a tenth of the call's timeout.
  */
-const DEADLINE_MARGIN_MS = 500;
+const MAX_TIME_RESERVED_FOR_REPLY_MS = 500;
 const PROBE_TIMEOUT_MS = 2000;
 const PROMOTION_RETRY_MS = 20;
 
@@ -174,7 +174,7 @@ async function probeNewServer(
   deadlineMs: number,
 ): Promise<Refusal | Pick<Member, "incarnation">> {
   const { id } = member;
-  const address = addresses.dialAddress(member);
+  const address = addresses.addressToDial(member);
   const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
   const found = await probeServer(address, id, clusterId, timeoutMs);
   if (found.kind === "answered") {
@@ -222,7 +222,7 @@ async function promoteWhenCaughtUp(
 /** Returns when the call must be answered, as a time of the context's clock. */
 function replyDeadlineMs({ clock }: MembershipContext, { remainingMs }: CallContext): number {
   const totalMs = remainingMs ?? DEFAULT_TIMEOUT_MS;
-  return clock.nowMs() + totalMs - Math.min(DEADLINE_MARGIN_MS, totalMs / 10);
+  return clock.nowMs() + totalMs - Math.min(MAX_TIME_RESERVED_FOR_REPLY_MS, totalMs / 10);
 }
 
 function requireValidServerId(id: MemberId): void {

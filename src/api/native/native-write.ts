@@ -2,7 +2,7 @@
  * The Put and PutMany calls of raft.proto, which are routed like etcd writes. They report failures in the reply, never
  * as a gRPC status.
  */
-import { budgetFromNow } from "../../base/deadline.ts";
+import { callTimeLimitFromNow } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import {
   failedReply,
@@ -98,7 +98,7 @@ type CallWithDeadline = CallContext & { readonly remainingMs: number };
 
 /** Returns a copy of `call` whose deadline is earlier, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
 export function withDeadlineLeavingTimeToReply(call: CallContext, timeoutMs: number): CallWithDeadline {
-  const { timeoutMs: ms } = budgetFromNow(call.remainingMs, timeoutMs);
+  const { timeoutMs: ms } = callTimeLimitFromNow(call.remainingMs, timeoutMs);
   return {
     connection: call.connection,
     header: (name) => call.header(name),

@@ -15,7 +15,7 @@ interface OpenSnapshot {
 }
 
 /** Keeps snapshots open while clients download them. */
-export class OpenSnapshots {
+export class OpenSnapshotCache {
   readonly #clock: Clock;
   /** The open snapshots, least recently used first. */
   readonly #snapshotsInLruOrder = new Map<string, OpenSnapshot>();

@@ -7,14 +7,14 @@ import type { Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { SnapshotReply } from "../../net/wire/wire.ts";
 import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
-import type { OpenSnapshots } from "./open-snapshots.ts";
+import type { OpenSnapshotCache } from "./open-snapshots.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForRead } from "./refusal.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
 import { STANDBY_NOT_LOADED_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export function snapshotHandlers(
   node: Node,
-  snapshots: OpenSnapshots,
+  snapshots: OpenSnapshotCache,
   authorizer: Authorizer,
   audit: Pick<ClientActionAuditor, "recordDownload">,
 ): Pick<Handlers<"KeyValueStore">, "TakeSnapshot" | "ReadSnapshot"> {
@@ -44,7 +44,7 @@ export function snapshotHandlers(
  */
 async function takeSnapshot(
   node: Node,
-  snapshots: OpenSnapshots,
+  snapshots: OpenSnapshotCache,
   anyServer: boolean,
   withoutLeader: boolean,
 ): Promise<Partial<SnapshotReply>> {

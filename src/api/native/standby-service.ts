@@ -4,7 +4,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { NO_SPACE_ALARM } from "../../engine/kv/cluster-info.ts";
 import { encodeCopiedLease } from "../../engine/kv/standby/items.ts";
-import { addsData, decodeStandbyStep, type StandbyStep } from "../../engine/kv/standby/standby-step.ts";
+import { addsData, decodeStandbyUpdate, type StandbyUpdate } from "../../engine/kv/standby/standby-step.ts";
 import { visitCopiedVersionsAndLeases } from "../../engine/kv/standby/apply-step.ts";
 import { parseAuthStateJson } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
@@ -39,9 +39,9 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
     serveUnary(context, RPC.Standby.TakeStep, async (request, call) => {
       if (request.clusterId !== clusterId)
         throw new RaftKvError("failedPrecondition", "this is another cluster");
-      const step = decodeStandbyStep(new MessageCursor(request.step));
-      await validateStandbyStep(context, step, call);
-      if (addsData(step) && context.capacity.quotaAllowsStandbyStep(step))
+      const step = decodeStandbyUpdate(new MessageCursor(request.step));
+      await validateStandbyUpdate(context, step, call);
+      if (addsData(step) && context.capacity.quotaAllowsStandbyUpdate(step))
         await disarmNoSpaceAlarms(context, call);
       await access.write(call, { kind: "standby", step });
       await access.awaitDiskWriteWithTimeout(context.waitUntilUsersSavedToDisk());
@@ -76,7 +76,7 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
  * Returns `{ continues: <source cluster id> }` if this cluster is a former standby that took over while its source was
  * still available. The source's revisions, leases and locks then remain valid here. Otherwise returns `{}`.
  */
-export function continuesFieldIfFormerStandby({ clusterInfo: { standby } }: StateReader): {
+export function sourceClusterFieldAfterTakeover({ clusterInfo: { standby } }: StateReader): {
   readonly continues?: string;
 } {
   const notes = standby?.isOpen === true ? decodeStandbyNotes(standby.notes) : null;
@@ -87,9 +87,9 @@ export function continuesFieldIfFormerStandby({ clusterInfo: { standby } }: Stat
  * Validates a change that the standby's agent has sent. Rejects if the data would not fit in memory or on disk. Also
  * rejects if the change enables authentication and the members cannot authenticate each other.
  */
-async function validateStandbyStep(
+async function validateStandbyUpdate(
   context: StandbyContext,
-  step: StandbyStep,
+  step: StandbyUpdate,
   call: ServerCall,
 ): Promise<void> {
   const { machine, capacity, queue } = context;

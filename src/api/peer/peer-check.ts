@@ -28,12 +28,12 @@ export async function requirePeersCanAuthenticate(
 ): Promise<void> {
   await Promise.all(
     members.map(async (member) => {
-      const address = addresses.dialAddress(member);
+      const address = addresses.addressToDial(member);
       const refusal = (why: string): GrpcError => {
         const message = `authentication could split the cluster: the server at ${address} ${why}`;
         return new GrpcError(STATUS.failedPrecondition, message);
       };
-      const check = await askIfAcceptedAsPeerWithAuth(authenticator, address).catch((error: unknown) => {
+      const check = await askIfPeerAuthWouldSucceed(authenticator, address).catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) throw error;
         if (mustRespond && member.voter) throw refusal("does not respond: start or remove it");
         return null;
@@ -47,7 +47,7 @@ export async function requirePeersCanAuthenticate(
  * Sends the Claim RPC, which tells the process at a member's address that it belongs to this cluster
  * (server/lifecycle/facts/callers.ts). Resolves to whether the process responded.
  */
-export async function claimProcessAsClusterMember(
+export async function tellProcessItBelongsToCluster(
   {
     authenticator,
     addresses,
@@ -63,7 +63,7 @@ export async function claimProcessAsClusterMember(
   try {
     await callMemberOnce(
       authenticator.privilegedDialer,
-      addresses.dialAddress(member),
+      addresses.addressToDial(member),
       "Claim",
       { clusterId, id: member.id, members },
       ANSWER_TIMEOUT_MS,
@@ -79,7 +79,7 @@ export async function claimProcessAsClusterMember(
  * Asks the server at `address`: if the cluster enabled authentication, would you still accept this server as a peer?
  * Rejects with RaftKvError if there is no response.
  */
-export async function askIfAcceptedAsPeerWithAuth(
+export async function askIfPeerAuthWouldSucceed(
   authenticator: Authenticator,
   address: string,
 ): Promise<PeerCheck> {

@@ -18,13 +18,13 @@ import {
 } from "../../net/wire/codec.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
-import { leaderReplyToWire, askLeaderRequestFromWire } from "../../routing/grpc-link.ts";
+import { leaderReplyToWire, leaderOnlyRequestFromWire } from "../../routing/grpc-link.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { hasValidNameAndUrls, type Members } from "../members.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { admitJoiningServer, type MemberAdmissionContext } from "./admission.ts";
-import { claimProcessAsClusterMember } from "./peer-check.ts";
+import { tellProcessItBelongsToCluster } from "./peer-check.ts";
 import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -135,7 +135,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     AskLeader: async (args) => {
       checkRecipient(identity, args);
-      return leaderReplyToWire(await context.forwardHandler.handleAskLeader(askLeaderRequestFromWire(args)));
+      return leaderReplyToWire(await context.forwardHandler.handleAskLeader(leaderOnlyRequestFromWire(args)));
     },
 
     Bootstrap: async () => {
@@ -183,19 +183,19 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
       if (url !== null) {
-        context.authenticator.dialer.peerUrls?.recordReportedUrl(id, url);
+        context.authenticator.dialer.urls?.recordReportedUrl(id, url);
         return {};
       }
       if (!hasValidNameAndUrls({ name, clientUrls }))
         throw invalidArgumentError("the name or a client URL is not valid");
-      await context.members.publishAttributesOrPromote(id, { name, clientUrls });
+      await context.members.recordAttributesOrPromoteLearner(id, { name, clientUrls });
       return {};
     },
 
     Announce: async ({ clusterId, id }, call) => {
       checkRecipient(identity, { clusterId });
       const ip = call.connection.remoteAddress;
-      if (ip) context.authenticator.dialer.network.peers.suggestIp({ clusterId, id }, ip);
+      if (ip) context.authenticator.dialer.network.peers.recordFallbackIp({ clusterId, id }, ip);
       return {};
     },
 
@@ -224,7 +224,7 @@ async function requireMemberReachable(
   const member = findMemberById(configuration, id);
   if (
     member === null ||
-    (await claimProcessAsClusterMember(caller, identity.clusterId, configuration, member))
+    (await tellProcessItBelongsToCluster(caller, identity.clusterId, configuration, member))
   )
     return;
   const address = caller.addresses.advertisedAddress(member);

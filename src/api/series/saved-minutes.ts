@@ -11,7 +11,11 @@ import type { Logger } from "../../base/observability/logger.ts";
 import { MINUTE_MS } from "../../base/time.ts";
 import { codecOfNativeMessage } from "../../net/wire/definition.ts";
 import type { SeriesPoint, TopReply } from "../../net/wire/wire.ts";
-import { RecordFile, type RecordFileOptions, type LoadedTextRecords } from "../journal/record-file.ts";
+import {
+  DiagnosticRecordFile,
+  type DiagnosticRecordFileOptions,
+  type LoadedTextRecords,
+} from "../journal/record-file.ts";
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
 import { SERIES_RETENTION_MS, intervalStartMs } from "./points.ts";
 
@@ -29,7 +33,7 @@ const CHECKSUM_AND_NEWLINE_BYTES = 10;
  * Each pair says how many clients and how many key prefixes a record may list. The pairs are tried in order until the
  * record fits in MAX_RECORD_BYTES.
  */
-const CLIENT_AND_PREFIX_LIMITS_TO_TRY = [
+const CLIENT_AND_PREFIX_COUNTS_TO_TRY = [
   [10, 30],
   [6, 20],
   [4, 12],
@@ -39,17 +43,20 @@ const CLIENT_AND_PREFIX_LIMITS_TO_TRY = [
   [0, 2],
 ] as const;
 
-export interface PerMinuteStatsStoreDependencies extends Pick<RecordFileOptions, "fs" | "clock" | "path"> {
+export interface PerMinuteStatsStoreDependencies extends Pick<
+  DiagnosticRecordFileOptions,
+  "fs" | "clock" | "path"
+> {
   readonly log: Pick<Logger, "warn">;
 }
 
 interface PerMinuteStats {
   readonly timeSeriesPoint: SeriesPoint;
-  readonly json: string;
+  readonly recordAsJson: string;
 }
 
 export class PerMinuteStatsStore {
-  readonly #file: RecordFile;
+  readonly #file: DiagnosticRecordFile;
   #perMinuteStats: PerMinuteStats[] = [];
 
   constructor({ fs, clock, path, log }: PerMinuteStatsStoreDependencies) {
@@ -63,14 +70,14 @@ export class PerMinuteStatsStore {
       this.#perMinuteStats = [...last, ...this.#perMinuteStats];
       this.#dropOldest();
     };
-    this.#file = new RecordFile({
+    this.#file = new DiagnosticRecordFile({
       fs,
       clock,
       path,
       maxBytes: MAX_FILE_BYTES,
       onLoaded,
       onIoError: (why) => log.warn("the series are not saved", { why }),
-      currentRecords: () => this.#perMinuteStats.map(({ json }) => json),
+      getRecordsForRewrite: () => this.#perMinuteStats.map(({ recordAsJson }) => recordAsJson),
     });
   }
 
@@ -78,20 +85,20 @@ export class PerMinuteStatsStore {
    * A warning if the file cannot be read or written, and otherwise "". Clients can read this text without a login, so
    * it omits the path and the cause, which are logged.
    */
-  get fileWarning(): string {
+  get warningAboutFileError(): string {
     return this.#file.fileError === null ? "" : "its file of series is not read or not saved: see its log";
   }
 
   /** Adds a minute's record in memory. It replaces the latest record if both have the same time. */
   put(point: SeriesPoint, tables: LoadTables | null): void {
     if (this.#perMinuteStats.at(-1)?.timeSeriesPoint.timeMs === point.timeMs) this.#perMinuteStats.pop();
-    this.#perMinuteStats.push({ timeSeriesPoint: point, json: encodePerMinuteStats(point, tables) });
+    this.#perMinuteStats.push({ timeSeriesPoint: point, recordAsJson: encodePerMinuteStats(point, tables) });
     this.#dropOldest();
   }
 
   saveLatestRecord(): void {
     const last = this.#perMinuteStats.at(-1);
-    if (last !== undefined) this.#file.append(last.json);
+    if (last !== undefined) this.#file.append(last.recordAsJson);
   }
 
   points(): readonly SeriesPoint[] {
@@ -102,9 +109,11 @@ export class PerMinuteStatsStore {
   recordedLoadOfMinute(minuteMs: number): LoadWindow | null {
     const tables = new LoadTables();
     let windowMs = 0;
-    for (const { timeSeriesPoint, json } of this.#perMinuteStats) {
+    for (const { timeSeriesPoint, recordAsJson } of this.#perMinuteStats) {
       const saved =
-        intervalStartMs(timeSeriesPoint.timeMs, MINUTE_MS) === minuteMs ? decodeSavedLoadTables(json) : null;
+        intervalStartMs(timeSeriesPoint.timeMs, MINUTE_MS) === minuteMs
+          ? decodeSavedLoadTables(recordAsJson)
+          : null;
       if (saved === null) continue;
       // Watch counts are gauges and must not be summed, so use only those of the first record.
       if (windowMs > 0) setWatchCountsToZero(saved);
@@ -120,8 +129,8 @@ export class PerMinuteStatsStore {
 
   #dropOldest(): void {
     let [bytes, durationMs] = [0, 0];
-    const lastDropped = this.#perMinuteStats.findLastIndex(({ timeSeriesPoint, json }) => {
-      bytes += json.length + CHECKSUM_AND_NEWLINE_BYTES;
+    const lastDropped = this.#perMinuteStats.findLastIndex(({ timeSeriesPoint, recordAsJson }) => {
+      bytes += recordAsJson.length + CHECKSUM_AND_NEWLINE_BYTES;
       durationMs += Math.min(MINUTE_MS, timeSeriesPoint.durationMs);
       return bytes > MAX_TOTAL_RECORD_BYTES || durationMs > SERIES_RETENTION_MS + MINUTE_MS;
     });
@@ -133,7 +142,7 @@ export class PerMinuteStatsStore {
 function encodePerMinuteStats(point: SeriesPoint, tables: LoadTables | null): string {
   const figures = codecOfNativeMessage("raft.SeriesPoint").encode(point).toString("base64");
   if (tables !== null) {
-    for (const [clients, prefixes] of CLIENT_AND_PREFIX_LIMITS_TO_TRY) {
+    for (const [clients, prefixes] of CLIENT_AND_PREFIX_COUNTS_TO_TRY) {
       tables.shrink(clients, prefixes);
       const packed = deflateRawSync(
         codecOfNativeMessage("raft.TopReply").encode(tables.shrinkAndExportForMerging()),
@@ -150,7 +159,7 @@ function decodePerMinuteStats(json: string): PerMinuteStats | null {
   try {
     return {
       timeSeriesPoint: codecOfNativeMessage("raft.SeriesPoint").decode(decodeBase64FromJsonPair(json, 0)),
-      json,
+      recordAsJson: json,
     };
   } catch {
     return null;

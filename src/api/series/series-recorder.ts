@@ -18,7 +18,7 @@ import {
 import { PerMinuteStatsStore, type PerMinuteStatsStoreDependencies } from "./saved-minutes.ts";
 
 /** A sample is taken this long after its interval ends, so that load accounting has finished the interval's last second. */
-const SAMPLING_DELAY_AFTER_INTERVAL_MS = 10;
+const DELAY_BEFORE_TAKING_SAMPLE_MS = 10;
 /**
  * The longest duration that one sample may cover. If more time has passed, the process was paused, and the excess
  * appears as a gap in the series.
@@ -104,7 +104,7 @@ export class TimeSeriesRecorder {
   #beginInterval(start: TimestampedCounters): void {
     const endMs = intervalStartMs(start.timeMs, SERIES_SAMPLE_INTERVAL_MS) + SERIES_SAMPLE_INTERVAL_MS;
     const timer = this.#dependencies.clock.setTimer(
-      endMs + SAMPLING_DELAY_AFTER_INTERVAL_MS - start.timeMs,
+      endMs + DELAY_BEFORE_TAKING_SAMPLE_MS - start.timeMs,
       () => {
         const end = this.#takeSample();
         this.#recordInterval(start, end, false);

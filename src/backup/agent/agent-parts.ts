@@ -1,9 +1,9 @@
 import type { Clock } from "../../base/clock.ts";
-import type { TestRestoreParts } from "./restore-tester.ts";
+import type { RestoreTesterDependencies } from "./restore-tester.ts";
 import type { SourceMembers } from "./sources.ts";
-import type { ArchiveMaintenanceParts } from "./maintenance.ts";
+import type { ArchiveMaintenanceDependencies } from "./maintenance.ts";
 
-export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
+export interface BackupAgentDependencies extends RestoreTesterDependencies, ArchiveMaintenanceDependencies {
   /** The name under which the cluster records this archive's progress. */
   readonly archiveName: string;
   /**

@@ -8,25 +8,25 @@ import { keepAnswersOfMajorityCluster } from "../../net/target-cluster.ts";
 import { ClusterBackupTask } from "./cluster-backup.ts";
 import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";
-import type { AgentParts } from "./agent-parts.ts";
+import type { BackupAgentDependencies } from "./agent-parts.ts";
 
 const MEMBER_REFRESH_INTERVAL_MS = 5000;
 const CLUSTER_SEARCH_PAUSE_MS = 200;
 const CLUSTER_SEARCH_TIMEOUT_MS = 2000;
 /** Failures to find the cluster are not logged for this long, because it may still be starting. */
-const DISCOVERY_WARNING_DELAY_MS = 3000;
+const WARN_CLUSTER_NOT_FOUND_AFTER_MS = 3000;
 /** The timeout for archiving the last writes when the agent stops. */
 const FLUSH_TIMEOUT_MS = 10_000;
 
 export class BackupAgent {
-  readonly #parts: AgentParts;
+  readonly #dependencies: BackupAgentDependencies;
   readonly #condition: ConditionVariable;
   /**
    * The running backups, oldest first. The last one archives the current cluster. The others belong to replaced
    * clusters, and are only finishing their uploads.
    */
   readonly #runningBackups = new Set<ClusterBackupTask>();
-  readonly #foldersDivergedFromCluster = new Set<string>();
+  readonly #divergedArchiveFolders = new Set<string>();
   /**
    * The ids of the clusters that this agent archived before the current one. Cleared when the agent switches back to
    * one of them.
@@ -34,8 +34,8 @@ export class BackupAgent {
   readonly #replacedClusterIds = new Set<string>();
   #stopPromise: Promise<void> | null = null;
 
-  constructor(parts: AgentParts) {
-    this.#parts = parts;
+  constructor(parts: BackupAgentDependencies) {
+    this.#dependencies = parts;
     this.#condition = new ConditionVariable(parts.clock);
   }
 
@@ -45,7 +45,7 @@ export class BackupAgent {
    */
   async run(): Promise<void> {
     try {
-      await Promise.race([this.#archiveClusters(), this.#refreshMembersPeriodically()]);
+      await Promise.race([this.#backUpClusterAndItsSuccessors(), this.#refreshMembersPeriodically()]);
       await this.#stopPromise;
     } finally {
       this.abort();
@@ -76,7 +76,7 @@ export class BackupAgent {
       doubts.length === 0
         ? "may lack writes, because the agent has not found its cluster"
         : doubts.findLast(Boolean);
-    if (doubt) throw new RaftKvError("unavailable", `${this.#parts.store.location} ${doubt}`);
+    if (doubt) throw new RaftKvError("unavailable", `${this.#dependencies.store.location} ${doubt}`);
   }
 
   /** Aborts the agent without uploading queued entries. */
@@ -85,13 +85,13 @@ export class BackupAgent {
     for (const backup of this.#runningBackups) backup.abort();
   }
 
-  async #archiveClusters(): Promise<void> {
-    const { log, store } = this.#parts;
+  async #backUpClusterAndItsSuccessors(): Promise<void> {
+    const { log, store } = this.#dependencies;
     let clusterId = await this.#findCluster();
     while (clusterId !== null && !this.#condition.isClosed()) {
       log.info("archiving", { cluster: clusterId, archive: store.location });
-      const parts = { ...this.#parts, store: store.newHandle?.() ?? store };
-      const backup = new ClusterBackupTask(parts, clusterId, this.#foldersDivergedFromCluster);
+      const parts = { ...this.#dependencies, store: store.newHandle?.() ?? store };
+      const backup = new ClusterBackupTask(parts, clusterId, this.#divergedArchiveFolders);
       this.#runningBackups.add(backup);
       this.#condition.notifyAll();
       const successor = await backup.run();
@@ -116,7 +116,7 @@ export class BackupAgent {
       cluster === successor
         ? "the cluster and the archive may have different histories"
         : "another cluster has replaced this one, and gets a folder of its own";
-    this.#parts.log.warn(what, {
+    this.#dependencies.log.warn(what, {
       cluster,
       successor,
     });
@@ -130,9 +130,9 @@ export class BackupAgent {
    * first answer decides. Only answers from a cluster with a leader count. Resolves to null if the agent is stopped.
    */
   async #findCluster(): Promise<string | null> {
-    const { sourceMembers, clock, log } = this.#parts;
+    const { sourceMembers, clock, log } = this.#dependencies;
     const failures = new FailureLog(clock, log, "find the cluster");
-    const quietUntilMs = clock.nowMs() + DISCOVERY_WARNING_DELAY_MS;
+    const quietUntilMs = clock.nowMs() + WARN_CLUSTER_NOT_FOUND_AFTER_MS;
     while (!this.#condition.isClosed()) {
       await Promise.race([sourceMembers.discoverMembers(), this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS)]);
       const found: { readonly clusterId: string }[] = [];
@@ -162,7 +162,7 @@ export class BackupAgent {
   async #refreshMembersPeriodically(): Promise<void> {
     while (!this.#condition.isClosed()) {
       await this.#condition.pause(MEMBER_REFRESH_INTERVAL_MS);
-      if (!this.#condition.isClosed()) await this.#parts.sourceMembers.discoverMembers();
+      if (!this.#condition.isClosed()) await this.#dependencies.sourceMembers.discoverMembers();
       if (!this.#condition.isClosed() && this.#replacedClusterIds.size > 0)
         await this.#switchBackToFormerCluster();
     }
@@ -173,7 +173,9 @@ export class BackupAgent {
    * cluster was down, a stale DNS name may have led the agent to the wrong cluster.
    */
   async #switchBackToFormerCluster(): Promise<void> {
-    const given = this.#parts.sourceMembers.all.filter(({ isAtConfiguredAddress }) => isAtConfiguredAddress);
+    const given = this.#dependencies.sourceMembers.all.filter(
+      ({ isAtConfiguredAddress }) => isAtConfiguredAddress,
+    );
     const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, CLUSTER_SEARCH_TIMEOUT_MS));
     const current = successfulAnswers(outcomes).filter(({ isCurrent }) => isCurrent);
     for (const [clusterId, { length }] of Map.groupBy(current, (reply) => reply.clusterId)) {

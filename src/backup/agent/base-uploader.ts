@@ -3,7 +3,7 @@ import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { writeBase, writeStateHash } from "../archive/archive-objects.ts";
 import { sizesOfNewestBaseAndLaterLog, type ArchivedHistory } from "../archive/catalogue.ts";
-import { logDurationSinceBaseMs } from "../archive/times.ts";
+import { timeCoveredSinceNewestBaseMs } from "../archive/times.ts";
 import { formatObjectName, type HistoryName } from "../archive/layout.ts";
 import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
 import { readUpToDateLogPosition } from "./continuation.ts";
@@ -15,24 +15,24 @@ import type { RestoreTester } from "./restore-tester.ts";
 import type { SourceMember } from "./sources.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
-import type { AgentParts } from "./agent-parts.ts";
+import type { BackupAgentDependencies } from "./agent-parts.ts";
 
 /** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
-const SLOW_RPC_TIMEOUT_MS = 600_000;
+const SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS = 600_000;
 /** The minimum log size that triggers a new base snapshot, however small the data is. */
 const MIN_LOG_BYTES_FOR_NEW_BASE = 1024 * 1024;
 
 interface BaseUploaderDependencies {
-  readonly parts: AgentParts;
+  readonly agentDependencies: BackupAgentDependencies;
   readonly condition: ConditionVariable;
-  readonly uploadQueue: LogUploadQueue;
+  readonly logUploadQueue: LogUploadQueue;
   readonly logReader: LogReader;
   readonly restoreTester: RestoreTester;
   readonly gapTracker: ArchiveGapTracker;
-  readonly hashSchedule: StateHashSchedule;
-  readonly uploadFailures: FailureLog;
+  readonly stateHashSchedule: StateHashSchedule;
+  readonly uploadFailureLog: FailureLog;
   readonly historyName: () => HistoryName;
-  readonly hasEnded: () => boolean;
+  readonly hasBackupTaskEnded: () => boolean;
   readonly waitForSource: () => Promise<SourceMember>;
 }
 
@@ -54,30 +54,30 @@ export class BaseUploader {
   gaplessSinceIndex: LogIndex = 0;
   isBaseDue = false;
   /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
-  relistAtUploadedBytes = 0;
-  readonly #parts: AgentParts;
+  listArchiveAtUploadedLogBytes = 0;
+  readonly #agentDependencies: BackupAgentDependencies;
   readonly #condition: ConditionVariable;
-  readonly #uploadQueue: LogUploadQueue;
+  readonly #logUploadQueue: LogUploadQueue;
   readonly #logReader: LogReader;
   readonly #restoreTester: RestoreTester;
   readonly #gapTracker: ArchiveGapTracker;
-  readonly #hashSchedule: StateHashSchedule;
-  readonly #uploadFailures: FailureLog;
+  readonly #stateHashSchedule: StateHashSchedule;
+  readonly #uploadFailureLog: FailureLog;
   readonly #historyName: () => HistoryName;
-  readonly #hasEnded: () => boolean;
+  readonly #hasBackupTaskEnded: () => boolean;
   readonly #waitForSource: () => Promise<SourceMember>;
 
   constructor(dependencies: BaseUploaderDependencies) {
-    this.#parts = dependencies.parts;
+    this.#agentDependencies = dependencies.agentDependencies;
     this.#condition = dependencies.condition;
-    this.#uploadQueue = dependencies.uploadQueue;
+    this.#logUploadQueue = dependencies.logUploadQueue;
     this.#logReader = dependencies.logReader;
     this.#restoreTester = dependencies.restoreTester;
     this.#gapTracker = dependencies.gapTracker;
-    this.#hashSchedule = dependencies.hashSchedule;
-    this.#uploadFailures = dependencies.uploadFailures;
+    this.#stateHashSchedule = dependencies.stateHashSchedule;
+    this.#uploadFailureLog = dependencies.uploadFailureLog;
     this.#historyName = dependencies.historyName;
-    this.#hasEnded = dependencies.hasEnded;
+    this.#hasBackupTaskEnded = dependencies.hasBackupTaskEnded;
     this.#waitForSource = dependencies.waitForSource;
   }
 
@@ -92,13 +92,13 @@ export class BaseUploader {
     neededIndex: LogIndex,
     uploadedBytes: number,
   ): void {
-    const { log, retentionMs, minLogBytes = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#parts;
+    const { log, retentionMs, minLogBytes = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#agentDependencies;
     const span = spans.at(-1);
     const { baseBytes, logBytes } =
       span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesOfNewestBaseAndLaterLog(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
     // List again when a new base may be due. `uploadedBytes` ignores compression, so that listing may come early.
-    this.relistAtUploadedBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
+    this.listArchiveAtUploadedLogBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
     if (base === null || base !== this.latestBaseName) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
       log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
@@ -108,45 +108,52 @@ export class BaseUploader {
       return;
     }
     if (!span.bases.some(({ name }) => name === base))
-      [this.latestBaseName, this.#hashSchedule.isHashNeededNow] = [span.bases.at(-1)?.name ?? null, true];
+      [this.latestBaseName, this.#stateHashSchedule.isHashNeededNow] = [
+        span.bases.at(-1)?.name ?? null,
+        true,
+      ];
     if (base !== this.latestBaseName) this.#restoreTester.invalidateLastTest();
-    this.isBaseDue ||= logBytes >= dueBytes || logDurationSinceBaseMs(span) > retentionMs / 2;
+    this.isBaseDue ||= logBytes >= dueBytes || timeCoveredSinceNewestBaseMs(span) > retentionMs / 2;
   }
 
   async keepUploadingBasesAndHashes(): Promise<void> {
-    const [condition, queue] = [this.#condition, this.#uploadQueue];
+    const [condition, queue] = [this.#condition, this.#logUploadQueue];
     const needsBase = (): boolean => this.latestBaseName === null || this.isBaseDue;
     let seenBytes = 0;
-    while (!this.#hasEnded()) {
+    while (!this.#hasBackupTaskEnded()) {
       try {
-        const isHashDue = this.#hashSchedule.isDue(queue.uploadedBytes > seenBytes, condition.clock.nowMs());
+        const isHashDue = this.#stateHashSchedule.isDue(
+          queue.uploadedBytes > seenBytes,
+          condition.clock.nowMs(),
+        );
         seenBytes = queue.uploadedBytes;
-        const isReplacing = this.isBaseDue && this.#restoreTester.damage !== null;
+        const isReplacing = this.isBaseDue && this.#restoreTester.damageFoundByLastTest !== null;
         if (this.latestBaseName !== null && isHashDue && !isReplacing) await this.uploadStateHash();
         if (needsBase()) await this.#takeAndUploadBase();
-        this.#uploadFailures.recordSuccess();
+        this.#uploadFailureLog.recordSuccess();
         condition.notifyAll();
         await condition.until(
-          () => needsBase() || this.#hashSchedule.isHashNeededNow || queue.uploadedBytes > seenBytes,
+          () => needsBase() || this.#stateHashSchedule.isHashNeededNow || queue.uploadedBytes > seenBytes,
         );
       } catch (error) {
         // If the disk is full and no base is stored, drop the queued entries to leave the space for the base.
         if (this.latestBaseName === null && (queue.awaitsBase ||= isDiskFull(error)))
           this.#logReader.continueAt(0, 0);
-        if (!this.#hasEnded()) await condition.pause(this.#uploadFailures.recordAndGetBackoffMs(error));
+        if (!this.#hasBackupTaskEnded())
+          await condition.pause(this.#uploadFailureLog.recordAndGetBackoffMs(error));
       }
     }
   }
 
   async #takeAndUploadBase(): Promise<void> {
-    const { store, log, agentId, clock } = this.#parts;
-    const [{ clusterId }, queue] = [this.#historyName(), this.#uploadQueue];
+    const { store, log, agentId, clock } = this.#agentDependencies;
+    const [{ clusterId }, queue] = [this.#historyName(), this.#logUploadQueue];
     const source = await this.#waitForSource();
-    const base = await source.call("TakeBase", { clusterId }, SLOW_RPC_TIMEOUT_MS);
+    const base = await source.call("TakeBase", { clusterId }, SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS);
     const { index, revision, runningChecksum, waypoints } = base;
     this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
     const isWanted = (): boolean =>
-      !this.#hasEnded() && queue.nextIndexToRead > 0 && index >= this.gaplessSinceIndex;
+      !this.#hasBackupTaskEnded() && queue.nextIndexToRead > 0 && index >= this.gaplessSinceIndex;
     if (this.gaplessSinceIndex === 0) this.#gapTracker.recordArchivingStart(index);
     if (queue.nextIndexToRead === 0 && index >= this.gaplessSinceIndex)
       this.positionReaderAfter(index, runningChecksum);
@@ -162,31 +169,35 @@ export class BaseUploader {
     if (this.latestBaseName === null) this.#gapTracker.hasCheckedForGaps = false;
     this.latestBaseName = formatObjectName({ ...name, kind: "base" });
     this.isBaseDue = false;
-    this.#hashSchedule.isHashNeededNow = true;
+    this.#stateHashSchedule.isHashNeededNow = true;
     queue.awaitsBase = false;
     // List the folder now to record the new base, so that later listings can detect if it is altered.
-    this.relistAtUploadedBytes = 0;
+    this.listArchiveAtUploadedLogBytes = 0;
     this.#restoreTester.requestTest();
   }
 
   async uploadStateHash(): Promise<void> {
-    const { store, clock, uploadIntervalMs } = this.#parts;
+    const { store, clock, uploadIntervalMs } = this.#agentDependencies;
     const { clusterId, branch } = this.#historyName();
     const source = await this.#waitForSource();
     // Check that the member is up to date. Otherwise it could hash a state that is older than the base snapshot.
     await readUpToDateLogPosition(source, clusterId);
     const startMs = clock.nowMs();
-    const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, SLOW_RPC_TIMEOUT_MS);
+    const { index, hash, waypoints } = await source.call(
+      "ReadHash",
+      { clusterId },
+      SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS,
+    );
     const tookMs = clock.nowMs() - startMs;
     this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
-    this.#uploadQueue.requestUploadThrough(index);
+    this.#logUploadQueue.requestUploadThrough(index);
     await this.#condition.until(
-      () => this.#uploadQueue.nextUploadIndex > index || this.latestBaseName === null,
+      () => this.#logUploadQueue.nextUploadIndex > index || this.latestBaseName === null,
     );
-    if (this.#hasEnded() || this.latestBaseName === null) return;
-    this.#hashSchedule.uploadedBytesAtLastHash = this.#uploadQueue.uploadedBytes;
+    if (this.#hasBackupTaskEnded() || this.latestBaseName === null) return;
+    this.#stateHashSchedule.uploadedBytesAtLastHash = this.#logUploadQueue.uploadedBytes;
     await writeStateHash(store, clusterId, index, hash, branch);
-    this.#hashSchedule.recordHashUploaded(clock.nowMs(), tookMs, uploadIntervalMs);
+    this.#stateHashSchedule.recordHashUploaded(clock.nowMs(), tookMs, uploadIntervalMs);
     this.#condition.notifyAll();
   }
 

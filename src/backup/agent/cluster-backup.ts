@@ -15,7 +15,7 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import { hasDivergedObjects, lastSpanOfSameClusterOrLineage } from "../archive/ancestry.ts";
 import { listArchivedHistories, writeMarker } from "../archive/archive-objects.ts";
 import { runningChecksumAtEnd } from "../archive/catalogue.ts";
-import { historyFolder, formatVersionFieldForMarker, type HistoryName } from "../archive/layout.ts";
+import { historyFolder, markerFormatVersionField, type HistoryName } from "../archive/layout.ts";
 import { MissingArchiveKeyError } from "../objects/encryption.ts";
 import { readUpToDateLogPosition, chooseHistoryToAppendTo } from "./continuation.ts";
 import { ArchiveFolderMonitor, ENCRYPTION_KEY_CONFLICT_TEXT } from "./folder-watch.ts";
@@ -29,36 +29,36 @@ import type { SourceMember } from "./sources.ts";
 import { runArchiveMaintenance } from "./maintenance.ts";
 import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";
-import type { AgentParts } from "./agent-parts.ts";
+import type { BackupAgentDependencies } from "./agent-parts.ts";
 import { waitForQueuedUploads } from "./draining.ts";
-import { keepReportingProgress, sendReport } from "./reporting.ts";
+import { keepReportingProgress, reportProgressToMembers } from "./reporting.ts";
 import { BaseUploader } from "./base-uploader.ts";
 
 /** How long to wait for a follower to take a snapshot or a state hash, before the leader is asked instead. */
 const FALL_BACK_TO_LEADER_AFTER_MS = 300;
-const FINAL_PROGRESS_TIMEOUT_MS = 1000;
+const FINAL_REPORT_AND_UPLOAD_TIMEOUT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
 const CLUSTER_UNREACHABLE_AFTER_MS = 1000;
 /**
  * A new agent has not verified the archive yet, so its reports set `isUnsure`. It stops doing that when its first test
  * restore ends, or after this long.
  */
-const FIRST_RESTORE_TEST_WAIT_MS = 3000;
+const MAX_WAIT_FOR_FIRST_TEST_RESTORE_MS = 3000;
 
 export class ClusterBackupTask {
-  readonly #parts: AgentParts;
-  readonly #foldersDivergedFromCluster: Set<string>;
+  readonly #dependencies: BackupAgentDependencies;
+  readonly #divergedArchiveFolders: Set<string>;
   readonly #condition: ConditionVariable;
-  readonly #uploadQueue: LogUploadQueue;
+  readonly #logUploadQueue: LogUploadQueue;
   readonly #logReader: LogReader;
   readonly #restoreTester: RestoreTester;
   readonly #idleMarkerWriter: IdleMarkerWriter;
   readonly #folderMonitor: ArchiveFolderMonitor;
   readonly #gapTracker: ArchiveGapTracker;
-  readonly #bases: BaseUploader;
-  readonly #hashSchedule = new StateHashSchedule();
-  readonly #listingFailures: FailureLog;
-  readonly #uploadFailures: FailureLog;
+  readonly #baseUploader: BaseUploader;
+  readonly #stateHashSchedule = new StateHashSchedule();
+  readonly #archiveListingFailureLog: FailureLog;
+  readonly #uploadFailureLog: FailureLog;
   readonly #startMs: number;
   /**
    * Identifies the archive folder that this backup writes to. Its `branch`, which numbers the histories of one cluster,
@@ -74,37 +74,42 @@ export class ClusterBackupTask {
    * `refuted` holds the archive folders whose log has diverged from the cluster's. If `run` finds a checksum mismatch,
    * it adds this backup's folder to the set.
    */
-  constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
-    this.#parts = parts;
+  constructor(parts: BackupAgentDependencies, clusterId: string, refuted: Set<string>) {
+    this.#dependencies = parts;
     this.#historyName = { clusterId };
-    this.#foldersDivergedFromCluster = refuted;
+    this.#divergedArchiveFolders = refuted;
     this.#startMs = parts.clock.nowMs();
     this.#condition = new ConditionVariable(parts.clock);
-    this.#uploadQueue = new LogUploadQueue(this.#condition, parts.uploadIntervalMs);
+    this.#logUploadQueue = new LogUploadQueue(this.#condition, parts.uploadIntervalMs);
     this.#restoreTester = new RestoreTester(parts, this.#condition);
     this.#folderMonitor = new ArchiveFolderMonitor(parts.store);
     this.#gapTracker = new ArchiveGapTracker(parts);
-    this.#listingFailures = this.#createFailureLog("list the archive");
-    this.#uploadFailures = this.#createFailureLog("bring the archive up to date");
+    this.#archiveListingFailureLog = this.#createFailureLog("list the archive");
+    this.#uploadFailureLog = this.#createFailureLog("bring the archive up to date");
     this.#logReader = new LogReader(
       this.#condition,
       parts.sourceMembers,
-      this.#uploadQueue,
+      this.#logUploadQueue,
       clusterId,
       this.#createFailureLog("read the log"),
     );
-    this.#idleMarkerWriter = new IdleMarkerWriter(parts, this.#condition, this.#uploadQueue, this.#logReader);
-    this.#bases = new BaseUploader({
+    this.#idleMarkerWriter = new IdleMarkerWriter(
       parts,
+      this.#condition,
+      this.#logUploadQueue,
+      this.#logReader,
+    );
+    this.#baseUploader = new BaseUploader({
+      agentDependencies: parts,
       condition: this.#condition,
-      uploadQueue: this.#uploadQueue,
+      logUploadQueue: this.#logUploadQueue,
       logReader: this.#logReader,
       restoreTester: this.#restoreTester,
       gapTracker: this.#gapTracker,
-      hashSchedule: this.#hashSchedule,
-      uploadFailures: this.#uploadFailures,
+      stateHashSchedule: this.#stateHashSchedule,
+      uploadFailureLog: this.#uploadFailureLog,
       historyName: () => this.#historyName,
-      hasEnded: () => this.#hasEnded(),
+      hasBackupTaskEnded: () => this.#hasEnded(),
       waitForSource: () => this.#waitForSource(),
     });
   }
@@ -116,38 +121,40 @@ export class ClusterBackupTask {
   get archivedIndex(): LogIndex {
     if (
       this.#logReader.successorClusterId !== null ||
-      this.#restoreTester.damage !== null ||
-      this.#listingFailures.repeatedFailureMessage !== null
+      this.#restoreTester.damageFoundByLastTest !== null ||
+      this.#archiveListingFailureLog.repeatedFailureMessage !== null
     )
       return 0;
-    return this.#bases.latestBaseName === null
-      ? this.#bases.lastRestorableIndex
-      : this.#uploadQueue.writesUploadedThroughIndex;
+    return this.#baseUploader.latestBaseName === null
+      ? this.#baseUploader.lastRestorableIndex
+      : this.#logUploadQueue.userWritesUploadedThroughIndex;
   }
 
-  get #isProgressUncertain(): boolean {
-    const nowMs = this.#parts.clock.nowMs();
+  get #isArchiveStatusUncertain(): boolean {
+    const nowMs = this.#dependencies.clock.nowMs();
     // A cluster that does not answer may be restarting from old files, so its log may no longer match the archive. The
     // agent cannot check that until a member answers.
     const isUnconfirmed =
-      this.#archiveFault === null && nowMs > this.#logReader.lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
+      this.#archiveProblemText === null &&
+      nowMs > this.#logReader.lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
     return (
-      isUnconfirmed || (!this.#restoreTester.hasResult && nowMs < this.#startMs + FIRST_RESTORE_TEST_WAIT_MS)
+      isUnconfirmed ||
+      (!this.#restoreTester.hasResult && nowMs < this.#startMs + MAX_WAIT_FOR_FIRST_TEST_RESTORE_MS)
     );
   }
 
   /** The archive's current problem, as text that completes "The archive …"; null if there is none. */
-  get #archiveFault(): string | null {
-    if (this.#uploadQueue.awaitsVolumeRemount)
+  get #archiveProblemText(): string | null {
+    if (this.#logUploadQueue.awaitsVolumeRemount)
       return "lacks writes that wait for the volume that was mounted before";
     if (this.#logReader.successorClusterId !== null) return "has another history than the cluster";
-    if (this.#listingFailures.repeatedFailureMessage !== null)
-      return `cannot be checked: ${this.#listingFailures.repeatedFailureMessage}`;
+    if (this.#archiveListingFailureLog.repeatedFailureMessage !== null)
+      return `cannot be checked: ${this.#archiveListingFailureLog.repeatedFailureMessage}`;
     if (this.#folderMonitor.hasEncryptionKeyConflict) return ENCRYPTION_KEY_CONFLICT_TEXT;
-    if (this.#bases.latestBaseName === null)
-      return `waits for a base${this.#uploadFailures.repeatedFailureMessage === null ? "" : `: ${this.#uploadFailures.repeatedFailureMessage}`}`;
+    if (this.#baseUploader.latestBaseName === null)
+      return `waits for a base${this.#uploadFailureLog.repeatedFailureMessage === null ? "" : `: ${this.#uploadFailureLog.repeatedFailureMessage}`}`;
     return (
-      this.#restoreTester.archiveFault ??
+      this.#restoreTester.archiveProblemText ??
       (this.#gapTracker.hasCheckedForGaps ? null : "is not checked for gaps yet")
     );
   }
@@ -163,12 +170,12 @@ export class ClusterBackupTask {
       reader.run(),
       this.#keepListingArchive(),
       this.#keepReportingProgress(),
-      this.#runArchiveTasks(),
+      this.#uploadTestAndMaintainArchive(),
     ]);
     await Promise.race([tasks, this.#condition.until(() => reader.successorClusterId !== null)]);
-    if (reader.hasChecksumMismatch) this.#foldersDivergedFromCluster.add(historyFolder(this.#historyName));
+    if (reader.hasChecksumMismatch) this.#divergedArchiveFolders.add(historyFolder(this.#historyName));
     if (reader.successorClusterId === this.#historyName.clusterId)
-      await this.#sendReport().catch(nullIfRaftKvError);
+      await this.#reportProgressToMembers().catch(nullIfRaftKvError);
     return reader.successorClusterId;
   }
 
@@ -178,8 +185,8 @@ export class ClusterBackupTask {
 
   /** Archives all writes acknowledged before the call. Resolves to null, or to text that says why some may be missing. */
   async finish(timeoutMs: number): Promise<string | null> {
-    const { clock, wallMs } = this.#parts;
-    const [reader, queue] = [this.#logReader, this.#uploadQueue];
+    const { clock, wallMs } = this.#dependencies;
+    const [reader, queue] = [this.#logReader, this.#logUploadQueue];
     const [startMs, timeMs] = [clock.nowMs(), Math.floor(wallMs())];
     const until = (holds: () => boolean): Promise<boolean> =>
       this.#condition.until(holds, startMs + timeoutMs - clock.nowMs());
@@ -188,40 +195,40 @@ export class ClusterBackupTask {
       isReplaced() || clock.nowMs() > Math.max(startMs, reader.lastReadAtMs) + CLUSTER_UNREACHABLE_AFTER_MS;
     await until(() => reader.caughtUpAtMs >= startMs || isSilent());
     const [isRead, lastIndex] = [reader.caughtUpAtMs >= startMs, queue.nextIndexToRead - 1];
-    if (queue.writesUploadedThroughIndex < lastIndex) queue.requestUploadThrough(lastIndex);
-    await until(() => queue.writesUploadedThroughIndex >= lastIndex);
+    if (queue.userWritesUploadedThroughIndex < lastIndex) queue.requestUploadThrough(lastIndex);
+    await until(() => queue.userWritesUploadedThroughIndex >= lastIndex);
     // List again, because objects may have been lost since the last listing.
     this.#listingRequestedAtMs = clock.nowMs();
     this.#condition.notifyAll();
     const isArchived = (): boolean =>
       this.#lastListingAtMs >= this.#listingRequestedAtMs &&
-      this.#bases.latestBaseName !== null &&
+      this.#baseUploader.latestBaseName !== null &&
       this.#restoreTester.hasResult &&
       !this.#restoreTester.needsRetest &&
       this.archivedIndex >= lastIndex;
     const isDone =
-      isRead && !isReplaced() ? await until(isArchived) : queue.writesUploadedThroughIndex >= lastIndex;
+      isRead && !isReplaced() ? await until(isArchived) : queue.userWritesUploadedThroughIndex >= lastIndex;
     if (isDone && isRead) await this.#recordFinalProgress(timeMs);
     this.abort();
     if (this.#folderMonitor.hasEncryptionKeyConflict) return ENCRYPTION_KEY_CONFLICT_TEXT;
-    if (!isDone) return this.#archiveFault ?? "lacks the last writes: the next agent adds them";
+    if (!isDone) return this.#archiveProblemText ?? "lacks the last writes: the next agent adds them";
     if (this.#restoreTester.hasResult && this.#restoreTester.lastPassedAtMs === null)
-      return this.#restoreTester.archiveFault;
+      return this.#restoreTester.archiveProblemText;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
   /** Uploads the entries that were already read, however long that takes. Then stops the backup. */
   async drain(): Promise<void> {
-    const [reader, base] = [this.#logReader, this.#bases.latestBaseName];
-    await waitForQueuedUploads(this.#uploadQueue, this.#condition, {
-      log: this.#parts.log,
-      volumeCheckIntervalMs: this.#parts.listingIntervalMs,
+    const [reader, base] = [this.#logReader, this.#baseUploader.latestBaseName];
+    await waitForQueuedUploads(this.#logUploadQueue, this.#condition, {
+      log: this.#dependencies.log,
+      volumeCheckIntervalMs: this.#dependencies.listingIntervalMs,
       volumeHasBase: async () => {
         const folder = await this.#folderMonitor.listOwnFolder(this.#historyName, base, reader.lineage);
-        if (base === null) return folder !== null && !this.#uploadQueue.awaitsVolumeRemount;
+        if (base === null) return folder !== null && !this.#logUploadQueue.awaitsVolumeRemount;
         return folder?.objects.some(({ name }) => name === base) === true;
       },
-      clusterHasQueuedEntries: () => reader.clusterHasQueuedEntries(),
+      clusterHasAppliedQueuedEntries: () => reader.clusterHasAppliedQueuedEntries(),
     });
     this.abort();
   }
@@ -229,7 +236,7 @@ export class ClusterBackupTask {
   /** Resolves when uploads have paused because the archive's volume was replaced, or when the backup has ended. */
   async untilPausedForMissingVolume(): Promise<void> {
     await this.#condition.until(
-      () => this.#uploadQueue.awaitsVolumeRemount && !this.#uploadQueue.isUploading,
+      () => this.#logUploadQueue.awaitsVolumeRemount && !this.#logUploadQueue.isUploading,
     );
   }
 
@@ -244,33 +251,33 @@ export class ClusterBackupTask {
 
   async #recordFinalProgress(timeMs: number): Promise<void> {
     const steps = [
-      this.#sendReport(),
+      this.#reportProgressToMembers(),
       this.#idleMarkerWriter.flushLogAndWriteFinalMarker(this.#historyName, timeMs),
     ];
-    if (this.#hashSchedule.isLastHashOutdated(this.#uploadQueue.uploadedBytes))
-      steps.push(this.#bases.uploadStateHash());
+    if (this.#stateHashSchedule.isLastHashOutdated(this.#logUploadQueue.uploadedBytes))
+      steps.push(this.#baseUploader.uploadStateHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfRaftKvError))),
-      this.#condition.pause(FINAL_PROGRESS_TIMEOUT_MS),
+      this.#condition.pause(FINAL_REPORT_AND_UPLOAD_TIMEOUT_MS),
     ]);
   }
 
-  async #runArchiveTasks(): Promise<void> {
+  async #uploadTestAndMaintainArchive(): Promise<void> {
     await this.#condition.until(() => this.#historyName.branch !== undefined);
     const subject = {
       waitForTestableBase: () => this.#waitForTestableBase(),
-      requestNewBase: () => void (this.#bases.isBaseDue = true),
+      requestNewBase: () => void (this.#baseUploader.isBaseDue = true),
     };
-    const progress = { queue: this.#uploadQueue, reader: this.#logReader };
+    const progress = { queue: this.#logUploadQueue, reader: this.#logReader };
     await Promise.all([
-      this.#uploadQueue.keepUploading(
-        this.#parts.store,
+      this.#logUploadQueue.keepUploading(
+        this.#dependencies.store,
         this.#historyName,
         this.#createFailureLog("write to the archive"),
       ),
-      this.#bases.keepUploadingBasesAndHashes(),
+      this.#baseUploader.keepUploadingBasesAndHashes(),
       this.#restoreTester.run(subject),
-      runArchiveMaintenance(this.#parts, this.#historyName, this.#condition, progress, () =>
+      runArchiveMaintenance(this.#dependencies, this.#historyName, this.#condition, progress, () =>
         this.#restoreTester.invalidateLastTest(),
       ),
       this.#watchForGaps(),
@@ -278,44 +285,44 @@ export class ClusterBackupTask {
   }
 
   async #waitForTestableBase(): Promise<string | null> {
-    this.#hashSchedule.isHashNeededNow = this.#hashSchedule.isLastHashOutdated(
-      this.#uploadQueue.uploadedBytes,
+    this.#stateHashSchedule.isHashNeededNow = this.#stateHashSchedule.isLastHashOutdated(
+      this.#logUploadQueue.uploadedBytes,
     );
     this.#condition.notifyAll();
     await this.#condition.until(
-      () => this.#bases.latestBaseName !== null && !this.#hashSchedule.isHashNeededNow,
+      () => this.#baseUploader.latestBaseName !== null && !this.#stateHashSchedule.isHashNeededNow,
     );
-    return this.#hasEnded() ? null : this.#bases.latestBaseName;
+    return this.#hasEnded() ? null : this.#baseUploader.latestBaseName;
   }
 
   async #keepListingArchive(): Promise<void> {
-    const { listingIntervalMs, retentionMs, clock } = this.#parts;
+    const { listingIntervalMs, retentionMs, clock } = this.#dependencies;
     while (!this.#hasEnded()) {
       try {
         if (this.#historyName.branch === undefined) await this.#findResumePoint();
         const startMs = clock.nowMs();
         await this.#reconcileWithArchiveFolder();
         this.#lastListingAtMs = startMs;
-        this.#listingFailures.recordSuccess();
+        this.#archiveListingFailureLog.recordSuccess();
         this.#condition.notifyAll();
         await this.#condition.until(
           () =>
-            this.#uploadQueue.uploadedBytes >= this.#bases.relistAtUploadedBytes ||
+            this.#logUploadQueue.uploadedBytes >= this.#baseUploader.listArchiveAtUploadedLogBytes ||
             startMs < this.#listingRequestedAtMs ||
-            (this.#bases.latestBaseName !== null && !this.#gapTracker.hasCheckedForGaps),
+            (this.#baseUploader.latestBaseName !== null && !this.#gapTracker.hasCheckedForGaps),
           Math.min(listingIntervalMs, retentionMs / 4),
         );
       } catch (error) {
         if (error instanceof MissingArchiveKeyError) throw error;
         if (!this.#hasEnded())
-          await this.#condition.pause(this.#listingFailures.recordAndGetBackoffMs(error));
+          await this.#condition.pause(this.#archiveListingFailureLog.recordAndGetBackoffMs(error));
       }
     }
   }
 
   /** Finds the folder and log index at which to resume. Rejects with MissingArchiveKeyError if an encryption key is needed. */
   async #findResumePoint(): Promise<void> {
-    const { store, sourceMembers, log, wallMs } = this.#parts;
+    const { store, sourceMembers, log, wallMs } = this.#dependencies;
     const { clusterId } = this.#historyName;
     store.acceptVolume?.();
     const histories = await listArchivedHistories(store);
@@ -324,14 +331,14 @@ export class ClusterBackupTask {
       histories,
       member,
       sourceMembers,
-      this.#foldersDivergedFromCluster,
+      this.#divergedArchiveFolders,
     );
     const { history, originMarkers, followsLoad } = continuation;
     const span = history.spans.at(-1);
     const base = (span ?? lastSpanOfSameClusterOrLineage(histories, clusterId, member))?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
     const stamp = {
-      ...formatVersionFieldForMarker(member.waypoints.length > 0),
+      ...markerFormatVersionField(member.waypoints.length > 0),
       timeMs: Math.floor(wallMs()),
     };
     for (const origin of originMarkers) await writeMarker(store, { ...origin, ...stamp });
@@ -347,19 +354,23 @@ export class ClusterBackupTask {
     }
     log.info("continuing the archive", { cluster: clusterId, ...span.last });
     if (hasOtherKeys) log.info("the keys have changed; storing a new base");
-    this.#bases.positionReaderAfter(span.last.index, runningChecksumAtEnd(span));
-    this.#bases.latestBaseName = hasOtherKeys ? null : base.name;
-    this.#hashSchedule.isHashNeededNow = !hasStateHashSince(history, base.index);
+    this.#baseUploader.positionReaderAfter(span.last.index, runningChecksumAtEnd(span));
+    this.#baseUploader.latestBaseName = hasOtherKeys ? null : base.name;
+    this.#stateHashSchedule.isHashNeededNow = !hasStateHashSince(history, base.index);
   }
 
   async #reconcileWithArchiveFolder(): Promise<void> {
-    const [{ clusterId }, reader, base] = [this.#historyName, this.#logReader, this.#bases.latestBaseName];
-    const { nextUploadIndex, uploadedBytes } = this.#uploadQueue;
+    const [{ clusterId }, reader, base] = [
+      this.#historyName,
+      this.#logReader,
+      this.#baseUploader.latestBaseName,
+    ];
+    const { nextUploadIndex, uploadedBytes } = this.#logUploadQueue;
     const { lastIndexOtherAgentMayUpload: shared } = this.#gapTracker;
     const folder = await this.#folderMonitor.listOwnFolder(this.#historyName, base, reader.lineage);
     if (this.#hasEnded()) return;
     if (folder === null) {
-      this.#uploadQueue.awaitsVolumeRemount = true;
+      this.#logUploadQueue.awaitsVolumeRemount = true;
       return reader.stopReading();
     }
     // Another agent may have archived entries that this agent has not read yet, which can look like divergence. Fetch
@@ -372,35 +383,35 @@ export class ClusterBackupTask {
       reader.continueAt(0, 0);
       return reader.stopReading();
     }
-    if (await this.#folderMonitor.hasAlteredOrUnreadableObject(folder.objects))
+    if (await this.#folderMonitor.checkForAlteredOrUnreadableObjects(folder.objects))
       this.#restoreTester.invalidateLastTest();
     this.#gapTracker.recordGapsFromListing(
       excludeGapsStillUploading(folder.gaps, nextUploadIndex, shared),
-      base !== null && base === this.#bases.latestBaseName,
+      base !== null && base === this.#baseUploader.latestBaseName,
     );
-    this.#bases.scheduleBaseSnapshot(folder, base, nextUploadIndex, uploadedBytes);
+    this.#baseUploader.scheduleBaseSnapshot(folder, base, nextUploadIndex, uploadedBytes);
     this.#condition.notifyAll();
     void this.#idleMarkerWriter.writeIfIdle(this.#historyName, folder);
-    await this.#folderMonitor.checkForLostOrAmbiguousHistory(this.#parts, folder, () =>
-      reader.clusterHasQueuedEntries(),
+    await this.#folderMonitor.checkForLostOrAmbiguousHistory(this.#dependencies, folder, () =>
+      reader.clusterHasAppliedQueuedEntries(),
     );
   }
 
   async #watchForGaps(): Promise<void> {
-    const [condition, queue, reader] = [this.#condition, this.#uploadQueue, this.#logReader];
+    const [condition, queue, reader] = [this.#condition, this.#logUploadQueue, this.#logReader];
     while ((await condition.until(() => reader.isNextEntryCompacted)) && !this.#hasEnded()) {
       const lostIndex = queue.nextIndexToRead;
       queue.requestUploadThrough(lostIndex - 1);
       await condition.until(() => queue.nextUploadIndex >= lostIndex || queue.nextIndexToRead === 0);
       if (condition.isClosed() || !reader.isNextEntryCompacted || queue.nextIndexToRead !== lostIndex)
         continue;
-      this.#parts.log.error(
+      this.#dependencies.log.error(
         "the archive has a gap, because no member has the next entry any more; storing a new base",
         { cluster: this.#historyName.clusterId, firstMissingIndex: lostIndex },
       );
-      this.#bases.lastRestorableIndex = this.archivedIndex;
-      this.#bases.latestBaseName = null;
-      this.#bases.gaplessSinceIndex = lostIndex;
+      this.#baseUploader.lastRestorableIndex = this.archivedIndex;
+      this.#baseUploader.latestBaseName = null;
+      this.#baseUploader.gaplessSinceIndex = lostIndex;
       reader.continueAt(0, 0);
       condition.notifyAll();
     }
@@ -409,11 +420,11 @@ export class ClusterBackupTask {
   #keepReportingProgress(): Promise<void> {
     const failures = this.#createFailureLog("report to the members");
     const isOver = (): boolean => this.#hasEnded();
-    return keepReportingProgress(() => this.#sendReport(), isOver, this.#condition, failures);
+    return keepReportingProgress(() => this.#reportProgressToMembers(), isOver, this.#condition, failures);
   }
 
-  async #sendReport(): Promise<void> {
-    const { agentId, archiveName, uploadIntervalMs, clock } = this.#parts;
+  async #reportProgressToMembers(): Promise<void> {
+    const { agentId, archiveName, uploadIntervalMs, clock } = this.#dependencies;
     const { lastPassedAtMs } = this.#restoreTester;
     const report = {
       clusterId: this.#historyName.clusterId,
@@ -421,10 +432,10 @@ export class ClusterBackupTask {
       archive: archiveName,
       intervalMs: Math.ceil(uploadIntervalMs),
       archivedIndex: this.archivedIndex,
-      neededIndex: this.#uploadQueue.nextUploadIndex,
-      isUnsure: this.#isProgressUncertain,
-      fault: this.#archiveFault ?? "",
-      ...this.#folderMonitor.otherHistoryFindings,
+      neededIndex: this.#logUploadQueue.nextUploadIndex,
+      isUnsure: this.#isArchiveStatusUncertain,
+      fault: this.#archiveProblemText ?? "",
+      ...this.#folderMonitor.warningsAboutOtherHistories,
       ...this.#gapTracker.progressReportFields(this.#logReader.memberWallClockAtCatchUpMs),
       ...(lastPassedAtMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - lastPassedAtMs) }),
     };
@@ -433,13 +444,13 @@ export class ClusterBackupTask {
     // If no member serves the log, the cluster may have lost its quorum. Send the report directly to every member, so
     // that each can tell whether the archive has entries that its own log lacks.
     const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
-    await sendReport(report, source, isUnserved ? this.#parts.sourceMembers.all : []);
+    await reportProgressToMembers(report, source, isUnserved ? this.#dependencies.sourceMembers.all : []);
   }
 
   async #waitForSource(): Promise<SourceMember> {
     await this.#condition.until(() => this.#logReader.source !== null);
     await this.#condition.until(
-      () => !this.#logReader.isReadingFromLeader || this.#parts.sourceMembers.all.length === 1,
+      () => !this.#logReader.isReadingFromLeader || this.#dependencies.sourceMembers.all.length === 1,
       FALL_BACK_TO_LEADER_AFTER_MS,
     );
     if (this.#logReader.source === null) throw new RaftKvError("unavailable", "the agent is stopping");
@@ -447,6 +458,6 @@ export class ClusterBackupTask {
   }
 
   #createFailureLog(task: string): FailureLog {
-    return new FailureLog(this.#parts.clock, this.#parts.log, task);
+    return new FailureLog(this.#dependencies.clock, this.#dependencies.log, task);
   }
 }

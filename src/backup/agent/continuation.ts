@@ -16,7 +16,7 @@ import { buildArchivedHistory, type ArchivedHistory } from "../archive/catalogue
 import { lastKnownCommittedIndex, findOriginMarker } from "../archive/choice.ts";
 import {
   historyFolder,
-  formatVersionFieldForMarker,
+  markerFormatVersionField,
   type ArchivePosition,
   type ParsedOriginMarkerName,
 } from "../archive/layout.ts";
@@ -26,7 +26,7 @@ import type { ObjectStore } from "../objects/object-store.ts";
 
 const CALL_TIMEOUT_MS = 5000;
 /** How many log entries to search backwards for a timestamp, when matching an archive of release 0.3 to a cluster. */
-const MAX_TIMESTAMP_SEARCH_ENTRIES = 32;
+const MAX_ENTRIES_TO_SCAN_FOR_TIMESTAMP = 32;
 
 export interface HistoryToAppendTo {
   /** The contents of the archive folder to append to. A new folder has no objects. */
@@ -65,7 +65,7 @@ export async function chooseHistoryToAppendTo(
     .filter((each) => each.clusterId === clusterId)
     .toSorted((a, b) => b.branch - a.branch);
   for (const history of own.filter((each) => !divergedFolders.has(historyFolder(each))))
-    if (await clusterContinuesHistory(history, member, sources)) return { history, originMarkers: [] };
+    if (await isHistoryPrefixOfClusterLog(history, member, sources)) return { history, originMarkers: [] };
   // Ignore folders without any log entry or snapshot. Their agent has just started, or failed to store its first
   // snapshot.
   const filled = histories.filter((each) => lastKnownCommittedIndex(each) > 0);
@@ -108,7 +108,7 @@ export async function recordClusterWasNotReplaced(
         kind: "origin",
         // This marker corrects the one in which `other` claims to have replaced `own`. Use the same format, so that a
         // release that can read the claim can also read the correction.
-        ...formatVersionFieldForMarker(findOriginMarker(other, own)?.format !== 1),
+        ...markerFormatVersionField(findOriginMarker(other, own)?.format !== 1),
         clusterId,
         branch,
         index: 0,
@@ -119,7 +119,7 @@ export async function recordClusterWasNotReplaced(
   return all;
 }
 
-async function clusterContinuesHistory(
+async function isHistoryPrefixOfClusterLog(
   history: ArchivedHistory,
   member: LogReply,
   sources: SourceMembers,
@@ -129,7 +129,7 @@ async function clusterContinuesHistory(
   if (last.trace !== undefined) return checkObjectAncestry(last, member) === "own";
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
   const answers = successfulAnswers(
-    await askAll(sources.all, (source) => hasMatchingEntryTime(source, member.clusterId, last)),
+    await askAll(sources.all, (source) => memberConfirmsArchivedTimestamp(source, member.clusterId, last)),
   );
   if (answers.length === 0) throw new RaftKvError("unavailable", "no member answers");
   return answers.includes(true);
@@ -139,13 +139,13 @@ async function clusterContinuesHistory(
  * Resolves to whether the member's last command at or before `index` has the timestamp `timeMs`. Archives of release
  * 0.3 have no lineage samples, so this is how they are matched to a cluster.
  */
-async function hasMatchingEntryTime(
+async function memberConfirmsArchivedTimestamp(
   source: SourceMember,
   clusterId: string,
   { index, timeMs }: ArchivePosition,
 ): Promise<boolean> {
   await readUpToDateLogPosition(source, clusterId);
-  for (let from = index; from > Math.max(0, index - MAX_TIMESTAMP_SEARCH_ENTRIES); from--) {
+  for (let from = index; from > Math.max(0, index - MAX_ENTRIES_TO_SCAN_FOR_TIMESTAMP); from--) {
     const reply = await source.call("ReadLog", { clusterId, from }, CALL_TIMEOUT_MS);
     const payload = entriesFromWire(from, reply.entries)[0]?.payload;
     if (payload === undefined) break;

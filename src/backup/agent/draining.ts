@@ -16,7 +16,7 @@ export interface UploadWaitOptions {
    * Resolves to whether the running cluster has applied the queued entries. If so, the queue can be dropped: the
    * cluster has these writes, and they reach the archive when the agent starts to back that cluster up.
    */
-  readonly clusterHasQueuedEntries: () => Promise<boolean>;
+  readonly clusterHasAppliedQueuedEntries: () => Promise<boolean>;
 }
 
 /** Resolves when the queue is uploaded or no longer needed, or when `condition` ends. There is no timeout. */
@@ -25,7 +25,7 @@ export async function waitForQueuedUploads(
   condition: ConditionVariable,
   checks: UploadWaitOptions,
 ): Promise<void> {
-  const lacksWrites = (): boolean => queue.writesUploadedThroughIndex < queue.nextIndexToRead - 1;
+  const lacksWrites = (): boolean => queue.userWritesUploadedThroughIndex < queue.nextIndexToRead - 1;
   const isDone = (): boolean =>
     condition.isClosed() || queue.awaitsBase || (!lacksWrites() && !queue.isUploading);
   if (lacksWrites()) queue.requestUploadThrough(queue.nextIndexToRead - 1);
@@ -34,7 +34,7 @@ export async function waitForQueuedUploads(
     if (hasBase !== null) queue.awaitsVolumeRemount = !hasBase;
     if (
       queue.awaitsVolumeRemount &&
-      (await checks.clusterHasQueuedEntries().catch(nullIfRaftKvError)) === true
+      (await checks.clusterHasAppliedQueuedEntries().catch(nullIfRaftKvError)) === true
     )
       queue.clearAndRestartAt(0);
     if (queue.awaitsVolumeRemount && lacksWrites() && !isLogged)

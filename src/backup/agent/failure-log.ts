@@ -3,7 +3,7 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Clock } from "../../base/clock.ts";
 
-const LOG_INTERVAL_MS = 60_000;
+const MIN_LOGGING_INTERVAL_MS = 60_000;
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 3000 };
 
 /** Logs the failures of a retried task, at most once a minute. After a logged failure, the next success is logged too. */
@@ -30,7 +30,7 @@ export class FailureLog {
     this.#consecutiveFailures += 1;
     if (this.#consecutiveFailures > 1) this.repeatedFailureMessage = error.message;
     if (this.#clock.nowMs() >= this.#suppressLogUntilMs) {
-      this.#suppressLogUntilMs = this.#clock.nowMs() + LOG_INTERVAL_MS;
+      this.#suppressLogUntilMs = this.#clock.nowMs() + MIN_LOGGING_INTERVAL_MS;
       this.#hasLoggedFailure = true;
       this.#log.warn(`cannot ${this.#taskDescription}; trying again`, {
         why: describeError(error),

@@ -10,17 +10,17 @@ import { listArchivedHistories, readArchivedHistory } from "../archive/archive-o
 import type { HistoryName } from "../archive/layout.ts";
 import { hasDivergedObjects, type AppliedLineage } from "../archive/ancestry.ts";
 import { findHistoryReplacedByEmptyCluster } from "../archive/emptied.ts";
-import { historyChoiceAdvice, historyIdWithBranch } from "../archive/choice-advice.ts";
-import type { AgentParts } from "./agent-parts.ts";
+import { adviceOnChoosingHistory, historyIdWithBranch } from "../archive/choice-advice.ts";
+import type { BackupAgentDependencies } from "./agent-parts.ts";
 import { recordClusterWasNotReplaced } from "./continuation.ts";
 
 /**
  * A listing shows which objects are new or changed, but not which key encrypted them. So after each listing, the agent
  * tries to decrypt some of those objects: up to this many of each kind.
  */
-const OBJECTS_TO_SAMPLE_PER_KIND = 3;
+const MAX_TRIAL_DECRYPTIONS_PER_KIND = 3;
 /** A conflict with another agent's encryption key is cleared after this many listings in which no new object needs that key. */
-const LISTINGS_TO_CLEAR_KEY_CONFLICT = 3;
+const LISTINGS_TO_CLEAR_ENCRYPTION_CONFLICT = 3;
 
 /** The problem that is reported when two agents use different encryption keys. It completes the sentence "The archive …". */
 export const ENCRYPTION_KEY_CONFLICT_TEXT =
@@ -28,12 +28,12 @@ export const ENCRYPTION_KEY_CONFLICT_TEXT =
 
 export class ArchiveFolderMonitor {
   /** What the last `checkForLostOrAmbiguousHistory` has found, as fields of the agent's report. */
-  otherHistoryFindings: { readonly lostHistory?: string; readonly choice?: string } = {};
+  warningsAboutOtherHistories: { readonly lostHistory?: string; readonly choice?: string } = {};
   #lastLoggedAdvice: string | null = null;
   readonly #store: ObjectStore;
   /** The size and modification time of each object in the last listing, by object name. */
   #sizeAndMtimeByObjectName: ReadonlyMap<string, string> | null = null;
-  #listingsSinceKeyConflict = Infinity;
+  #listingsSinceEncryptionConflict = Infinity;
   #hasUncheckedRemount = false;
 
   constructor(store: ObjectStore) {
@@ -42,7 +42,7 @@ export class ArchiveFolderMonitor {
 
   /** Whether another agent is overwriting this agent's objects, using an encryption key that this agent lacks. */
   get hasEncryptionKeyConflict(): boolean {
-    return this.#listingsSinceKeyConflict < LISTINGS_TO_CLEAR_KEY_CONFLICT;
+    return this.#listingsSinceEncryptionConflict < LISTINGS_TO_CLEAR_ENCRYPTION_CONFLICT;
   }
 
   /**
@@ -70,7 +70,7 @@ export class ArchiveFolderMonitor {
   }
 
   /** Resolves to whether an object has changed since its upload or the last listing, or a new object is unreadable. */
-  async hasAlteredOrUnreadableObject(listing: readonly ArchiveObject[]): Promise<boolean> {
+  async checkForAlteredOrUnreadableObjects(listing: readonly ArchiveObject[]): Promise<boolean> {
     const objects = listing.filter(({ kind }) => kind !== "hash");
     const before = this.#sizeAndMtimeByObjectName;
     this.#sizeAndMtimeByObjectName = new Map(objects.map((each) => [each.name, fingerprintOf(each)]));
@@ -81,11 +81,11 @@ export class ArchiveFolderMonitor {
     }
     const changed = objects.filter((each) => before.get(each.name) !== fingerprintOf(each));
     const sample = [...Map.groupBy(changed, ({ kind }) => kind).values()].flatMap((all) =>
-      all.slice(-OBJECTS_TO_SAMPLE_PER_KIND),
+      all.slice(-MAX_TRIAL_DECRYPTIONS_PER_KIND),
     );
-    const errors = await Promise.all(sample.map(({ name }) => this.#tryOpenObject(name)));
+    const errors = await Promise.all(sample.map(({ name }) => this.#probeForReadError(name)));
     const isLocked = errors.some((error) => error instanceof MissingArchiveKeyError);
-    this.#listingsSinceKeyConflict = isLocked ? 0 : this.#listingsSinceKeyConflict + 1;
+    this.#listingsSinceEncryptionConflict = isLocked ? 0 : this.#listingsSinceEncryptionConflict + 1;
     const isAltered = ({ name, size }: ArchiveObject): boolean =>
       before.has(name) || size === 0 || size !== (this.#store.uploadedSize?.(name) ?? size);
     return errors.some((error) => error !== null && error.code !== "unavailable") || changed.some(isAltered);
@@ -93,12 +93,12 @@ export class ArchiveFolderMonitor {
 
   /**
    * Compares this cluster's history (`own`) with the other histories in the archive, each of which has its own folder.
-   * Records two problems in `otherHistoryFindings`:
+   * Records two problems in `warningsAboutOtherHistories`:
    * - `lostHistory`: this cluster started empty and replaced a cluster whose keys are still in the archive.
    * - `choice`: a restore has several histories to choose from, so it needs --from-cluster to select this one.
    */
   async checkForLostOrAmbiguousHistory(
-    parts: AgentParts,
+    parts: BackupAgentDependencies,
     own: ArchivedHistory,
     isRunning: () => Promise<boolean>,
   ): Promise<void> {
@@ -107,8 +107,8 @@ export class ArchiveFolderMonitor {
     const lost = own.notes.some(({ kind }) => kind === "origin")
       ? findHistoryReplacedByEmptyCluster(all, own)
       : null;
-    const choice = historyChoiceAdvice(own, all, archiveArguments);
-    this.otherHistoryFindings = {
+    const choice = adviceOnChoosingHistory(own, all, archiveArguments);
+    this.warningsAboutOtherHistories = {
       ...(lost !== null && { lostHistory: historyIdWithBranch(lost) }),
       ...(choice !== null && { choice }),
     };
@@ -118,7 +118,7 @@ export class ArchiveFolderMonitor {
     else log.warn(`the archive ${choice}`);
   }
 
-  async #tryOpenObject(name: string): Promise<RaftKvError | null> {
+  async #probeForReadError(name: string): Promise<RaftKvError | null> {
     const chunks = this.#store.get(name)[Symbol.asyncIterator]();
     try {
       await chunks.next();

@@ -1,7 +1,7 @@
 /** Decides which gaps (ranges of the log that cannot be restored) a backup agent reports, and describes them (rule K2). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { ArchiveGap } from "../archive/catalogue.ts";
-import type { AgentParts } from "./agent-parts.ts";
+import type { BackupAgentDependencies } from "./agent-parts.ts";
 import { archivePositionText, isoTimeText } from "../archive/coverage-text.ts";
 import { MAX_DATE_MS } from "../../base/time.ts";
 
@@ -21,13 +21,13 @@ export class ArchiveGapTracker {
    * list the folder once it has a usable base snapshot. This is true after that listing.
    */
   hasCheckedForGaps = false;
-  readonly #parts: AgentParts;
+  readonly #dependencies: BackupAgentDependencies;
   #gaps: readonly ArchiveGap[] = [];
   /** The log index and the time at which this agent began to archive into a new folder. */
   #archivingStart = { index: 0, atMs: -Infinity };
 
-  constructor(parts: AgentParts) {
-    this.#parts = parts;
+  constructor(parts: BackupAgentDependencies) {
+    this.#dependencies = parts;
   }
 
   /**
@@ -36,14 +36,14 @@ export class ArchiveGapTracker {
    * OTHER_AGENT_UPLOAD_GRACE_MS).
    */
   get lastIndexOtherAgentMayUpload(): LogIndex {
-    const { clock, uploadIntervalMs } = this.#parts;
+    const { clock, uploadIntervalMs } = this.#dependencies;
     return clock.nowMs() < this.#archivingStart.atMs + uploadIntervalMs + OTHER_AGENT_UPLOAD_GRACE_MS
       ? this.#archivingStart.index
       : 0;
   }
 
   recordArchivingStart(index: LogIndex): void {
-    this.#archivingStart = { index, atMs: this.#parts.clock.nowMs() };
+    this.#archivingStart = { index, atMs: this.#dependencies.clock.nowMs() };
   }
 
   recordGapsFromListing(gaps: readonly ArchiveGap[], hasBase: boolean): void {
@@ -56,7 +56,7 @@ export class ArchiveGapTracker {
    * age is measured by the earlier of the agent's and the member's clocks, so that one fast clock cannot hide a gap.
    */
   progressReportFields(memberTimeMs: number): { readonly gaps?: string } {
-    const { wallMs, retentionMs } = this.#parts;
+    const { wallMs, retentionMs } = this.#dependencies;
     const gaps = gapsText(this.#gaps, Math.min(wallMs(), memberTimeMs), retentionMs);
     return gaps === null ? {} : { gaps };
   }

@@ -2,7 +2,7 @@
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/entry.ts";
 import { MAX_LOG_OBJECT_BYTES, writeLogObject } from "../archive/archive-objects.ts";
-import { timesForLogObjectName, timeOfEntry } from "../archive/times.ts";
+import { timesForLogObjectName, entryTimestampMs } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
@@ -17,19 +17,19 @@ const INTERNAL_ENTRIES_FLUSH_BYTES = 2 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES = 200;
 
 /**
- * The log entries of one ReadLog reply. `revisionAfterLastEntry` and `timeAfterLastEntryMs` describe the state after the last entry; 0 means
+ * The log entries of one ReadLog reply. `revisionAsOfLastEntry` and `timestampAsOfLastEntryMs` describe the state after the last entry; 0 means
  * unknown.
  */
 export interface ReceivedLogEntries {
   readonly entries: readonly Entry[];
-  readonly revisionAfterLastEntry: number;
-  readonly timeAfterLastEntryMs: number;
+  readonly revisionAsOfLastEntry: number;
+  readonly timestampAsOfLastEntryMs: number;
   readonly trace?: LineageAndKeyCount;
 }
 
 interface QueuedLogBatch extends ReceivedLogEntries {
   readonly firstIndex: LogIndex;
-  readonly bytes: number;
+  readonly sizeBytes: number;
   readonly hasUserWrite: boolean;
 }
 
@@ -70,7 +70,7 @@ export class LogUploadQueue {
   }
 
   /** The log index up to which all user writes are uploaded. Entries of other kinds may still be queued. */
-  get writesUploadedThroughIndex(): LogIndex {
+  get userWritesUploadedThroughIndex(): LogIndex {
     return (this.#batches.find(({ hasUserWrite }) => hasUserWrite)?.firstIndex ?? this.nextIndexToRead) - 1;
   }
 
@@ -81,7 +81,12 @@ export class LogUploadQueue {
     const hasWrite = entries.some(
       ({ payload }) => payload.kind === "command" && changesUserData(decodeForApplying(payload.command)),
     );
-    this.#batches.push({ ...read, firstIndex: this.nextIndexToRead, bytes, hasUserWrite: hasWrite });
+    this.#batches.push({
+      ...read,
+      firstIndex: this.nextIndexToRead,
+      sizeBytes: bytes,
+      hasUserWrite: hasWrite,
+    });
     this.#queuedBytes += bytes;
     this.nextIndexToRead += entries.length;
     this.#condition.notifyAll();
@@ -107,7 +112,7 @@ export class LogUploadQueue {
     const isDue = (): boolean =>
       isUrgent() ||
       this.#queuedBytes >= INTERNAL_ENTRIES_FLUSH_BYTES ||
-      this.writesUploadedThroughIndex < this.nextIndexToRead - 1;
+      this.userWritesUploadedThroughIndex < this.nextIndexToRead - 1;
     while (
       (await condition.until(() => !this.awaitsBase && !this.awaitsVolumeRemount && isDue())) &&
       !condition.isClosed()
@@ -129,17 +134,17 @@ export class LogUploadQueue {
   async #uploadNextLogObject(store: ObjectStore, history: HistoryName): Promise<void> {
     const batches = this.#batchesForNextObject();
     const entries = batches.flatMap((batch) => batch.entries);
-    const { revisionAfterLastEntry = 0, timeAfterLastEntryMs: knownMs = 0, trace } = batches.at(-1) ?? {};
+    const { revisionAsOfLastEntry = 0, timestampAsOfLastEntryMs: knownMs = 0, trace } = batches.at(-1) ?? {};
     await writeLogObject(store, {
       ...history,
       ...(trace !== undefined && { trace }),
       entries,
-      revision: revisionAfterLastEntry,
-      ...timesForLogObjectName(entries.map(timeOfEntry), revisionAfterLastEntry > 0 ? knownMs : 0),
+      revision: revisionAsOfLastEntry,
+      ...timesForLogObjectName(entries.map(entryTimestampMs), revisionAsOfLastEntry > 0 ? knownMs : 0),
     });
     if (this.#batches[0] !== batches[0]) return;
     this.#batches.splice(0, batches.length);
-    const bytes = batches.reduce((sum, batch) => sum + batch.bytes, 0);
+    const bytes = batches.reduce((sum, batch) => sum + batch.sizeBytes, 0);
     this.#queuedBytes -= bytes;
     this.uploadedBytes += bytes - entries.length * ENTRY_OVERHEAD_BYTES;
   }
@@ -152,9 +157,9 @@ export class LogUploadQueue {
   #batchesForNextObject(): readonly QueuedLogBatch[] {
     let bytes = 0;
     const fitting = this.#batches.filter(
-      (batch) => (bytes += batch.bytes) - batch.bytes < TARGET_OBJECT_BYTES,
+      (batch) => (bytes += batch.sizeBytes) - batch.sizeBytes < TARGET_OBJECT_BYTES,
     );
-    const known = fitting.findLastIndex(({ revisionAfterLastEntry }) => revisionAfterLastEntry > 0);
+    const known = fitting.findLastIndex(({ revisionAsOfLastEntry }) => revisionAsOfLastEntry > 0);
     return known < 0 ? fitting : fitting.slice(0, known + 1);
   }
 }

@@ -34,7 +34,7 @@ const READ_LOG_PAUSE_MS = 50;
  */
 const AVOID_LEADER_OR_FAILED_MEMBER_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
-const READ_FAILURE_GRACE_MS = 3000;
+const REPORT_READ_FAILURE_AFTER_MS = 3000;
 /** How long all members must be silent before another cluster at their addresses counts as a replacement. */
 const CLUSTER_REPLACED_AFTER_SILENCE_MS = 500;
 
@@ -65,7 +65,7 @@ export class LogReader {
   #runningLogChecksum = 0;
   readonly #condition: ConditionVariable;
   readonly #sourceMembers: SourceMembers;
-  readonly #uploadQueue: LogUploadQueue;
+  readonly #logUploadQueue: LogUploadQueue;
   readonly #clusterId: string;
   readonly #failureLog: FailureLog;
   readonly #sourcesWithPendingRead = new Set<SourceMember>();
@@ -83,7 +83,7 @@ export class LogReader {
   ) {
     this.#condition = condition;
     this.#sourceMembers = sources;
-    this.#uploadQueue = queue;
+    this.#logUploadQueue = queue;
     this.#clusterId = clusterId;
     this.#failureLog = failures;
     this.lastReadAtMs = condition.clock.nowMs();
@@ -91,11 +91,11 @@ export class LogReader {
 
   /**
    * Whether to give up on reading the next entry. That is the case if all members have discarded it, or if at least one
-   * has and no read has succeeded for READ_FAILURE_GRACE_MS.
+   * has and no read has succeeded for REPORT_READ_FAILURE_AFTER_MS.
    */
   get isNextEntryCompacted(): boolean {
     if (this.#sourcesLackingNextEntry.size === 0) return false;
-    const isLate = this.#condition.clock.nowMs() > this.lastReadAtMs + READ_FAILURE_GRACE_MS;
+    const isLate = this.#condition.clock.nowMs() > this.lastReadAtMs + REPORT_READ_FAILURE_AFTER_MS;
     return isLate || this.#sourceMembers.all.every((source) => this.#sourcesLackingNextEntry.has(source));
   }
 
@@ -104,7 +104,7 @@ export class LogReader {
    * reachable member.
    */
   continueAt(index: LogIndex, checksum: number): void {
-    this.#uploadQueue.clearAndRestartAt(index);
+    this.#logUploadQueue.clearAndRestartAt(index);
     this.#runningLogChecksum = checksum;
     this.#sourcesLackingNextEntry.clear();
   }
@@ -120,7 +120,7 @@ export class LogReader {
   }
 
   /** Resolves to whether an up-to-date member confirms that the cluster still has every entry that this reader has read. */
-  async clusterHasQueuedEntries(): Promise<boolean> {
+  async clusterHasAppliedQueuedEntries(): Promise<boolean> {
     const { appliedIndex } = this.lineage;
     const asked = this.#sourceMembers.all.map((source) => readUpToDateLogPosition(source, this.#clusterId));
     const member = await Promise.any(asked).catch(() => null);
@@ -153,21 +153,26 @@ export class LogReader {
       const { reply } = await this.#hedgedRead(source);
       const nowMs = condition.clock.nowMs();
       const hasMore =
-        reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#uploadQueue.nextIndexToRead;
+        reply !== null &&
+        reply.entries.length > 0 &&
+        reply.appliedIndex >= this.#logUploadQueue.nextIndexToRead;
       const isGood = reply !== null && (reply.isCurrent || hasMore);
       if (isGood) this.#failureLog.recordSuccess();
-      else if (nowMs > this.lastReadAtMs + READ_FAILURE_GRACE_MS && this.#sourcesLackingNextEntry.size === 0)
+      else if (
+        nowMs > this.lastReadAtMs + REPORT_READ_FAILURE_AFTER_MS &&
+        this.#sourcesLackingNextEntry.size === 0
+      )
         this.#failureLog.recordAndGetBackoffMs(
           this.#lastError ?? new RaftKvError("unavailable", "no member answers"),
         );
       if (!isGood || reply.isLeader) this.#avoidedSinceMsByMember.set(source, nowMs);
       if (!isGood) source = this.#nextSource(source);
       else if (reply.isLeader || !this.#sourceMembers.all.includes(source))
-        source = this.#preferredSource(source);
+        source = this.#preferredSourceOrCurrent(source);
       condition.notifyAll();
       if (!hasMore)
         await condition.pause(
-          isGood && this.#uploadQueue.nextIndexToRead === 0 ? LONG_POLL_WAIT_MS : READ_LOG_PAUSE_MS,
+          isGood && this.#logUploadQueue.nextIndexToRead === 0 ? LONG_POLL_WAIT_MS : READ_LOG_PAUSE_MS,
         );
     }
   }
@@ -192,7 +197,7 @@ export class LogReader {
 
   /** Makes one ReadLog call and queues its entries. Resolves to null if the member cannot serve the log. */
   async #read(source: SourceMember): Promise<LogReply | null> {
-    const queue = this.#uploadQueue;
+    const queue = this.#logUploadQueue;
     const from = queue.hasCapacity ? queue.nextIndexToRead : 0;
     const knownIndex = this.lineage.appliedIndex;
     const askedMs = this.#condition.clock.nowMs();
@@ -222,7 +227,7 @@ export class LogReader {
         this.source ??= source;
         return null;
       }
-      this.#enqueueReply(source, reply, from, askedMs);
+      this.#enqueueEntriesFromReply(source, reply, from, askedMs);
       return reply;
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
@@ -231,8 +236,8 @@ export class LogReader {
     }
   }
 
-  #enqueueReply(source: SourceMember, reply: LogReply, from: LogIndex, askedMs: number): void {
-    const queue = this.#uploadQueue;
+  #enqueueEntriesFromReply(source: SourceMember, reply: LogReply, from: LogIndex, askedMs: number): void {
+    const queue = this.#logUploadQueue;
     const entries = entriesFromWire(from, reply.entries);
     if (entries.length === 0 && !reply.isCurrent)
       throw new RaftKvError("unavailable", "the cluster has no leader");
@@ -262,7 +267,7 @@ export class LogReader {
       this.memberWallClockAtCatchUpMs = reply.timeOfDayMs ?? Infinity;
     }
     if (entries.length > 0)
-      queue.add({ entries, revisionAfterLastEntry: revision, timeAfterLastEntryMs: timeMs, ...trace });
+      queue.add({ entries, revisionAsOfLastEntry: revision, timestampAsOfLastEntryMs: timeMs, ...trace });
   }
 
   #haveOtherSourcesFailed(source: SourceMember): boolean {
@@ -280,7 +285,7 @@ export class LogReader {
     );
   }
 
-  #preferredSource(source: SourceMember): SourceMember {
+  #preferredSourceOrCurrent(source: SourceMember): SourceMember {
     const { all } = this.#sourceMembers;
     const sinceMs = this.#condition.clock.nowMs() - AVOID_LEADER_OR_FAILED_MEMBER_MS;
     const better = all.find((other) => (this.#avoidedSinceMsByMember.get(other) ?? -Infinity) < sinceMs);

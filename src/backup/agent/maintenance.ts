@@ -11,7 +11,7 @@ import type { LogReader } from "./log-reader.ts";
 
 const MAINTENANCE_INTERVAL_MS = 120_000;
 
-export interface ArchiveMaintenanceParts {
+export interface ArchiveMaintenanceDependencies {
   readonly store: ObjectStore;
   readonly log: Logger;
   /** Returns the wall-clock time. This clock may be set wrongly, so it never decides alone that an object has expired. */
@@ -22,7 +22,7 @@ export interface ArchiveMaintenanceParts {
 
 /** Runs maintenance until the backup ends. Calls `onFault` after a round that found a new damaged or unreadable object. */
 export async function runArchiveMaintenance(
-  { store, retentionMs, log, wallMs }: ArchiveMaintenanceParts,
+  { store, retentionMs, log, wallMs }: ArchiveMaintenanceDependencies,
   { clusterId, branch }: HistoryName,
   condition: ConditionVariable,
   { queue, reader }: { readonly queue: LogUploadQueue; readonly reader: Pick<LogReader, "lineage"> },

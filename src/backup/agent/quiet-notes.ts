@@ -5,8 +5,8 @@
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { writeMarker } from "../archive/archive-objects.ts";
 import type { ArchivedHistory } from "../archive/catalogue.ts";
-import { formatVersionFieldForMarker, type HistoryName } from "../archive/layout.ts";
-import type { AgentParts } from "./agent-parts.ts";
+import { markerFormatVersionField, type HistoryName } from "../archive/layout.ts";
+import type { BackupAgentDependencies } from "./agent-parts.ts";
 import type { ConditionVariable } from "./condition.ts";
 import { FailureLog } from "./failure-log.ts";
 import type { LogUploadQueue } from "./log-queue.ts";
@@ -17,12 +17,12 @@ import type { LogReader } from "./log-reader.ts";
  * then writes idle markers less often, to keep listings short.
  */
 const THROTTLE_AT_MARKER_COUNT = 300;
-const THROTTLED_MARKER_INTERVAL_MS = 3_600_000;
+const MARKER_INTERVAL_WHEN_TOO_MANY_MS = 3_600_000;
 
 export class IdleMarkerWriter {
-  readonly #parts: AgentParts;
+  readonly #dependencies: BackupAgentDependencies;
   readonly #condition: ConditionVariable;
-  readonly #uploadQueue: LogUploadQueue;
+  readonly #logUploadQueue: LogUploadQueue;
   readonly #logReader: LogReader;
   readonly #failureLog: FailureLog;
   #isWritingMarker = false;
@@ -30,10 +30,15 @@ export class IdleMarkerWriter {
   #wasThrottled = false;
   #lastMarkerAtMs = -Infinity;
 
-  constructor(parts: AgentParts, condition: ConditionVariable, queue: LogUploadQueue, reader: LogReader) {
-    this.#parts = parts;
+  constructor(
+    parts: BackupAgentDependencies,
+    condition: ConditionVariable,
+    queue: LogUploadQueue,
+    reader: LogReader,
+  ) {
+    this.#dependencies = parts;
     this.#condition = condition;
-    this.#uploadQueue = queue;
+    this.#logUploadQueue = queue;
     this.#logReader = reader;
     this.#failureLog = new FailureLog(parts.clock, parts.log, "note that the cluster is quiet");
   }
@@ -45,14 +50,14 @@ export class IdleMarkerWriter {
   async writeIfIdle(history: HistoryName, { spans, notes }: ArchivedHistory): Promise<void> {
     const end = spans.at(-1)?.last;
     if (end === undefined || this.#isWritingMarker) return;
-    const { clock, wallMs, listingIntervalMs, log } = this.#parts;
+    const { clock, wallMs, listingIntervalMs, log } = this.#dependencies;
     const hasMany = notes.length >= THROTTLE_AT_MARKER_COUNT;
     if (hasMany && !this.#wasThrottled)
       log.warn("old notes are not being deleted, so an idle cluster is recorded only once an hour", {
         notes: notes.length,
       });
     this.#wasThrottled = hasMany;
-    if (hasMany && clock.nowMs() < this.#lastMarkerAtMs + THROTTLED_MARKER_INTERVAL_MS) return;
+    if (hasMany && clock.nowMs() < this.#lastMarkerAtMs + MARKER_INTERVAL_WHEN_TOO_MANY_MS) return;
     // The marker needs a time from before the member confirms that there are no new entries, so read the wall clock
     // now. Calculating this time later from the monotonic clock would go wrong if the machine is suspended during the
     // wait.
@@ -84,10 +89,10 @@ export class IdleMarkerWriter {
    */
   async flushLogAndWriteFinalMarker(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
-    const index = this.#uploadQueue.nextIndexToRead - 1;
+    const index = this.#logUploadQueue.nextIndexToRead - 1;
     const timeMs = this.#confirmedIdleUntilMs(agentMs);
-    this.#uploadQueue.requestUploadThrough(index);
-    if (await this.#condition.until(() => this.#uploadQueue.nextUploadIndex > index))
+    this.#logUploadQueue.requestUploadThrough(index);
+    if (await this.#condition.until(() => this.#logUploadQueue.nextUploadIndex > index))
       await this.#writeIdleMarker(history, index, timeMs);
   }
 
@@ -102,15 +107,15 @@ export class IdleMarkerWriter {
   #hasNoWriteAfter(index: LogIndex): boolean {
     if (this.#isStopping || this.#condition.isClosed() || this.#logReader.successorClusterId !== null)
       return false;
-    const { nextUploadIndex, writesUploadedThroughIndex, nextIndexToRead } = this.#uploadQueue;
-    const isWriteQueued = writesUploadedThroughIndex < nextIndexToRead - 1;
+    const { nextUploadIndex, userWritesUploadedThroughIndex, nextIndexToRead } = this.#logUploadQueue;
+    const isWriteQueued = userWritesUploadedThroughIndex < nextIndexToRead - 1;
     // `index` is the archive's last entry. Another agent may have uploaded that entry while this agent still has it
     // queued. That is fine as long as the queue holds no user writes, only entries such as no-ops.
     return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndexToRead;
   }
 
   #writeIdleMarker(history: HistoryName, index: LogIndex, timeMs: number): Promise<void> {
-    const format = formatVersionFieldForMarker(this.#logReader.lineage.waypoints.length > 0);
-    return writeMarker(this.#parts.store, { ...history, ...format, kind: "quiet", index, timeMs });
+    const format = markerFormatVersionField(this.#logReader.lineage.waypoints.length > 0);
+    return writeMarker(this.#dependencies.store, { ...history, ...format, kind: "quiet", index, timeMs });
   }
 }

@@ -3,12 +3,12 @@
  * other members.
  */
 import { RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
-import type { ArchiveReport } from "../../engine/node/feed/archive-progress.ts";
+import type { BackupAgentProgressReport } from "../../engine/node/feed/archive-progress.ts";
 import type { ConditionVariable } from "./condition.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { SourceMember } from "./sources.ts";
 
-const REPORT_EVERY_MS = 250;
+const PROGRESS_REPORT_INTERVAL_MS = 250;
 const REPORT_TIMEOUT_MS = 1000;
 
 export async function keepReportingProgress(
@@ -24,7 +24,7 @@ export async function keepReportingProgress(
         ? null
         : failures.recordAndGetBackoffMs(error),
     );
-    await condition.pause(REPORT_EVERY_MS);
+    await condition.pause(PROGRESS_REPORT_INTERVAL_MS);
   }
 }
 
@@ -32,8 +32,8 @@ export async function keepReportingProgress(
  * Sends the archive's progress to `source`, and rejects with RaftKvError if that fails. The `further` members get it on
  * a best-effort basis.
  */
-export async function sendReport(
-  report: ArchiveReport & { readonly clusterId: string },
+export async function reportProgressToMembers(
+  report: BackupAgentProgressReport & { readonly clusterId: string },
   source: SourceMember,
   further: readonly SourceMember[],
 ): Promise<void> {

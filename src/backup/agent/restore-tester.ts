@@ -14,9 +14,9 @@ const MAX_RETRY_DELAY_MS = 60_000;
  * A test restore is reported as overdue once the test interval, the cooldown and this extra time have all passed since
  * the last successful test began.
  */
-const TEST_RESTORE_GRACE_MS = 1_800_000;
+const MAX_TEST_RESTORE_LATENESS_MS = 1_800_000;
 
-export interface TestRestoreParts {
+export interface RestoreTesterDependencies {
   /** Runs a test restore from a base snapshot. Resolves to the damage found, or null. */
   readonly runTestRestore: (baseName: string) => Promise<string | null>;
   readonly testRestoreIntervalMs: number;
@@ -24,7 +24,7 @@ export interface TestRestoreParts {
 }
 
 /** The archive under test. */
-interface ArchiveUnderTest {
+interface RestoreTesterCallbacks {
   /**
    * Waits until the archive has a hash of the cluster's state that covers the entries uploaded so far. A test restore
    * compares its result with that hash. Resolves to the name of the newest base snapshot, or to null if the agent ends.
@@ -35,10 +35,10 @@ interface ArchiveUnderTest {
 
 export class RestoreTester {
   /** The damage that the last test restore found, or null. */
-  damage: string | null = null;
+  damageFoundByLastTest: string | null = null;
   /** When the last successful test restore began. */
   lastPassedAtMs: number | null = null;
-  readonly #parts: TestRestoreParts;
+  readonly #dependencies: RestoreTesterDependencies;
   readonly #condition: ConditionVariable;
   /** Why the last test restore could not run. */
   #whyLastTestCouldNotRun: string | null = null;
@@ -48,30 +48,30 @@ export class RestoreTester {
   #consecutiveFailures = 0;
   #cooldownAfterTestMs = 0;
 
-  constructor(parts: TestRestoreParts, condition: ConditionVariable) {
-    this.#parts = parts;
+  constructor(parts: RestoreTesterDependencies, condition: ConditionVariable) {
+    this.#dependencies = parts;
     this.#condition = condition;
   }
 
   get hasResult(): boolean {
-    return (this.lastPassedAtMs ?? this.damage ?? this.#whyLastTestCouldNotRun) !== null;
+    return (this.lastPassedAtMs ?? this.damageFoundByLastTest ?? this.#whyLastTestCouldNotRun) !== null;
   }
 
   /**
    * The archive's current problem, as text that completes the sentence "The archive …". Null if the last test restore
    * passed, no object has been damaged since, and the next test is not overdue.
    */
-  get archiveFault(): string | null {
-    if (this.damage !== null) return `cannot be restored: ${this.damage}`;
+  get archiveProblemText(): string | null {
+    if (this.damageFoundByLastTest !== null) return `cannot be restored: ${this.damageFoundByLastTest}`;
     if (this.#whyLastTestCouldNotRun !== null) return `could not be proven: ${this.#whyLastTestCouldNotRun}`;
     if (this.needsRetest)
       return "has objects that were lost or altered, or do not open, and is not proven again yet";
     if (this.lastPassedAtMs === null) return "is not proven yet";
     return this.#condition.clock.nowMs() >
       this.lastPassedAtMs +
-        this.#parts.testRestoreIntervalMs +
+        this.#dependencies.testRestoreIntervalMs +
         this.#cooldownAfterTestMs +
-        TEST_RESTORE_GRACE_MS
+        MAX_TEST_RESTORE_LATENESS_MS
       ? "is overdue for a proof"
       : null;
   }
@@ -92,7 +92,7 @@ export class RestoreTester {
   }
 
   /** Runs test restores until the backup ends. */
-  async run(subject: ArchiveUnderTest): Promise<void> {
+  async run(subject: RestoreTesterCallbacks): Promise<void> {
     const condition = this.#condition;
     for (
       let base = await subject.waitForTestableBase();
@@ -105,10 +105,10 @@ export class RestoreTester {
       this.#consecutiveFailures = this.lastPassedAtMs === startMs ? 0 : this.#consecutiveFailures + 1;
       // Store a new base snapshot only after 1, 2, 4, … failures. A new base does not always help, for example if the
       // agent lacks permission to read the archive.
-      if (this.damage !== null && Number.isInteger(Math.log2(this.#consecutiveFailures)))
+      if (this.damageFoundByLastTest !== null && Number.isInteger(Math.log2(this.#consecutiveFailures)))
         subject.requestNewBase();
       condition.notifyAll();
-      const { testRestoreIntervalMs } = this.#parts;
+      const { testRestoreIntervalMs } = this.#dependencies;
       this.#cooldownAfterTestMs = COOLDOWN_TO_RUNTIME_RATIO * (condition.clock.nowMs() - startMs);
       const restMs = Math.min(testRestoreIntervalMs, this.#cooldownAfterTestMs);
       if (this.#consecutiveFailures === 0) await condition.until(() => this.needsRetest, restMs);
@@ -124,20 +124,20 @@ export class RestoreTester {
   }
 
   async #testRestore(base: string, startMs: number): Promise<void> {
-    const { runTestRestore, log } = this.#parts;
-    const before = this.archiveFault;
+    const { runTestRestore, log } = this.#dependencies;
+    const before = this.archiveProblemText;
     try {
       const damage = await runTestRestore(base);
-      if (this.damage === null && damage !== null) this.#consecutiveFailures = 0;
-      [this.damage, this.#whyLastTestCouldNotRun] = [damage, null];
+      if (this.damageFoundByLastTest === null && damage !== null) this.#consecutiveFailures = 0;
+      [this.damageFoundByLastTest, this.#whyLastTestCouldNotRun] = [damage, null];
       if (damage === null) this.lastPassedAtMs = startMs;
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       this.#whyLastTestCouldNotRun = error.message;
     }
     if (this.#condition.isClosed()) return;
-    if (this.archiveFault === null) log.info("the archive is proven", { base });
-    else if (this.archiveFault !== before)
-      log.error("the proof has failed", { why: `the archive ${this.archiveFault}` });
+    if (this.archiveProblemText === null) log.info("the archive is proven", { base });
+    else if (this.archiveProblemText !== before)
+      log.error("the proof has failed", { why: `the archive ${this.archiveProblemText}` });
   }
 }

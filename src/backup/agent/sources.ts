@@ -3,7 +3,7 @@ import { askAll } from "../../base/ask-all.ts";
 import { requireDefined } from "../../base/assert.ts";
 import { nullIfRaftKvError, RaftKvError, raftKvErrorOrRethrow } from "../../base/errors.ts";
 import { callWithLoginRetry, SingleAttemptTransport } from "../../client-core/direct.ts";
-import { type Account, type Authenticate, Login } from "../../client-core/login.ts";
+import { type Account, type Authenticate, LoginManager } from "../../client-core/login.ts";
 import { isUnimplemented } from "../../client-core/classify.ts";
 import { clusterVersionOrDefault, MIN_VERSION_FOR_STAMPS } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -52,7 +52,7 @@ export interface SourceMembers {
 /** What the server at a configured address last reported about itself. */
 interface EndpointInfo {
   /** The members behind the address if it is a frontend. Empty if the address is treated as a member. */
-  readonly memberIds: readonly MemberId[];
+  readonly memberIdsBehindFrontend: readonly MemberId[];
   /** The member's cluster id; null for a frontend, or before the first reply. */
   readonly clusterId: string | null;
 }
@@ -78,9 +78,9 @@ export class RemoteSourceMembers implements SourceMembers {
    * The agent logs in separately at each address. A member that is partitioned or belongs to another cluster then
    * cannot invalidate the token that is used for other members.
    */
-  readonly #logins = new Map<string, Login>();
+  readonly #logins = new Map<string, LoginManager>();
   /** Bytes received since the last forced garbage collection. */
-  #bytesReceivedSinceGc = 0;
+  #bytesReceivedSinceForcedGc = 0;
   #sources = new Map<string, SourceMember>();
 
   /** If `user` is null, the agent does not log in, and calls use the credentials of `dialer`. */
@@ -88,7 +88,7 @@ export class RemoteSourceMembers implements SourceMembers {
     this.#dialer = dialer;
     this.#loginOptions = user;
     this.#configuredEndpoints = new Map(
-      addresses.map((address) => [address, { memberIds: [], clusterId: null }]),
+      addresses.map((address) => [address, { memberIdsBehindFrontend: [], clusterId: null }]),
     );
     this.#updateMemberList();
   }
@@ -97,7 +97,7 @@ export class RemoteSourceMembers implements SourceMembers {
     const before = new Map(this.#addressesByCluster);
     const confirmed = new Map<string, ReadonlySet<string>>();
     const search = async (address: string): Promise<void> => {
-      if (this.#configuredEndpoints.has(address) && (await this.#probeForFrontend(address))) return;
+      if (this.#configuredEndpoints.has(address) && (await this.#discoverMembersIfFrontend(address))) return;
       const reply = await this.#call(address, "ReadLog", {}, DISCOVERY_TIMEOUT_MS);
       const named = this.#learnMembers(address, reply);
       if (reply.isCurrent && named.size > 0)
@@ -122,7 +122,7 @@ export class RemoteSourceMembers implements SourceMembers {
     for (const transport of this.#transports.values()) transport.close();
   }
 
-  async #probeForFrontend(address: string): Promise<boolean> {
+  async #discoverMembersIfFrontend(address: string): Promise<boolean> {
     const { memberId, members, clusterId } = await this.#callOnNewConnection(
       address,
       nativeRpcDescriptor("FrontEnd", "Status"),
@@ -132,7 +132,10 @@ export class RemoteSourceMembers implements SourceMembers {
     const before = this.#configuredEndpoints.get(address)?.clusterId ?? this.#followedClusterId;
     if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
-    this.#configuredEndpoints.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
+    this.#configuredEndpoints.set(address, {
+      memberIdsBehindFrontend: members.map(({ id }) => id),
+      clusterId: null,
+    });
     this.#updateMemberList();
     return true;
   }
@@ -144,7 +147,7 @@ export class RemoteSourceMembers implements SourceMembers {
   #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
     const known = this.#addressesByCluster.get(clusterId) ?? NO_ADDRESSES;
     if (this.#configuredEndpoints.has(address))
-      this.#configuredEndpoints.set(address, { memberIds: [], clusterId });
+      this.#configuredEndpoints.set(address, { memberIdsBehindFrontend: [], clusterId });
     else if (!known.has(address)) return NO_ADDRESSES;
     const scheme = this.#dialer.tls === null ? "http://" : "https://";
     const others = clientUrls.filter((url) => url.startsWith(scheme)).map((url) => url.slice(scheme.length));
@@ -200,8 +203,9 @@ export class RemoteSourceMembers implements SourceMembers {
       };
       sources.set(name, source);
     };
-    for (const [address, { memberIds }] of this.#configuredEndpoints)
-      for (const id of memberIds.length === 0 ? [null] : memberIds) add(address, id);
+    for (const [address, { memberIdsBehindFrontend }] of this.#configuredEndpoints)
+      for (const id of memberIdsBehindFrontend.length === 0 ? [null] : memberIdsBehindFrontend)
+        add(address, id);
     const addresses = this.#addresses();
     for (const address of addresses) if (!this.#configuredEndpoints.has(address)) add(address, null);
     this.#sources = sources;
@@ -222,8 +226,8 @@ export class RemoteSourceMembers implements SourceMembers {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    if (this.#bytesReceivedSinceGc > FORCE_GC_AFTER_RECEIVED_BYTES) {
-      this.#bytesReceivedSinceGc = 0;
+    if (this.#bytesReceivedSinceForcedGc > FORCE_GC_AFTER_RECEIVED_BYTES) {
+      this.#bytesReceivedSinceForcedGc = 0;
       Bun.gc(true);
     }
     const send = (): Promise<ResponseOf<"Backup", M>> =>
@@ -233,7 +237,7 @@ export class RemoteSourceMembers implements SourceMembers {
         this.#buildCallOptions(address, timeoutMs),
       );
     try {
-      return await callWithLoginRetry(send, this.#getOrCreateLogin(address), (account) =>
+      return await callWithLoginRetry(send, this.#getOrCreateLoginManager(address), (account) =>
         this.#authenticate(address, account),
       );
     } catch (error) {
@@ -263,14 +267,15 @@ export class RemoteSourceMembers implements SourceMembers {
   #buildCallOptions(address: string, timeoutMs: number): GrpcCallOptions {
     return {
       timeoutMs,
-      metadata: this.#getOrCreateLogin(address)?.credentials(this.#dialer.credentials)(address) ?? [],
+      metadata:
+        this.#getOrCreateLoginManager(address)?.credentialsProvider(this.#dialer.credentials)(address) ?? [],
     };
   }
 
-  #getOrCreateLogin(address: string): Login | null {
+  #getOrCreateLoginManager(address: string): LoginManager | null {
     if (this.#loginOptions === null) return null;
     const login =
-      this.#logins.get(address) ?? new Login(this.#loginOptions.accounts, this.#dialer.network.clock);
+      this.#logins.get(address) ?? new LoginManager(this.#loginOptions.accounts, this.#dialer.network.clock);
     this.#logins.set(address, login);
     return login;
   }
@@ -292,7 +297,7 @@ export class RemoteSourceMembers implements SourceMembers {
     });
     return new SingleAttemptTransport(client, {
       toCallerError: (status, isUnprocessed) => errorOfStatus(address, status, isUnprocessed),
-      onBytesReceived: (bytes) => (this.#bytesReceivedSinceGc += bytes),
+      onBytesReceived: (bytes) => (this.#bytesReceivedSinceForcedGc += bytes),
     });
   }
 }

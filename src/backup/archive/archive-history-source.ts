@@ -9,7 +9,7 @@ import type {
   RevisionTimeLookupResult,
   RevisionTimeQuery,
 } from "../../engine/kv/history/history-types.ts";
-import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
+import { convertBetweenRevisionAndTime } from "../../engine/kv/history/revision-time.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { runAllSteps } from "../../engine/kv/steps.ts";
 import type {
@@ -21,7 +21,7 @@ import type {
 import {
   withoutDamagedObjects,
   replayTo,
-  resolveTimeAcrossClockJumps,
+  findIndexAtTimeIfClockJumped,
   archiveEndsBeforeTime,
 } from "./archived-state.ts";
 import type { ArchivedHistory, RestorableSpan } from "./catalogue.ts";
@@ -77,7 +77,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
       "revision" in query ? { kind: "revision", ...query } : { kind: "time", ...query };
     const found =
       point.kind === "time"
-        ? await resolveTimeAcrossClockJumps(
+        ? await findIndexAtTimeIfClockJumped(
             this.#readContext,
             this.#archivedHistory,
             point.timeMs,
@@ -88,12 +88,12 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
       return { outcome: "ambiguous", revision: found.first, timeMs: 0, lastCandidate: found.last };
     if (found?.kind === "before") {
       const oldest = await this.#replayToPointOrNextBase({ kind: "revision", revision: 1 });
-      return runAllSteps(resolveRevisionTime(oldest.undoCompactionsAndGetStore(), query, nowMs));
+      return runAllSteps(convertBetweenRevisionAndTime(oldest.undoCompactionsAndGetStore(), query, nowMs));
     }
     const replay = await (found === null ? this.#replayToPointOrNextBase(point) : this.#restore(found));
     if (point.kind === "revision") replay.throwIfRevisionSkipped(point.revision);
     const moment = runAllSteps(
-      resolveRevisionTime(
+      convertBetweenRevisionAndTime(
         replay.undoCompactionsAndGetStore(),
         found === null ? query : { revision: replay.appliedPosition.revision },
         nowMs,
@@ -124,7 +124,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
   }: KeysQuery): AsyncGenerator<readonly StoredKeyValue[]> {
     const revision = asked ?? (await this.#newestRevision());
     if (asked === null) onRevision?.(revision);
-    const replay = await this.#openReplayWithRevision(revision);
+    const replay = await this.#openReplayContainingRevision(revision);
     await using _ = this.#keepOpen(replay);
     let [page, bytes, left] = [[] as StoredKeyValue[], 0, limit];
     for (const version of replay.undoCompactionsAndGetStore().versionsAt(range, revision)) {
@@ -159,9 +159,11 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
         continue;
       }
       const replay =
-        first === 0 ? await this.#replayToPointOrNextBase(point) : await this.#openReplayWithRevision(from);
+        first === 0
+          ? await this.#replayToPointOrNextBase(point)
+          : await this.#openReplayContainingRevision(from);
       await using _ = this.#keepOpen(replay);
-      const lastRevision = await this.#extendReplay(replay, from, last);
+      const lastRevision = await this.#advanceReplayTowardRevision(replay, from, last);
       if (lastRevision < replay.baseCompactedRevision) return;
       let cursor = "";
       do {
@@ -185,7 +187,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
       { kind: "revision", revision: revision || (await this.#newestRevision()) },
       true,
     );
-    return replay.machine.store.leases.get(lease)?.ttlSeconds ?? null;
+    return replay.stateMachine.store.leases.get(lease)?.ttlSeconds ?? null;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -215,7 +217,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
         `the end of the archive cannot be read: ${missingObjectsText(this.#archivedHistory.clusterId, gap, this.#archivedHistory.branch)}`,
       );
     if (last?.revision !== 0 || last.index !== this.#archivedHistory.spans.at(-1)?.last.index) return named;
-    this.#cachedNewestRevision ??= (await this.#restore(null)).machine.revision;
+    this.#cachedNewestRevision ??= (await this.#restore(null)).stateMachine.revision;
     return this.#cachedNewestRevision;
   }
 
@@ -231,7 +233,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
   }
 
   /** Resolves to a state, restored from the archive, in which `revision` can be read. */
-  async #openReplayWithRevision(revision: Revision): Promise<ArchiveReplay> {
+  async #openReplayContainingRevision(revision: Revision): Promise<ArchiveReplay> {
     const point = { kind: "revision", revision } as const;
     const replay = await this.#replayToPointOrNextBase(point);
     return replay.baseCompactedRevision <= revision ? replay : this.#restore(point);
@@ -250,7 +252,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
         point.kind === "revision" &&
         current !== null &&
         current.base.index <= chooseBaseSnapshot(span, point).index;
-      const reached = current?.machine.revision ?? 0;
+      const reached = current?.stateMachine.revision ?? 0;
       if (isUsable && (isExact ? current.isRevisionOfLastEntry(point.revision) : reached >= point.revision))
         return current;
       if (isUsable && reached < point.revision && current.base === chooseBaseSnapshot(span, point)) {
@@ -275,12 +277,16 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
    * Replays the log up to revision `last`, but stops at the next base snapshot to bound memory. Resolves to the
    * revision reached.
    */
-  async #extendReplay(replay: ArchiveReplay, from: Revision, last: Revision): Promise<Revision> {
+  async #advanceReplayTowardRevision(
+    replay: ArchiveReplay,
+    from: Revision,
+    last: Revision,
+  ): Promise<Revision> {
     const span = this.#intactHistory().spans.findLast(({ first }) => first.index <= replay.base.index);
     const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);
     const point = { kind: "revision", revision: Math.min(last, next?.revision ?? Infinity) } as const;
     if (span !== undefined) await this.#tryReplayUpToPoint(replay, span, point);
-    return Math.min(last, replay.machine.revision);
+    return Math.min(last, replay.stateMachine.revision);
   }
 
   async #tryReplayUpToPoint(

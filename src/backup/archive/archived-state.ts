@@ -27,10 +27,14 @@ import {
 } from "./coverage-text.ts";
 import type { DamageByObjectName } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { verifyLastStateHashBefore, verifyLegacyLog, verifyLineageAcrossGaps } from "./confirmation.ts";
+import {
+  verifyLastHashBeforeRestorePoint,
+  verifyLegacyLog,
+  verifyLineageAcrossGaps,
+} from "./confirmation.ts";
 import { findIndexRangeAtTime } from "./times.ts";
 import { knownIdleUntilMs } from "./quiet-time.ts";
-import { markDamagedFromLogDivergence } from "./forks.ts";
+import { markObjectsPastForkAsDamaged } from "./forks.ts";
 
 export interface ArchivedState extends AsyncDisposable {
   readonly replay: ArchiveReplay;
@@ -55,7 +59,7 @@ export async function openArchivedState(
   const damaged: DamageByObjectName = new Map();
   const found =
     point?.kind === "time"
-      ? await resolveTimeAcrossClockJumps(readContext, cluster, point.timeMs, damaged)
+      ? await findIndexAtTimeIfClockJumped(readContext, cluster, point.timeMs, damaged)
       : null;
   if (found?.kind === "before") throw unrestorableError(store.location, cluster, new Map(), point, null);
   if (point !== null && found?.kind === "ambiguous")
@@ -91,7 +95,7 @@ type TimeLookupResult =
  * Finds the log position for `timeMs` if the cluster's clock jumped while the log was written. Resolves to null if
  * there was no clock jump.
  */
-export async function resolveTimeAcrossClockJumps(
+export async function findIndexAtTimeIfClockJumped(
   readContext: ArchiveReadContext,
   history: ArchivedHistory,
   timeMs: number,
@@ -156,7 +160,7 @@ export async function replayTo(
   damaged: DamageByObjectName,
 ): Promise<ArchiveReplay> {
   const { store } = readContext;
-  await markDamagedFromLogDivergence(store, cluster, damaged);
+  await markObjectsPastForkAsDamaged(store, cluster, damaged);
   const unreadable = new Map<string, RaftKvError>();
   async function* get(name: string): AsyncGenerator<Uint8Array> {
     try {
@@ -203,7 +207,7 @@ async function replaySkippingDamage(
     if (replay !== null) {
       const close = (): Promise<void> => replay[Symbol.asyncDispose]();
       const isThere = await closeOnError({ close }, async () => {
-        await verifyLastStateHashBefore(confirming, replay, point);
+        await verifyLastHashBeforeRestorePoint(confirming, replay, point);
         const hasReached = await replay.replayUpTo(span.logs, point, damaged);
         if (point.kind === "revision" && point.cutsEntry === true)
           replay.throwIfRevisionSkipped(point.revision);

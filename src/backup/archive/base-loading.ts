@@ -8,7 +8,7 @@ import type { SnapshotContent } from "../../engine/storage/storage.ts";
 import {
   backingFileReaderOf,
   ChecksumVerifier,
-  type FileFromOffset,
+  type OpenFileWithOffset,
 } from "../../engine/storage/values/segment-reading.ts";
 import type { ScratchFile } from "./scratch-file.ts";
 
@@ -33,14 +33,14 @@ export async function loadBase(
   onBytes: (bytes: number) => void,
 ): Promise<SnapshotContent> {
   await using reader = new PrefetchingReader(chunks, onBytes);
-  const copy = async (sum: SizeAndChecksum, file: ScratchFile): Promise<FileFromOffset> => {
+  const copy = async (sum: SizeAndChecksum, file: ScratchFile): Promise<OpenFileWithOffset> => {
     const start = file.size;
     for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
       const chunk = await reader.readChunk(({ length }) => Math.min(length, check.remainingBytes));
-      check.add(chunk);
+      check.addChunk(chunk);
       file.append(chunk);
     }
-    return { path, file, start };
+    return { path, file, startOffset: start };
   };
   const content = await loadSnapshot(path, readCheckpointChunks(reader));
   await loadSegments(content, {
@@ -49,7 +49,7 @@ export async function loadBase(
     async openValuesFile(info) {
       const own = (await createSegmentFile?.()) ?? null;
       const file = backingFileReaderOf(await copy(info.values, own ?? fileSharedBySegments));
-      return own === null ? file : { ...file, moveTo: own.startSyncAndPrepareRename() };
+      return own === null ? file : { ...file, moveTo: own.startSyncAndGetRenameFunction() };
     },
   });
   // Reading to the end of the stream also verifies the checksum at the end of the archive object.
@@ -71,7 +71,7 @@ class PrefetchingReader implements AsyncDisposable {
   readonly #chunks: AsyncIterator<Uint8Array>;
   readonly #onProgress: (bytes: number) => void;
   #prefetchedChunk: Promise<IteratorResult<Uint8Array>>;
-  #unreadBytes: Uint8Array = new Uint8Array(0);
+  #restOfChunk: Uint8Array = new Uint8Array(0);
   #receivedBytes = 0;
 
   constructor(chunks: AsyncIterable<Uint8Array>, onBytes: (bytes: number) => void) {
@@ -85,18 +85,18 @@ class PrefetchingReader implements AsyncDisposable {
    * and returns how many of them to take.
    */
   async readChunk(wanted: (bytes: Uint8Array) => number): Promise<Uint8Array> {
-    while (this.#unreadBytes.length === 0) {
+    while (this.#restOfChunk.length === 0) {
       const step = await this.#prefetchedChunk;
-      if (step.done === true) return this.#unreadBytes;
-      this.#unreadBytes = step.value;
+      if (step.done === true) return this.#restOfChunk;
+      this.#restOfChunk = step.value;
       this.#prefetchedChunk = this.#chunks.next();
       // Yield to the event loop, so that the prefetch can hand its reading and decompression to background threads. A
       // prefetch error is thrown when its chunk is needed.
       await Promise.race([this.#prefetchedChunk.catch(() => {}), setImmediate()]);
       this.#onProgress((this.#receivedBytes += step.value.length));
     }
-    const chunk = this.#unreadBytes.subarray(0, wanted(this.#unreadBytes));
-    this.#unreadBytes = this.#unreadBytes.subarray(chunk.length);
+    const chunk = this.#restOfChunk.subarray(0, wanted(this.#restOfChunk));
+    this.#restOfChunk = this.#restOfChunk.subarray(chunk.length);
     return chunk;
   }
 

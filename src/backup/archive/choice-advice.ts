@@ -1,7 +1,7 @@
 /** Tells the user what to pass to --from-cluster when an archive holds several cluster histories (K7 in RULES.md). */
 import { quotedCommand } from "../../health/command-text.ts";
 import type { ArchivedHistory } from "./catalogue.ts";
-import { candidateHistories } from "./choice.ts";
+import { historiesThatMayContainPoint } from "./choice.ts";
 import { historyFolder } from "./layout.ts";
 
 /**
@@ -28,14 +28,14 @@ export function commandToSaveLatestState(
  * Returns the advice to pass --from-cluster, as text that completes the sentence "The archive …". `running` is the
  * history of the cluster that is running now. Returns null if a restore would choose that history without the flag.
  */
-export function historyChoiceAdvice(
+export function adviceOnChoosingHistory(
   running: ArchivedHistory,
   all: readonly ArchivedHistory[],
   archiveArguments: readonly string[],
 ): string | null {
   const isOther = (each: ArchivedHistory): boolean =>
     historyIdWithBranch(each) !== historyIdWithBranch(running);
-  if (!candidateHistories(all, null, 0).some(isOther)) return null;
+  if (!historiesThatMayContainPoint(all, null, 0).some(isOther)) return null;
   const status = quotedCommand("raftkv", "backup", "status", ...archiveArguments);
   return (
     `has several histories, so a restore of the running cluster needs --from-cluster ${historyIdWithBranch(running)}, as in ` +

@@ -11,8 +11,8 @@ import {
 } from "./catalogue.ts";
 import { describeRestorableSpans, isoTimeText, lastKeyCount } from "./coverage-text.ts";
 import { historyFolder, type ParsedOriginMarkerName } from "./layout.ts";
-import { hasClockJumps, mayHaveBeenRunningAt, objectTimestamps } from "./times.ts";
-import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
+import { hasClockJumps, clusterMayHaveBeenRunningAt, entryTimestampsFromObjectNames } from "./times.ts";
+import { isInFutureOrImplausiblyOld } from "../../engine/kv/history/time-search.ts";
 
 export type RestoreTargetPoint =
   /**
@@ -59,7 +59,7 @@ export function chooseHistoryToRestore(
     );
   }
   const named = historiesMatchingId(clusters, clusterId);
-  const found = candidateHistories(named, point, nowMs);
+  const found = historiesThatMayContainPoint(named, point, nowMs);
   if (found[0] !== undefined && found.length === 1) {
     const isNamed = clusterId !== null && (clusterId !== found[0].clusterId || found[0].branch === 1);
     if (!isNamed) checkTimeIsUnambiguous(found[0], clusterId === null ? known : named, point, nowMs);
@@ -132,7 +132,7 @@ function supersedesHistory(
 }
 
 /** Returns whether the cluster archived in `history` is known to have kept running after `later` began. */
-function keptRunningAfterStartOf(history: ArchivedHistory, later: ArchivedHistory): boolean {
+function clusterKeptRunningAfterStartOf(history: ArchivedHistory, later: ArchivedHistory): boolean {
   const endIndex = findOriginMarker(later, history)?.parentIndex || Infinity;
   return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownCommittedIndex(history) > endIndex;
 }
@@ -145,7 +145,7 @@ function keptRunningAfterStartOf(history: ArchivedHistory, later: ArchivedHistor
  * Assuming at most one revision per entry, the child started at revision 4990 or higher. So it can only have created
  * revisions above 4990.
  */
-function mayRevisionPostdateBranching(
+function mayHaveCreatedRevisionSinceFork(
   child: ArchivedHistory,
   parent: ArchivedHistory,
   revision: Revision,
@@ -173,7 +173,7 @@ export function isPointAtOrBeforeIndex(
 }
 
 /** Returns the histories that may contain the requested restore point. A null point means the latest state. */
-export function candidateHistories(
+export function historiesThatMayContainPoint(
   clusters: readonly ArchivedHistory[],
   point: RestoreTargetPoint | null,
   nowMs: number,
@@ -200,7 +200,7 @@ export function candidateHistories(
         covering.some(
           (other) =>
             other.clusterId === history.clusterId ||
-            mayRevisionPostdateBranching(history, other, point.revision),
+            mayHaveCreatedRevisionSinceFork(history, other, point.revision),
         ),
       )
       .filter(
@@ -215,8 +215,8 @@ export function candidateHistories(
   // them. A concurrent history may cover that time without having objects for it: its cluster may have been idle, or
   // the objects may have expired.
   const isBeside = (each: ArchivedHistory, other: ArchivedHistory): boolean =>
-    keptRunningAfterStartOf(each, other) ||
-    (keptRunningAfterStartOf(other, each) &&
+    clusterKeptRunningAfterStartOf(each, other) ||
+    (clusterKeptRunningAfterStartOf(other, each) &&
       !isPointAtOrBeforeIndex(other, point, findOriginMarker(each, other)?.index ?? 0));
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
@@ -232,9 +232,13 @@ function checkTimeIsUnambiguous(
   const { timeMs } = point;
   const isShared = (other: ArchivedHistory): boolean =>
     isPointAtOrBeforeIndex(other, point, findOriginMarker(history, other)?.index ?? 0);
-  const running = candidateHistories(all, point, nowMs).filter((each) => each !== history && !isShared(each));
+  const running = historiesThatMayContainPoint(all, point, nowMs).filter(
+    (each) => each !== history && !isShared(each),
+  );
   const earlier = (
-    historyActivityAround(history, timeMs).hasEntriesUpToTargetTime || all.some(isShared) ? [] : history.notes
+    clusterActivityAroundTime(history, timeMs).hasEntriesUpToTargetTime || all.some(isShared)
+      ? []
+      : history.notes
   )
     .filter((each) => each.kind === "origin")
     .filter((origin) => origin.parentIndex > 0 && historyStartTimeMs(origin) > timeMs);
@@ -256,10 +260,10 @@ function checkTimeIsUnambiguous(
 
 /**
  * Returns when an origin marker was written, by the backup agent's clock. If that clock was clearly wrong
- * (`isImpossibleTime`), returns the marker's modification time in the storage instead.
+ * (`isInFutureOrImplausiblyOld`), returns the marker's modification time in the storage instead.
  */
 function historyStartTimeMs({ timeMs, modifiedMs }: ParsedOriginMarkerName & ListedObject): number {
-  return modifiedMs && isImpossibleTime(timeMs, modifiedMs) ? modifiedMs : timeMs;
+  return modifiedMs && isInFutureOrImplausiblyOld(timeMs, modifiedMs) ? modifiedMs : timeMs;
 }
 
 function historiesActiveAt(
@@ -268,11 +272,11 @@ function historiesActiveAt(
   nowMs: number,
 ): readonly ArchivedHistory[] {
   if (clusters.some((each) => hasClockJumps(each, nowMs))) {
-    const including = clusters.filter((each) => mayHaveBeenRunningAt(each, timeMs, nowMs));
+    const including = clusters.filter((each) => clusterMayHaveBeenRunningAt(each, timeMs, nowMs));
     return including.length > 0 ? including : clusters;
   }
   const [latest, ...others] = clusters
-    .map((each) => historyActivityAround(each, timeMs))
+    .map((each) => clusterActivityAroundTime(each, timeMs))
     .filter(({ lastActiveAtMs }) => lastActiveAtMs > 0)
     .toSorted(
       (a, b) =>
@@ -292,7 +296,7 @@ function historiesActiveAt(
 }
 
 /** Whether a history's cluster was active before and after a queried time, judging by the timestamps in object names. */
-interface HistoryActivity {
+interface ClusterActivityAroundTime {
   readonly history: ArchivedHistory;
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly lastActiveAtMs: number;
@@ -305,10 +309,10 @@ interface HistoryActivity {
   readonly isActiveAtOrAfterTargetTime: boolean;
 }
 
-function historyActivityAround(history: ArchivedHistory, timeMs: number): HistoryActivity {
+function clusterActivityAroundTime(history: ArchivedHistory, timeMs: number): ClusterActivityAroundTime {
   const { objects, notes } = history;
   const times = [
-    ...objectTimestamps(objects),
+    ...entryTimestampsFromObjectNames(objects),
     ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : [])),
   ];
   return {

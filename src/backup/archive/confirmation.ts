@@ -23,7 +23,7 @@ export interface HashCheckContext {
  * Replays up to the last stored state hash that certainly precedes the restore point. Rejects with RaftKvError
  * "corruption" if the replayed state has another hash.
  */
-export async function verifyLastStateHashBefore(
+export async function verifyLastHashBeforeRestorePoint(
   context: HashCheckContext,
   replay: ArchiveReplay,
   point: RestoreTargetPoint,
@@ -82,7 +82,7 @@ export async function verifyLineageAcrossGaps(
   await using later = isAfter
     ? null
     : await ArchiveReplay.open({ ...readContext, movesSegments: false }, base, new Map(damagedObjects));
-  const { appliedIndex, lineage } = (later ?? replay).machine;
+  const { appliedIndex, lineage } = (later ?? replay).stateMachine;
   const witness = { appliedIndex, waypoints: lineage.samples };
   const before = history.objects.filter(({ index }) => index < base.index && index <= appliedIndex);
   const other = before.find((each) => checkObjectAncestry(each, witness) === "foreign");

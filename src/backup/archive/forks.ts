@@ -19,7 +19,7 @@ export function mixedHistoriesText(one: ListedObject, other: ListedObject): stri
  * Most objects need no download, because each name includes a lineage sample. A log object is downloaded only if
  * another object ends within its index range, and the samples in their names differ.
  */
-export async function markDamagedFromLogDivergence(
+export async function markObjectsPastForkAsDamaged(
   store: ReadableObjectStore,
   { objects }: ArchivedHistory,
   damaged: DamageByObjectName,

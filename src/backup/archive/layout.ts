@@ -87,7 +87,7 @@ interface MarkerFormat {
  * Returns the `format` field for a marker object's name. Like log objects, markers use format 2 if the cluster has a
  * lineage (cluster version 4 or later), and format 1 if it has none. Format 2 is the default, so it needs no field.
  */
-export function formatVersionFieldForMarker(hasLineage: boolean): MarkerFormat {
+export function markerFormatVersionField(hasLineage: boolean): MarkerFormat {
   return hasLineage ? {} : { format: 1 };
 }
 
@@ -185,7 +185,7 @@ export function parseObjectName(name: string): ParsedObjectName | null {
   const [a = 0, b = 0, c = 0, d = 0, e = 0] = fields.map(Number);
   const history = { clusterId, ...(branch !== undefined && { branch: Number(branch) }) };
   if (kind === "hash") return { kind, ...history, index: a };
-  const note = { ...history, ...formatVersionFieldForMarker(format !== "1"), index: a };
+  const note = { ...history, ...markerFormatVersionField(format !== "1"), index: a };
   if (kind === "origin")
     return { kind, ...note, parentIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
   if (kind === "quiet") return { kind, ...note, timeMs: b };

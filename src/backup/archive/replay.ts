@@ -19,7 +19,7 @@ import type { RestoreTargetPoint } from "./choice.ts";
 import type { ArchivePosition } from "./layout.ts";
 import { archivedEntriesAfter, type DamageByObjectName } from "./log-reading.ts";
 import { ScratchFile } from "./scratch-file.ts";
-import { truncateCommandAfterRevision } from "./step-cutting.ts";
+import { dropStandbyChangesAfterRevision } from "./step-cutting.ts";
 
 /** The store, the temporary directory and the callbacks that reading an archive needs. */
 export interface ArchiveReadContext {
@@ -44,7 +44,7 @@ export interface ArchiveReadContext {
  * advance the store's compacted revision, because that number can affect the results of later entries.
  */
 export class ArchiveReplay implements AsyncDisposable {
-  readonly machine = new KvStateMachine();
+  readonly stateMachine = new KvStateMachine();
   readonly base: BaseSnapshotObject;
   /** The compacted revision of the base snapshot. This replay can read every revision from here on. */
   readonly baseCompactedRevision: Revision;
@@ -81,7 +81,7 @@ export class ArchiveReplay implements AsyncDisposable {
     this.#configuration = content.configuration;
     this.baseCompactedRevision = content.state.store.compactedRevision;
     this.#compactedRevision = this.baseCompactedRevision;
-    this.machine.restore(content.state);
+    this.stateMachine.restore(content.state);
   }
 
   /**
@@ -125,15 +125,15 @@ export class ArchiveReplay implements AsyncDisposable {
 
   get appliedPosition(): ArchivePosition {
     return {
-      index: this.machine.appliedIndex,
-      revision: this.machine.revision,
-      timeMs: this.machine.clusterTimeMs,
+      index: this.stateMachine.appliedIndex,
+      revision: this.stateMachine.revision,
+      timeMs: this.stateMachine.clusterTimeMs,
     };
   }
 
-  get header(): SnapshotHeader {
-    const position = { index: this.machine.appliedIndex, term: this.#term };
-    const { version } = this.machine.clusterInfo;
+  get snapshotHeader(): SnapshotHeader {
+    const position = { index: this.stateMachine.appliedIndex, term: this.#term };
+    const { version } = this.stateMachine.clusterInfo;
     return { clusterId: this.base.clusterId, position, configuration: this.#configuration, version };
   }
 
@@ -147,34 +147,36 @@ export class ArchiveReplay implements AsyncDisposable {
     damaged: DamageByObjectName,
   ): Promise<boolean> {
     if (this.#hasReachedRestorePoint(point)) return true;
-    const { machine } = this;
-    machine.store.compact(this.#compactedRevision);
+    const { stateMachine } = this;
+    stateMachine.store.compact(this.#compactedRevision);
     for await (const entries of archivedEntriesAfter(
       this.#readContext.store,
       logs,
-      machine.appliedIndex,
+      stateMachine.appliedIndex,
       damaged,
-      machine.lineage.checksum,
+      stateMachine.lineage.checksum,
     )) {
       for (const entry of entries) {
         const command = entry.payload.kind === "command" ? decodeForApplying(entry.payload.command) : null;
         if (point.kind === "time" && (command?.timeMs ?? 0) > point.timeMs) return true;
         const mayCut = point.kind === "revision" && point.cutsEntry === true;
-        const cut = mayCut ? truncateCommandAfterRevision(point.revision, command, machine.store) : null;
+        const cut = mayCut
+          ? dropStandbyChangesAfterRevision(point.revision, command, stateMachine.store)
+          : null;
         this.#apply(entry, cut ?? command);
         // A standby's entry can hold many revisions, and `cut` omits those after the restore point. The restored state
         // then differs from the archived cluster's at this index, so its lineage must differ too. Add a no-op to the
         // lineage in place of the entry. That changes the checksum, and the checksum after a no-op is always saved as a
         // sample.
-        machine.addToLineage(
+        stateMachine.addToLineage(
           cut !== null && this.#hasReachedRestorePoint(point)
             ? { ...entry, payload: { kind: "noop" } }
             : entry,
         );
         if (this.#hasReachedRestorePoint(point)) return true;
       }
-      this.#sharedScratchFile.spillFullChunks(machine.store.segments);
-      reportProgress(this.#readContext, `applying the log: revision ${machine.revision}`);
+      this.#sharedScratchFile.spillFullChunks(stateMachine.store.segments);
+      reportProgress(this.#readContext, `applying the log: revision ${stateMachine.revision}`);
     }
     return false;
   }
@@ -184,7 +186,7 @@ export class ArchiveReplay implements AsyncDisposable {
    * several revisions.
    */
   isRevisionOfLastEntry(revision: Revision): boolean {
-    const present = this.machine.revision;
+    const present = this.stateMachine.revision;
     return revision === present || (this.#revisionBeforeLastEntry < revision && revision < present);
   }
 
@@ -209,13 +211,13 @@ export class ArchiveReplay implements AsyncDisposable {
    * Until the next `replayUpTo` restores the compactions, use the replayed state only to read keys and their history.
    */
   undoCompactionsAndGetStore(): StoreReader {
-    this.machine.store.compact(this.baseCompactedRevision);
-    return this.machine.store;
+    this.stateMachine.store.compact(this.baseCompactedRevision);
+    return this.stateMachine.store;
   }
 
   /** Returns what a member's Hash call returns for this state. */
   computeStateHash(): string {
-    const hashing = this.machine.startHashing();
+    const hashing = this.stateMachine.startHashing();
     let hash: string | null = null;
     while (hash === null) hash = hashing.advanceAndGetHashIfDone();
     hashing.release();
@@ -227,8 +229,8 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   #hasReachedRestorePoint(point: RestoreTargetPoint): boolean {
-    if (point.kind === "entry") return this.machine.appliedIndex >= point.index;
-    return point.kind === "revision" && this.machine.revision >= point.revision;
+    if (point.kind === "entry") return this.stateMachine.appliedIndex >= point.index;
+    return point.kind === "revision" && this.stateMachine.revision >= point.revision;
   }
 
   /**
@@ -236,25 +238,31 @@ export class ArchiveReplay implements AsyncDisposable {
    * are moved to disk along the way.
    */
   #applyStandbyCommand(index: number, command: Command): void {
-    const { machine } = this;
-    const { isStandby } = machine.clusterInfo;
-    for (let result = machine.beginApply(index, command); result === null; result = machine.resumeApply())
-      this.#sharedScratchFile.spillFullChunks((machine.storeBeingLoaded ?? machine.store).segments);
-    if (isStandby && !machine.clusterInfo.isStandby)
-      this.#revisionsBeforeAndAfterTakeover = [this.#revisionBeforeLastEntry, machine.revision];
+    const { stateMachine } = this;
+    const { isStandby } = stateMachine.clusterInfo;
+    for (
+      let result = stateMachine.beginApply(index, command);
+      result === null;
+      result = stateMachine.resumeApply()
+    )
+      this.#sharedScratchFile.spillFullChunks(
+        (stateMachine.storeBeingCopiedFromSource ?? stateMachine.store).segments,
+      );
+    if (isStandby && !stateMachine.clusterInfo.isStandby)
+      this.#revisionsBeforeAndAfterTakeover = [this.#revisionBeforeLastEntry, stateMachine.revision];
   }
 
   #apply({ index, term, payload }: Entry, command: Command | null): void {
-    this.#revisionBeforeLastEntry = this.machine.revision;
-    if (command === null) this.machine.skipNonCommandEntry(index);
+    this.#revisionBeforeLastEntry = this.stateMachine.revision;
+    if (command === null) this.stateMachine.skipNonCommandEntry(index);
     else if (command.kind === "standby") this.#applyStandbyCommand(index, command);
-    else this.machine.apply(index, command);
+    else this.stateMachine.apply(index, command);
     this.#term = term;
-    this.#compactedRevision = this.machine.store.compactedRevision;
+    this.#compactedRevision = this.stateMachine.store.compactedRevision;
     if (payload.kind === "configuration") this.#configuration = payload.configuration;
     // Stop at an unsupported cluster version, because this release could misread the entries after it.
     const unsupported =
-      command?.kind === "clusterInfo" ? programTooOldError(this.machine.clusterInfo.version) : null;
+      command?.kind === "clusterInfo" ? programTooOldError(this.stateMachine.clusterInfo.version) : null;
     if (unsupported !== null) throw unusableFileError(this.#readContext.store.location, unsupported.message);
   }
 }

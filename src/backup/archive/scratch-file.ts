@@ -9,8 +9,8 @@ import type { ReadableFile } from "../../engine/storage/fs/file-system.ts";
 
 /** Maps a contiguous range of a segment's bytes to its location in the scratch file. */
 interface ExtentStart {
-  readonly segmentOffset: number;
-  readonly fileOffset: number;
+  readonly offsetInSegment: number;
+  readonly offsetInFile: number;
 }
 
 /** The file operations that `ScratchFile` needs. The simulator implements them in memory. */
@@ -69,7 +69,7 @@ export class ScratchFile implements ReadableFile {
    * Starts to sync a finished file that was created with `keepsName`. Returns a function that awaits the sync and
    * renames the file.
    */
-  startSyncAndPrepareRename(): (path: string) => Promise<boolean> {
+  startSyncAndGetRenameFunction(): (path: string) => Promise<boolean> {
     const synced = this.#file.sync().then(
       () => null,
       (error: unknown) => scratchFileError(this.#directory, error),
@@ -88,13 +88,13 @@ export class ScratchFile implements ReadableFile {
   /** Segments buffer their new data in chunks of memory. This moves every chunk that is full to the scratch file. */
   spillFullChunks(segments: SegmentSet): void {
     for (const spool of segments
-      .claimSegmentsToFlush()
+      .takeSegmentsToFlush()
       .flatMap((segment) => SEGMENT_PARTS.map((part) => segment[part]))) {
       const extents = this.#extentsByBufferedFile.get(spool) ?? [];
       this.#extentsByBufferedFile.set(spool, extents);
       spool.file ??= this.#createExtentReader(extents);
       for (const bytes of spool.unwrittenBuffers(0)) {
-        extents.push({ segmentOffset: spool.writtenBytes, fileOffset: this.size });
+        extents.push({ offsetInSegment: spool.writtenBytes, offsetInFile: this.size });
         this.append(bytes);
         spool.markWritten(spool.writtenBytes + bytes.length);
       }
@@ -128,8 +128,8 @@ export class ScratchFile implements ReadableFile {
         let end = offset + length;
         for (let number = lastExtentIndexBefore(extents, end); end > offset; number--) {
           const extent = extents[number] ?? damaged();
-          const start = Math.max(offset, extent.segmentOffset);
-          const position = extent.fileOffset + start - extent.segmentOffset;
+          const start = Math.max(offset, extent.offsetInSegment);
+          const position = extent.offsetInFile + start - extent.offsetInSegment;
           if (this.readInto(target, at + start - offset, end - start, position) < end - start) damaged();
           end = start;
         }
@@ -143,7 +143,7 @@ function lastExtentIndexBefore(extents: readonly ExtentStart[], end: number): nu
   let [low, high] = [0, extents.length];
   while (low < high) {
     const middle = (low + high) >>> 1;
-    if ((extents[middle] as ExtentStart).segmentOffset < end) low = middle + 1;
+    if ((extents[middle] as ExtentStart).offsetInSegment < end) low = middle + 1;
     else high = middle;
   }
   return low - 1;

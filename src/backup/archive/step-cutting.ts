@@ -7,12 +7,15 @@ import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { decodeCopiedVersionsAndLeases } from "../../engine/kv/standby/items.ts";
-import { stepContinuesHistory, visitCopiedVersionsAndLeases } from "../../engine/kv/standby/apply-step.ts";
+import {
+  wouldReproduceSourceRevisions,
+  visitCopiedVersionsAndLeases,
+} from "../../engine/kv/standby/apply-step.ts";
 import { runAllSteps } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
 /** Returns a standby's replication command without its changes after `revision`; null if there is nothing to cut. */
-export function truncateCommandAfterRevision(
+export function dropStandbyChangesAfterRevision(
   revision: Revision,
   command: Command | null,
   store: RevisionStore,
@@ -28,7 +31,7 @@ export function truncateCommandAfterRevision(
   // If the archived cluster refused the command, leave the command whole. Without its later revisions it might become
   // valid, and the replay would apply changes that the cluster never applied.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
-  if (!hasParts || !runAllSteps(stepContinuesHistory(store, step))) return null;
+  if (!hasParts || !runAllSteps(wouldReproduceSourceRevisions(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) =>
     requireDefined(store.staged.read(at), "it is staged"),
   );

@@ -9,10 +9,10 @@
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { commandTimestampMs } from "../../engine/kv/commands/command-codec.ts";
 import {
-  isImpossibleTime,
+  isInFutureOrImplausiblyOld,
   skewAdjustedTimestampMs,
   PointInTimeSearch,
-  type PossibleRevisionsOrIndexes,
+  type PointInTimeSearchResult,
 } from "../../engine/kv/history/time-search.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import type { ReadableObjectStore } from "./archive-objects.ts";
@@ -25,7 +25,7 @@ import {
 import { archivedEntriesAfter, type DamageByObjectName } from "./log-reading.ts";
 
 /** A log object's name has this value as `firstTimeMs` if the timestamps of the object's entries jump backwards. */
-const FIRST_TIME_IF_CLOCK_SET_BACK = 1;
+const TIMESTAMP_MEANING_CLOCK_SET_BACK = 1;
 
 /**
  * Computes the first and last timestamp that go into a log object's name, from the `times` of the object's content. A
@@ -38,18 +38,18 @@ export function timesForLogObjectName(
   const known = times.filter((each) => each > 0);
   const timeMs = knownMs || known.reduce((a, b) => skewAdjustedTimestampMs(a, b), 0);
   return {
-    firstTimeMs: hasBackwardJump(known) ? FIRST_TIME_IF_CLOCK_SET_BACK : Math.min(known[0] ?? 0, timeMs),
+    firstTimeMs: hasBackwardJump(known) ? TIMESTAMP_MEANING_CLOCK_SET_BACK : Math.min(known[0] ?? 0, timeMs),
     timeMs,
   };
 }
 
 /** Returns 0 for an entry without a time. */
-export function timeOfEntry({ payload }: Entry): number {
+export function entryTimestampMs({ payload }: Entry): number {
   return payload.kind === "command" ? commandTimestampMs(payload.command) : 0;
 }
 
 /** The name of each log object and base snapshot contains timestamps. Returns those timestamps, ordered by log index. */
-export function objectTimestamps(objects: readonly ArchiveObject[]): readonly number[] {
+export function entryTimestampsFromObjectNames(objects: readonly ArchiveObject[]): readonly number[] {
   return objects
     .flatMap((each) => {
       if (each.kind === "log") return [{ index: each.firstIndex - 0.5, timeMs: each.firstTimeMs }, each];
@@ -68,10 +68,10 @@ function hasBackwardJump(times: readonly number[]): boolean {
 
 /** Returns whether the timestamps in a history's object names jump back, or are impossible. */
 export function hasClockJumps({ objects }: Pick<ArchivedHistory, "objects">, nowMs: number): boolean {
-  const times = objectTimestamps(objects);
+  const times = entryTimestampsFromObjectNames(objects);
   return (
     hasBackwardJump(times) ||
-    times.some((each) => each === FIRST_TIME_IF_CLOCK_SET_BACK || isImpossibleTime(each, nowMs))
+    times.some((each) => each === TIMESTAMP_MEANING_CLOCK_SET_BACK || isInFutureOrImplausiblyOld(each, nowMs))
   );
 }
 
@@ -79,18 +79,22 @@ export function hasClockJumps({ objects }: Pick<ArchivedHistory, "objects">, now
  * Returns how much time the log covers since the newest base snapshot. That part of the log cannot expire until a newer
  * snapshot is stored. The result is an absolute value, because clocks can jump back.
  */
-export function logDurationSinceBaseMs({ bases, logs }: RestorableSpan): number {
+export function timeCoveredSinceNewestBaseMs({ bases, logs }: RestorableSpan): number {
   const { index = 0 } = bases.at(-1) ?? {};
   const later = logs.filter((log) => log.index > index);
   const times = later
     .flatMap((log) => [log.firstIndex > index ? log.firstTimeMs : (bases.at(-1)?.timeMs ?? 0), log.timeMs])
-    .filter((each) => each > FIRST_TIME_IF_CLOCK_SET_BACK);
+    .filter((each) => each > TIMESTAMP_MEANING_CLOCK_SET_BACK);
   return Math.abs((times.at(-1) ?? 0) - (times[0] ?? 0));
 }
 
 /** Returns whether the archived cluster may have been running at `timeMs`, judging by the timestamps in object names. */
-export function mayHaveBeenRunningAt({ objects }: ArchivedHistory, timeMs: number, nowMs: number): boolean {
-  const [search, times] = [new PointInTimeSearch(timeMs), objectTimestamps(objects)];
+export function clusterMayHaveBeenRunningAt(
+  { objects }: ArchivedHistory,
+  timeMs: number,
+  nowMs: number,
+): boolean {
+  const [search, times] = [new PointInTimeSearch(timeMs), entryTimestampsFromObjectNames(objects)];
   for (const [at, each] of times.entries()) search.addTimestamp(at + 1, each);
   const { first, isUnambiguous } = search.result(nowMs);
   return !isUnambiguous || times.at(-1) === timeMs || (first > 0 && first < times.length);
@@ -109,7 +113,7 @@ export async function findIndexRangeAtTime(
   timeMs: number,
   nowMs: number,
   damaged: DamageByObjectName,
-): Promise<(PossibleRevisionsOrIndexes & { readonly endMs: number }) | null> {
+): Promise<(PointInTimeSearchResult & { readonly endMs: number }) | null> {
   if (!hasClockJumps(cluster, nowMs) && !(await hasClockJumpWithinObject(store, cluster, timeMs)))
     return null;
   const search = new PointInTimeSearch(timeMs);
@@ -125,7 +129,7 @@ export async function findIndexRangeAtTime(
       search.addTimestamp(reached, reachedMs);
       for await (const entries of archivedEntriesAfter(store, logs, reached, damaged)) {
         for (const entry of entries) {
-          const entryMs = timeOfEntry(entry);
+          const entryMs = entryTimestampMs(entry);
           search.addTimestamp(
             (reached = entry.index),
             entryMs && (reachedMs = skewAdjustedTimestampMs(reachedMs, entryMs)),
@@ -164,5 +168,5 @@ async function hasClockJumpWithinObject(
   const entries = await Array.fromAsync(
     archivedEntriesAfter(store, [log], log.firstIndex - 1, new Map()),
   ).catch(nullIfRaftKvError);
-  return entries !== null && hasBackwardJump(entries.flat().map(timeOfEntry));
+  return entries !== null && hasBackwardJump(entries.flat().map(entryTimestampMs));
 }

@@ -11,7 +11,7 @@ import { archivePositionText } from "./coverage-text.ts";
 import type { ArchivePosition } from "./layout.ts";
 import type { DamageByObjectName } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { markDamagedFromLogDivergence } from "./forks.ts";
+import { markObjectsPastForkAsDamaged } from "./forks.ts";
 
 export interface ArchiveVerificationResult {
   /** The archived history without its damaged objects, which is the part that can still be restored. */
@@ -20,7 +20,7 @@ export interface ArchiveVerificationResult {
   readonly problems: readonly string[];
   /** The number of restored states whose hash matched the hash that the cluster had computed. */
   readonly hashVerifiedStateCount: number;
-  readonly lastPositionVerifiedByHash: ArchivePosition | null;
+  readonly lastPositionWithMatchingHash: ArchivePosition | null;
   /** The last restorable state, or null if nothing can be restored. */
   readonly lastRestoredState: (ArchivePosition & { readonly keys: number; readonly hash: string }) | null;
 }
@@ -36,7 +36,7 @@ export async function verifyArchivedHistory(
   // An object can look damaged merely because a backup agent has merged it into a larger one and deleted it. In that
   // case, verify again with a new listing.
   for (let cluster = listed, attempt = 1; ; attempt++) {
-    const verifier = new Verifier(reading, cluster);
+    const verifier = new ArchiveVerifier(reading, cluster);
     const verification = await verifier.run();
     if (verifier.damagedObjects.size === 0 || attempt === MAX_VERIFICATION_ATTEMPTS) return verification;
     cluster = await readArchivedHistory(reading.store, cluster.clusterId, cluster.branch);
@@ -47,7 +47,7 @@ export async function verifyArchivedHistory(
 
 const MAX_VERIFICATION_ATTEMPTS = 3;
 
-class Verifier {
+class ArchiveVerifier {
   readonly damagedObjects: DamageByObjectName = new Map();
   readonly #readContext: ArchiveReadContext;
   readonly #history: ArchivedHistory;
@@ -55,7 +55,7 @@ class Verifier {
   /** The objects that were read to their end. */
   readonly #fullyReadObjects = new Set<string>();
   readonly #hashMismatches: string[] = [];
-  readonly #positionsVerifiedByHash: ArchivePosition[] = [];
+  readonly #positionsWithMatchingHash: ArchivePosition[] = [];
   #lastRestoredState: ArchiveVerificationResult["lastRestoredState"] = null;
 
   constructor(reading: ArchiveReadContext, cluster: ArchivedHistory) {
@@ -76,7 +76,7 @@ class Verifier {
   }
 
   async run(): Promise<ArchiveVerificationResult> {
-    await markDamagedFromLogDivergence(this.#readContext.store, this.#history, this.damagedObjects);
+    await markObjectsPastForkAsDamaged(this.#readContext.store, this.#history, this.damagedObjects);
     const bases = withoutDamagedObjects(this.#history, this.damagedObjects).objects.filter(
       (each) => each.kind === "base",
     );
@@ -100,8 +100,8 @@ class Verifier {
     return {
       undamagedHistory: withoutDamagedObjects(this.#history, this.damagedObjects),
       problems: [...new Set(this.damagedObjects.values()), ...this.#hashMismatches],
-      hashVerifiedStateCount: this.#positionsVerifiedByHash.length,
-      lastPositionVerifiedByHash: this.#positionsVerifiedByHash.at(-1) ?? null,
+      hashVerifiedStateCount: this.#positionsWithMatchingHash.length,
+      lastPositionWithMatchingHash: this.#positionsWithMatchingHash.at(-1) ?? null,
       lastRestoredState: this.#lastRestoredState,
     };
   }
@@ -136,7 +136,7 @@ class Verifier {
     await reach(end);
     this.#lastRestoredState = {
       ...replay.appliedPosition,
-      keys: replay.machine.keyCount,
+      keys: replay.stateMachine.keyCount,
       hash: replay.computeStateHash(),
     };
   }
@@ -147,7 +147,7 @@ class Verifier {
     name: string,
   ): void {
     const mark = { index, revision, timeMs };
-    if (hash === expected) return void this.#positionsVerifiedByHash.push(mark);
+    if (hash === expected) return void this.#positionsWithMatchingHash.push(mark);
     const path = `${this.#readContext.store.location}/${name}`;
     this.#hashMismatches.push(
       `the state at ${archivePositionText(mark)} has the hash ${hash}, but ${path} has ${expected}`,

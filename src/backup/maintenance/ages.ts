@@ -29,14 +29,14 @@ export interface AgePredicates {
   readonly hasBeenStoredAtLeastMs: IsObjectAgeAtLeast;
 }
 
-export class ObjectAges {
+export class RetentionChecker {
   readonly #clocks: AgentClocks;
   readonly #retentionMs: number;
   /**
    * Measures how long something has been true. Each key is an observation of the last maintenance round, such as "this
    * cluster's log ends at index 100". Its value is the monotonic time when the agent first made that observation.
    */
-  #firstObservedAtMsByFact = new Map<string, number>();
+  #firstSeenAtMsByObservation = new Map<string, number>();
   /**
    * Added to the monotonic clock to get the wall-clock time by which ages are judged. If the wall clock jumps ahead,
    * the offset keeps its old value until the clock has stayed ahead for a whole retention period.
@@ -57,12 +57,12 @@ export class ObjectAges {
     const [keepMs, steadyMs, earlier] = [
       this.#retentionMs,
       this.#clocks.monotonicMs(),
-      this.#firstObservedAtMsByFact,
+      this.#firstSeenAtMsByObservation,
     ];
-    this.#firstObservedAtMsByFact = new Map();
+    this.#firstSeenAtMsByObservation = new Map();
     const heldMs = (fact: string): number => {
       const sinceMs = earlier.get(fact) ?? steadyMs;
-      this.#firstObservedAtMsByFact.set(fact, sinceMs);
+      this.#firstSeenAtMsByObservation.set(fact, sinceMs);
       return steadyMs - sinceMs;
     };
     const offsetMs = this.#clocks.wallMs() - steadyMs;

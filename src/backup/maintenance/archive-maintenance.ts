@@ -13,12 +13,12 @@ import {
   type ArchivedHistory,
 } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
-import { ObjectAges, type AgentClocks } from "./ages.ts";
+import { RetentionChecker, type AgentClocks } from "./ages.ts";
 import { expiredObjects, supersededIdleMarkers } from "./expiry.ts";
 import { redundantLogObjects, mergeLogs, type LogMergeContext } from "./merging.ts";
 import { ObjectIntegrityChecker } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { markDamagedFromLogDivergence } from "../archive/forks.ts";
+import { markObjectsPastForkAsDamaged } from "../archive/forks.ts";
 
 /** How long small log objects are kept after they were merged, for readers that listed the archive before the merge. */
 const KEEP_ORIGINALS_AFTER_MERGE_MS = 10 * 60_000;
@@ -45,7 +45,7 @@ export interface ArchiveMaintenanceOptions {
 export class ArchiveMaintenance {
   readonly #options: Required<ArchiveMaintenanceOptions>;
   readonly #contextForMergingLogs: LogMergeContext;
-  readonly #objectAges: ObjectAges;
+  readonly #objectAges: RetentionChecker;
   #consecutiveDeleteFailures = 0;
 
   constructor(options: ArchiveMaintenanceOptions) {
@@ -55,7 +55,7 @@ export class ArchiveMaintenance {
       ...options,
     };
     const { store, log, clock, retentionMs } = this.#options;
-    this.#objectAges = new ObjectAges(clock, retentionMs);
+    this.#objectAges = new RetentionChecker(clock, retentionMs);
     this.#contextForMergingLogs = {
       store,
       integrityChecker: new ObjectIntegrityChecker(store, log),
@@ -98,7 +98,7 @@ export class ArchiveMaintenance {
     // folders whose log has a gap, because a gap can hide a divergence.
     const unforked: ArchivedHistory[] = [];
     for (const each of silent)
-      if (each.spans.length <= 1 && (await markDamagedFromLogDivergence(store, each, new Map())))
+      if (each.spans.length <= 1 && (await markObjectsPastForkAsDamaged(store, each, new Map())))
         unforked.push(each);
     const expired = new Set(await expiredObjects(own, unforked, isPastRetention, integrityChecker));
     const isRemoved = await this.#deleteExpired(expired);

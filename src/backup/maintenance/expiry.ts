@@ -18,7 +18,7 @@ import type { ObjectIntegrityChecker } from "./object-checks.ts";
  * Returns whether an object is older than the retention period. All three clocks must agree that it is: the agent's,
  * the storage's and the cluster's.
  */
-type IsPastRetention = (object: ArchiveObject) => boolean;
+type ObjectExpiryPredicate = (object: ArchiveObject) => boolean;
 
 /**
  * Resolves to the expired objects in the agent's folder (`own`) and in the other given folders. The objects needed to
@@ -27,7 +27,7 @@ type IsPastRetention = (object: ArchiveObject) => boolean;
 export async function expiredObjects(
   own: ArchivedHistory,
   others: readonly ArchivedHistory[],
-  isOld: IsPastRetention,
+  isOld: ObjectExpiryPredicate,
   checks: ObjectIntegrityChecker,
 ): Promise<readonly ArchiveObject[]> {
   const expired = [await expiredObjectsInHistory(own, isOld, checks)];
@@ -51,7 +51,7 @@ export function supersededIdleMarkers({ notes }: ArchivedHistory, nowMs: number)
 
 async function expiredObjectsInHistory(
   cluster: ArchivedHistory,
-  isOld: IsPastRetention,
+  isOld: ObjectExpiryPredicate,
   checks: ObjectIntegrityChecker,
 ): Promise<readonly ArchiveObject[]> {
   const bases = cluster.spans.flatMap((span) => span.bases);

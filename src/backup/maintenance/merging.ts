@@ -12,7 +12,7 @@ import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
 import { MAX_LOG_OBJECT_BYTES, writeLogObject } from "../archive/archive-objects.ts";
 import type { ArchivedHistory, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
-import { timesForLogObjectName, objectTimestamps } from "../archive/times.ts";
+import { timesForLogObjectName, entryTimestampsFromObjectNames } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { ObjectIntegrityChecker } from "./object-checks.ts";
 import { isLogObjectConsistentWithLineage } from "../archive/log-reading.ts";
@@ -96,7 +96,9 @@ class MergedLog {
     if (last === undefined) return;
     let { name } = last;
     if (this.#inputLogObjects.length > 1) {
-      const { firstTimeMs, timeMs } = timesForLogObjectName(objectTimestamps(this.#inputLogObjects));
+      const { firstTimeMs, timeMs } = timesForLogObjectName(
+        entryTimestampsFromObjectNames(this.#inputLogObjects),
+      );
       name = formatObjectName(
         await writeLogObject(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
       );
@@ -161,7 +163,7 @@ export async function* redundantLogObjects(
     let replaced = group.map(({ log }) => log);
     for (const cover of requireDefined(group[0], "a group has a member").covers) {
       const entries = await checks.tryReadEntries(cover);
-      replaced = entries === null ? [] : logsWithMatchingLineage(replaced, cover, entries);
+      replaced = entries === null ? [] : logsConsistentWithReplacement(replaced, cover, entries);
     }
     if (replaced.length > 0) yield replaced;
   }
@@ -174,7 +176,7 @@ export async function* redundantLogObjects(
  * The logs are checked from newest to oldest. Each log's checksum is extended only to the end of the last log that
  * matched, instead of to the end of `cover`. So each entry is checksummed only about once.
  */
-function logsWithMatchingLineage(
+function logsConsistentWithReplacement(
   logs: readonly LogObject[],
   cover: LogObject,
   entries: readonly Entry[],

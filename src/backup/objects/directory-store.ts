@@ -13,7 +13,7 @@ import {
   RaftKvError,
   type ErrorCode,
 } from "../../base/errors.ts";
-import { DraftFile } from "../../engine/storage/fs/draft-file.ts";
+import { TempFileWriter } from "../../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { UnmountDetector, type MountTableReader } from "./mount-guard.ts";
 import {
@@ -61,7 +61,7 @@ export class DirectoryStore implements ObjectStore {
   readonly #root: string;
   readonly #tempFileDirectory: string;
   #unmountDetector: UnmountDetector;
-  #acceptedVolumeGeneration = 0;
+  #acknowledgedVolumeChangeCount = 0;
   #nextTempFileCleanupAtMs = 0;
   /** The directory of the last write. Its parents are already synced, so the next write there need not sync them again. */
   #lastSyncedDirectory = "";
@@ -84,7 +84,7 @@ export class DirectoryStore implements ObjectStore {
   }
 
   acceptVolume(): void {
-    this.#acceptedVolumeGeneration = this.#unmountDetector.volumeGeneration;
+    this.#acknowledgedVolumeChangeCount = this.#unmountDetector.volumeChangeCount;
   }
 
   newHandle(): DirectoryStore {
@@ -97,10 +97,10 @@ export class DirectoryStore implements ObjectStore {
     const path = this.#pathOf(name);
     const draftName = `${hostname()}-${process.pid}-${randomBytes(6).toString("hex")}`;
     tempFilesBeingWritten.add(draftName);
-    let draft: DraftFile | null = null;
+    let draft: TempFileWriter | null = null;
     try {
       await this.#withMountCheck("write", name, () => this.#prepareTempFileDirectory());
-      draft = await DraftFile.create(this.#fs, join(this.#tempFileDirectory, draftName));
+      draft = await TempFileWriter.create(this.#fs, join(this.#tempFileDirectory, draftName));
       const { path: draftPath } = draft;
       await this.#runAndTranslateErrors("write", name, () => makePrivate(draftPath));
       for await (const chunk of content instanceof Uint8Array ? [content] : content)
@@ -184,7 +184,7 @@ export class DirectoryStore implements ObjectStore {
       const path = join(this.#tempFileDirectory, name);
       const file = await stat(path).catch(nullIfAbsent);
       if (file === null || tempFilesBeingWritten.has(name)) continue;
-      if (hasDeadWriter(name) || Date.now() - file.mtimeMs > TEMP_FILE_ABANDONED_AFTER_MS)
+      if (isTempFileOfExitedProcess(name) || Date.now() - file.mtimeMs > TEMP_FILE_ABANDONED_AFTER_MS)
         await rm(path).catch(() => {});
     }
   }
@@ -218,7 +218,7 @@ export class DirectoryStore implements ObjectStore {
   #withMountCheck<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#runAndTranslateErrors(verb, name, async () => {
       await this.#unmountDetector.requireStillMounted();
-      if (this.#unmountDetector.volumeGeneration !== this.#acceptedVolumeGeneration && name !== "")
+      if (this.#unmountDetector.volumeChangeCount !== this.#acknowledgedVolumeChangeCount && name !== "")
         throw new ArchiveVolumeChangedError(this);
       const result = await action();
       await this.#unmountDetector.requireStillMounted();
@@ -241,7 +241,7 @@ export class DirectoryStore implements ObjectStore {
  * Returns whether the writer of a temporary upload file ran on this machine and has exited. The caller skips the files
  * that this process is writing, so a file with this process's pid counts as left by an earlier process.
  */
-function hasDeadWriter(draftName: string): boolean {
+function isTempFileOfExitedProcess(draftName: string): boolean {
   const [, host, pid] = /^(.*)-(\d+)-\w+$/.exec(draftName) ?? [];
   if (host !== hostname()) return false;
   try {

@@ -14,7 +14,7 @@ const AGE_FILE_MAGIC = "age-encryption.org/v1\n";
  * The name of an extra stanza in the age header, which lists the fingerprints of the keys. It distinguishes a damaged
  * header from a wrong key. Other programs ignore it.
  */
-const FINGERPRINTS_STANZA = "raftkv-keys";
+const KEY_FINGERPRINTS_STANZA_NAME = "raftkv-keys";
 const MAX_HEADER_BYTES = 64 * 1024;
 const MAX_KEY_FILE_BYTES = 64 * 1024;
 const MAX_KEYS_PER_KEY_FILE = 20;
@@ -35,7 +35,7 @@ export class MissingArchiveKeyError extends RaftKvError {
  * The age keys from one key file. An object is encrypted to all of the keys, and any one can decrypt it. The keys are
  * in private fields so that they cannot end up in a log.
  */
-export class ArchiveEncryptionKey {
+export class ArchiveKeyring {
   readonly file: string;
   /** Maps each secret key to its public key. */
   #publicKeysBySecretKey: ReadonlyMap<string, string>;
@@ -48,15 +48,15 @@ export class ArchiveEncryptionKey {
   }
 
   /** Reads a key file as age-keygen writes it. Rejects with RaftKvError, whose message never includes the file's content. */
-  static async read(file: string): Promise<ArchiveEncryptionKey> {
+  static async read(file: string): Promise<ArchiveKeyring> {
     if (/AGE-SECRET-KEY-/i.test(file) && /[a-z\d]{58}/i.test(file)) {
       throw new RaftKvError("invalidArgument", "give the name of a file with the key, not the key itself");
     }
     const bytes = await readEncryptionKeyFile(file);
-    return ArchiveEncryptionKey.parse(file, decodeTextFile(bytes));
+    return ArchiveKeyring.parse(file, decodeTextFile(bytes));
   }
 
-  static async parse(file: string, text: string): Promise<ArchiveEncryptionKey> {
+  static async parse(file: string, text: string): Promise<ArchiveKeyring> {
     const refusal = (why: string): RaftKvError =>
       new RaftKvError("invalidArgument", `the key file ${file} ${why}`);
     if (text.startsWith(AGE_FILE_MAGIC) || text.includes("BEGIN AGE ENCRYPTED FILE")) {
@@ -82,13 +82,13 @@ export class ArchiveEncryptionKey {
     }
     if (identities.size === 0) throw refusal("has no secret key, which begins with AGE-SECRET-KEY-");
     if (recipients.size > MAX_KEYS_PER_KEY_FILE) throw refusal(`has more than ${MAX_KEYS_PER_KEY_FILE} keys`);
-    return new ArchiveEncryptionKey(file, identities, [...recipients]);
+    return new ArchiveKeyring(file, identities, [...recipients]);
   }
 
   /** Rereads the key file, unless it is a pipe or is gone. Resolves to the keys in key file format. Rejects like `read`. */
   async reloadAndSerialize(): Promise<string> {
     if ((await stat(this.file).catch(() => null))?.isFile() === true) {
-      const present = await ArchiveEncryptionKey.read(this.file);
+      const present = await ArchiveKeyring.read(this.file);
       [this.#publicKeysBySecretKey, this.#recipientPublicKeys] = [
         present.#publicKeysBySecretKey,
         present.#recipientPublicKeys,
@@ -109,7 +109,7 @@ export class ArchiveEncryptionKey {
         fileKey = key;
         return [
           new Stanza(
-            [FINGERPRINTS_STANZA, ...this.#recipientPublicKeys.map(fingerprintOf)],
+            [KEY_FINGERPRINTS_STANZA_NAME, ...this.#recipientPublicKeys.map(publicKeyFingerprint)],
             new Uint8Array(),
           ),
         ];
@@ -121,8 +121,8 @@ export class ArchiveEncryptionKey {
 
   /** Returns whether the fingerprints in an age header are exactly those of this key file. */
   matchesFingerprintsInHeader(header: string): boolean {
-    const named = new RegExp(`\n-> ${FINGERPRINTS_STANZA} (.*)`).exec(header)?.[1]?.split(" ") ?? [];
-    return named.toSorted().join() === this.#recipientPublicKeys.map(fingerprintOf).toSorted().join();
+    const named = new RegExp(`\n-> ${KEY_FINGERPRINTS_STANZA_NAME} (.*)`).exec(header)?.[1]?.split(" ") ?? [];
+    return named.toSorted().join() === this.#recipientPublicKeys.map(publicKeyFingerprint).toSorted().join();
   }
 
   /**
@@ -137,9 +137,9 @@ export class ArchiveEncryptionKey {
     // keys in the header. If it finds one, that key should have worked, so the header was altered.
     decrypter.addIdentity({
       unwrapFileKey: (stanzas) => {
-        const named = stanzas.find(({ args }) => args[0] === FINGERPRINTS_STANZA)?.args ?? [];
+        const named = stanzas.find(({ args }) => args[0] === KEY_FINGERPRINTS_STANZA_NAME)?.args ?? [];
         isUnmatched = ![...this.#publicKeysBySecretKey.values()].some((recipient) =>
-          named.includes(fingerprintOf(recipient)),
+          named.includes(publicKeyFingerprint(recipient)),
         );
         return null;
       },
@@ -148,7 +148,7 @@ export class ArchiveEncryptionKey {
   }
 }
 
-function fingerprintOf(recipient: string): string {
+function publicKeyFingerprint(recipient: string): string {
   return hash("sha256", recipient).slice(0, 16);
 }
 
@@ -170,7 +170,7 @@ export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
  * Rejects with MissingArchiveKeyError if the object is encrypted and `key` is null.
  */
 export async function objectEncryptionDiffersFrom(
-  key: ArchiveEncryptionKey | null,
+  key: ArchiveKeyring | null,
   reader: ChunkReader,
   path: string,
 ): Promise<boolean> {
@@ -184,7 +184,7 @@ function missingEncryptionKeyError(path: string): MissingArchiveKeyError {
 }
 
 export async function* encryptStream(
-  key: ArchiveEncryptionKey,
+  key: ArchiveKeyring,
   content: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
   await using reader = new ChunkReader(content);
@@ -197,7 +197,7 @@ export async function* encryptStream(
 
 /** Yields the plaintext of a file in the `age` encryption format. `path` is for error messages. */
 export async function* decryptStream(
-  key: ArchiveEncryptionKey | null,
+  key: ArchiveKeyring | null,
   reader: ChunkReader,
   path: string,
 ): AsyncGenerator<Uint8Array> {

@@ -18,7 +18,7 @@ import {
   decryptStream,
   encryptStream,
   isEncrypted,
-  type ArchiveEncryptionKey,
+  type ArchiveKeyring,
   objectEncryptionDiffersFrom,
   MissingArchiveKeyError,
 } from "./encryption.ts";
@@ -27,14 +27,14 @@ import type { ObjectContent, ObjectStore, ObjectInfo } from "./object-store.ts";
 const ZSTD_SKIPPABLE_FRAME_MAGIC = 0x184d2a5b;
 const ZSTD_SKIPPABLE_HEADER_BYTES = 8;
 const ENVELOPE_MAGIC = "RKVO";
-const VERSION = 1;
+const ENVELOPE_FORMAT_VERSION = 1;
 const MAX_ENVELOPE_HEADER_BYTES = 2048;
-const LENGTH_FIELDS_BYTES = 8;
-const BLOCK_HEADER_BYTES = ZSTD_SKIPPABLE_HEADER_BYTES + LENGTH_FIELDS_BYTES + 32;
+const BLOCK_LENGTH_FIELDS_BYTES = 8;
+const BLOCK_HEADER_BYTES = ZSTD_SKIPPABLE_HEADER_BYTES + BLOCK_LENGTH_FIELDS_BYTES + 32;
 const BLOCK_BYTES = 1024 * 1024;
 const ZSTD_OPTIONS = { level: 1 };
 /** Blocks up to this size are compressed synchronously, because a handoff to another thread would cost more. */
-const MAX_SYNC_COMPRESSION_BYTES = 64 * 1024;
+const MAX_BYTES_TO_COMPRESS_SYNCHRONOUSLY = 64 * 1024;
 /**
  * A backup agent detects altered objects by comparing the sizes in a listing of the archive with the sizes that it
  * uploaded. This limit is far above the number of uploads between two listings.
@@ -52,7 +52,7 @@ export class EnvelopeStore implements ObjectStore {
   readonly location: string;
   readonly hasEncryptionKey: boolean;
   readonly #store: ObjectStore;
-  readonly #encryptionKey: ArchiveEncryptionKey | null;
+  readonly #encryptionKey: ArchiveKeyring | null;
   readonly #maxBytesToCompressSynchronously: number;
   readonly #uploadedSizes = new Map<string, number>();
 
@@ -62,8 +62,8 @@ export class EnvelopeStore implements ObjectStore {
    */
   constructor(
     store: ObjectStore,
-    key: ArchiveEncryptionKey | null = null,
-    smallBytes: number = MAX_SYNC_COMPRESSION_BYTES,
+    key: ArchiveKeyring | null = null,
+    smallBytes: number = MAX_BYTES_TO_COMPRESS_SYNCHRONOUSLY,
   ) {
     this.#maxBytesToCompressSynchronously = smallBytes;
     this.location = store.location;
@@ -138,7 +138,11 @@ async function* packEnvelope(
   smallBytes: number,
 ): AsyncGenerator<Uint8Array> {
   await using reader = new ChunkReader(content);
-  const head = encodeZstdSkippableFrame(Buffer.from(ENVELOPE_MAGIC), Buffer.of(VERSION), Buffer.from(name));
+  const head = encodeZstdSkippableFrame(
+    Buffer.from(ENVELOPE_MAGIC),
+    Buffer.of(ENVELOPE_FORMAT_VERSION),
+    Buffer.from(name),
+  );
   let checksum = checksumOf(head);
   let unsent = [head];
   const append = (frame: Buffer, contentLength: number): void => {
@@ -183,7 +187,7 @@ async function* unpackEnvelope(
     const blockHead = await take(BLOCK_HEADER_BYTES);
     const lengths = blockHead.subarray(
       ZSTD_SKIPPABLE_HEADER_BYTES,
-      ZSTD_SKIPPABLE_HEADER_BYTES + LENGTH_FIELDS_BYTES,
+      ZSTD_SKIPPABLE_HEADER_BYTES + BLOCK_LENGTH_FIELDS_BYTES,
     );
     if (lengths.readUInt32LE(0) > 2 * BLOCK_BYTES)
       throw damage("is altered: a block has an impossible length");
@@ -212,7 +216,7 @@ async function decompressBlock(frame: Buffer, length: number, smallBytes: number
 
 function checkEnvelopeHeader(head: Buffer, name: string, path: string): void {
   const version = head[ENVELOPE_MAGIC.length];
-  if (version !== VERSION) {
+  if (version !== ENVELOPE_FORMAT_VERSION) {
     throw new RaftKvError(
       "failedPrecondition",
       `${path} has format ${version}: use a later release of RaftKV`,

@@ -13,7 +13,7 @@ export type MountTableReader = (path: string) => Promise<readonly string[]>;
  */
 export class UnmountDetector {
   /** A generation counter, incremented whenever the path may have come to refer to another directory. */
-  volumeGeneration = 0;
+  volumeChangeCount = 0;
   readonly #directory: string;
   readonly #readMountTable: MountTableReader;
   #expectedMountPoints: readonly string[] = [];
@@ -37,14 +37,14 @@ export class UnmountDetector {
     const lost = this.#expectedMountPoints.find(
       (point) => countMountsAt(mounted, point) < countMountsAt(this.#expectedMountPoints, point),
     );
-    if (lost !== undefined) this.volumeGeneration += 1;
+    if (lost !== undefined) this.volumeChangeCount += 1;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
     const isOtherDirectory = found !== null && this.#directoryExistedAtLastCheck;
     const hasChanged =
       isOtherDirectory || (this.#deviceAndInode !== "" && points.length > this.#expectedMountPoints.length);
     // Do not count the change twice if a concurrent call has already recorded the new directory.
-    if (hasChanged && (found === null || identity !== this.#deviceAndInode)) this.volumeGeneration += 1;
+    if (hasChanged && (found === null || identity !== this.#deviceAndInode)) this.volumeChangeCount += 1;
     this.#directoryExistedAtLastCheck = found !== null;
     if (points.length >= this.#expectedMountPoints.length) this.#expectedMountPoints = points;
     this.#deviceAndInode = identity;

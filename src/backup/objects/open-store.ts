@@ -2,7 +2,7 @@ import { stat } from "node:fs/promises";
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { DirectoryStore } from "./directory-store.ts";
-import { ArchiveEncryptionKey } from "./encryption.ts";
+import { ArchiveKeyring } from "./encryption.ts";
 import { EnvelopeStore } from "./envelope.ts";
 import type { S3Settings } from "./s3/s3-client.ts";
 
@@ -11,7 +11,7 @@ import type { S3Settings } from "./s3/s3-client.ts";
  * field selects the default.
  */
 export interface ArchiveAccessSettings {
-  readonly keyFile: string | null;
+  readonly encryptionKeyFile: string | null;
   readonly s3: S3Settings;
 }
 
@@ -24,9 +24,11 @@ export async function openObjectStore(
   location: string,
   access: ArchiveAccessSettings,
   purpose: "read" | "write",
-  readKey: ArchiveEncryptionKey | null = null,
+  readKey: ArchiveKeyring | null = null,
 ): Promise<EnvelopeStore> {
-  const key = readKey ?? (access.keyFile === null ? null : await ArchiveEncryptionKey.read(access.keyFile));
+  const key =
+    readKey ??
+    (access.encryptionKeyFile === null ? null : await ArchiveKeyring.read(access.encryptionKeyFile));
   if (location.startsWith("s3://")) {
     const { S3Store } = await import("./s3/s3-store.ts");
     return new EnvelopeStore(await S3Store.open(location, access.s3), key);

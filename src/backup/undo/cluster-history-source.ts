@@ -2,7 +2,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { classifyError, isUnimplemented, isCompacted } from "../../client-core/classify.ts";
 import type { EtcdClient, EtcdKeyValue } from "../../cli-client/etcd-client.ts";
-import type { HistoryCalls } from "../../cli-client/history.ts";
+import type { ChangeHistoryApi } from "../../cli-client/history.ts";
 import type {
   ChangesQuery,
   RevisionTimeLookupResult,
@@ -41,11 +41,15 @@ const PAGE_GROWTH_FACTOR = 8;
 export class ClusterHistorySource implements RevisionHistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
-  readonly #historyClient: HistoryCalls;
+  readonly #historyClient: ChangeHistoryApi;
   readonly #responseSizeCappedClient: Pick<EtcdClient, "call">;
 
   /** `pager` is the client for Range calls of more than one key. It must refuse responses above MAX_PAGE_BYTES. */
-  constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls, pager: Pick<EtcdClient, "call"> = etcd) {
+  constructor(
+    etcd: Pick<EtcdClient, "call">,
+    history: ChangeHistoryApi,
+    pager: Pick<EtcdClient, "call"> = etcd,
+  ) {
     this.#responseSizeCappedClient = pager;
     this.#etcd = etcd;
     this.#historyClient = history;
@@ -98,7 +102,7 @@ export class ClusterHistorySource implements RevisionHistorySource {
         revision = Number(response.header.revision);
         query.onRevision?.(revision);
       }
-      const keys = response.kvs.map(toStoredKey);
+      const keys = response.kvs.map(toStoredKeyValue);
       yield keys;
       const last = keys.at(-1);
       if (last === undefined || !response.more) return;
@@ -143,7 +147,7 @@ export function keyToBuffer(key: ByteString): Buffer {
   return Buffer.from(key, "latin1");
 }
 
-export function toStoredKey({ key, value, lease, mod_revision }: EtcdKeyValue): StoredKeyValue {
+export function toStoredKeyValue({ key, value, lease, mod_revision }: EtcdKeyValue): StoredKeyValue {
   return {
     key: key.toString("latin1"),
     value: value.toString("latin1"),

@@ -2,16 +2,16 @@
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import { DEFAULT_MAX_TXN_OPS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { keyToBuffer, mayBeSizeLimitError, toStoredKey } from "./cluster-history-source.ts";
+import { keyToBuffer, mayBeSizeLimitError, toStoredKeyValue } from "./cluster-history-source.ts";
 import type { StoredKeyValue } from "./history-source.ts";
-import type { UndoStep } from "./undo-step.ts";
+import type { UndoWrite } from "./undo-step.ts";
 
 /** The size limit of an undo transaction, below the servers' default request limit. A larger value is written alone. */
 const MAX_TRANSACTION_BYTES = 1024 * 1024;
 
 /** Splits the planned key writes into groups that each fit into one transaction at the default limits. */
-export function splitIntoTransactions(steps: readonly UndoStep[]): readonly (readonly UndoStep[])[] {
-  const groups: UndoStep[][] = [];
+export function splitIntoTransactions(steps: readonly UndoWrite[]): readonly (readonly UndoWrite[])[] {
+  const groups: UndoWrite[][] = [];
   let bytes = 0;
   for (const step of steps) {
     const size = 2 * step.key.length + (step.value?.length ?? 0);
@@ -37,7 +37,7 @@ export function splitInHalf<T>(items: readonly T[]): readonly [readonly T[], rea
  */
 export async function writeIfUnmodified(
   etcd: Pick<EtcdClient, "call">,
-  steps: readonly UndoStep[],
+  steps: readonly UndoWrite[],
 ): Promise<Revision | null> {
   const { succeeded, header } = await etcd.call("KV/Txn", {
     compare: steps.map(({ key, expectedModRevision }) => ({
@@ -60,15 +60,15 @@ export async function writeIfUnmodified(
  */
 export async function readAndMapCurrentKeys<T>(
   etcd: Pick<EtcdClient, "call">,
-  steps: readonly UndoStep[],
-  judge: (step: UndoStep, present: StoredKeyValue | null) => T,
+  steps: readonly UndoWrite[],
+  judge: (step: UndoWrite, present: StoredKeyValue | null) => T,
 ): Promise<readonly T[]> {
   try {
     const success = steps.map(({ key }) => ({ request_range: { key: keyToBuffer(key) } }));
     const { responses } = await etcd.call("KV/Txn", { success });
     return steps.map((step, at) => {
       const found = responses[at]?.response_range?.kvs[0];
-      return judge(step, found === undefined ? null : toStoredKey(found));
+      return judge(step, found === undefined ? null : toStoredKeyValue(found));
     });
   } catch (error) {
     if (!mayBeSizeLimitError(error) || steps.length === 1) throw error;

@@ -3,7 +3,7 @@ import { isUnimplemented, isCompacted } from "../../client-core/classify.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { newestRevision, type RevisionHistorySource } from "./history-source.ts";
-import type { UndoStep } from "./undo-step.ts";
+import type { UndoWrite } from "./undo-step.ts";
 
 /**
  * Tracks the keys that other clients have deleted since a revision, so that an undo does not recreate them. The
@@ -30,7 +30,7 @@ export class ConcurrentDeletionTracker {
    * If the step recreates a deleted key, widens the range that `readNewDeletions` checks so that it includes the key.
    * Call this for all steps before the first `readNewDeletions`.
    */
-  trackKeyIfRecreatedBy({ key, expectedModRevision }: UndoStep): void {
+  trackKeyIfRecreatedBy({ key, expectedModRevision }: UndoWrite): void {
     if (expectedModRevision !== 0) return;
     const after = `${key}\0`;
     const { start, end } = this.#recreatedKeysRange ?? { start: key, end: after };

@@ -6,7 +6,7 @@ import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-versi
 import { peekItemWithLowerKey, KeyCursor } from "../key-order.ts";
 import { USE_ARCHIVE_HINT, type RevisionHistorySource, type StoredKeyValue } from "./history-source.ts";
 
-export interface UndoStep {
+export interface UndoWrite {
   readonly key: ByteString;
   /** The value to put. null: the key is to be deleted. */
   readonly value: ByteString | null;
@@ -19,7 +19,10 @@ const MAX_BATCH_KEYS = 4096;
 const MAX_BATCH_BYTES = 4 * 1024 * 1024;
 
 /** Returns whether a key already has the value and lease that the undo would write. `present` is null for a missing key. */
-export function isStepAlreadyApplied({ value, lease }: UndoStep, present: StoredKeyValue | null): boolean {
+export function isUndoWriteAlreadyApplied(
+  { value, lease }: UndoWrite,
+  present: StoredKeyValue | null,
+): boolean {
   return value === (present?.value ?? null) && lease === (present?.lease ?? NO_LEASE);
 }
 
@@ -27,12 +30,12 @@ export function isStepAlreadyApplied({ value, lease }: UndoStep, present: Stored
  * Yields the puts and deletes that revert a revision. Calls `onPartial` if the user lacks read permission for part of
  * the range.
  */
-export async function* stepsToRevertRevision(
+export async function* writesToRevertRevision(
   past: RevisionHistorySource,
   range: KeyRange,
   revision: Revision,
   onPartial: () => void,
-): AsyncGenerator<readonly UndoStep[]> {
+): AsyncGenerator<readonly UndoWrite[]> {
   const query = {
     range,
     firstRevision: revision,
@@ -64,13 +67,13 @@ export async function* stepsToRevertRevision(
 }
 
 /** Yields the puts and deletes that turn the current keys into the wanted keys. Both inputs must be sorted by key. */
-export async function* diffKeysIntoUndoSteps(
+export async function* diffKeysIntoUndoWrites(
   presentKeys: AsyncIterable<readonly StoredKeyValue[]>,
   wantedKeys: AsyncIterable<readonly StoredKeyValue[]>,
-): AsyncGenerator<readonly UndoStep[]> {
+): AsyncGenerator<readonly UndoWrite[]> {
   await using present = new KeyCursor(presentKeys);
   await using wanted = new KeyCursor(wantedKeys);
-  let [steps, bytes, compared]: [UndoStep[], number, number] = [[], 0, 0];
+  let [steps, bytes, compared]: [UndoWrite[], number, number] = [[], 0, 0];
   for (;;) {
     if (present.needsPage) await present.loadPageIfNeeded();
     if (wanted.needsPage) await wanted.loadPageIfNeeded();
@@ -83,7 +86,7 @@ export async function* diffKeysIntoUndoSteps(
       lease: then?.lease ?? NO_LEASE,
       expectedModRevision: now?.modRevision ?? 0,
     };
-    if (!isStepAlreadyApplied(step, now)) {
+    if (!isUndoWriteAlreadyApplied(step, now)) {
       steps.push(step);
       bytes += key.length + (step.value?.length ?? 0);
     }

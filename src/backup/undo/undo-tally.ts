@@ -1,5 +1,5 @@
 import type { ByteString } from "../../base/byte-string.ts";
-import type { UndoStep } from "./undo-step.ts";
+import type { UndoWrite } from "./undo-step.ts";
 
 /**
  * What an undo does with a key.
@@ -19,7 +19,7 @@ export const SKIP_REASONS = [
 
 /** The maximum number of keys listed per outcome. Further keys are only counted. */
 const MAX_LISTED_KEYS_PER_REASON = 10_000;
-const MAX_SAMPLE_WRITES = 20;
+const MAX_EXAMPLE_WRITES = 20;
 
 /** Counts the keys of a planned or applied undo by outcome. Keeps the first written and skipped keys for the report. */
 export class UndoTally {
@@ -36,8 +36,8 @@ export class UndoTally {
     tooLarge: [],
     leaseEnded: [],
   };
-  /** The first MAX_SAMPLE_WRITES writes, for display. */
-  readonly sampleWrites: UndoStep[] = [];
+  /** The first MAX_EXAMPLE_WRITES writes, for display. */
+  readonly exampleWrites: UndoWrite[] = [];
   /** The longest common prefix of the written keys; null if no key is written. */
   commonPrefix: ByteString | null = null;
 
@@ -49,14 +49,14 @@ export class UndoTally {
     return Object.values(this.counts).reduce((sum, count) => sum + count);
   }
 
-  add(step: UndoStep, outcome: KeyOutcome): void {
+  add(step: UndoWrite, outcome: KeyOutcome): void {
     this.counts[outcome] += 1;
     if (outcome === "unchanged") return;
     if (outcome !== "put" && outcome !== "delete") {
       if (this.counts[outcome] <= MAX_LISTED_KEYS_PER_REASON) this.skippedKeys[outcome].push(step.key);
       return;
     }
-    if (this.sampleWrites.length < MAX_SAMPLE_WRITES) this.sampleWrites.push(step);
+    if (this.exampleWrites.length < MAX_EXAMPLE_WRITES) this.exampleWrites.push(step);
     let prefix = (this.commonPrefix ?? step.key).slice(0, step.key.length);
     while (!step.key.startsWith(prefix)) prefix = prefix.slice(0, -1);
     this.commonPrefix = prefix;

@@ -25,10 +25,10 @@ import {
 import { ConcurrentDeletionTracker } from "./later-deletions.ts";
 import { newestRevision, type RevisionHistorySource, type StoredKeyValue } from "./history-source.ts";
 import {
-  isStepAlreadyApplied,
-  stepsToRevertRevision,
-  diffKeysIntoUndoSteps,
-  type UndoStep,
+  isUndoWriteAlreadyApplied,
+  writesToRevertRevision,
+  diffKeysIntoUndoWrites,
+  type UndoWrite,
 } from "./undo-step.ts";
 import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
 
@@ -48,7 +48,7 @@ export interface UndoContext {
    * The temporary file for the planned writes. Storing the plan ensures that the undo writes only what the user
    * confirmed, and that a compaction cannot remove the old values midway. A file also keeps memory use low.
    */
-  readonly planFile: SpillFile<UndoStep>;
+  readonly planFile: SpillFile<UndoWrite>;
   readonly signal: AbortSignal;
   /**
    * Decides whether to retry a call that has failed `failures` times in a row. Waits for the backoff before it resolves
@@ -89,13 +89,13 @@ export class UndoOperation {
     const { clusterHistory, oldValueSource } = context;
     const since = kind === "to" ? await newestRevision(clusterHistory) : revision;
     const undo = new UndoOperation(context, since);
-    await undo.#appendStepsToPlanFile(
+    await undo.#appendWritesToPlanFile(
       kind === "to"
-        ? diffKeysIntoUndoSteps(
+        ? diffKeysIntoUndoWrites(
             clusterHistory.keys({ range, revision: since }),
             oldValueSource.keys({ range, revision }),
           )
-        : stepsToRevertRevision(
+        : writesToRevertRevision(
             oldValueSource,
             range,
             revision,
@@ -105,7 +105,7 @@ export class UndoOperation {
     if (oldValueSource !== clusterHistory && kind === "revision")
       await undo.#concurrentDeletionTracker.readNewDeletions(oldValueSource);
     await undo.#concurrentDeletionTracker.readNewDeletions(clusterHistory);
-    await undo.#forEachTransactionGroup(async (round) => {
+    await undo.#forEachBatchOfTransactions(async (round) => {
       // Only `undo REVISION` has to read the current keys here. `undo --to` has just read them to compute its plan.
       const outcomes = await Promise.all(
         round.map((steps) => undo.#decideKeyOutcomes(steps, kind === "revision")),
@@ -120,16 +120,16 @@ export class UndoOperation {
   async apply(): Promise<void> {
     const { clusterHistory, onProgress } = this.#context;
     this.revisionBeforeUndo = await this.#withRetries(() => newestRevision(clusterHistory));
-    await this.#forEachTransactionGroup(async (round) => {
+    await this.#forEachBatchOfTransactions(async (round) => {
       await this.#withRetries(() => this.#concurrentDeletionTracker.readNewDeletions(clusterHistory));
-      const results = await Promise.allSettled(round.map((steps) => this.#writeStepsWithRetries(steps)));
+      const results = await Promise.allSettled(round.map((steps) => this.#applyWritesWithRetries(steps)));
       const failure = results.find((result) => result.status === "rejected");
       if (failure !== undefined) throw failure.reason;
       onProgress("writing", this.appliedTally.totalKeyCount);
     });
   }
 
-  async #appendStepsToPlanFile(batches: AsyncIterable<readonly UndoStep[]>): Promise<void> {
+  async #appendWritesToPlanFile(batches: AsyncIterable<readonly UndoWrite[]>): Promise<void> {
     let count = 0;
     for await (const steps of batches) {
       this.#throwIfInterrupted();
@@ -140,10 +140,10 @@ export class UndoOperation {
   }
 
   /** Calls `handle` with a few transactions of the plan at a time. */
-  async #forEachTransactionGroup(
-    handle: (round: readonly (readonly UndoStep[])[]) => Promise<void>,
+  async #forEachBatchOfTransactions(
+    handle: (round: readonly (readonly UndoWrite[])[]) => Promise<void>,
   ): Promise<void> {
-    let waiting: readonly (readonly UndoStep[])[] = [];
+    let waiting: readonly (readonly UndoWrite[])[] = [];
     const next = async (): Promise<void> => {
       this.#throwIfInterrupted();
       await handle(waiting.slice(0, MAX_TRANSACTIONS_IN_FLIGHT));
@@ -161,7 +161,7 @@ export class UndoOperation {
    * Applies the undo steps, retrying until each is written or skipped. Pass `isStale` if keys may have changed since
    * the undo was planned. Their current state is then read before the first attempt, and not only before retries.
    */
-  async #writeStepsWithRetries(all: readonly UndoStep[], isStale = false): Promise<void> {
+  async #applyWritesWithRetries(all: readonly UndoWrite[], isStale = false): Promise<void> {
     const { etcd, clusterHistory } = this.#context;
     let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
     for (let mustRead = isStale; ; mustRead = true) {
@@ -183,7 +183,7 @@ export class UndoOperation {
         if (!(error instanceof RaftKvError)) throw error;
         if (mayBeSizeLimitError(error) && second !== undefined) {
           // Split the transaction, because the cluster has lower limits than the defaults.
-          for (const half of splitInHalf(steps)) await this.#writeStepsWithRetries(half, mustRead);
+          for (const half of splitInHalf(steps)) await this.#applyWritesWithRetries(half, mustRead);
           return;
         }
         if (hasErrorName(error, "resultTooLarge", "messageTooLarge"))
@@ -208,13 +208,13 @@ export class UndoOperation {
    * is known to have been deleted. Otherwise they are assumed to be unchanged since planning.
    */
   async #decideKeyOutcomes(
-    steps: readonly UndoStep[],
+    steps: readonly UndoWrite[],
     mustRead: boolean,
-  ): Promise<readonly (readonly [UndoStep, KeyOutcome])[]> {
-    const isDeleted = ({ key, expectedModRevision }: UndoStep): boolean =>
+  ): Promise<readonly (readonly [UndoWrite, KeyOutcome])[]> {
+    const isDeleted = ({ key, expectedModRevision }: UndoWrite): boolean =>
       expectedModRevision === 0 && this.#concurrentDeletionTracker.wasDeleted(key);
-    const judge = (step: UndoStep, present: StoredKeyValue | null): KeyOutcome => {
-      if (isStepAlreadyApplied(step, present)) return "unchanged";
+    const judge = (step: UndoWrite, present: StoredKeyValue | null): KeyOutcome => {
+      if (isUndoWriteAlreadyApplied(step, present)) return "unchanged";
       return (present?.modRevision ?? 0) !== step.expectedModRevision || isDeleted(step)
         ? "changedAgain"
         : writeKindOf(step);
@@ -267,6 +267,6 @@ export class UndoOperation {
   }
 }
 
-function writeKindOf({ value }: UndoStep): "put" | "delete" {
+function writeKindOf({ value }: UndoWrite): "put" | "delete" {
   return value === null ? "delete" : "put";
 }

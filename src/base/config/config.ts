@@ -5,9 +5,9 @@ import { describeError, errnoOf, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
 import { invalidIniSettingError, findSetting, parseIniText, type IniSetting } from "./ini-file.ts";
-import { legacyTimingFallbacks } from "./legacy/old-times.ts";
+import { settingVariantsWithLegacyTimeouts } from "./legacy/old-times.ts";
 import { retentionOf, type AutoCompactionRetention } from "./retention.ts";
-import { parseIniSettings, SETTINGS, type SettingValues } from "./settings.ts";
+import { parseIniSettings, CONFIG_INI_SCHEMA, type SettingValues } from "./settings.ts";
 import { tlsConfigOf, type TlsConfig } from "./tls.ts";
 
 export interface Config {
@@ -19,7 +19,7 @@ export interface Config {
   readonly stateDirectory: string;
   /** The ids of the servers that a frontend looks for if it finds no record of a cluster on disk. */
   readonly seedServerIds: readonly number[];
-  readonly raft: RaftTimes;
+  readonly raft: RaftTimingSettings;
   readonly limits: WriteLimits;
   readonly snapshot: SnapshotSettings;
   readonly history: MvccHistoryLimits;
@@ -51,7 +51,7 @@ export interface Config {
 }
 
 /** heartbeat + tick < electionTimeoutMin < electionTimeoutMax, and all are multiples of the tick. */
-interface RaftTimes {
+interface RaftTimingSettings {
   readonly tickMs: number;
   readonly heartbeatMs: number;
   readonly electionTimeoutMinMs: number;
@@ -73,8 +73,8 @@ export interface MvccHistoryLimits {
 }
 
 export const DEFAULT_HISTORY_LIMITS: MvccHistoryLimits = {
-  revisions: Number(SETTINGS.History.revisions.default),
-  bytes: Number(SETTINGS.History.bytes.default),
+  revisions: Number(CONFIG_INI_SCHEMA.History.revisions.default),
+  bytes: Number(CONFIG_INI_SCHEMA.History.bytes.default),
 };
 
 export interface SnapshotSettings {
@@ -149,12 +149,12 @@ export function parseConfig(text: string, path: string): Config {
   const values = parseIniSettings(iniSettings, path);
   checkPorts(values, iniSettings, path);
   return configFromSettings(
-    [values, ...legacyTimingFallbacks(values, iniSettings)].find(hasValidRaftTimes) ?? values,
+    [values, ...settingVariantsWithLegacyTimeouts(values, iniSettings)].find(hasValidRaftTimeouts) ?? values,
     path,
   );
 }
 
-function hasValidRaftTimes(values: SettingValues): boolean {
+function hasValidRaftTimeouts(values: SettingValues): boolean {
   try {
     checkRaftTimeouts(values, "");
     return true;
@@ -187,7 +187,7 @@ function decodeText(bytes: Uint8Array, path: string): string {
 
 function configFromSettings(values: SettingValues, path: string): Config {
   checkRaftTimeouts(values, path);
-  checkLimits(values, path);
+  checkLargestWriteFitsInQueue(values, path);
   const { Global, Servers, FrontEnd, Raft, Limits, Snapshot, History, Auth, Log } = values;
   return {
     baseAddress: Global.base_address,
@@ -210,7 +210,7 @@ function configFromSettings(values: SettingValues, path: string): Config {
       entries: Snapshot.entries,
       bytes: Snapshot.bytes,
       keepEntries: Snapshot.keep_entries,
-      keepsWhenQuiet: Snapshot.keep_entries > Number(SETTINGS.Snapshot.keep_entries.default),
+      keepsWhenQuiet: Snapshot.keep_entries > Number(CONFIG_INI_SCHEMA.Snapshot.keep_entries.default),
       transferBytesPerSecond: Snapshot.transfer_bytes_per_second,
     },
     history: { revisions: History.revisions, bytes: History.bytes },
@@ -276,7 +276,7 @@ function checkRaftTimeouts({ Raft }: SettingValues, path: string): void {
 }
 
 /** Checks that the largest write fits into an empty queue: otherwise it could never be served. */
-function checkLimits({ Limits }: SettingValues, path: string): void {
+function checkLargestWriteFitsInQueue({ Limits }: SettingValues, path: string): void {
   const least = Limits.max_key_bytes + Limits.max_value_bytes + PENDING_WRITE_OVERHEAD_BYTES;
   if (Limits.max_pending_bytes >= least) return;
   const setting = { section: "Limits", key: "max_pending_bytes", value: String(Limits.max_pending_bytes) };

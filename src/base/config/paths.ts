@@ -16,7 +16,7 @@ export const optionalPathReader: ValueReader<string> = {
  * Parses the path of the state directory. The value "memory" is accepted for compatibility. RaftKV always keeps its
  * state on disk, so that value selects the default directory.
  */
-export const stateDirectoryReader: ValueReader<string> = {
+export const stateDirectoryPathReader: ValueReader<string> = {
   expected: `the path of a directory, ${PATH_SYNTAX_HINT}`,
   read(text) {
     if (text === "") return null;

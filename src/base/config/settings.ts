@@ -4,7 +4,7 @@
  */
 import { LOG_LEVELS } from "../observability/log-line.ts";
 import { invalidIniSettingError, findSetting, equalsIgnoringCase, type IniSetting } from "./ini-file.ts";
-import { optionalPathReader, stateDirectoryReader } from "./paths.ts";
+import { optionalPathReader, stateDirectoryPathReader } from "./paths.ts";
 import { COMPACTION_MODES, retentionValueReader } from "./retention.ts";
 import {
   listenHostReader,
@@ -23,7 +23,7 @@ interface Setting<T> {
   readonly reader: ValueReader<T>;
 }
 
-export const SETTINGS = {
+export const CONFIG_INI_SCHEMA = {
   Global: {
     base_address: setting("127.0.0.1", caseInsensitive(listenHostReader)),
   },
@@ -31,7 +31,7 @@ export const SETTINGS = {
     base_port: setting("9001", portReader),
     base_source_port: setting("7001", portReader),
     max_workers: setting("10", integerReader(1, 1_000_000)),
-    persistent_state_path: setting("raft_state", stateDirectoryReader),
+    persistent_state_path: setting("raft_state", stateDirectoryPathReader),
     active: setting("0,1,2,3,4", serverIdsReader),
   },
   FrontEnd: {
@@ -93,7 +93,7 @@ type ValuesOf<Section> = {
 };
 
 export type SettingValues = {
-  readonly [Section in keyof typeof SETTINGS]: ValuesOf<(typeof SETTINGS)[Section]>;
+  readonly [Section in keyof typeof CONFIG_INI_SCHEMA]: ValuesOf<(typeof CONFIG_INI_SCHEMA)[Section]>;
 };
 
 /**
@@ -102,7 +102,7 @@ export type SettingValues = {
  * @throws RaftKvError "invalidArgument" for the first setting that is unknown or has a bad value.
  */
 export function parseIniSettings(given: readonly IniSetting[], path: string): SettingValues {
-  const sections = Object.entries(SETTINGS).map(([section, keys]) => {
+  const sections = Object.entries(CONFIG_INI_SCHEMA).map(([section, keys]) => {
     const values = Object.entries(keys).map(([key, { default: defaultText, reader }]) => {
       const found = findSetting(given, section, key);
       const value = reader.read(found?.value ?? defaultText);
@@ -118,9 +118,11 @@ export function parseIniSettings(given: readonly IniSetting[], path: string): Se
 
 /** Refuses a misspelled key. If it were ignored, the default would silently stay in effect. */
 function rejectUnknownSetting(found: IniSetting, path: string): void {
-  const keys = Object.entries(SETTINGS).find(([section]) => equalsIgnoringCase(section, found.section))?.[1];
+  const keys = Object.entries(CONFIG_INI_SCHEMA).find(([section]) =>
+    equalsIgnoringCase(section, found.section),
+  )?.[1];
   if (keys === undefined) {
-    const sections = Object.keys(SETTINGS).map((section) => `[${section}]`);
+    const sections = Object.keys(CONFIG_INI_SCHEMA).map((section) => `[${section}]`);
     throw invalidIniSettingError(path, found, `a key in one of ${sections.join(", ")}`);
   }
   if (!Object.keys(keys).some((key) => equalsIgnoringCase(key, found.key))) {

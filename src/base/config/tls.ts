@@ -21,12 +21,12 @@ export interface TlsConfig {
    * Whether a frontend requires client certificates. Members ignore this field: with these TLS settings, they always
    * require one.
    */
-  readonly clientAuth: boolean;
+  readonly frontendRequiresClientCert: boolean;
   /**
    * Whether TLS is optional. If so, this process accepts plaintext connections. It also dials in plaintext if the other
    * process has no TLS yet.
    */
-  readonly isOptional: boolean;
+  readonly allowsPlaintext: boolean;
   /** Whether ports without TLS may be open to other machines. */
   readonly allowsInsecureRemoteAccess: boolean;
   /** Also accept the weak certificates that releases up to 0.3 accepted. */
@@ -47,8 +47,8 @@ export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
   return {
     clientPortFiles: clients,
     peerFiles: servers ?? clients,
-    clientAuth: TLS.client_auth,
-    isOptional: TLS.mode === "optional",
+    frontendRequiresClientCert: TLS.client_auth,
+    allowsPlaintext: TLS.mode === "optional",
     allowsInsecureRemoteAccess: TLS.insecure,
     allowsWeakCertificates: TLS.allow_weak_certificates,
   };

@@ -56,29 +56,29 @@ export function fieldsText(fields: LogFields): string {
     .join(" ");
 }
 
-interface PlainError {
+interface SerializableError {
   readonly code?: unknown;
   readonly message: string;
   readonly stack?: string;
-  readonly cause?: PlainError;
+  readonly cause?: SerializableError;
 }
 
 /** Limits how many nested causes are logged, because a chain of causes can be cyclic. */
 const MAX_ERROR_CAUSE_DEPTH = 4;
 
-function plainError(error: Error, causes = MAX_ERROR_CAUSE_DEPTH): PlainError {
+function toSerializableError(error: Error, causes = MAX_ERROR_CAUSE_DEPTH): SerializableError {
   const { cause } = error;
   return {
     ...("code" in error && error.code !== undefined && { code: error.code }),
     message: error.message,
     ...(error.stack !== undefined && { stack: error.stack }),
-    ...(cause instanceof Error && causes > 0 && { cause: plainError(cause, causes - 1) }),
+    ...(cause instanceof Error && causes > 0 && { cause: toSerializableError(cause, causes - 1) }),
   };
 }
 
 /** Replaces values that JSON.stringify would drop or refuse. */
 function jsonReplacer(_name: string, value: unknown): unknown {
-  if (value instanceof Error) return plainError(value);
+  if (value instanceof Error) return toSerializableError(value);
   return typeof value === "bigint" ? String(value) : value;
 }
 

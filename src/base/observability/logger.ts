@@ -26,7 +26,7 @@ export interface Logger {
 const STDERR = 2;
 
 /** The index of the lowest level that is logged. Nothing is logged until `configureLogging` is called. */
-let minLevelIndex: number = LOG_LEVELS.length;
+let indexOfLowestLoggedLevel: number = LOG_LEVELS.length;
 
 export interface LogOutputs {
   readonly fileDescriptors: readonly number[];
@@ -42,13 +42,13 @@ let outputs: LogOutputs = STDERR_LOG_OUTPUTS;
 
 /** Enables logging at `level` and above. */
 export function configureLogging(level: LogLevel, to: LogOutputs = STDERR_LOG_OUTPUTS): void {
-  minLevelIndex = LOG_LEVELS.indexOf(level);
+  indexOfLowestLoggedLevel = LOG_LEVELS.indexOf(level);
   outputs = to;
 }
 
 /** Returns whether debug logging is on, so that callers can skip building expensive fields. */
 export function isDebugLogged(): boolean {
-  return minLevelIndex === 0;
+  return indexOfLowestLoggedLevel === 0;
 }
 
 /** Returns the logger with that name, for example "server.storage" for `createLogger("server", "storage")`. */
@@ -57,7 +57,7 @@ export function createLogger(...name: readonly string[]): Logger {
   const logAt =
     (level: LogLevel) =>
     (message: string, fields: LogFields = {}): void => {
-      if (LOG_LEVELS.indexOf(level) < minLevelIndex) return;
+      if (LOG_LEVELS.indexOf(level) < indexOfLowestLoggedLevel) return;
       const line = { timeMs: Date.now(), level, logger, message, fields };
       for (const descriptor of outputs.fileDescriptors) {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";

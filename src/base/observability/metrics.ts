@@ -109,18 +109,18 @@ export function epochSeconds(): number {
 }
 
 export function counter(name: string, help: string, values: ValueOrSamples<number>): Metric {
-  return metric("counter", name, help, values);
+  return createMetric("counter", name, help, values);
 }
 
 export function gauge(name: string, help: string, values: ValueOrSamples<number> | boolean): Metric {
-  return metric("gauge", name, help, typeof values === "boolean" ? Number(values) : values);
+  return createMetric("gauge", name, help, typeof values === "boolean" ? Number(values) : values);
 }
 
 export function histogram(name: string, help: string, values: ValueOrSamples<Histogram>): Metric {
-  return metric("histogram", name, help, values);
+  return createMetric("histogram", name, help, values);
 }
 
-function metric(
+function createMetric(
   type: Metric["type"],
   name: string,
   help: string,

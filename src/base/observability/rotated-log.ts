@@ -19,7 +19,7 @@ import { createGzip } from "node:zlib";
 import { errnoOf } from "../errors.ts";
 
 export interface RotationPolicy {
-  readonly maxBytes: number;
+  readonly maxBytesPerFile: number;
   /** The age at which rotated files are deleted, or Infinity to keep them. */
   readonly maxAgeMs: number;
   /** The number of rotated files to keep, or Infinity for all. */
@@ -52,7 +52,7 @@ export class RotatingLogWriter {
   /** Appends a line. Never throws, because there is nowhere to log a logging failure. */
   write(line: string): void {
     try {
-      if (this.#fileBytes > 0 && this.#fileBytes + Buffer.byteLength(line) > this.#rotation.maxBytes)
+      if (this.#fileBytes > 0 && this.#fileBytes + Buffer.byteLength(line) > this.#rotation.maxBytesPerFile)
         this.#rotate();
     } catch {
       // Rotation failed. Keep writing to the current file, and retry with the next line.

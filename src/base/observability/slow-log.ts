@@ -14,14 +14,14 @@ const scheduleUnrefTimer: SetTimeoutFunction = (run, delayMs) => void setTimeout
  * gives their count and the slowest one.
  */
 export class SlowLog {
-  readonly #log: Pick<Logger, "warn">;
+  readonly #logger: Pick<Logger, "warn">;
   readonly #message: string;
   readonly #scheduleTimer: SetTimeoutFunction;
   #eventsInPeriod = 0;
   #slowestUnloggedEvent: { readonly tookMs: number; readonly fields: LogFields } | null = null;
 
   constructor(log: Pick<Logger, "warn">, message: string, later: SetTimeoutFunction = scheduleUnrefTimer) {
-    this.#log = log;
+    this.#logger = log;
     this.#message = message;
     this.#scheduleTimer = later;
   }
@@ -30,14 +30,14 @@ export class SlowLog {
   add(tookMs: number, describe: () => LogFields): void {
     this.#eventsInPeriod += 1;
     if (this.#eventsInPeriod === 1) this.#scheduleTimer(() => this.#endPeriod(), THROTTLE_PERIOD_MS);
-    if (this.#eventsInPeriod <= MAX_LINES_PER_PERIOD) this.#log.warn(this.#message, describe());
+    if (this.#eventsInPeriod <= MAX_LINES_PER_PERIOD) this.#logger.warn(this.#message, describe());
     else if (tookMs > (this.#slowestUnloggedEvent?.tookMs ?? -1))
       this.#slowestUnloggedEvent = { tookMs, fields: describe() };
   }
 
   #endPeriod(): void {
     if (this.#slowestUnloggedEvent !== null) {
-      this.#log.warn(`${this.#message}: more were not logged, and this is the slowest of them`, {
+      this.#logger.warn(`${this.#message}: more were not logged, and this is the slowest of them`, {
         notLogged: this.#eventsInPeriod - MAX_LINES_PER_PERIOD,
         withinSeconds: THROTTLE_PERIOD_MS / 1000,
         ...this.#slowestUnloggedEvent.fields,

@@ -1,8 +1,8 @@
 /** How a process divides its file descriptors. */
 export interface FileDescriptorBudget {
   /** Descriptors reserved for files, outgoing connections and the runtime. */
-  readonly reservedForOwnUse: number;
-  /** How many of the `reservedForOwnUse` may be used to keep the value files of segments open. */
+  readonly reservedForFilesAndDialing: number;
+  /** How many of the `reservedForFilesAndDialing` may be used to keep the value files of segments open. */
   readonly maxOpenValueFiles: number;
   /** Descriptors reserved for peers and health probes, so that they can connect when clients have used up `maxIncomingConnections`. */
   readonly reservedForPeersAndProbes: number;
@@ -22,7 +22,7 @@ export function divideDescriptorLimit(limit: number): FileDescriptorBudget {
   const files = Math.floor(Math.min(total / 2, 256 + total / 32));
   const spareConnections = Math.floor(Math.min(total / 12, 1024));
   return {
-    reservedForOwnUse: files,
+    reservedForFilesAndDialing: files,
     maxOpenValueFiles: Math.floor(files / 2),
     reservedForPeersAndProbes: spareConnections,
     maxIncomingConnections: Math.min(total - files - spareConnections, MAX_CONNECTIONS),

@@ -8,7 +8,7 @@ const MIN_ZERO_COPY_FIELD_BYTES = 1024;
 interface ZeroCopyField {
   readonly range: ByteRange;
   /** How many bytes of the writer's own buffer follow this range in the message. */
-  readonly bufferedBytesAfterField: number;
+  readonly bufferedByteCountAfterField: number;
 }
 
 /** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `messageStartOffset` or `truncateTo`. */
@@ -38,7 +38,7 @@ export class ZeroCopyMessageWriter extends MessageWriter {
 
   override writeByteRange(range: ByteRange): void {
     if (range.length < MIN_ZERO_COPY_FIELD_BYTES) return super.writeByteRange(range);
-    this.#zeroCopyFields.push({ range, bufferedBytesAfterField: this.#bufferedBytes });
+    this.#zeroCopyFields.push({ range, bufferedByteCountAfterField: this.#bufferedBytes });
     this.#zeroCopyByteCount += range.length;
   }
 
@@ -55,7 +55,7 @@ export class ZeroCopyMessageWriter extends MessageWriter {
   }
 
   /** Returns the message without copying its long fields. */
-  toChain(): Buffer | ByteChain {
+  finishWithoutCopyingLongFields(): Buffer | ByteChain {
     const own = super.toBuffer(0);
     return this.#zeroCopyByteCount === 0 ? own : this.#interleaveZeroCopyFields(own, 0);
   }
@@ -67,8 +67,8 @@ export class ZeroCopyMessageWriter extends MessageWriter {
   #interleaveZeroCopyFields(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;
-    for (const { range, bufferedBytesAfterField } of this.#zeroCopyFields.toReversed()) {
-      const end = bytes.length - bufferedBytesAfterField;
+    for (const { range, bufferedByteCountAfterField } of this.#zeroCopyFields.toReversed()) {
+      const end = bytes.length - bufferedByteCountAfterField;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;
     }

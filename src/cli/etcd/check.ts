@@ -12,14 +12,14 @@ import {
   type ConversionFindings,
 } from "../../server/lifecycle/steps/conversion-check.ts";
 import { booleanFlag, type Parameter } from "../shared/command.ts";
-import { UsageError, type FinishedResult } from "../shared/result.ts";
+import { UsageError, type FinishedCommand } from "../shared/result.ts";
 import { revisionBumpFromFlags } from "../shared/revision-bump.ts";
 import { apiOptionsFromFlags } from "./client-limits.ts";
 import { dataDirectoryOf } from "./flags.ts";
 import { readEtcdSettings } from "./image/image-settings.ts";
 import { discoverOwnNameAndUrls } from "./peers/own-identity.ts";
-import { readInitialRootPassword, systemWithClusterSecret } from "./secrets.ts";
-import { checkFirstStartDiscoveryFlags, creationMethodFromEtcdFlags } from "./initial-cluster.ts";
+import { readInitialRootPassword, osInterfaceUsingClusterSecret } from "./secrets.ts";
+import { checkFirstStartDiscoveryFlags, memberCreationMethodFromEtcdFlags } from "./initial-cluster.ts";
 import { checkLogOutputs, withInvalidLogFlagsIgnored } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPortAndDetectAuth } from "./ports.ts";
 import {
@@ -37,35 +37,36 @@ export const PREFLIGHT_CHECK_FLAG: Parameter<boolean> = booleanFlag(
 );
 
 const STDERR = 2;
-const EMPTY_CONVERSION_PLAN: ConversionPlan = { cluster: null, data: null, isIncomplete: false };
+const EMPTY_CONVERSION_PLAN: ConversionPlan = { convertedMembers: null, data: null, isIncomplete: false };
 
 /**
  * Returns whether `arg` is --check. Callers test every argument, even one in the position of a flag's value. Otherwise
  * a mistake such as `--name --check` would really start the member, and convert etcd's data.
  */
-export function isCheckFlag(arg: string): boolean {
+export function isDryRunCheckFlag(arg: string): boolean {
   return /^--?check(?:=(?:1|t|true))?$/i.test(arg);
 }
 
 /** Runs --check. The exit code is 1 if a start would be refused. Startup warnings go to stderr. */
-export async function dryRunStartup(args: readonly string[]): Promise<FinishedResult> {
+export async function dryRunStartup(args: readonly string[]): Promise<FinishedCommand> {
   configureLogging("warn", { fileDescriptors: [STDERR], format: "console" });
   const findings: ConversionFindings = { refusals: [], warnings: [] };
-  const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
-  const given = await tryStartupCheck(findings, () => readEtcdSettings(flagArgs, process.env));
+  const flagArgs = args.filter((arg) => !isDryRunCheckFlag(arg) && arg !== "--json");
+  const given = await runCheckAndRecordRefusal(findings, () => readEtcdSettings(flagArgs, process.env));
   if (given === null) return findingsToCliResult(findings, EMPTY_CONVERSION_PLAN);
-  const identity = await tryStartupCheck(findings, () =>
+  const identity = await runCheckAndRecordRefusal(findings, () =>
     checkFirstStartDiscoveryFlags(given, dataDirectoryOf(given.flags)).then(() =>
       discoverOwnNameAndUrls(given),
     ),
   );
   const withSecret =
-    identity && (await tryStartupCheck(findings, () => systemWithClusterSecret(identity, process.env)));
+    identity &&
+    (await runCheckAndRecordRefusal(findings, () => osInterfaceUsingClusterSecret(identity, process.env)));
   const settings = { ...given, flags: identity?.flags ?? given.flags };
   const authenticatesPeers = (await checkFlagsAndDetectPeerAuth(settings, findings)) || withSecret !== null;
   return findingsToCliResult(
     findings,
-    (await tryStartupCheck(findings, () =>
+    (await runCheckAndRecordRefusal(findings, () =>
       checkDataDirectory(settings.flags, authenticatesPeers, findings),
     )) ?? EMPTY_CONVERSION_PLAN,
   );
@@ -84,13 +85,13 @@ async function checkFlagsAndDetectPeerAuth(
     () => revisionBumpFromFlags(settings.flags),
     () => withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags),
   ])
-    await tryStartupCheck<unknown>(findings, step);
-  const needsCertificates = await tryStartupCheck(findings, () =>
+    await runCheckAndRecordRefusal<unknown>(findings, step);
+  const needsCertificates = await runCheckAndRecordRefusal(findings, () =>
     withInvalidFlagsIgnored(settings, PEER_FLAGS_IGNORED_IF_INVALID, (flags) =>
       checkPeerPortAndDetectAuth(flags, directory),
     ),
   );
-  await tryStartupCheck(findings, () =>
+  await runCheckAndRecordRefusal(findings, () =>
     withInvalidFlagsIgnored(settings, CLIENT_FLAGS_IGNORED_IF_INVALID, (flags) =>
       checkClientPorts(flags, directory),
     ),
@@ -121,7 +122,7 @@ async function checkDataDirectory(
   }
   findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
   const callsOthers = flags["auto-join"] || flags.rejoin || flags["initial-cluster-state"] === "existing";
-  if (!callsOthers) await creationMethodFromEtcdFlags(flags, new AbortController().signal);
+  if (!callsOthers) await memberCreationMethodFromEtcdFlags(flags, new AbortController().signal);
   return EMPTY_CONVERSION_PLAN;
 }
 
@@ -129,7 +130,7 @@ async function checkDataDirectory(
  * Runs one check, and resolves to its result. If the check throws an error that would prevent a start, adds the error
  * to `findings.refusals` and resolves to null.
  */
-async function tryStartupCheck<T>(
+async function runCheckAndRecordRefusal<T>(
   findings: ConversionFindings,
   step: () => T | Promise<T>,
 ): Promise<T | null> {
@@ -148,15 +149,15 @@ async function tryStartupCheck<T>(
 
 function findingsToCliResult(
   findings: ConversionFindings,
-  { cluster, data, isIncomplete }: ConversionPlan,
-): FinishedResult {
+  { convertedMembers, data, isIncomplete }: ConversionPlan,
+): FinishedCommand {
   // Deduplicate the refusals, because two checks can fail for the same reason.
   const [refusals, warnings] = [[...new Set(findings.refusals)], findings.warnings];
-  const members = (cluster?.members ?? []).map(({ id, address, voter }) => ({
-    name: Buffer.from(cluster?.attributes.get(id)?.name ?? "", "latin1").toString(),
+  const members = (convertedMembers?.members ?? []).map(({ id, address, voter }) => ({
+    name: Buffer.from(convertedMembers?.attributes.get(id)?.name ?? "", "latin1").toString(),
     address,
     isVoter: voter,
-    isThisMember: id === cluster?.serverId,
+    isThisMember: id === convertedMembers?.serverId,
   }));
   const verdict = isIncomplete
     ? "Nothing that could be checked would be refused."

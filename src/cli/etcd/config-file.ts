@@ -21,14 +21,14 @@ const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
 const KEY_TO_FLAG_NAME_BY_SECTION: ReadonlyMap<string, (key: string) => string> = new Map([
   [
     "client-transport-security",
-    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${tlsKeyToFlagSuffix(key)}` : key),
+    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${flagSuffixForTlsSetting(key)}` : key),
   ],
-  ["peer-transport-security", (key) => `peer-${tlsKeyToFlagSuffix(key)}`],
+  ["peer-transport-security", (key) => `peer-${flagSuffixForTlsSetting(key)}`],
   ["socket-options", (key) => `socket-${key}`],
   ["discovery-config", (key) => `discovery-${key}`],
 ]);
 
-function tlsKeyToFlagSuffix(key: string): string {
+function flagSuffixForTlsSetting(key: string): string {
   return key.startsWith("allowed-") ? `cert-${key}` : key;
 }
 

@@ -13,7 +13,7 @@ import {
   goStyleIntegerReader,
   shortTextReader,
   etcdLogLevelReader,
-  regexReader,
+  readerOfTextMatching,
   initialClusterReader,
   corsOriginsReader,
   peerUrlsReader,
@@ -39,7 +39,7 @@ export interface ParsedEtcdSettings {
   readonly errorIfFirstStart: string | null;
 }
 
-function defaultTrueFlag(help: string): Parameter<boolean> {
+function flagEnabledByDefault(help: string): Parameter<boolean> {
   return { ...booleanFlag(help), default: "true" };
 }
 
@@ -64,12 +64,12 @@ export const NON_ETCD_FLAGS = {
   ),
   "stateful-set": option(
     "NAME",
-    regexReader(/^[a-z\d](?:[a-z\d.-]*[a-z\d])?$/, "the name of a StatefulSet"),
+    readerOfTextMatching(/^[a-z\d](?:[a-z\d.-]*[a-z\d])?$/, "the name of a StatefulSet"),
     "Not in etcd: as --auto-join, and follow the size of this StatefulSet, in which the member runs",
   ),
   "replace-cluster": option(
     "ORDER",
-    regexReader(
+    readerOfTextMatching(
       /^[\w-]+(?:@\d{1,15})?(?::(?:restore|empty|force:[^:,]+(?::[^:,]+)?))?$/,
       "an order from the log of a member without a leader, or ID or ID@TERM",
     ),
@@ -77,7 +77,7 @@ export const NON_ETCD_FLAGS = {
   ),
   survivor: option(
     "NAME[:LOST+LOST]",
-    regexReader(
+    readerOfTextMatching(
       /^[^:,]+(?::[^:,]+)?$/,
       "the name of one member, such as m0, or m0:m1+m2 with the lost members",
     ),
@@ -128,7 +128,7 @@ export const SUPPORTED_FLAGS = {
     clientUrlsReader,
     "Serve HTTP and JSON here, and only gRPC at --listen-client-urls",
   ),
-  "enable-grpc-gateway": defaultTrueFlag("Serve etcd's API as JSON under /v3/"),
+  "enable-grpc-gateway": flagEnabledByDefault("Serve etcd's API as JSON under /v3/"),
   "advertise-client-urls": option(
     "URLS",
     clientUrlsReader,

@@ -94,7 +94,7 @@ export const initialClusterReader: ValueReader<NonEmptyList<NamedPeerUrl>> = {
   },
 };
 
-export function regexReader(form: RegExp, expected: string): ValueReader<string> {
+export function readerOfTextMatching(form: RegExp, expected: string): ValueReader<string> {
   return { expected, read: (text) => (form.test(text) ? text : null) };
 }
 

@@ -107,7 +107,7 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
           valueText === "" ? [] : [[name, originDescription] as const],
         ),
     ),
-    unknownEnvVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
+    unknownEnvVariables: Object.keys(environment).filter(isUnknownEtcdEnvVariable).toSorted(),
     ignoredFlagsByReason: ignored,
     flagsIgnoredIfInvalid: tolerated,
     errorIfFirstStart: refusals.find(Boolean) ?? discoverySrvError(flags),
@@ -171,7 +171,7 @@ function flagNameForVariable(variable: string): string | null {
 }
 
 /** Returns whether an ETCD_* variable matches no flag. That is not an error: other programs set ETCD_IMAGE, for example. */
-function isUnknownVariable(variable: string): boolean {
+function isUnknownEtcdEnvVariable(variable: string): boolean {
   return (
     variable.startsWith("ETCD_") &&
     !NON_FLAG_VARIABLES.has(variable) &&

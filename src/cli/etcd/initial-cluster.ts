@@ -46,7 +46,7 @@ export async function prepareEtcdConversion(
  * Builds the intent (how to start, bootstrap or join) of a member without --auto-join. Rejects with UsageError or
  * RaftKvError.
  */
-export async function manualIntentFromFlags(
+export async function intentFromFlagsWithoutAutoJoin(
   flags: EtcdFlags,
   directory: string,
   stop: AbortSignal,
@@ -59,7 +59,7 @@ export async function manualIntentFromFlags(
     kind: "manual",
     id: null,
     ownAddresses: [...new Set([...listed, ...advertised].map(formatAddress))],
-    creationMethod: await creationMethodIfNoData(flagsThatApplyToRestore(flags), directory, stop),
+    creationMethod: await memberCreationMethodIfNoData(flagsThatApplyToRestore(flags), directory, stop),
     rejoinsIfListedByCluster: flags["auto-rejoin"],
     forceNewCluster: flags["force-new-cluster"] ? { revisionBump } : null,
   };
@@ -75,7 +75,7 @@ function flagsThatApplyToRestore(flags: EtcdFlags): EtcdFlags {
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
 }
 
-async function creationMethodIfNoData(
+async function memberCreationMethodIfNoData(
   flags: EtcdFlags,
   directory: string,
   stop: AbortSignal,
@@ -92,14 +92,14 @@ async function creationMethodIfNoData(
   await warnOfUnusedWal(flags, directory);
   // Return a usage error instead of throwing it, because it may not matter. With --auto-rejoin, the member may rejoin a
   // running cluster, and then never uses the invalid flags.
-  return creationMethodFromEtcdFlags(flags, stop).catch((error: unknown): MemberCreationMethod => {
+  return memberCreationMethodFromEtcdFlags(flags, stop).catch((error: unknown): MemberCreationMethod => {
     if (error instanceof UsageError) return { kind: "invalid", error };
     throw error;
   });
 }
 
 /** Decides from the flags whether a member without data bootstraps, joins or rejoins a cluster. Rejects with UsageError. */
-export async function creationMethodFromEtcdFlags(
+export async function memberCreationMethodFromEtcdFlags(
   flags: EtcdFlags,
   stop: AbortSignal,
 ): Promise<MemberCreationMethod> {

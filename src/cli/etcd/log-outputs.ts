@@ -118,7 +118,7 @@ function parseRotationConfig(json: string): RotationPolicy {
     );
   }
   return {
-    maxBytes: (data.maxsize || DEFAULT_ROTATION_SIZE_MIB) * 1024 * 1024,
+    maxBytesPerFile: (data.maxsize || DEFAULT_ROTATION_SIZE_MIB) * 1024 * 1024,
     maxAgeMs: (data.maxage || Infinity) * DAY_MS,
     maxRotatedFiles: data.maxbackups || Infinity,
     usesLocalTimeInNames: data.localtime === true,

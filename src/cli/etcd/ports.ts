@@ -12,8 +12,8 @@ import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
 import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../../net/grpc/socket-problem.ts";
 import { lacksDigitalSignatureUsage } from "../../net/grpc/tls/tls-der.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
-import { matchesSourceAddress } from "../../net/grpc/tls/tls-source.ts";
-import { PeerUrls } from "../../net/peer-urls.ts";
+import { certificateMatchesRemoteAddress } from "../../net/grpc/tls/tls-source.ts";
+import { PeerUrlSelector } from "../../net/peer-urls.ts";
 import { loadServerTls, loadClientTls, requiresClientCertificates } from "../../net/tls.ts";
 import type { ClientPort, ServerOptions } from "../../server/options.ts";
 import { UsageError } from "../shared/result.ts";
@@ -64,11 +64,11 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
     log.warn("the flags for peer certificates have no effect", { reason: error.message });
     return null;
   };
-  const hosts = (): ReturnType<PeerUrls["hosts"]> => chosen.hosts();
+  const hosts = (): ReturnType<PeerUrlSelector["hosts"]> => chosen.hosts();
   const peer =
     hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, hosts).catch(withoutTls) : null;
   const tls = peer?.serverSide ?? null;
-  const chosen: PeerUrls = new PeerUrls(
+  const chosen: PeerUrlSelector = new PeerUrlSelector(
     initial,
     isTls,
     tls !== null,
@@ -82,7 +82,7 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
       hosts: hostsToBind(urls.filter(isMain), urls),
       port,
       tls: isTls ? tls : null,
-      isDefaultAddress: false,
+      isAddressFromConfigFile: false,
       further,
     },
     dialer: new Dialer(peer?.clientSide ?? null, chosen),
@@ -91,7 +91,11 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
 }
 
 /** Builds the TLS settings for incoming and outgoing peer connections. `hosts` returns the members' hosts. */
-async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hosts"]): Promise<PeerTls> {
+async function peerTls(
+  flags: EtcdFlags,
+  directory: string,
+  hosts: PeerUrlSelector["hosts"],
+): Promise<PeerTls> {
   const verifies = hasCa(flags, "peer-");
   if (!verifies && flags["peer-cert-file"] !== null) {
     throw new UsageError("--peer-cert-file needs --peer-trusted-ca-file");
@@ -102,7 +106,7 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
     sourceRefusal: skipsSources
       ? undefined
       : (certificate: X509Certificate, address: string) =>
-          describeSourceAddressMismatch(certificate, address, hosts()),
+          whyCertDoesNotMatchCallerAddress(certificate, address, hosts()),
   };
   const files = {
     ...options.files,
@@ -127,12 +131,12 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
   return { serverSide: incoming, clientSide: outgoing, ownCertificate };
 }
 
-async function describeSourceAddressMismatch(
+async function whyCertDoesNotMatchCallerAddress(
   certificate: X509Certificate,
   address: string,
-  hosts: ReturnType<PeerUrls["hosts"]>,
+  hosts: ReturnType<PeerUrlSelector["hosts"]>,
 ): Promise<string | null> {
-  if (await matchesSourceAddress(certificate, address, hosts, OS_NAME_SERVICE)) return null;
+  if (await certificateMatchesRemoteAddress(certificate, address, hosts, OS_NAME_SERVICE)) return null;
   const how = "add that address to it, or start this member with --peer-skip-client-san-verification";
   return `the certificate is not for ${address}, where the connection comes from: ${describeValidHosts(certificate)}; ${how}`;
 }

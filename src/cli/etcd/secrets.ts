@@ -59,7 +59,7 @@ function readRootPasswordFile(path: string): string | undefined {
  * Returns a `OperatingSystem`, the interface to the operating system, that uses the configured cluster secret. Returns null if
  * no secret is configured. Throws UsageError if the secret is too short, or is required but missing.
  */
-export function systemWithClusterSecret(
+export function osInterfaceUsingClusterSecret(
   { flags, selfAndPeers }: DiscoveredIdentity,
   environment: EnvVariables,
 ): OperatingSystem | null {

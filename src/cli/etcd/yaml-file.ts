@@ -15,7 +15,7 @@ const CONTINUATION_INDENT = " ".repeat(64);
 const QUOTE_BEFORE_COMMENT = /^([^"'#\n]*(?:"[^"\n]*"|'[^'\n]*'))#/gm;
 
 /** How many lines are searched to locate a syntax error. The search is slow, because it parses the text again for each line. */
-const MAX_ERROR_SEARCH_LINES = 2000;
+const MAX_LINES_TO_SCAN_FOR_SYNTAX_ERROR = 2000;
 
 /** Returns the first document. Throws if the file cannot be read or is not YAML. */
 export function readYamlFile(path: string): unknown {
@@ -40,15 +40,15 @@ function parseLeniently(text: string): unknown {
 
 /**
  * Returns the line number of a syntax error, which Bun does not report, by finding the longest prefix that parses.
- * Returns null if the error lies beyond MAX_ERROR_SEARCH_LINES.
+ * Returns null if the error lies beyond MAX_LINES_TO_SCAN_FOR_SYNTAX_ERROR.
  */
 function lineOfError(text: string): number | null {
   const lines = text.trimEnd().split("\n");
   // A prefix of a JSON file has unclosed brackets, so it does not parse by itself. Try several ways of closing them.
   const endings = text.trimStart().startsWith("{") ? ["", "}", "}}", "]}", "]}}"] : [""];
-  let good = Math.min(lines.length - 1, MAX_ERROR_SEARCH_LINES);
+  let good = Math.min(lines.length - 1, MAX_LINES_TO_SCAN_FOR_SYNTAX_ERROR);
   while (good > 0 && !endings.some((end) => isYaml([...lines.slice(0, good), end].join("\n")))) good -= 1;
-  return good === MAX_ERROR_SEARCH_LINES ? null : good + 1;
+  return good === MAX_LINES_TO_SCAN_FOR_SYNTAX_ERROR ? null : good + 1;
 }
 
 function isYaml(text: string): boolean {

@@ -50,7 +50,7 @@ export interface ApiObject {
   readonly data?: StringMap;
 }
 
-export interface ApiAccess {
+export interface KubernetesConnectionSettings {
   readonly host: string;
   readonly port: number;
   /** The service account's directory, with the files token, namespace and ca.crt. */
@@ -59,7 +59,9 @@ export interface ApiAccess {
 }
 
 /** Returns the in-cluster API address and service account. Throws RaftKvError outside a pod. */
-export function inClusterApiAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess {
+export function inClusterConnectionSettings(
+  variables: NodeJS.ProcessEnv = process.env,
+): KubernetesConnectionSettings {
   const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = variables;
   if (host && port)
     return {
@@ -74,12 +76,12 @@ export function inClusterApiAccess(variables: NodeJS.ProcessEnv = process.env): 
 
 /** A minimal Kubernetes API client. Failed calls reject with RaftKvError "unavailable". A failed write may have taken effect. */
 export class KubernetesApi {
-  readonly #connectionSettings: ApiAccess;
+  readonly #connectionSettings: KubernetesConnectionSettings;
   #failedCallCount = 0;
   /** The earliest time for the next call, from the last Retry-After header. */
   #retryAtMs = 0;
 
-  constructor(access: ApiAccess) {
+  constructor(access: KubernetesConnectionSettings) {
     this.#connectionSettings = access;
   }
 

@@ -14,15 +14,15 @@ export interface WantedSecrets {
   readonly secretNamePrefix: string;
   /** The hosts for the members' certificate; null to create no certificates. */
   readonly certificateHosts: readonly string[] | null;
-  readonly wantsPassword: boolean;
+  readonly wantsRootPassword: boolean;
 }
 
 /** Creates the missing password and certificate Secrets. Rejects with RaftKvError. */
 export async function createSecrets(
   api: KubernetesApi,
-  { secretNamePrefix, certificateHosts, wantsPassword }: WantedSecrets,
+  { secretNamePrefix, certificateHosts, wantsRootPassword }: WantedSecrets,
 ): Promise<void> {
-  if (wantsPassword && (await readSecret(api, secretNamePrefix)) === null)
+  if (wantsRootPassword && (await readSecret(api, secretNamePrefix)) === null)
     await createSecret(api, secretNamePrefix, { "etcd-root-password": randomBytes(18).toString("hex") });
   if (certificateHosts !== null) await createCertificates(api, secretNamePrefix, certificateHosts);
 }

@@ -8,7 +8,12 @@ import type {
   Platform,
   PlatformState,
 } from "../../server/lifecycle/model/platform.ts";
-import { KubernetesApi, inClusterApiAccess, type ApiAccess, type ApiObject } from "./api.ts";
+import {
+  KubernetesApi,
+  inClusterConnectionSettings,
+  type KubernetesConnectionSettings,
+  type ApiObject,
+} from "./api.ts";
 import { refusePodFromOtherNamespace } from "./copied-pod.ts";
 import { StuckRolloutDetector } from "./stuck-rollout.ts";
 import { WatchedObjectsCache } from "./watched-reader.ts";
@@ -17,7 +22,10 @@ import { WatchedObjectsCache } from "./watched-reader.ts";
  * Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or if the pod was restored into a namespace
  * other than the one in which the chart was installed.
  */
-export function statefulSetPlatform(name: string, access: ApiAccess = inClusterApiAccess()): Platform {
+export function statefulSetPlatform(
+  name: string,
+  access: KubernetesConnectionSettings = inClusterConnectionSettings(),
+): Platform {
   refusePodFromOtherNamespace();
   const api = new KubernetesApi(access);
   const recordName = `${name}-cluster`;
@@ -52,7 +60,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = inClusterA
   return {
     read: (poll) => (poll === undefined ? reader.readFresh() : reader.readUnlessCached(poll.maxCacheAgeMs)),
 
-    compareAndSwapRecord(former, { clusterId, replaced, refused, grownAt }) {
+    compareAndSwapClusterRecord(former, { clusterId, replaced, refused, grownAt }) {
       const data = {
         clusterId,
         replaced: replaced.join(","),

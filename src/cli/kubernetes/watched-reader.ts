@@ -61,7 +61,7 @@ export class WatchedObjectsCache<T> {
     const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#cachedRead : null;
     if (latest !== null && performance.now() - latest.atMs < maxAgeMs) return latest.value;
     const value = await this.readFresh();
-    if (maxAgeMs > 0) for (const watch of this.#watches) void watch.run();
+    if (maxAgeMs > 0) for (const watch of this.#watches) void watch.runUnlessActiveOrBackingOff();
     return value;
   }
 
@@ -85,7 +85,7 @@ class ObjectWatch {
   }
 
   /** Runs the watch, unless it is already running or backing off. */
-  async run(): Promise<void> {
+  async runUnlessActiveOrBackingOff(): Promise<void> {
     if (this.#activeWatchAbort !== null || !this.#retryPacer.isDue) return;
     this.#activeWatchAbort = new AbortController();
     const startMs = performance.now();

@@ -98,7 +98,8 @@ async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOw
     };
   }
   if (name.startsWith("log-") && content?.kind !== "snapshot") {
-    const details = content && owner && (await logFileFields(fs, path, owner).catch(nullIfRaftKvError));
+    const details =
+      content && owner && (await readLegacyFieldsOfLogFile(fs, path, owner).catch(nullIfRaftKvError));
     return { ...common, kind: "segment", ...details };
   }
   if (isSegmentFile(name)) return common;
@@ -122,7 +123,7 @@ function legacyStateJson(state: StateFileContent): object {
   return { logReaches: null, installing: null, ...state, hardState: { ...state.hardState, abstainsThrough } };
 }
 
-async function logFileFields(fs: FileSystem, path: string, owner: LogOwner): Promise<object> {
+async function readLegacyFieldsOfLogFile(fs: FileSystem, path: string, owner: LogOwner): Promise<object> {
   const bytes = await readRequiredFile(fs, path);
   const { header, entries, tornBytes, isSealed } = isFormat1LogFile(basename(path))
     ? readFormat1LogFile(path, bytes)

@@ -1,6 +1,6 @@
 /** Adds the fields of release 0.0 to the --json output of commands, for backward compatibility. */
 import type { ClusterStatus } from "../../net/wire/wire.ts";
-import type { CliResult, FinishedResult } from "../shared/result.ts";
+import type { CliResult, FinishedCommand } from "../shared/result.ts";
 import { legacyInspectJsonFields } from "./inspect-fields.ts";
 import { withLegacySimulationFields } from "./swarm.ts";
 
@@ -39,7 +39,7 @@ const LEGACY_FIELDS_BY_COMMAND: Readonly<Record<string, (json: never) => object 
 export async function withLegacyJsonFields(name: string, result: CliResult): Promise<CliResult> {
   const fieldsOf = LEGACY_FIELDS_BY_COMMAND[name];
   if (fieldsOf === undefined || result.kind === "service") return result;
-  const extend = async (done: FinishedResult): Promise<FinishedResult> => {
+  const extend = async (done: FinishedCommand): Promise<FinishedCommand> => {
     const { json } = done.output;
     const extended = json && { ...json, ...(await fieldsOf(json as never)) };
     return { ...done, output: { ...done.output, json: extended } };

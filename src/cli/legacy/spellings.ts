@@ -6,12 +6,12 @@ import { UsageError } from "../shared/result.ts";
 import { clusterNameReader, dialAddressReader } from "../shared/values.ts";
 import { convertLegacySimSettings } from "./swarm.ts";
 
-export const OLD_SERVER_OPTIONS = {
+export const LEGACY_SERVER_OPTIONS = {
   advertise: hidden(option("HOST:PORT", dialAddressReader, "The address that a joining server announces")),
   "new-cluster-id": hidden(option("NAME", clusterNameReader, "Stands for --cluster-id after --bootstrap N")),
 };
 
-export const OLD_BENCH_OPTIONS = {
+export const LEGACY_BENCH_OPTIONS = {
   connections: hidden(option("N", integerReader(1, 100_000), "Number of connections")),
   count: hidden(
     option("N", integerReader(1, 1_000_000_000), "Measure this many calls instead of a duration"),

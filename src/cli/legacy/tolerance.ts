@@ -20,7 +20,7 @@ const FORMERLY_IGNORED_VARIABLES =
   /^(?:(?:peer-)?client-(?:cert|key)-file|cors|discovery-token|enable-log-rotation|listen-client-http-urls|log-output|log-rotation-config-json|peer-skip-client-san-verification|proxy)$/;
 
 /** Environment variables for which the value "false" means unset, for compatibility with release 0.1. */
-const FALSE_MEANS_UNSET_PATTERN =
+const FLAGS_WHERE_FALSE_MEANS_UNSET =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
 /** Groups of flags that fall back to their defaults if a value parses but is unusable, such as the path of a missing file. */
@@ -41,7 +41,7 @@ export function isFormerlyIgnoredVariable(name: string): boolean {
 }
 
 export function countsAsUnsetVariable(name: string, text: string): boolean {
-  return text === "" || (text === "false" && FALSE_MEANS_UNSET_PATTERN.test(name));
+  return text === "" || (text === "false" && FLAGS_WHERE_FALSE_MEANS_UNSET.test(name));
 }
 
 /**

@@ -1,10 +1,10 @@
 /** Commands that call a frontend or a member. All of them have the same options for the connection, and for credentials. */
 import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
-import { type Account, Login, type Authenticate } from "../../client-core/login.ts";
+import { type Account, LoginManager, type Authenticate } from "../../client-core/login.ts";
 import { EtcdClient } from "../../cli-client/etcd-client.ts";
 import { FrontendClient } from "../../cli-client/frontend-client.ts";
-import { SETTINGS } from "../../base/config/settings.ts";
+import { CONFIG_INI_SCHEMA } from "../../base/config/settings.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
 import { isPeerCertificate, Authenticator } from "../../auth/identity.ts";
@@ -28,7 +28,7 @@ import { logInWithGivenCredentials, type LoginOptions } from "./password.ts";
 import { filePathReader, dialAddressesReader, timeoutMsReader, utf8TextReader } from "./values.ts";
 
 /** The default of --secret: the cluster secret's file in the default state directory. */
-const DEFAULT_SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
+const DEFAULT_SECRET_PATH = clusterSecretPath(CONFIG_INI_SCHEMA.Servers.persistent_state_path.default);
 
 /**
  * How often a command renews its auth token. A client does not know the servers' token_lifetime_ms, so this interval is
@@ -106,10 +106,13 @@ type ResolvedConnectionSettings = ValuesOf<ResolvedConnectionOptions>;
  * The clients that a command's `run` function receives. They are closed when `run` resolves, so a command that returns
  * a long-running Job must create separate clients for the Job.
  */
-type Clients = { readonly etcd: Parameter<EtcdClient>; readonly frontend: Parameter<FrontendClient> };
+type InjectedClientParameters = {
+  readonly etcd: Parameter<EtcdClient>;
+  readonly frontend: Parameter<FrontendClient>;
+};
 
 interface ClientCommandDefinition<Arguments extends Parameters, Options extends Parameters> extends Omit<
-  CommandDefinition<Arguments, Options, ResolvedConnectionOptions & Clients>,
+  CommandDefinition<Arguments, Options, ResolvedConnectionOptions & InjectedClientParameters>,
   "sharedOptions"
 > {
   /** The default of --timeout. */
@@ -124,7 +127,7 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
 }
 
 /** Defines a command that calls a frontend or a member. It connects and logs in before `run` is called. */
-export function clientCommand<Arguments extends Parameters, Options extends Parameters>({
+export function defineClientCommand<Arguments extends Parameters, Options extends Parameters>({
   defaultTimeoutSeconds,
   usesEtcdctlVariables,
   loginUnavailableAdvice,
@@ -174,14 +177,14 @@ export function createCommandDialer(
     files && loadClientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
   );
   const cert = files?.cert ?? null;
-  const authenticator = new Authenticator({ dialer, secretPath: secret });
+  const authenticator = new Authenticator({ dialer, clusterSecretPath: secret });
   if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert))))
     return authenticator.privilegedDialer;
   // With a client certificate, act as the user that the certificate names. The cluster secret is then used only if
   // --secret is given.
   if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
   return dialer.withCredentials((address) =>
-    authenticator.clusterSecretProofs.proofFor(address) === null
+    authenticator.secretProverAndVerifier.proofFor(address) === null
       ? []
       : authenticator.privilegedDialer.credentials(address),
   );
@@ -206,11 +209,11 @@ async function logIn(
     return answer;
   };
   return logInWithGivenCredentials(user, async (accounts) => {
-    const login = new Login(async () => accounts, dialer.network.clock);
+    const login = new LoginManager(async () => accounts, dialer.network.clock);
     await login.logIn(authenticate);
     // Renew the token before it expires. Some calls, such as those of a long download, are not retried, so an expired
     // token would make them fail.
     setInterval(() => void login.logIn(authenticate).catch(() => {}), TOKEN_RENEWAL_INTERVAL_MS).unref();
-    return { dialer: dialer.withCredentials(login.credentials(dialer.credentials)), login: accepted };
+    return { dialer: dialer.withCredentials(login.credentialsProvider(dialer.credentials)), login: accepted };
   });
 }

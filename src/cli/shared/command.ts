@@ -43,7 +43,7 @@ interface CommandHelp {
   readonly examples?: readonly string[];
 }
 
-type CommandValues<
+type ParsedArgumentsAndOptions<
   Arguments extends Parameters,
   Options extends Parameters,
   SharedOptions extends Parameters,
@@ -60,7 +60,7 @@ export interface CommandDefinition<
   /** Options that other commands have, too. --help lists them last. */
   readonly sharedOptions?: SharedOptions;
   /** Rejects with RaftKvError when the command fails, and with UsageError for options that contradict each other. */
-  run(values: CommandValues<Arguments, Options, SharedOptions>): Promise<CliResult>;
+  run(values: ParsedArgumentsAndOptions<Arguments, Options, SharedOptions>): Promise<CliResult>;
 }
 
 /** The unparsed values of the options that were given on the command line, by option name. */
@@ -106,7 +106,7 @@ export function defineCommand<
     options: Object.fromEntries(Object.entries(parameters.options).filter(([, { isHidden }]) => !isHidden)),
     async run(args) {
       const values = parseCommandArgs({ ...definition, ...parameters }, args);
-      return definition.run(values as CommandValues<Arguments, Options, SharedOptions>);
+      return definition.run(values as ParsedArgumentsAndOptions<Arguments, Options, SharedOptions>);
     },
   };
 }

@@ -47,7 +47,9 @@ export async function configureProcess(
   const onFailure = throttledConnectionLogger(log, "connection failed");
   return {
     config: { ...loaded, tls },
-    listenerTls: portFiles && loadServerTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth),
+    listenerTls:
+      portFiles &&
+      loadServerTls({ ...tlsOptions, files: portFiles }, isServer || tls.frontendRequiresClientCert),
     dialer: new Dialer(tls.peerFiles && loadClientTls({ ...tlsOptions, files: tls.peerFiles }, onFailure)),
   };
 }
@@ -61,7 +63,7 @@ export function clientPortTls({ tls }: Config): ServerTls | null {
 
 function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "files"> {
   return {
-    allowsPlain: tls.isOptional,
+    allowsPlain: tls.allowsPlaintext,
     allowsWeak: tls.allowsWeakCertificates,
     onReloadFailed: (problem) =>
       createLogger(role, "tls").error("new certificates are not used", { problem }),
@@ -77,7 +79,7 @@ function applyTlsFlags(loaded: TlsConfig, options: ConfigAndTlsFlagValues): TlsC
     ...tls,
     clientPortFiles: clients,
     peerFiles: certificateFilesFromFlags(options, "peer-") ?? (hasPeerFiles ? tls.peerFiles : clients),
-    clientAuth: (options["client-auth"] ?? String(tls.clientAuth)) === "true",
+    frontendRequiresClientCert: (options["client-auth"] ?? String(tls.frontendRequiresClientCert)) === "true",
     allowsInsecureRemoteAccess: tls.allowsInsecureRemoteAccess || options.insecure,
     allowsWeakCertificates: tls.allowsWeakCertificates || options["allow-weak-certificates"],
   };

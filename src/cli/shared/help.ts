@@ -27,14 +27,17 @@ export function programHelp(everyday: readonly CliCommand[], groups: CommandGrou
   const names = new Set(others.map(({ name }) => name.replace(/ .*/, "")));
   return joinParagraphs([
     ["RaftKV is a fault-tolerant, strongly consistent key-value store."],
-    section(
+    formatHelpSection(
       "Usage",
       formatTwoColumns([
         ...RUN_MODE_HELP_ROWS.map(([args, summary]): Row => [`raftkv ${args}`, summary]),
         ["raftkv COMMAND", "Call a running cluster, or run a tool"],
       ]),
     ),
-    section("Everyday commands", formatTwoColumns(everyday.map(({ name, summary }) => [name, summary]))),
+    formatHelpSection(
+      "Everyday commands",
+      formatTwoColumns(everyday.map(({ name, summary }) => [name, summary])),
+    ),
     wrap(`More: ${[...names].join(", ")}`, OVERVIEW_WRAP_COLUMNS),
     ['"raftkv help commands" describes them. Each command and mode has a --help.'],
   ]);
@@ -49,7 +52,7 @@ export function commandsHelp(groups: CommandGroups): string {
   );
   return joinParagraphs([
     ...Object.entries(groups).map(([heading, commands]) =>
-      section(
+      formatHelpSection(
         heading,
         formatTwoColumns(commands.map(({ name, summary }) => [name.padEnd(nameWidth), summary])),
       ),
@@ -59,10 +62,10 @@ export function commandsHelp(groups: CommandGroups): string {
 }
 
 /** Returns what `raftkv GROUP --help` prints, where GROUP is the first word of several commands, such as "member". */
-export function groupHelp(group: string, commands: readonly CliCommand[]): string {
+export function formatCommandGroupHelp(group: string, commands: readonly CliCommand[]): string {
   return joinParagraphs([
     [`Usage: raftkv ${group} COMMAND`],
-    section("Commands", formatTwoColumns(commands.map(({ name, summary }) => [name, summary]))),
+    formatHelpSection("Commands", formatTwoColumns(commands.map(({ name, summary }) => [name, summary]))),
     [`"raftkv ${group} COMMAND --help" explains the options of each.`],
   ]);
 }
@@ -77,9 +80,9 @@ export function commandHelp(command: CliCommand): string {
     [`Usage: ${usageLine(command, "[OPTIONS]")}`],
     wrap(`${command.summary}.`, HELP_WRAP_COLUMNS),
     ...(command.details ?? "").split("\n\n").map((paragraph) => wrap(paragraph, HELP_WRAP_COLUMNS)),
-    section("Arguments", formatTwoColumns(positional)),
-    section("Options", optionHelpLines(command)),
-    section("Examples", exampleLines(command)),
+    formatHelpSection("Arguments", formatTwoColumns(positional)),
+    formatHelpSection("Options", optionHelpLines(command)),
+    formatHelpSection("Examples", exampleLines(command)),
   ]);
 }
 
@@ -106,7 +109,7 @@ function joinParagraphs(all: readonly (readonly string[])[]): string {
     .join("\n\n");
 }
 
-function section(heading: string, lines: readonly string[]): readonly string[] {
+function formatHelpSection(heading: string, lines: readonly string[]): readonly string[] {
   return lines.length === 0 ? [] : [`${heading}:`, ...lines];
 }
 

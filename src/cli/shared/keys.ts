@@ -1,5 +1,5 @@
 /** Parses keys from arguments, and formats keys and values for output. */
-import { bytesFromBase64, bytesToJson, type JsonBytes } from "../../base/json-bytes.ts";
+import { bytesFromBase64, bytesToJson, type TextOrBase64 } from "../../base/json-bytes.ts";
 import { prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { booleanFlag } from "./command.ts";
 import { UsageError } from "./result.ts";
@@ -29,7 +29,7 @@ export function toKeyAndRangeEnd(
   return { key: key.length === 0 ? Buffer.of(0) : key, range_end: Buffer.from(end ?? "\0", "latin1") };
 }
 
-export function keyToJson(bytes: Buffer): JsonBytes {
+export function keyToJson(bytes: Buffer): TextOrBase64 {
   return bytesToJson(bytes.toString("latin1"));
 }
 

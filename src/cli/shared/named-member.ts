@@ -43,7 +43,7 @@ export interface FormattedMemberDetails {
 }
 
 /** Describes a member for a command's output. A failed lookup gives empty details, so that it cannot fail the command. */
-export async function fetchMemberDetails(
+export async function fetchAndFormatMemberDetails(
   frontend: FrontendClient,
   id: MemberId | null,
 ): Promise<FormattedMemberDetails> {
@@ -52,7 +52,7 @@ export async function fetchMemberDetails(
   if (member === undefined) return { text: "", json: {} };
   return {
     text: ` (${describeMember(member)})`,
-    json: { ...memberNamesToJson(member), address: member.address },
+    json: { ...memberNameAndEtcdIdToJson(member), address: member.address },
   };
 }
 
@@ -62,7 +62,7 @@ export function memberNameCells({ name, etcdId }: MemberStatus): readonly (strin
   return [name || null, etcdId || null];
 }
 
-export function memberNamesToJson({ name, etcdId }: MemberStatus): object {
+export function memberNameAndEtcdIdToJson({ name, etcdId }: MemberStatus): object {
   return { name: name || null, etcdId: etcdId || null };
 }
 

@@ -1,7 +1,7 @@
 /** The results that commands return. main.ts prints them, handles signals and exits. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 
-export type CliResult = FinishedResult | InterruptibleJob | Service;
+export type CliResult = FinishedCommand | InterruptibleJob | LongRunningService;
 
 /** What a command prints. With --json, only the `json` field is printed. */
 export interface Output {
@@ -17,7 +17,7 @@ export interface Output {
 }
 
 /** The command has finished. */
-export interface FinishedResult {
+export interface FinishedCommand {
   readonly kind: "done";
   /**
    * 0 for success, 1 for a failure, and 2 for a usage error. Not finding the requested item, such as a key, counts as a
@@ -33,19 +33,19 @@ export interface InterruptibleJob {
   /** If set, the process exits with the result's code even after a signal, instead of 128 plus the signal's number. */
   readonly ownsExitCode?: true;
   /** Runs the job. After `signal` aborts, it resolves soon with a partial result. Rejects with RaftKvError. */
-  run(signal: AbortSignal): Promise<FinishedResult>;
+  run(signal: AbortSignal): Promise<FinishedCommand>;
 }
 
 /** A process that serves until a signal arrives. */
-export interface Service {
+export interface LongRunningService {
   readonly kind: "service";
   /** The service's name in log lines, such as "frontend". */
   readonly name: string;
   /** Starts the service, and resolves once it serves. Rejects with RaftKvError on failure, or soon after `stop` aborts. */
-  start(stop: AbortSignal): Promise<RunningService>;
+  start(stop: AbortSignal): Promise<StartedService>;
 }
 
-interface RunningService {
+interface StartedService {
   /** The message to print once the service has started. */
   readonly startupMessage: Output | null;
   /** Resolves when readiness may be reported to systemd. Without this method, the service is ready at once. */
@@ -69,7 +69,7 @@ export class ClosedPipeError extends Error {
 }
 
 /** Returns the result of a command that worked. */
-export function successResult(stdout: string | Uint8Array, json: object): FinishedResult {
+export function successResult(stdout: string | Uint8Array, json: object): FinishedCommand {
   return { kind: "done", exitCode: 0, output: { stdout, stderr: null, json } };
 }
 
@@ -77,11 +77,11 @@ export function successResult(stdout: string | Uint8Array, json: object): Finish
  * Returns the result of a command that threw `error`. Usage errors, RaftKvErrors and system call errors print one line.
  * Any other error is a bug, and prints its stack.
  */
-export function failureResult(error: unknown): FinishedResult {
+export function failureResult(error: unknown): FinishedCommand {
   if (error instanceof ClosedPipeError)
     return { kind: "done", exitCode: 1, output: { stdout: null, stderr: null, json: null } };
   const message = describeError(error);
-  const exit = (exitCode: 1 | 2, code: string, text = message): FinishedResult => {
+  const exit = (exitCode: 1 | 2, code: string, text = message): FinishedCommand => {
     const output = { stdout: null, stderr: `raftkv: ${text}`, json: { error: { code, message } } };
     return { kind: "done", exitCode, output };
   };

@@ -11,7 +11,7 @@ const MSG_DONTWAIT = 0x40;
 const MAX_SOCKET_PATH_BYTES = 108;
 
 /** Sends are retried, because the socket's queue can be full while a machine boots. */
-const MAX_SEND_ATTEMPTS = 50;
+const MAX_SD_NOTIFY_ATTEMPTS = 50;
 const RETRY_DELAY_MS = 100;
 
 const EXTEND_SYSTEMD_TIMEOUT_EVERY_MS = 5000;
@@ -106,7 +106,7 @@ function loadLibc() {
 }
 
 async function notify(send: SendSystemdNotification, text: string): Promise<void> {
-  for (let attempts = 0; attempts < MAX_SEND_ATTEMPTS; attempts++) {
+  for (let attempts = 0; attempts < MAX_SD_NOTIFY_ATTEMPTS; attempts++) {
     if (send(text)) return;
     await Bun.sleep(RETRY_DELAY_MS);
   }

@@ -126,7 +126,7 @@ export const hostListReader: ValueReader<readonly string[]> = {
  * Parses the name of a client certificate. The certificate is written to a directory of that name, so "ca" and
  * "server", the directories of the other certificates, are refused.
  */
-export const clientNameReader: ValueReader<string> = {
+export const clientCertificateNameReader: ValueReader<string> = {
   expected: "1 to 64 letters, digits and ._@-, but not ca or server",
   read: (text) => (/^(?!(ca|server)$)\w[\w.@-]{0,63}$/.test(text) ? text : null),
 };

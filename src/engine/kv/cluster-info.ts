@@ -6,7 +6,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_CLUSTER_VERSION } from "./cluster-version.ts";
 import {
   isWellFormedLimit,
-  isWellFormedSubject,
+  isWellFormedLimitSubject,
   withLimitSetOrRemoved,
   type UsageLimit,
   type LimitSubject,
@@ -60,7 +60,7 @@ export type ClusterInfoChange =
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
   /** Registers or unregisters a backup archive. Needs cluster version 4. */
   | { readonly kind: "archive"; readonly name: string; readonly isExpected: boolean }
-  /** Sets the standby state. Only snapshots contain this kind of change: log entries use a StandbyCommand instead. */
+  /** Sets the standby state. Only snapshots contain this kind of change: log entries use a UpdateStandbyCommand instead. */
   | { readonly kind: "standby"; readonly standby: StandbyState }
   | { readonly kind: "version"; readonly version: number };
 
@@ -160,7 +160,7 @@ function isValidClusterInfoChange(change: ClusterInfoChange): boolean {
     return Number.isSafeInteger(change.version) && change.version > FIRST_CLUSTER_VERSION;
   if (change.kind === "standby") return isWellFormedStandbyState(change.standby);
   if (change.kind === "limit") return isWellFormedLimit(change.limit);
-  if (change.kind === "noLimit") return isWellFormedSubject(change.subject);
+  if (change.kind === "noLimit") return isWellFormedLimitSubject(change.subject);
   if (change.kind === "archive")
     return typeof change.name === "string" && typeof change.isExpected === "boolean";
   if (change.kind === "alarm") {

@@ -34,7 +34,7 @@ export const MIN_VERSION_FOR_ETCD_HASH = 3;
 export const MIN_VERSION_FOR_STAMPS = 3;
 
 /** The first version in which log entries can set quotas and rate limits (limits.ts). */
-export const MIN_VERSION_FOR_LIMITS = 3;
+export const MIN_VERSION_FOR_USAGE_LIMITS = 3;
 
 /** The first version in which one request to the leader can renew several leases. */
 export const MIN_VERSION_FOR_BATCHED_RENEWALS = 3;
@@ -49,7 +49,7 @@ export const MIN_VERSION_FOR_INCARNATIONS = 4;
 export const MIN_VERSION_FOR_LINEAGE = 4;
 
 /** The first version in which revision timestamps can go backwards after the clock is set back. */
-export const MIN_VERSION_FOR_NONMONOTONIC_TIME = 4;
+export const MIN_VERSION_FOR_DECREASING_TIMESTAMPS = 4;
 
 /**
  * The first version in which clients have their own sessions to deduplicate retries. A client's session never evicts

@@ -11,7 +11,7 @@ export interface KeyRange {
  * A range that holds exactly one key. It is a class so that `instanceof` can detect it without inspecting `end`. `end`
  * is a lazily concatenated string, and reading its characters would allocate a copy.
  */
-class SingleKey implements KeyRange {
+class SingleKeyRange implements KeyRange {
   readonly start: ByteString;
   readonly end: ByteString;
 
@@ -22,7 +22,7 @@ class SingleKey implements KeyRange {
 }
 
 export function singleKeyRange(key: ByteString): KeyRange {
-  return new SingleKey(key);
+  return new SingleKeyRange(key);
 }
 
 export function prefixKeyRange(prefix: ByteString): KeyRange {
@@ -36,7 +36,7 @@ export function prefixKeyRange(prefix: ByteString): KeyRange {
 
 /** Returns the only key of the range; null if it may contain several. */
 export function onlyKeyOf(range: KeyRange): ByteString | null {
-  if (range instanceof SingleKey) return range.start;
+  if (range instanceof SingleKeyRange) return range.start;
   const { start, end } = range;
   return end?.length === start.length + 1 && end.endsWith("\0") && end.startsWith(start) ? start : null;
 }

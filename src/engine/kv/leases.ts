@@ -97,7 +97,7 @@ export class Leases {
   }
 
   /** Records that a key has changed from one lease to another. Either can be NO_LEASE. */
-  moveKey(key: ByteString, from: LeaseId, to: LeaseId): void {
+  moveKeyBetweenLeases(key: ByteString, from: LeaseId, to: LeaseId): void {
     if (from === to) return;
     if (from !== NO_LEASE) this.#leases.get(from)?.keys.delete(key);
     if (to !== NO_LEASE) this.#leases.get(to)?.keys.add(key);

@@ -47,7 +47,7 @@ export function limitSubjectId({ scope, name }: LimitSubject): ByteString {
   return `${scope} ${name}`;
 }
 
-export function isSameSubject(left: LimitSubject, right: LimitSubject): boolean {
+export function isSamePrefixOrUser(left: LimitSubject, right: LimitSubject): boolean {
   return left.scope === right.scope && left.name === right.name;
 }
 
@@ -60,13 +60,13 @@ export function withLimitSetOrRemoved(
   subject: LimitSubject,
   limit: UsageLimit | null,
 ): readonly UsageLimit[] {
-  const others = limits.filter((each) => !isSameSubject(each, subject));
+  const others = limits.filter((each) => !isSamePrefixOrUser(each, subject));
   return limit === null
     ? others
     : [...others, limit].toSorted((a, b) => (limitSubjectId(a) < limitSubjectId(b) ? -1 : 1));
 }
 
-export function isWellFormedSubject({ scope, name }: LimitSubject): boolean {
+export function isWellFormedLimitSubject({ scope, name }: LimitSubject): boolean {
   return (scope === "prefix" || scope === "user") && typeof name === "string";
 }
 
@@ -75,7 +75,7 @@ export function isWellFormedLimit(limit: UsageLimit): boolean {
   const hasNumbers = LIMIT_KINDS.map((measure) => limit[measure] ?? 0).every(
     (n) => Number.isSafeInteger(n) && n >= 0,
   );
-  return isWellFormedSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
+  return isWellFormedLimitSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
 }
 
 /** Validates a new limit before it is proposed. Returns an error message, or null if it is valid. */

@@ -24,7 +24,7 @@ export const MAX_TXN_NESTING = 128;
  * How many recent writes are remembered to detect retries. The limit applies separately to writes identified by a
  * client's request id and to those identified by `routerId` and `routerCall`.
  */
-export const RETRY_WINDOW_CAPACITY = 65_536;
+export const RETRY_WINDOW_CAPACITY_IN_WRITES = 65_536;
 
 /** The maximum number of retry sessions. */
 export const MAX_RETRY_SESSIONS = 1024;
@@ -40,16 +40,16 @@ export function isClientSession(routerId: number): boolean {
  * Applying a write evicts the cached results that its sender has already received. To keep applying fast, one write
  * evicts at most this many. The rest are evicted when the cache is full.
  */
-export const MAX_RESULT_EVICTIONS_PER_WRITE = 1024;
+export const MAX_CACHED_RESULTS_EVICTED_PER_WRITE = 1024;
 
 /**
  * Responses above this size are not cached for retries, to bound every server's memory. The responses to lock and
  * election calls are small enough to be cached.
  */
-export const MAX_CACHED_RESPONSE_BYTES = 1024;
+export const MAX_RESPONSE_BYTES_KEPT_FOR_RETRY = 1024;
 
 /** A standby can receive a key that is attached to an unknown lease. It assumes this TTL until its agent fetches the real one. */
-export const FALLBACK_LEASE_TTL_SECONDS = 60;
+export const STANDBY_ASSUMED_LEASE_TTL_SECONDS = 60;
 
 /** The name of the root user, which must exist before authentication is enabled, and of the role that has all permissions. */
 export const ROOT_NAME = "root";

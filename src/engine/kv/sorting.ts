@@ -54,7 +54,7 @@ const MAX_DIGIT_BITS = 11;
  * Returns the positions 0 to `count` - 1, sorted by `numberAt` with a stable radix sort. `numberAt` is called once for
  * each position, and must return integers that differ by at most 2^53.
  */
-export function* radixSortArrayIndexes(
+export function* radixSortIndexesByValue(
   count: number,
   numberAt: (position: number) => number,
   pace: WorkBudget,

@@ -6,7 +6,7 @@ import { applyStoreCommand, compactionRefusal, type StoreCommandOutcome } from "
 import { ClusterInfo } from "./cluster-info.ts";
 import {
   MIN_VERSION_FOR_STAMPS,
-  MIN_VERSION_FOR_NONMONOTONIC_TIME,
+  MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
   MIN_VERSION_FOR_LINEAGE,
   MIN_VERSION_FOR_CLIENT_SESSIONS,
 } from "./cluster-version.ts";
@@ -15,12 +15,12 @@ import { authorOfCommand } from "./history/author.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
 import {
   freezeState,
-  freezeRestOfState,
+  freezeStateGivenFrozenStore,
   type FrozenState,
   type KvState,
-  type FrozenStateParts,
+  type UnencodedFrozenState,
 } from "./state/kv-state.ts";
-import { MAX_CACHED_RESPONSE_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
+import { MAX_RESPONSE_BYTES_KEPT_FOR_RETRY, RETRY_WINDOW_CAPACITY_IN_WRITES } from "./log-rules.ts";
 import { encodeResultIfFits } from "./txn/result-codec.ts";
 import { RetryWindow } from "./retries/retry-window.ts";
 import { IncrementalStateHash } from "./state/state-hash.ts";
@@ -35,7 +35,7 @@ import type { OperationResult } from "./txn/transaction.ts";
 import { LineageRecorder, type Lineage, type EntryToChecksum } from "./state/lineage.ts";
 import { mayAddData, declarationOf } from "./commands/declarations.ts";
 import type { CachedResponse, RememberedCall } from "./retries/remembered-calls.ts";
-import type { StandbyStep } from "./standby/standby-step.ts";
+import type { StandbyUpdate } from "./standby/standby-step.ts";
 import { applyStandbyCommand } from "./standby/apply-step.ts";
 
 /** The result of a command. The client sees both "applied" and "repeated" as success. */
@@ -62,7 +62,7 @@ export class KvStateMachine {
   /** Called before a compaction takes effect. */
   onBeforeCompaction: ((revision: Revision, isOfClient: boolean) => void) | null = null;
   #store = new RevisionStore();
-  #storeBeingLoaded: RevisionStore | null = null;
+  #storeBeingCopiedFromSource: RevisionStore | null = null;
   #retryWindow: RetryWindow;
   #auth = new AuthState();
   #clusterInfo = new ClusterInfo();
@@ -79,7 +79,7 @@ export class KvStateMachine {
   #currentEntryAuthor: ByteString | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
-  constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY, tuning = DEFAULT_STORE_TUNING) {
+  constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY_IN_WRITES, tuning = DEFAULT_STORE_TUNING) {
     this.#tuning = tuning;
     this.#store.segments.tuning = tuning;
     this.#retryWindow = new RetryWindow(retryWindowCapacity);
@@ -136,8 +136,8 @@ export class KvStateMachine {
   }
 
   /** The store that a standby is building from a full copy of its source. Its segments must be written to disk, too. */
-  get storeBeingLoaded(): RevisionStore | null {
-    return this.#storeBeingLoaded;
+  get storeBeingCopiedFromSource(): RevisionStore | null {
+    return this.#storeBeingCopiedFromSource;
   }
 
   /**
@@ -191,7 +191,7 @@ export class KvStateMachine {
     if (isStamped)
       this.#store.stamps.updateClusterTime(
         timeMs,
-        this.#clusterInfo.version >= MIN_VERSION_FOR_NONMONOTONIC_TIME,
+        this.#clusterInfo.version >= MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
       );
     this.#currentEntryAuthor = isStamped ? authorOfCommand(command) : null;
     const { sessions } = this.#retryWindow;
@@ -255,8 +255,8 @@ export class KvStateMachine {
   }
 
   /** Returns a point-in-time view of the state from which keys and history can be read. The caller must release its `store`. */
-  openFrozenViewWithHistory(onEvict: PinEvictionHandler | null = null): FrozenStateParts {
-    return freezeRestOfState(this.state, new FrozenStore(this.#store, "history", onEvict));
+  openFrozenViewWithHistory(onEvict: PinEvictionHandler | null = null): UnencodedFrozenState {
+    return freezeStateGivenFrozenStore(this.state, new FrozenStore(this.#store, "history", onEvict));
   }
 
   /**
@@ -305,7 +305,7 @@ export class KvStateMachine {
     this.#damagedValueBlockingApply = null;
     this.#entryInProgress = null;
     this.#store = store;
-    this.#storeBeingLoaded = null;
+    this.#storeBeingCopiedFromSource = null;
     this.#retryWindow = retryWindow;
     this.#auth = auth;
     this.#clusterInfo = clusterInfo;
@@ -332,7 +332,7 @@ export class KvStateMachine {
         ? DUPLICATE_RESULT
         : { kind: "refused", why: isCorrupt ? "corrupt" : "noSpace" };
     }
-    return this.#retryWindow.isDuplicateElseRecord(index, command)
+    return this.#retryWindow.detectDuplicateOrRememberWrite(index, command)
       ? DUPLICATE_RESULT
       : this.#runCommand(command);
   }
@@ -348,7 +348,7 @@ export class KvStateMachine {
         return this.#commitStoreWrites("");
       case "baseWrites":
         for (const [key, value] of lastValuePerKey(command.writes))
-          this.#store.writer.putWithoutHistory(key, value);
+          this.#store.writer.putAtRevision1IfPossible(key, value);
         return this.#commitStoreWrites("");
       case "auth":
         return this.#changeAuth(command.change);
@@ -369,12 +369,12 @@ export class KvStateMachine {
     }
   }
 
-  *#applyStandbyCommand(step: StandbyStep): Steps<StoreCommandOutcome> {
+  *#applyStandbyCommand(step: StandbyUpdate): Steps<StoreCommandOutcome> {
     const newStore = (): RevisionStore => {
-      this.#storeBeingLoaded = new RevisionStore();
-      this.#storeBeingLoaded.segments.tuning = this.#tuning;
-      this.#storeBeingLoaded.counts = this.#store.counts;
-      return this.#storeBeingLoaded;
+      this.#storeBeingCopiedFromSource = new RevisionStore();
+      this.#storeBeingCopiedFromSource.segments.tuning = this.#tuning;
+      this.#storeBeingCopiedFromSource.counts = this.#store.counts;
+      return this.#storeBeingCopiedFromSource;
     };
     const before = { store: this.#store, auth: this.#auth, standby: this.#clusterInfo.standby };
     const after = yield* applyStandbyCommand(
@@ -386,7 +386,7 @@ export class KvStateMachine {
       },
       step,
     );
-    this.#storeBeingLoaded = null;
+    this.#storeBeingCopiedFromSource = null;
     if (typeof after === "string") return { kind: "refused", why: after };
     if (after.store !== before.store) this.onBeforeStoreReplaced?.();
     this.#store = after.store;
@@ -411,7 +411,7 @@ export class KvStateMachine {
     if (Buffer.isBuffer(result)) return this.#commitStoreWrites(result.toString("latin1"));
     let response: ByteString | null = null;
     try {
-      response = encodeResultIfFits(result, MAX_CACHED_RESPONSE_BYTES);
+      response = encodeResultIfFits(result, MAX_RESPONSE_BYTES_KEPT_FOR_RETRY);
     } catch (error) {
       if (!(error instanceof DamagedValueError) || error.intactCopySearchState === "abandoned") throw error;
       if (error.isRepairStillPossible) return error;
@@ -422,7 +422,7 @@ export class KvStateMachine {
   }
 
   #commitStoreWrites(response: ByteString): ApplyResult & { readonly kind: "applied" } {
-    this.#store.writer.commit(this.#currentEntryAuthor);
+    this.#store.writer.commitTransaction(this.#currentEntryAuthor);
     return { kind: "applied", answer: { revision: this.#store.revision, response } };
   }
 

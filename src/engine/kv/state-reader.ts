@@ -1,7 +1,7 @@
 import type { KvStateMachine } from "./state-machine.ts";
 import type { StoreReader } from "./store/store-reader.ts";
 
-type ReadableProperty =
+type ReadableStateMachineProperty =
   | "appliedIndex"
   | "revision"
   | "clusterTimeMs"
@@ -17,7 +17,7 @@ type ReadableProperty =
   | "openFrozenViewOfStore";
 
 /** The subset of the state machine that api/, watch/ and lease/ may use. */
-export interface StateReader extends Pick<KvStateMachine, ReadableProperty> {
+export interface StateReader extends Pick<KvStateMachine, ReadableStateMachineProperty> {
   /** The current store. Installing a snapshot replaces this object. */
   readonly store: StoreReader;
 }

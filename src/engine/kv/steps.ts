@@ -24,7 +24,7 @@ const MAX_STEP_MS = 4;
 export class WorkBudget {
   readonly keysPerStep: number;
   readonly #nowMs: (() => number) | undefined;
-  #keysInStep = 0;
+  #keysChargedThisStep = 0;
   /** The deadline of the current step. It is set only once the step has begun, so that the pause between steps does not count. */
   #stepDeadlineMs: number | null = null;
 
@@ -36,13 +36,14 @@ export class WorkBudget {
 
   /** Charges the work for `keys` keys to the budget. Returns whether it is time to yield. */
   chargeAndCheckExhausted(keys: number): boolean {
-    const before = this.#keysInStep;
-    this.#keysInStep += keys;
+    const before = this.#keysChargedThisStep;
+    this.#keysChargedThisStep += keys;
     // Work is measured in key reads, so a cheap operation charges a fraction such as 1/8. Reading the clock is
     // comparatively slow, so do it only when the total passes a whole number.
-    const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysInStep);
-    if (this.#keysInStep < this.keysPerStep && (isWithinKey || !this.#isPastStepDeadline())) return false;
-    this.#keysInStep = 0;
+    const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysChargedThisStep);
+    if (this.#keysChargedThisStep < this.keysPerStep && (isWithinKey || !this.#isPastStepDeadline()))
+      return false;
+    this.#keysChargedThisStep = 0;
     this.#stepDeadlineMs = null;
     return true;
   }

@@ -1,11 +1,11 @@
 /** An item of a DeadlineHeap. `heapIndex` is -1 while the item is not in the heap. */
-export interface DeadlineItem {
+export interface DeadlineHeapItem {
   dueAtMs: number;
   heapIndex: number;
 }
 
 /** A binary min-heap ordered by deadline, which supports updating and removing any item. */
-export class DeadlineHeap<T extends DeadlineItem> {
+export class DeadlineHeap<T extends DeadlineHeapItem> {
   readonly #heap: T[] = [];
 
   get earliest(): T | null {
@@ -28,18 +28,20 @@ export class DeadlineHeap<T extends DeadlineItem> {
     const heap = this.#heap;
     const { dueAtMs } = item;
     let at = from;
-    while (at > 0 && this.#deadlineAt((at - 1) >> 1) > dueAtMs) at = this.#move((at - 1) >> 1, at);
+    while (at > 0 && this.#deadlineAtHeapIndex((at - 1) >> 1) > dueAtMs) at = this.#move((at - 1) >> 1, at);
     for (let left = 2 * at + 1; left < heap.length; left = 2 * at + 1) {
       const child =
-        left + 1 < heap.length && this.#deadlineAt(left + 1) < this.#deadlineAt(left) ? left + 1 : left;
-      if (this.#deadlineAt(child) >= dueAtMs) break;
+        left + 1 < heap.length && this.#deadlineAtHeapIndex(left + 1) < this.#deadlineAtHeapIndex(left)
+          ? left + 1
+          : left;
+      if (this.#deadlineAtHeapIndex(child) >= dueAtMs) break;
       at = this.#move(child, at);
     }
     heap[at] = item;
     item.heapIndex = at;
   }
 
-  #deadlineAt(position: number): number {
+  #deadlineAtHeapIndex(position: number): number {
     return (this.#heap[position] as T).dueAtMs;
   }
 

@@ -14,11 +14,11 @@ const EXPIRY_CHECK_INTERVAL_MS = 500;
  * Leases age by at most this much between two expiry checks. A longer gap means that the process was paused. The pause
  * must not expire leases, because their keep-alives may still be unread in socket buffers.
  */
-const MAX_LEASE_AGING_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
+const MAX_TTL_DECREASE_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
 
 /** A new leader starts the timers of this many leases at a time, with a pause between batches. */
 const LEASE_TIMERS_STARTED_PER_BATCH = 2048;
-const PAUSE_BETWEEN_BATCHES_MS = 1;
+const BACKLOGGED_EXPIRY_CHECK_INTERVAL_MS = 1;
 
 /** The limit on in-flight revocations. It leaves most of the leader's 4,096 proposal slots to clients. */
 const MAX_REVOCATIONS_IN_FLIGHT = 1000;
@@ -31,7 +31,7 @@ const MAX_REVOCATIONS_IN_FLIGHT = 1000;
  */
 export class LeaseExpiryManager {
   /** Counters for metrics. */
-  readonly counts = { renewed: 0, expired: 0 };
+  readonly renewalAndExpiryCounts = { renewed: 0, expired: 0 };
   readonly #node: Pick<Node, "status" | "execute" | "entryAt">;
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
@@ -43,7 +43,7 @@ export class LeaseExpiryManager {
   /** The lease deadlines, or null while this server is not the leader. */
   #deadlines: LeaseDeadlines | null = null;
   /** The leader's term in which the lease deadlines were set. They are discarded when the term changes. */
-  #termOfDeadlines: number | null = null;
+  #termWhenDeadlinesWereSet: number | null = null;
   #revocationsInFlight = 0;
   #expiryCheckTimer: Timer | null = null;
 
@@ -73,7 +73,7 @@ export class LeaseExpiryManager {
    */
   canRenewBeforeLogIsApplied(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
-    if (this.#termIfLeader() === null) return false;
+    if (this.#termIfAllowedToExpireLeases() === null) return false;
     const revoked = this.#pendingRevocations.leasesRevokedByEntriesAfter(appliedIndex);
     return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
@@ -83,7 +83,7 @@ export class LeaseExpiryManager {
    * leadership confirmation, because nothing is acknowledged to a client yet.
    */
   renewBeforeLeadershipCheck(ids: readonly LeaseId[]): void {
-    const term = this.#termIfLeader();
+    const term = this.#termIfAllowedToExpireLeases();
     if (term === null) return;
     const times = this.#currentDeadlines(term);
     for (const id of ids) this.#resetTtl(id, times);
@@ -94,9 +94,9 @@ export class LeaseExpiryManager {
    * expired. The caller must have just confirmed its leadership, and must await `clearSavedTtl` before it answers the
    * client.
    */
-  renew(id: LeaseId): number {
+  renewAndGetTtlSeconds(id: LeaseId): number {
     const seconds = this.#resetTtl(id, this.#currentDeadlines());
-    this.counts.renewed += Number(seconds > 0);
+    this.renewalAndExpiryCounts.renewed += Number(seconds > 0);
     return seconds;
   }
 
@@ -115,7 +115,7 @@ export class LeaseExpiryManager {
    * nothing to clear.
    */
   clearSavedTtl(id: LeaseId): Promise<boolean> | null {
-    const term = this.#termIfLeader();
+    const term = this.#termIfAllowedToExpireLeases();
     if (term === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
     const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).ttlSaveSchedule;
@@ -133,19 +133,22 @@ export class LeaseExpiryManager {
     this.#expiryCheckTimer = this.#clock.setTimer(delayMs, () => {
       this.#totalProcessStallMs = this.#clock.nowMs() - this.#nowExcludingStallsMs();
       this.#lastExpiryCheckAtMs = this.#clock.nowMs();
-      const isLeader = this.#termIfLeader() !== null;
+      const isLeader = this.#termIfAllowedToExpireLeases() !== null;
       if (!isLeader) this.#discardDeadlines();
       const hasMore =
         isLeader && this.#currentDeadlines().startTimersOfExistingLeases(LEASE_TIMERS_STARTED_PER_BATCH);
       this.#revokeExpired();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_CLUSTER_VERSION;
       const isSaving = savesTimes && this.#ttlSaver.saveDueTtls(this.#currentDeadlines());
-      this.#scheduleCheck(hasMore || isSaving ? PAUSE_BETWEEN_BATCHES_MS : EXPIRY_CHECK_INTERVAL_MS);
+      this.#scheduleCheck(
+        hasMore || isSaving ? BACKLOGGED_EXPIRY_CHECK_INTERVAL_MS : EXPIRY_CHECK_INTERVAL_MS,
+      );
     });
   }
 
   #revokeExpired(): void {
-    if (this.#termIfLeader() === null || this.#machine.clusterInfo.isBlockedByCorruptAlarm) return;
+    if (this.#termIfAllowedToExpireLeases() === null || this.#machine.clusterInfo.isBlockedByCorruptAlarm)
+      return;
     const times = this.#currentDeadlines();
     let revoked: ReadonlySet<LeaseId> | null = null;
     const skipped: LeaseDeadline[] = [];
@@ -161,7 +164,7 @@ export class LeaseExpiryManager {
       }
       void this.#revoke(times, time);
     }
-    for (const each of skipped) times.requeueExpired(each);
+    for (const each of skipped) times.requeueToRetryRevocation(each);
   }
 
   async #revoke(times: LeaseDeadlines, time: LeaseDeadline): Promise<void> {
@@ -169,9 +172,9 @@ export class LeaseExpiryManager {
     this.#revocationsInFlight += 1;
     const outcome = await this.#node.execute({ kind: "revokeLease", lease, request: null, routed: null });
     this.#revocationsInFlight -= 1;
-    times.requeueExpired(time);
+    times.requeueToRetryRevocation(time);
     if (outcome.kind !== "done") return;
-    this.counts.expired += Number(outcome.result.kind === "applied");
+    this.renewalAndExpiryCounts.expired += Number(outcome.result.kind === "applied");
     // Propose more revocations once half of those in flight are done, so that a backlog of expired leases does not wait
     // for the next expiry check.
     if (this.#revocationsInFlight === MAX_REVOCATIONS_IN_FLIGHT / 2) this.#revokeExpired();
@@ -180,7 +183,7 @@ export class LeaseExpiryManager {
   /** Returns the monotonic time, excluding process stalls. */
   #nowExcludingStallsMs(): number {
     return (
-      Math.min(this.#clock.nowMs(), this.#lastExpiryCheckAtMs + MAX_LEASE_AGING_PER_CHECK_MS) -
+      Math.min(this.#clock.nowMs(), this.#lastExpiryCheckAtMs + MAX_TTL_DECREASE_PER_CHECK_MS) -
       this.#totalProcessStallMs
     );
   }
@@ -193,17 +196,18 @@ export class LeaseExpiryManager {
    * Returns the current term if this member is the leader and has applied the term's no-op entry, and otherwise null.
    * Until the no-op is applied, the saved TTLs may be stale.
    */
-  #termIfLeader(): number | null {
+  #termIfAllowedToExpireLeases(): number | null {
     // Leases do not expire on a standby. Their full TTL starts when the standby is promoted.
     if (this.#machine.clusterInfo.isStandby) return null;
     const { role, noopIndex, currentTerm } = this.#node.status();
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;
   }
 
-  #currentDeadlines(currentTerm: number | null = this.#termIfLeader()): LeaseDeadlines {
+  #currentDeadlines(currentTerm: number | null = this.#termIfAllowedToExpireLeases()): LeaseDeadlines {
     const { leases } = this.#machine.store;
-    if (currentTerm !== this.#termOfDeadlines || leases !== this.#deadlines?.leases) this.#discardDeadlines();
-    this.#termOfDeadlines = currentTerm;
+    if (currentTerm !== this.#termWhenDeadlinesWereSet || leases !== this.#deadlines?.leases)
+      this.#discardDeadlines();
+    this.#termWhenDeadlinesWereSet = currentTerm;
     return (this.#deadlines ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowExcludingStallsMs() }));
   }
 

@@ -2,9 +2,9 @@ import { INT64_SCRATCH_HALVES, INT64_SCRATCH } from "../../base/protobuf/message
 import type { LeaseRecord, SavedTtl, LeaseListener } from "../kv/leases.ts";
 import type { LeaseReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../../base/clock.ts";
-import { DeadlineHeap, type DeadlineItem } from "./deadlines.ts";
+import { DeadlineHeap, type DeadlineHeapItem } from "./deadlines.ts";
 
-export interface LeaseDeadline extends DeadlineItem {
+export interface LeaseDeadline extends DeadlineHeapItem {
   readonly lease: LeaseRecord;
   /** The schedule for saving the remaining TTL in the log. Null for leases shorter than LONG_LEASE_MIN_TTL_SECONDS. */
   readonly ttlSaveSchedule: TtlSaveSchedule | null;
@@ -14,7 +14,7 @@ export interface LeaseDeadline extends DeadlineItem {
  * The leader periodically saves a lease's remaining TTL in the log, if the full TTL is at least
  * LONG_LEASE_MIN_TTL_SECONDS. This tracks when the next save is due, and whether a renewal must clear a saved TTL.
  */
-export interface TtlSaveSchedule extends DeadlineItem {
+export interface TtlSaveSchedule extends DeadlineHeapItem {
   readonly lease: LeaseRecord;
   /**
    * `ttlSavesProposed` counts the proposals to save this lease's remaining TTL. `ttlSavesUndoneByRenewal` counts how many of
@@ -130,7 +130,7 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   /**
-   * Removes an expired lease from the queue and returns it, or returns null if none has expired. `requeueExpired` puts
+   * Removes an expired lease from the queue and returns it, or returns null if none has expired. `requeueToRetryRevocation` puts
    * it back.
    */
   takeExpired(): LeaseDeadline | null {
@@ -141,7 +141,7 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   /** Requeues an expired lease for another revocation attempt, unless it is gone. */
-  requeueExpired(time: LeaseDeadline): void {
+  requeueToRetryRevocation(time: LeaseDeadline): void {
     if (this.#shardOf(time.lease).has(time.lease)) this.#deadlines.addOrUpdate(time);
   }
 

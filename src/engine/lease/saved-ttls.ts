@@ -14,7 +14,7 @@ import type { TtlSaveSchedule, LeaseDeadlines } from "./lease-times.ts";
 /** The maximum number of leases per log entry. A full entry has about 20 KB, and takes 1 to 2 ms to apply. */
 const MAX_LEASES_PER_ENTRY = 1000;
 
-interface BatchOfTtlsToClear {
+interface BatchOfSavedTtlsToClear {
   readonly ttlsToClear: SavedTtl[];
   readonly didCommit: Promise<boolean>;
 }
@@ -22,9 +22,9 @@ interface BatchOfTtlsToClear {
 export class LeaseTtlSaver {
   readonly #node: Pick<Node, "execute">;
   /** The leases renewed in this turn whose saved TTLs must be cleared. One log entry clears them all. */
-  #batchOfTtlsToClear: BatchOfTtlsToClear | null = null;
+  #batchOfSavedTtlsToClear: BatchOfSavedTtlsToClear | null = null;
   /** How many lease TTLs `saveDueTtls` put into its last log entry, or 0 if that entry is no longer in flight. */
-  #inFlightTtlCount = 0;
+  #leaseCountInPendingProposal = 0;
 
   constructor(node: Pick<Node, "execute">) {
     this.#node = node;
@@ -35,12 +35,12 @@ export class LeaseTtlSaver {
    * flight. Returns whether more TTLs may be due.
    */
   saveDueTtls(times: LeaseDeadlines): boolean {
-    if (this.#inFlightTtlCount === 0) {
+    if (this.#leaseCountInPendingProposal === 0) {
       const due = times.takeTtlsToSave(MAX_LEASES_PER_ENTRY);
-      this.#inFlightTtlCount = due.length;
-      if (due.length > 0) void this.#propose(due).finally(() => (this.#inFlightTtlCount = 0));
+      this.#leaseCountInPendingProposal = due.length;
+      if (due.length > 0) void this.#propose(due).finally(() => (this.#leaseCountInPendingProposal = 0));
     }
-    return this.#inFlightTtlCount === MAX_LEASES_PER_ENTRY;
+    return this.#leaseCountInPendingProposal === MAX_LEASES_PER_ENTRY;
   }
 
   /**
@@ -50,9 +50,10 @@ export class LeaseTtlSaver {
   clearSavedTtl(time: TtlSaveSchedule): Promise<boolean> | null {
     const { ttlSavesProposed, lease } = time;
     if (time.ttlSavesUndoneByRenewal === ttlSavesProposed) return null;
-    const { ttlsToClear, didCommit } = (this.#batchOfTtlsToClear ??= this.#startBatchOfTtlsToClear());
+    const { ttlsToClear, didCommit } = (this.#batchOfSavedTtlsToClear ??=
+      this.#startBatchOfSavedTtlsToClear());
     ttlsToClear.push({ id: lease.id, grantIndex: lease.grantIndex, remainingSeconds: null });
-    if (ttlsToClear.length === MAX_LEASES_PER_ENTRY) this.#batchOfTtlsToClear = null;
+    if (ttlsToClear.length === MAX_LEASES_PER_ENTRY) this.#batchOfSavedTtlsToClear = null;
     return didCommit.then((isDone) => {
       if (isDone) time.ttlSavesUndoneByRenewal = Math.max(time.ttlSavesUndoneByRenewal, ttlSavesProposed);
       return isDone;
@@ -63,10 +64,10 @@ export class LeaseTtlSaver {
    * Starts collecting renewed leases, so that one log entry can clear all their saved TTLs. The entry is proposed in a
    * microtask, so it is proposed in the same term in which the leases were renewed.
    */
-  #startBatchOfTtlsToClear(): BatchOfTtlsToClear {
+  #startBatchOfSavedTtlsToClear(): BatchOfSavedTtlsToClear {
     const savedTtls: SavedTtl[] = [];
     const isCommitted = Promise.resolve().then(() => {
-      if (this.#batchOfTtlsToClear?.ttlsToClear === savedTtls) this.#batchOfTtlsToClear = null;
+      if (this.#batchOfSavedTtlsToClear?.ttlsToClear === savedTtls) this.#batchOfSavedTtlsToClear = null;
       return this.#propose(savedTtls);
     });
     return { ttlsToClear: savedTtls, didCommit: isCommitted };

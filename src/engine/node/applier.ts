@@ -18,7 +18,7 @@ type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
  * A batch of entries is postponed to the next turn only if it has at least this many. Applying a smaller batch at once
  * costs less than running an extra turn.
  */
-const MIN_ENTRIES_TO_POSTPONE_APPLY = 4;
+const MIN_BATCH_SIZE_TO_APPLY_NEXT_TURN = 4;
 
 /**
  * Commands that can be slow, because they read values from disk or have thousands of writes. After each, the applier
@@ -39,7 +39,7 @@ export class Applier {
   readonly #queuedBatches: (readonly Entry[])[] = [];
   #appliedCountInBatch = 0;
   /** Committed entries that the previous turn deferred to this one. */
-  #postponedEntries: readonly Entry[] | null = null;
+  #entriesToApplyNextTurn: readonly Entry[] | null = null;
   /** The command of the entry that is partly applied, if any. */
   #commandInProgress: Command | null = null;
 
@@ -49,13 +49,13 @@ export class Applier {
   }
 
   get hasQueuedEntries(): boolean {
-    return this.#queuedBatches.length > 0 || this.#postponedEntries !== null;
+    return this.#queuedBatches.length > 0 || this.#entriesToApplyNextTurn !== null;
   }
 
   /** Drops all queued entries, before a snapshot replaces the state. */
   dropQueuedEntries(): void {
     this.#queuedBatches.length = 0;
-    this.#postponedEntries = null;
+    this.#entriesToApplyNextTurn = null;
     this.#appliedCountInBatch = 0;
     this.#commandInProgress = null;
   }
@@ -68,12 +68,12 @@ export class Applier {
   apply(committed: readonly Entry[], mayPostpone: boolean, mustWait: boolean = false): boolean {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
-    if (mayPostpone && committed.length >= MIN_ENTRIES_TO_POSTPONE_APPLY && !this.hasQueuedEntries) {
-      this.#postponedEntries = committed;
+    if (mayPostpone && committed.length >= MIN_BATCH_SIZE_TO_APPLY_NEXT_TURN && !this.hasQueuedEntries) {
+      this.#entriesToApplyNextTurn = committed;
       return false;
     }
-    const entries = this.#postponedEntries?.concat(committed) ?? committed;
-    this.#postponedEntries = null;
+    const entries = this.#entriesToApplyNextTurn?.concat(committed) ?? committed;
+    this.#entriesToApplyNextTurn = null;
     if (entries.length > 0) this.#queuedBatches.push(entries);
     if (mustWait) return false;
     try {

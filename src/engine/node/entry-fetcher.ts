@@ -1,10 +1,10 @@
 /** Reads entries that the Raft core no longer has in memory from the log files (raft/fetches.ts). */
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { entriesByteLength } from "../raft/entry.ts";
-import type { LogFetch, FetchedEntries } from "../raft/batch.ts";
+import type { LogFetchFromDisk, EntriesFromDisk } from "../raft/batch.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { CancellableWaits } from "./snapshots/cancellable-waits.ts";
-import type { TransferRateLimiter } from "./snapshots/transfer-rate.ts";
+import type { CatchUpBandwidthLimiter } from "./snapshots/transfer-rate.ts";
 import { maxCatchUpBytes } from "./maintenance/file-retention.ts";
 
 /** The delay before a log read is retried after the process has run out of file descriptors. */
@@ -18,18 +18,18 @@ const RATE_LIMIT_BURST_SECONDS = 1 / 16;
 
 export class DiskEntryFetcher {
   readonly #node: NodeContext;
-  readonly #rateLimiter: TransferRateLimiter;
+  readonly #rateLimiter: CatchUpBandwidthLimiter;
   readonly #waits = new CancellableWaits();
   readonly #fetchesInFlight = new Set<Promise<unknown>>();
   readonly #onDiskReadFailed: () => void;
 
-  constructor(node: NodeContext, rate: TransferRateLimiter, onUnreadable: () => void) {
+  constructor(node: NodeContext, rate: CatchUpBandwidthLimiter, onUnreadable: () => void) {
     this.#onDiskReadFailed = onUnreadable;
     this.#node = node;
     this.#rateLimiter = rate;
   }
 
-  startFetch(wanted: LogFetch): void {
+  startFetch(wanted: LogFetchFromDisk): void {
     const running: Promise<unknown> = this.#readEntriesAndPassToRaft(wanted)
       .catch(this.#node.fail)
       .finally(() => this.#fetchesInFlight.delete(running));
@@ -42,7 +42,7 @@ export class DiskEntryFetcher {
     await Promise.all(this.#fetchesInFlight);
   }
 
-  async #readEntriesAndPassToRaft(wanted: LogFetch): Promise<void> {
+  async #readEntriesAndPassToRaft(wanted: LogFetchFromDisk): Promise<void> {
     const { raft, requestTurn } = this.#node;
     const isDiscarded = wanted.from < raft.status().firstLogIndex;
     const fetched = isDiscarded ? await this.#readCompactedEntries(wanted) : await this.#read(wanted);
@@ -60,7 +60,7 @@ export class DiskEntryFetcher {
    * Reads entries from log files that were kept after compaction, so that a follower can catch up without a snapshot.
    * The snapshot rate limit applies. Resolves to null if sending the snapshot is cheaper.
    */
-  async #readCompactedEntries(wanted: LogFetch): Promise<FetchedEntries | null> {
+  async #readCompactedEntries(wanted: LogFetchFromDisk): Promise<EntriesFromDisk | null> {
     const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
     if (bytes > maxCatchUpBytes(this.#node, wanted.from)) return null;
     const burstBytes = RATE_LIMIT_BURST_SECONDS * this.#node.snapshots.transferBytesPerSecond;
@@ -71,7 +71,7 @@ export class DiskEntryFetcher {
     return fetched;
   }
 
-  async #read(wanted: LogFetch): Promise<FetchedEntries | null> {
+  async #read(wanted: LogFetchFromDisk): Promise<EntriesFromDisk | null> {
     while (!this.#waits.isCancelled) {
       try {
         return await this.#node.storage.readLog(wanted.from, wanted);

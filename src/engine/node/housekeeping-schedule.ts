@@ -45,7 +45,7 @@ export class HousekeepingSchedule {
   }
 
   /** Advances the timers, and returns whether housekeeping is due. */
-  tick(): boolean {
+  tickAndCheckIfDue(): boolean {
     this.#sinceLastActivityMs += this.#tickMs;
     this.#sinceLastRunMs += this.#tickMs;
     this.isDue ||=

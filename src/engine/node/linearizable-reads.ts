@@ -24,7 +24,7 @@ import type { ReadRequester } from "../raft/reads.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { NodeMetricsRecorder } from "./node-parts.ts";
 import type { PeerReply, ReadIndexRequest, ReadIndexReply } from "./peer-message.ts";
-import { AppendPacer } from "./pipeline.ts";
+import { PeerRequestPacer } from "./pipeline.ts";
 import type { Transport } from "./transport.ts";
 
 /** Whether the state machine can be read now. In all cases but "ready", the caller may try again. */
@@ -120,8 +120,8 @@ export class LinearizableReads {
   /** The groups that wait for a read index from the local Raft core. */
   #groupsAwaitingQuorum = new SequentialIdMap<ReadGroupSentToLeader>();
   /** The groups that wait for a read index from a remote leader. */
-  #groupsAwaitingLeader: ReadGroupSentToLeader[] = [];
-  readonly #readIndexRequestPacer: AppendPacer;
+  #groupsAwaitingReadIndexReply: ReadGroupSentToLeader[] = [];
+  readonly #readIndexRequestPacer: PeerRequestPacer;
   /** The groups that wait for their read index to be applied, in order of confirmation. */
   #groupsAwaitingApply: ConfirmedReadGroup[] = [];
   #nextReadId: ReadId = 1;
@@ -131,7 +131,7 @@ export class LinearizableReads {
 
   constructor(parts: LinearizableReadsDependencies) {
     this.#dependencies = parts;
-    this.#readIndexRequestPacer = new AppendPacer(parts.clock, parts.wake);
+    this.#readIndexRequestPacer = new PeerRequestPacer(parts.clock, parts.wake);
   }
 
   /** The lowest read index confirmed since this process started, or Infinity. */
@@ -212,7 +212,7 @@ export class LinearizableReads {
       this.#answerReadIndexRequests(readIndexCallbacks, null);
       if (
         localReadCount > 0 &&
-        (this.#groupsAwaitingLeader.length === 0 || this.#readIndexRequestPacer.canPipelineNow())
+        (this.#groupsAwaitingReadIndexReply.length === 0 || this.#readIndexRequestPacer.canPipelineNow())
       )
         this.#askLeaderForReadIndex(id, read.leaderId, term);
     }
@@ -228,7 +228,7 @@ export class LinearizableReads {
       else this.#onReadIndexConfirmed(group, readIndex);
     }
     this.#resolveReadsUpToAppliedIndex();
-    this.#failReadsOfLostLeader(status);
+    this.#failReadsSentToFormerLeader(status);
     this.#failTimedOutReads();
   }
 
@@ -237,11 +237,11 @@ export class LinearizableReads {
     this.#isStopped = true;
     const all = [
       this.#takeNextReadGroup(),
-      ...this.#groupsAwaitingLeader,
+      ...this.#groupsAwaitingReadIndexReply,
       ...this.#groupsAwaitingQuorum.values(),
       ...this.#groupsAwaitingApply,
     ];
-    this.#groupsAwaitingLeader = [];
+    this.#groupsAwaitingReadIndexReply = [];
     this.#groupsAwaitingQuorum = new SequentialIdMap();
     this.#groupsAwaitingApply = [];
     for (const group of all) this.#fail(group, { kind: "stopping" });
@@ -266,11 +266,11 @@ export class LinearizableReads {
   #askLeaderForReadIndex(id: MemberId, leaderId: MemberId, term: Term): void {
     const { transport, wake, clock } = this.#dependencies;
     const group = { ...this.#takeNextReadGroup(), leaderId, term, requestedAtMs: clock.nowMs() };
-    this.#groupsAwaitingLeader.push(group);
+    this.#groupsAwaitingReadIndexReply.push(group);
     const ended = this.#readIndexRequestPacer.startTrackingMessage();
     transport.send(leaderId, { kind: "readIndex", asker: { id, term } }, (reply) => {
       ended(reply !== null);
-      if (!remove(this.#groupsAwaitingLeader, group)) return;
+      if (!remove(this.#groupsAwaitingReadIndexReply, group)) return;
       this.#handleReply(group, reply);
       wake();
     });
@@ -306,8 +306,8 @@ export class LinearizableReads {
    * Fails pending reads if the leader that they asked has lost its leadership. A read keeps waiting if this server
    * knows that its read index is committed.
    */
-  #failReadsOfLostLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
-    if (this.#groupsAwaitingApply.length === 0 && this.#groupsAwaitingLeader.length === 0) return;
+  #failReadsSentToFormerLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
+    if (this.#groupsAwaitingApply.length === 0 && this.#groupsAwaitingReadIndexReply.length === 0) return;
     const hasLostLeader = (group: ReadGroupSentToLeader): boolean =>
       group.term !== currentTerm || group.leaderId !== leaderId;
     const isLost = (group: ConfirmedReadGroup): boolean =>
@@ -315,9 +315,11 @@ export class LinearizableReads {
     const lost: ReadGroupSentToLeader[] = this.#groupsAwaitingApply.filter(isLost);
     if (lost.length > 0)
       this.#groupsAwaitingApply = this.#groupsAwaitingApply.filter((group) => !isLost(group));
-    if (this.#groupsAwaitingLeader.some(hasLostLeader)) {
-      lost.push(...this.#groupsAwaitingLeader.filter(hasLostLeader));
-      this.#groupsAwaitingLeader = this.#groupsAwaitingLeader.filter((group) => !hasLostLeader(group));
+    if (this.#groupsAwaitingReadIndexReply.some(hasLostLeader)) {
+      lost.push(...this.#groupsAwaitingReadIndexReply.filter(hasLostLeader));
+      this.#groupsAwaitingReadIndexReply = this.#groupsAwaitingReadIndexReply.filter(
+        (group) => !hasLostLeader(group),
+      );
       // With these requests no longer in flight, the next group can request its read index.
       this.#dependencies.wake();
     }
@@ -342,7 +344,7 @@ export class LinearizableReads {
       this.#fail(group, {
         kind: "unavailable",
         why: "this server is behind the leader",
-        resume: this.#createCallbackToKeepWaiting(group),
+        resume: this.#createCallbackToAwaitApplyAgain(group),
       });
     }
   }
@@ -352,7 +354,7 @@ export class LinearizableReads {
    * which waits again for the same index. Reads that call it concurrently wait together, in one new
    * `ConfirmedReadGroup`.
    */
-  #createCallbackToKeepWaiting(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
+  #createCallbackToAwaitApplyAgain(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
     let group: ConfirmedReadGroup | null = null;
     return () => {
       if (this.#isStopped || this.#isFull) return this.waitUntilReadable();

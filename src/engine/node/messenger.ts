@@ -10,11 +10,11 @@ import type { ClusterWallClock } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { asCoreReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
 import { PendingIncomingRpcs } from "./pending-rpcs.ts";
-import { AppendPacer } from "./pipeline.ts";
+import { PeerRequestPacer } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
-import { TransferRateLimiter } from "./snapshots/transfer-rate.ts";
+import { CatchUpBandwidthLimiter } from "./snapshots/transfer-rate.ts";
 import { DiskEntryFetcher } from "./entry-fetcher.ts";
-import type { DiskAdmission } from "./maintenance/disk-admission.ts";
+import type { LowDiskWriteGuard } from "./maintenance/disk-admission.ts";
 import { EarlierIncarnationError } from "../storage/rebuild/damage.ts";
 
 /**
@@ -23,36 +23,36 @@ import { EarlierIncarnationError } from "../storage/rebuild/damage.ts";
  */
 type PassInputToRaft = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
 
-export class Messenger {
+export class RaftPeerMessenger {
   /** Returns whether clients of this server are waiting for watch events. */
   hasWatchingClients: () => boolean = () => false;
   readonly #node: NodeContext;
   readonly #stepRaft: PassInputToRaft;
   readonly #leaderFitnessCheck: LeaderFitnessCheck;
-  readonly #diskAdmission: DiskAdmission;
+  readonly #lowDiskWriteGuard: LowDiskWriteGuard;
   readonly #wallClock: ClusterWallClock;
-  readonly #rpcs: PendingIncomingRpcs;
+  readonly #pendingIncomingRpcs: PendingIncomingRpcs;
   readonly #snapshotSender: SnapshotSender;
   readonly #fetcher: DiskEntryFetcher;
   /** Paces the AppendEntries requests to each peer. */
-  #appendPacers = new Map<MemberId, AppendPacer>();
+  #appendPacers = new Map<MemberId, PeerRequestPacer>();
   /** The configuration that the transport uses. */
-  #configuration: Configuration | null = null;
+  #membershipGivenToTransport: Configuration | null = null;
 
   constructor(
     node: NodeContext,
     fitness: LeaderFitnessCheck,
-    admission: DiskAdmission,
+    admission: LowDiskWriteGuard,
     time: ClusterWallClock,
     input: PassInputToRaft,
   ) {
     this.#wallClock = time;
-    this.#diskAdmission = admission;
+    this.#lowDiskWriteGuard = admission;
     this.#leaderFitnessCheck = fitness;
     this.#node = node;
     this.#stepRaft = input;
-    this.#rpcs = new PendingIncomingRpcs(node.limits.maxPendingRpcs);
-    const rate = new TransferRateLimiter(node);
+    this.#pendingIncomingRpcs = new PendingIncomingRpcs(node.limits.maxPendingRpcs);
+    const rate = new CatchUpBandwidthLimiter(node);
     const onUnreadable = (): void => fitness.recordFailedRead();
     this.#snapshotSender = new SnapshotSender(node, rate, onUnreadable);
     this.#fetcher = new DiskEntryFetcher(node, rate, onUnreadable);
@@ -63,10 +63,11 @@ export class Messenger {
    * or with EarlierIncarnationError.
    */
   handlePeerRequest(request: Exclude<Request, InstallSnapshot>): Promise<PeerReply> {
-    const retired = "toIncarnation" in request ? this.#failIfStaleIncarnation(request.toIncarnation) : null;
+    const retired =
+      "toIncarnation" in request ? this.#stopNodeIfIncarnationIsStale(request.toIncarnation) : null;
     if (retired !== null) return Promise.reject(retired);
     if (request.kind !== "appendEntries") this.#node.wake();
-    return this.#rpcs.submitUnlessOverloaded((rpc) =>
+    return this.#pendingIncomingRpcs.submitUnlessOverloaded((rpc) =>
       this.#stepRaft((raft) => raft.handleRequest(rpc, request)),
     );
   }
@@ -74,14 +75,17 @@ export class Messenger {
   /** Passes a request to the core, bypassing the limit on pending requests, and resolves to its reply. */
   submitToRaft(request: Request): Promise<Reply> {
     this.#node.wake();
-    return this.#rpcs.submitToRaft((rpc) => this.#stepRaft((raft) => raft.handleRequest(rpc, request)));
+    return this.#pendingIncomingRpcs.submitToRaft((rpc) =>
+      this.#stepRaft((raft) => raft.handleRequest(rpc, request)),
+    );
   }
 
   /** Passes the latest members to the transport. Returns false if a newer incarnation has replaced this member. */
-  updatePeersOrFailIfReplaced({ id, configuration }: RaftStatus): boolean {
-    if (configuration !== this.#configuration) {
-      if (this.#failIfStaleIncarnation(findMemberById(configuration, id)?.incarnation) !== null) return false;
-      this.#configuration = configuration;
+  updatePeersOrStopIfSelfReplaced({ id, configuration }: RaftStatus): boolean {
+    if (configuration !== this.#membershipGivenToTransport) {
+      if (this.#stopNodeIfIncarnationIsStale(findMemberById(configuration, id)?.incarnation) !== null)
+        return false;
+      this.#membershipGivenToTransport = configuration;
       const { transport, clock, requestTurn, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
       transport.setPeers(peers);
@@ -89,7 +93,7 @@ export class Messenger {
         peers.map((peer) => [
           peer.id,
           this.#appendPacers.get(peer.id) ??
-            new AppendPacer(clock, requestTurn, 1, raftOptions.maxBatchBytes),
+            new PeerRequestPacer(clock, requestTurn, 1, raftOptions.maxBatchBytes),
         ]),
       );
     }
@@ -101,15 +105,15 @@ export class Messenger {
    * node runs on the obsolete directory, and must not vote or acknowledge entries. In that case, stops the node and
    * returns the error. Returns null if the node's incarnation is current.
    */
-  #failIfStaleIncarnation(incarnation: number = 0): EarlierIncarnationError | null {
+  #stopNodeIfIncarnationIsStale(incarnation: number = 0): EarlierIncarnationError | null {
     if (incarnation <= this.#node.incarnation) return null;
     const error = new EarlierIncarnationError(this.#node.raftOptions.id);
     this.#node.fail(error);
     return error;
   }
 
-  #withIncarnation(to: MemberId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
-    const toIncarnation = findMemberById(this.#configuration ?? [], to)?.incarnation;
+  #withRecipientIncarnation(to: MemberId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
+    const toIncarnation = findMemberById(this.#membershipGivenToTransport ?? [], to)?.incarnation;
     return toIncarnation === undefined || request.kind === "timeoutNow"
       ? request
       : { ...request, toIncarnation };
@@ -144,11 +148,12 @@ export class Messenger {
         this.#handleReplyOrLoss(to, request, reply);
       };
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
-      else this.#node.transport.send(to, this.#withIncarnation(to, request), settle);
+      else this.#node.transport.send(to, this.#withRecipientIncarnation(to, request), settle);
     }
     // Flush to followers before the local write, because replication takes longer than the local fsync.
     if (diskWrites !== null && requests.length > 0) this.#node.transport.flush?.();
-    for (const { rpcId, reply } of replies) this.#rpcs.answer(rpcId, this.#withHealthReport(reply));
+    for (const { rpcId, reply } of replies)
+      this.#pendingIncomingRpcs.answer(rpcId, this.#withHealthAndWallClockTime(reply));
     for (const wanted of logFetches) this.#fetcher.startFetch(wanted);
   }
 
@@ -158,20 +163,20 @@ export class Messenger {
   }
 
   /** Adds this server's clock, disk and health reports to a reply for a candidate or a leader. */
-  #withHealthReport(reply: Reply): Reply {
+  #withHealthAndWallClockTime(reply: Reply): Reply {
     if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#wallClock.localWallClockMs };
     if (reply.kind !== "appendEntriesReply") return reply;
     const { kind, term, success, conflict, diskFull } = reply;
     const { isLowOnSpace, availableBytes } = this.#node.diskSpace;
-    const { followerHealth } = this.#leaderFitnessCheck;
+    const { selfCheckAsFollower } = this.#leaderFitnessCheck;
     return {
       kind,
       term,
       success,
       conflict,
       diskFull,
-      cannotCallLeader: followerHealth.cannotCallLeaderOf(term) || undefined,
-      isWritingSlowly: followerHealth.isWritingSlowly || undefined,
+      cannotCallLeader: selfCheckAsFollower.cannotCallLeaderInTerm(term) || undefined,
+      isWritingSlowly: selfCheckAsFollower.isWritingSlowly || undefined,
       isWatched: this.hasWatchingClients() || undefined,
       electionTimeoutMs: this.#node.raftOptions.electionTimeoutMs,
       roomBytes: isLowOnSpace ? availableBytes : undefined,
@@ -181,7 +186,7 @@ export class Messenger {
 
   #handleReplyOrLoss(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
     if (reply?.kind === "appendEntriesReply")
-      this.#diskAdmission.recordFreeSpace(to, reply.roomBytes ?? Infinity);
+      this.#lowDiskWriteGuard.recordFreeSpace(to, reply.roomBytes ?? Infinity);
     if (reply?.kind === "appendEntriesReply" || reply?.kind === "requestVoteReply")
       this.#wallClock.recordPeerTime(to, reply.timeOfDayMs);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;

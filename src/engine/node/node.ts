@@ -27,9 +27,9 @@ import { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
 import { LeaderCrashDetector } from "./checks/leader-watch.ts";
 import { PeerReconnectDetector } from "./checks/peer-reconnect-watch.ts";
 import { HousekeepingSchedule } from "./housekeeping-schedule.ts";
-import { LogFeed } from "./feed/log-feed.ts";
+import { LogFeedForBackups } from "./feed/log-feed.ts";
 import { LinearizableReads, type LeadershipConfirmation, type ReadReadiness } from "./linearizable-reads.ts";
-import { Messenger } from "./messenger.ts";
+import { RaftPeerMessenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver, NodeDependencies } from "./node-parts.ts";
 import { notifyIfAdminCommand, notifyReconfigured } from "./notifications.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
@@ -40,7 +40,7 @@ import type {
   OutcomeOfAppendedProposal,
 } from "./pending-proposals.ts";
 import {
-  ELECTION_TIMEOUTS_PER_TRANSFER,
+  MAX_ELECTION_TIMEOUTS_PER_TRANSFER,
   PendingLeaderTransfers,
   type LeaderTransferOutcome,
 } from "./pending-transfers.ts";
@@ -52,7 +52,7 @@ import { Ticker } from "./ticker.ts";
 import { ClusterWallClock } from "./checks/time-of-day.ts";
 import { ClusterVersionMonitor } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
-import { DiskAdmission } from "./maintenance/disk-admission.ts";
+import { LowDiskWriteGuard } from "./maintenance/disk-admission.ts";
 import { encodeProposal } from "../kv/commands/proposal.ts";
 import { MaintenanceTasks } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
@@ -64,14 +64,14 @@ const SHUTDOWN_LEADER_TRANSFER_TIMEOUT_MS = 500;
 export class Node {
   readonly maintenance: MaintenanceTasks;
   readonly health: NodeHealth;
-  readonly logFeed: LogFeed;
+  readonly logFeed: LogFeedForBackups;
   readonly divergenceGuard: LogDivergenceGuard;
   readonly #context: NodeContext;
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
   readonly #ticker: Ticker;
   readonly #housekeepingSchedule: HousekeepingSchedule;
-  readonly #crashDetector: LeaderCrashDetector;
+  readonly #leaderCrashDetector: LeaderCrashDetector;
   readonly #persister: Persister;
   readonly #diskStallDetector: DiskStallDetector;
   readonly wallClock: ClusterWallClock;
@@ -79,7 +79,7 @@ export class Node {
   readonly #reads: LinearizableReads;
   readonly #readBarrier: StartupReadBarrier;
   readonly #leaderTransfers: PendingLeaderTransfers;
-  readonly #messenger: Messenger;
+  readonly #messenger: RaftPeerMessenger;
   readonly #turnRunner: TurnRunner;
   readonly hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
@@ -102,8 +102,8 @@ export class Node {
     const [requestTurn, fail] = [this.requestTurn.bind(this), this.#fail.bind(this)];
     const context = { ...parts, raft: this.#raft, incarnation, wake, requestTurn, fail };
     this.divergenceGuard = new LogDivergenceGuard(context, execute);
-    this.#context = { ...context, transport: this.divergenceGuard.transport };
-    const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
+    this.#context = { ...context, transport: this.divergenceGuard.wrappingTransport };
+    const admission = new LowDiskWriteGuard(this.#context, (to) => void this.transferLeadership(to));
     this.wallClock = new ClusterWallClock(this.#context);
     const { wallClock } = this;
     this.#proposer = new Proposer(this.#context, admission, wallClock);
@@ -116,15 +116,21 @@ export class Node {
     this.#readBarrier = new StartupReadBarrier(this.#context, this.#reads, recovered);
     this.#leaderTransfers = new PendingLeaderTransfers(this.#raft, clock);
     const fitness = new LeaderFitnessCheck(this.#context);
-    this.#messenger = new Messenger(this.#context, fitness, admission, wallClock, this.#stepRaft.bind(this));
+    this.#messenger = new RaftPeerMessenger(
+      this.#context,
+      fitness,
+      admission,
+      wallClock,
+      this.#stepRaft.bind(this),
+    );
     this.#diskStallDetector = new DiskStallDetector(tickMs, (isStalled) => {
       this.#stepRaft((raft) => raft.setDiskStalled(isStalled));
       this.wake();
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
-    this.#crashDetector = new LeaderCrashDetector({
+    this.#leaderCrashDetector = new LeaderCrashDetector({
       ...this.#context,
-      runSkippedTicks: () => this.#runSkippedTicks(),
+      runTicksSkippedWhileIdle: () => this.#runTicksSkippedWhileIdle(),
     });
     const returnWatch = new PeerReconnectDetector(this.#context);
     this.#ticker = new Ticker(
@@ -135,7 +141,7 @@ export class Node {
         this.#proposer.tick();
         this.health.tick();
         this.#tickCore();
-        this.#crashDetector.tick();
+        this.#leaderCrashDetector.tick();
         returnWatch.tick();
         fitness.tick();
         this.maintenance.tick();
@@ -148,14 +154,14 @@ export class Node {
         // frequent pauses do not cost it most of its ticks.
         this.#housekeepingSchedule.recordActivity();
       },
-      (lateTicks) => this.#ticksToSleep(lateTicks),
+      (lateTicks) => this.#computeTicksToSleep(lateTicks),
     );
     this.#persister = new Persister(
       storage,
       (sequence) => this.#onPersisted(sequence),
       (error) => this.#fail(error),
     );
-    this.logFeed = new LogFeed(this.#context);
+    this.logFeed = new LogFeedForBackups(this.#context);
     this.maintenance = new MaintenanceTasks(this.#context, this.#messenger, this.logFeed, this.#reads);
     this.health = new NodeHealth(this.#context, this.#proposer);
     const applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
@@ -178,7 +184,7 @@ export class Node {
       hasher: this.hasher,
       logFeed: this.logFeed,
       observers: this.#observers,
-      hasFailed: () => this.#state === "failed",
+      hasNodeFailed: () => this.#state === "failed",
       fail,
     });
     diskSpace.watchFullness((isFull, why) => this.#onDiskFullChanged(isFull, why));
@@ -187,7 +193,7 @@ export class Node {
   /** Applies the entries that the local files show to be committed. It works before `start`, and without peers. */
   replayCommittedLog(): Promise<void> {
     this.wake();
-    return this.#readBarrier.whenReplayed;
+    return this.#readBarrier.whenLogReplayed;
   }
 
   /** Whether the applied state is at least as new as every state that this server served before it restarted. */
@@ -196,7 +202,7 @@ export class Node {
   }
 
   start(): void {
-    if (!this.#messenger.updatePeersOrFailIfReplaced(this.#raft.status())) return;
+    if (!this.#messenger.updatePeersOrStopIfSelfReplaced(this.#raft.status())) return;
     this.#ticker.start();
     this.maintenance.start();
     this.#corruptionCheck.start();
@@ -311,7 +317,7 @@ export class Node {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
     const { tickMs, raftOptions } = this.#context;
     const electionTimeoutMs = raftOptions.electionTimeoutMaxTicks * tickMs;
-    const outcome = this.#leaderTransfers.begin(to, ELECTION_TIMEOUTS_PER_TRANSFER * electionTimeoutMs);
+    const outcome = this.#leaderTransfers.begin(to, MAX_ELECTION_TIMEOUTS_PER_TRANSFER * electionTimeoutMs);
     this.wake();
     return outcome;
   }
@@ -321,7 +327,7 @@ export class Node {
     if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
     if (!this.#housekeepingSchedule.isIdle && !this.#ticker.isSleeping) return this.#dispatch(request);
-    this.#ticker.runSkippedTicks();
+    this.#ticker.runTicksSkippedWhileIdle();
     const reply = this.#dispatch(request);
     this.#ticker.reschedule();
     return reply;
@@ -351,21 +357,21 @@ export class Node {
     // Housekeeping must run when the leader is lost. An event from the core normally triggers it, but a core that
     // cannot campaign emits no event.
     if (hasEffects && this.#raft.leaderId === null) this.wake();
-    if (this.#housekeepingSchedule.tick() || hasEffects) this.requestTurn();
+    if (this.#housekeepingSchedule.tickAndCheckIfDue() || hasEffects) this.requestTurn();
   }
 
   /**
    * Returns how many ticks the node may sleep. The timer can fire up to `lateTicks` late, and the extra ticks could
    * push a follower past its election timeout. A follower therefore sleeps `lateTicks` less.
    */
-  #ticksToSleep(lateTicks: number): number {
+  #computeTicksToSleep(lateTicks: number): number {
     if (!this.#housekeepingSchedule.isIdle) return 1;
     const leads = this.#raft.leaderId === this.#context.raftOptions.id;
     return this.#raft.skippableTicks + (leads ? 1 : -lateTicks);
   }
 
-  #runSkippedTicks(): void {
-    this.#ticker.runSkippedTicks();
+  #runTicksSkippedWhileIdle(): void {
+    this.#ticker.runTicksSkippedWhileIdle();
     this.wake();
   }
 
@@ -411,7 +417,9 @@ export class Node {
       )
         return false;
     }
-    this.maintenance.snapshotTaker.recordApplied(payload.kind === "command" ? payload.command.length : 0);
+    this.maintenance.snapshotTaker.recordAppliedBytes(
+      payload.kind === "command" ? payload.command.length : 0,
+    );
     this.hasher.onEntryApplied(index);
     return true;
   }
@@ -429,7 +437,7 @@ export class Node {
     this.#stepRaft((raft) => raft.setDiskFull(isFull));
     this.wake();
     if (isFull) {
-      this.#proposer.failPending("the disk is full");
+      this.#proposer.settleAllAsUnknown("the disk is full");
       this.maintenance.snapshotTaker.onDiskFull();
     }
     this.#context.onEvent(isFull ? { kind: "diskFull", why } : { kind: "diskHasSpace" });
@@ -447,7 +455,7 @@ export class Node {
     const { transport, diskSpace } = this.#context;
     this.#state = state;
     this.#ticker.stop();
-    this.#crashDetector.stop();
+    this.#leaderCrashDetector.stop();
     this.#corruptionCheck.stop();
     this.maintenance.valueRepair.stop();
     this.hasher.cancel();
@@ -457,7 +465,7 @@ export class Node {
     Promise.all([this.maintenance.stop(), this.#messenger.stop()]).catch((error: unknown) =>
       this.#fail(error),
     );
-    this.#proposer.failPending(why);
+    this.#proposer.settleAllAsUnknown(why);
     this.#reads.stop();
     this.#leaderTransfers.cancel();
     this.#readBarrier.handleNodeHalted();

@@ -5,7 +5,7 @@ import type { LeaderTransferRefusal } from "../raft/transfer.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
 /** A leadership transfer's deadline, in election timeouts: one for the transfer, and the rest for the election. */
-export const ELECTION_TIMEOUTS_PER_TRANSFER = 4;
+export const MAX_ELECTION_TIMEOUTS_PER_TRANSFER = 4;
 
 /** The outcome of a leadership transfer (dissertation §3.10). */
 export type LeaderTransferOutcome =

@@ -2,7 +2,7 @@ import type { ReadyBatch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { Storage } from "../storage/storage.ts";
 
-type WriteGroup = NonNullable<ReadyBatch["diskWrites"]>;
+type DiskWriteGroup = NonNullable<ReadyBatch["diskWrites"]>;
 
 /**
  * Writes the Raft core's batches of entries and hard state to storage, in order and one call at a time. Batches that
@@ -12,7 +12,7 @@ export class Persister {
   readonly #storage: Storage;
   readonly #onPersisted: (sequence: number) => void;
   readonly #onFailure: (error: unknown) => void;
-  #queuedWriteGroups: WriteGroup[] = [];
+  #queuedWriteGroups: DiskWriteGroup[] = [];
   /** Resolves when the current storage write has finished. Null while no write is in progress. */
   #writeInFlight: Promise<void> | null = null;
   #hasFailed = false;
@@ -32,7 +32,7 @@ export class Persister {
     return this.#writeInFlight !== null;
   }
 
-  add(group: WriteGroup): void {
+  add(group: DiskWriteGroup): void {
     if (this.#hasFailed) return;
     if (this.#writeInFlight === null) this.#write(group);
     else this.#queuedWriteGroups.push(group);
@@ -43,7 +43,7 @@ export class Persister {
     while (this.#writeInFlight !== null) await this.#writeInFlight;
   }
 
-  #write(group: WriteGroup): void {
+  #write(group: DiskWriteGroup): void {
     this.#writeInFlight = this.#storage
       .persist(group)
       .then(() => this.#onWriteDurable(group.sequence), this.#fail);
@@ -66,7 +66,7 @@ export class Persister {
 }
 
 /** Merges write groups. Only the last hard state is kept, because a later term or vote supersedes earlier ones. */
-function merge(groups: readonly WriteGroup[]): WriteGroup {
+function merge(groups: readonly DiskWriteGroup[]): DiskWriteGroup {
   const sequence = groups.at(-1)?.sequence ?? 0;
   const hardState = groups.findLast((group) => group.hardState !== null)?.hardState ?? null;
   return { sequence, hardState, writes: joinAppends(groups.flatMap((group) => group.writes)) };

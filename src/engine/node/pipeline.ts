@@ -6,7 +6,7 @@
  * intervals:
  *
  *   near      |--request--reply--|--request--reply--|
- *   distant   |-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|    at most MESSAGES_PER_ROUND_TRIP
+ *   distant   |-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|    at most MAX_MESSAGES_PER_ROUND_TRIP
  *
  * One recent quick reply is enough for a peer to count as near. Slow replies prove little, because load also causes
  * them.
@@ -32,18 +32,18 @@ const THROTTLED_APPEND_INTERVAL_MS = 5;
  * This time has two uses. A link counts as high-bandwidth if it delivers a large batch within this time. The link also
  * keeps that rating for this long.
  */
-const BANDWIDTH_WINDOW_MS = 250;
+const BANDWIDTH_SAMPLE_PERIOD_MS = 250;
 
-const MESSAGES_PER_ROUND_TRIP = 100;
+const MAX_MESSAGES_PER_ROUND_TRIP = 100;
 const MIN_SEND_INTERVAL_MS = 1;
 
 /** Limits on the messages and bytes in flight to one peer. */
 export const MAX_PIPELINED_MESSAGES = 128;
 const MAX_PIPELINED_BYTES = 4 * 1024 * 1024;
 
-export class AppendPacer {
+export class PeerRequestPacer {
   readonly #clock: Pick<Clock, "nowMs" | "setTimer">;
-  readonly #wake: () => void;
+  readonly #wakeSender: () => void;
   readonly #lowLatencyThresholdMs: number;
   #messagesInFlight = 0;
   #bytesInFlight = 0;
@@ -52,11 +52,11 @@ export class AppendPacer {
   #lastSentAtMs = -Infinity;
   #throttledUntilMs = -Infinity;
   #isWakeScheduled = false;
-  readonly #highBandwidthThresholdBytes: number;
-  /** The bytes acknowledged since `#bandwidthWindowStartMs`. */
-  #ackedBytesInWindow = 0;
-  #bandwidthWindowStartMs = -Infinity;
-  #highBandwidthUntilMs = -Infinity;
+  readonly #highBandwidthBytesPerPeriod: number;
+  /** The bytes acknowledged since `#samplePeriodStartMs`. */
+  #ackedBytesInSamplePeriod = 0;
+  #samplePeriodStartMs = -Infinity;
+  #assumeHighBandwidthUntilMs = -Infinity;
 
   /**
    * `roundTrips` multiplies LOW_LATENCY_RTT_MS, for requests whose receiver makes a network call of its own before it
@@ -68,9 +68,9 @@ export class AppendPacer {
     roundTrips = 1,
     batchBytes = Infinity,
   ) {
-    this.#highBandwidthThresholdBytes = FAST_LINK_BATCH_SIZE_MULTIPLIER * batchBytes;
+    this.#highBandwidthBytesPerPeriod = FAST_LINK_BATCH_SIZE_MULTIPLIER * batchBytes;
     this.#clock = clock;
-    this.#wake = wake;
+    this.#wakeSender = wake;
     this.#lowLatencyThresholdMs = roundTrips * LOW_LATENCY_RTT_MS;
   }
 
@@ -91,24 +91,24 @@ export class AppendPacer {
         this.#assumeLowLatencyUntilMs = nowMs + ASSUME_LOW_LATENCY_FOR_MS;
       this.#sendIntervalMs = Math.max(
         MIN_SEND_INTERVAL_MS,
-        Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP),
+        Math.floor((nowMs - sentAtMs) / MAX_MESSAGES_PER_ROUND_TRIP),
       );
     };
   }
 
   /** Whether the link has recently been fast enough for messages of FAST_LINK_BATCH_SIZE_MULTIPLIER times the normal size. */
   get hasHighBandwidth(): boolean {
-    return this.#clock.nowMs() < this.#highBandwidthUntilMs;
+    return this.#clock.nowMs() < this.#assumeHighBandwidthUntilMs;
   }
 
   #measureBandwidth(bytes: number, sentAtMs: number, nowMs: number): void {
     // A message that took longer than the measuring window is no evidence of high bandwidth.
-    if (nowMs - sentAtMs > BANDWIDTH_WINDOW_MS) return;
-    if (nowMs - this.#bandwidthWindowStartMs > BANDWIDTH_WINDOW_MS)
-      [this.#ackedBytesInWindow, this.#bandwidthWindowStartMs] = [0, nowMs];
-    this.#ackedBytesInWindow += bytes;
-    if (this.#ackedBytesInWindow >= this.#highBandwidthThresholdBytes)
-      this.#highBandwidthUntilMs = nowMs + BANDWIDTH_WINDOW_MS;
+    if (nowMs - sentAtMs > BANDWIDTH_SAMPLE_PERIOD_MS) return;
+    if (nowMs - this.#samplePeriodStartMs > BANDWIDTH_SAMPLE_PERIOD_MS)
+      [this.#ackedBytesInSamplePeriod, this.#samplePeriodStartMs] = [0, nowMs];
+    this.#ackedBytesInSamplePeriod += bytes;
+    if (this.#ackedBytesInSamplePeriod >= this.#highBandwidthBytesPerPeriod)
+      this.#assumeHighBandwidthUntilMs = nowMs + BANDWIDTH_SAMPLE_PERIOD_MS;
   }
 
   /**
@@ -144,6 +144,6 @@ export class AppendPacer {
 
   readonly #onTimer = (): void => {
     this.#isWakeScheduled = false;
-    this.#wake();
+    this.#wakeSender();
   };
 }

@@ -13,7 +13,7 @@ import {
   type ProposalRefusal,
   type OutcomeOfAppendedProposal,
 } from "./pending-proposals.ts";
-import type { DiskAdmission } from "./maintenance/disk-admission.ts";
+import type { LowDiskWriteGuard } from "./maintenance/disk-admission.ts";
 
 /** How long a caller waits for its write to be committed, as at etcd. */
 const COMMIT_TIMEOUT_MS = 7000;
@@ -21,16 +21,16 @@ const COMMIT_TIMEOUT_MS = 7000;
 export class Proposer {
   readonly #node: NodeContext;
   readonly #raft: Raft;
-  readonly #diskAdmission: DiskAdmission;
+  readonly #lowDiskWriteGuard: LowDiskWriteGuard;
   readonly #wallClock: ClusterWallClock;
   readonly #pendingWrites: PendingProposals<ApplyResult>;
   readonly #configurationChanges = new PendingProposals<null>(Infinity, Infinity);
   /** The log position of the last change to users or roles that this server has proposed. */
   #lastAuthChangePosition = LOG_ORIGIN;
 
-  constructor(node: NodeContext, admission: DiskAdmission, time: ClusterWallClock) {
+  constructor(node: NodeContext, admission: LowDiskWriteGuard, time: ClusterWallClock) {
     this.#wallClock = time;
-    this.#diskAdmission = admission;
+    this.#lowDiskWriteGuard = admission;
     this.#node = node;
     this.#raft = node.raft;
     this.#pendingWrites = new PendingProposals(node.limits.maxPendingProposals, node.limits.maxPendingBytes);
@@ -50,7 +50,7 @@ export class Proposer {
     settle: (outcome: OutcomeOfAppendedProposal) => void,
   ): ProposeResult | ProposalRefusal {
     if (!this.#pendingWrites.hasCapacityFor(command.length)) return { kind: "overloaded" };
-    const refusal = this.#diskAdmission.rejectionReason(command, this.#pendingWrites.totalCommandBytes);
+    const refusal = this.#lowDiskWriteGuard.rejectionReason(command, this.#pendingWrites.totalCommandBytes);
     if (refusal !== null) return { kind: refusal };
     const timeMs = this.#wallClock.nowEpochMs();
     const stamped = timeMs === null ? command : withCommandTimestamp(command, timeMs);
@@ -103,7 +103,7 @@ export class Proposer {
     );
   }
 
-  failPending(why: string): void {
+  settleAllAsUnknown(why: string): void {
     this.#pendingWrites.settleAllAsUnknown(why);
     this.#configurationChanges.settleAllAsUnknown(why);
   }

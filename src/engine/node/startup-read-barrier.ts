@@ -42,7 +42,7 @@ export class StartupReadBarrier {
   readonly #commitIndexAtStart: LogIndex;
   readonly #replayCompletion = Promise.withResolvers<void>();
   #isReplaying = true;
-  #nextReadIndexAtMs = -Infinity;
+  #nextReadIndexRequestAtMs = -Infinity;
   #savedCommitIndex: LogIndex;
   /** The timer for the next save of the commit index. It stays set until that write has finished. */
   #commitIndexSaveTimer: Timer | null = null;
@@ -66,7 +66,7 @@ export class StartupReadBarrier {
   }
 
   /** Resolves when the node has applied all entries that were known to be committed at startup, or when it halts. */
-  get whenReplayed(): Promise<void> {
+  get whenLogReplayed(): Promise<void> {
     return this.#replayCompletion.promise;
   }
 
@@ -123,11 +123,11 @@ export class StartupReadBarrier {
 
   #requestReadIndex(): void {
     const { clock } = this.#context;
-    if (clock.nowMs() < this.#nextReadIndexAtMs) return;
-    this.#nextReadIndexAtMs = Infinity;
+    if (clock.nowMs() < this.#nextReadIndexRequestAtMs) return;
+    this.#nextReadIndexRequestAtMs = Infinity;
     void this.#reads
       .waitUntilReadable()
-      .then(() => (this.#nextReadIndexAtMs = clock.nowMs() + READ_INDEX_RETRY_MS));
+      .then(() => (this.#nextReadIndexRequestAtMs = clock.nowMs() + READ_INDEX_RETRY_MS));
   }
 
   #scheduleCommitIndexSave(status: RaftStatus): void {

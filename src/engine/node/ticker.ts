@@ -21,7 +21,7 @@ export class Ticker {
   readonly #tickMs: number;
   readonly #onTick: () => void;
   readonly #onProcessPause: () => void;
-  readonly #ticksToSleep: (lateTicks: number) => number;
+  readonly #computeTicksToSleep: (lateTicks: number) => number;
   #timer: Timer | null = null;
   /** The length of the current sleep, in ticks. */
   #plannedSleepTicks = 1;
@@ -40,7 +40,7 @@ export class Ticker {
     onStall: () => void,
     ticksToSleep: (lateTicks: number) => number = (): number => 1,
   ) {
-    this.#ticksToSleep = ticksToSleep;
+    this.#computeTicksToSleep = ticksToSleep;
     this.#clock = clock;
     this.#tickMs = tickMs;
     this.#onTick = onTick;
@@ -63,7 +63,7 @@ export class Ticker {
   }
 
   /** Runs the ticks that have elapsed during an idle sleep. Call it before handling an input whose effect depends on the time. */
-  runSkippedTicks(): void {
+  runTicksSkippedWhileIdle(): void {
     if (this.#timer !== null) this.#runElapsedTicks();
   }
 
@@ -76,7 +76,7 @@ export class Ticker {
     const tickMs = this.#tickMs;
     const nowMs = this.#clock.nowMs();
     const wanted = Math.min(
-      this.#ticksToSleep(Math.ceil(PROCESS_PAUSE_THRESHOLD_MS / tickMs)),
+      this.#computeTicksToSleep(Math.ceil(PROCESS_PAUSE_THRESHOLD_MS / tickMs)),
       MAX_SLEEP_MS / tickMs,
     );
     // Never shorten a sleep to less than the time already slept. If a sleep of 10 ticks were cut to 1 after 6 ticks,

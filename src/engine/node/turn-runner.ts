@@ -5,9 +5,9 @@ import type { LogPosition } from "../raft/snapshot-position.ts";
 import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import type { HousekeepingSchedule } from "./housekeeping-schedule.ts";
 import type { ReadyBatch } from "../raft/batch.ts";
-import type { LogFeed } from "./feed/log-feed.ts";
+import type { LogFeedForBackups } from "./feed/log-feed.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
-import type { Messenger } from "./messenger.ts";
+import type { RaftPeerMessenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver } from "./node-parts.ts";
 import type { PendingLeaderTransfers } from "./pending-transfers.ts";
 import type { Persister } from "./persister.ts";
@@ -21,7 +21,7 @@ import type { MaintenanceTasks } from "./maintenance/maintenance.ts";
 interface TurnRunnerDependencies {
   readonly context: NodeContext;
   readonly raft: Raft;
-  readonly messenger: Messenger;
+  readonly messenger: RaftPeerMessenger;
   readonly persister: Persister;
   readonly applier: Applier;
   readonly proposer: Proposer;
@@ -32,16 +32,16 @@ interface TurnRunnerDependencies {
   readonly clusterVersionMonitor: ClusterVersionMonitor;
   readonly maintenance: MaintenanceTasks;
   readonly hasher: StateHasher;
-  readonly logFeed: LogFeed;
+  readonly logFeed: LogFeedForBackups;
   readonly observers: readonly NodeObserver[];
-  readonly hasFailed: () => boolean;
+  readonly hasNodeFailed: () => boolean;
   readonly fail: (error: unknown, why: string) => void;
 }
 
 export class TurnRunner {
   readonly #context: NodeContext;
   readonly #raft: Raft;
-  readonly #messenger: Messenger;
+  readonly #messenger: RaftPeerMessenger;
   readonly #persister: Persister;
   readonly #applier: Applier;
   readonly #proposer: Proposer;
@@ -52,9 +52,9 @@ export class TurnRunner {
   readonly #clusterVersionMonitor: ClusterVersionMonitor;
   readonly #maintenance: MaintenanceTasks;
   readonly #hasher: StateHasher;
-  readonly #logFeed: LogFeed;
+  readonly #logFeed: LogFeedForBackups;
   readonly #observers: readonly NodeObserver[];
-  readonly #hasFailed: () => boolean;
+  readonly #hasNodeFailed: () => boolean;
   readonly #fail: (error: unknown, why: string) => void;
 
   constructor(dependencies: TurnRunnerDependencies) {
@@ -73,7 +73,7 @@ export class TurnRunner {
     this.#hasher = dependencies.hasher;
     this.#logFeed = dependencies.logFeed;
     this.#observers = dependencies.observers;
-    this.#hasFailed = dependencies.hasFailed;
+    this.#hasNodeFailed = dependencies.hasNodeFailed;
     this.#fail = dependencies.fail;
   }
 
@@ -82,7 +82,7 @@ export class TurnRunner {
     this.#reads.requestReadIndex();
     const batch = this.#messenger.takeBatch();
     const status = this.#raft.status();
-    if (!this.#messenger.updatePeersOrFailIfReplaced(status)) return;
+    if (!this.#messenger.updatePeersOrStopIfSelfReplaced(status)) return;
     this.#messenger.send(batch);
     if (batch.diskWrites !== null) this.#persister.add(batch.diskWrites);
     if (batch.snapshotToInstall !== null) this.#installSnapshot(batch.snapshotToInstall);
@@ -93,7 +93,7 @@ export class TurnRunner {
       hasOutput && !this.#proposer.mustFailPendingProposals,
       mustPause,
     );
-    if (this.#hasFailed()) return;
+    if (this.#hasNodeFailed()) return;
     this.#raft.reportApplied(this.#context.machine.appliedIndex);
     if (this.#hasher.differsFromMajority())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
@@ -118,7 +118,7 @@ export class TurnRunner {
     if (hasApplied) this.#logFeed.publishAppliedEntries();
     for (const event of batch.events) this.#context.onEvent(event);
     if (this.#proposer.mustFailPendingProposals)
-      this.#proposer.failPending("leadership was lost before it was committed");
+      this.#proposer.settleAllAsUnknown("leadership was lost before it was committed");
     this.#reads.settleReads(batch.readIndexOutcomes, status);
     this.#readBarrier.runHousekeeping(status);
     this.#leaderTransfers.resolveFinishedTransfers(status);

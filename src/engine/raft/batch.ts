@@ -68,7 +68,7 @@ export interface LogReadLimits {
 }
 
 /** Asks for entries that are only on disk (fetches.ts). */
-export interface LogFetch extends LogReadLimits {
+export interface LogFetchFromDisk extends LogReadLimits {
   readonly from: LogIndex;
   /** The follower that needs the entries, or null if this server needs them to replay its own log. */
   readonly follower: MemberId | null;
@@ -76,7 +76,7 @@ export interface LogFetch extends LogReadLimits {
   readonly maxMessageBytes: number;
 }
 
-export interface FetchedEntries {
+export interface EntriesFromDisk {
   readonly previousPosition: LogPosition;
   /** One or more consecutive entries that follow `previousPosition`. */
   readonly entries: readonly Entry[];
@@ -97,7 +97,7 @@ export interface ReadyBatch {
    * Ranges of log entries that the driver must read from disk. It passes the result of each read to `Raft.handleFetchedEntries`, at
    * any later time.
    */
-  readonly logFetches: readonly LogFetch[];
+  readonly logFetches: readonly LogFetchFromDisk[];
   /** Events for logs and traces, oldest first. */
   readonly events: readonly RaftEvent[];
 }

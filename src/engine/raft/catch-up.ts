@@ -19,7 +19,7 @@ export class CatchUpTracker {
   }
 
   /** Records that the follower holds the log up to `matchIndex`. The leader's log now ends at `lastIndex`. */
-  advance(matchIndex: LogIndex, lastIndex: LogIndex, nowTick: number): void {
+  recordMatchIndex(matchIndex: LogIndex, lastIndex: LogIndex, nowTick: number): void {
     if (matchIndex < this.#roundEndIndex) return;
     this.#lastRoundTicks = nowTick - this.#roundStartTick;
     this.#roundEndIndex = lastIndex;

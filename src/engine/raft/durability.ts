@@ -20,14 +20,14 @@ export class DurabilityTracker {
   #pendingHardState: HardState | null = null;
   #pendingWrites: LogWrite[] = [];
   /** The entries of the last append in `#pendingWrites`. Consecutive appends are merged into this array. */
-  #pendingAppendEntries: Entry[] = [];
+  #entriesOfLastPendingAppend: Entry[] = [];
   #submittedWriteSequence = 0;
   #persistedWriteSequence = 0;
   /** The sequence number of the batch of disk writes that contains the latest hard state. */
-  #hardStateWriteSequence = 0;
+  #lastHardStateWriteSequence = 0;
   #durableIndex: LogIndex;
   /** The last log index of each batch of appends that is not synced yet, oldest first. */
-  #unsyncedLogEnds: UnsyncedLogEnd[] = [];
+  #logEndsOfUnsyncedBatches: UnsyncedLogEnd[] = [];
 
   /** `durableIndex` is the end of the recovered log. */
   constructor(durableIndex: LogIndex) {
@@ -40,19 +40,22 @@ export class DurabilityTracker {
   }
 
   get hardStateIsDurable(): boolean {
-    return this.isPersisted(this.#hardStateWriteSequence);
+    return this.isPersisted(this.#lastHardStateWriteSequence);
   }
 
   queueHardStateWrite(hardState: HardState): void {
     this.#pendingHardState = hardState;
-    this.#hardStateWriteSequence = this.#nextWriteSequence;
+    this.#lastHardStateWriteSequence = this.#nextWriteSequence;
   }
 
   queueAppend(entries: readonly Entry[]): void {
     if (this.#pendingWrites.at(-1)?.kind === "append")
-      for (const entry of entries) this.#pendingAppendEntries.push(entry);
+      for (const entry of entries) this.#entriesOfLastPendingAppend.push(entry);
     else
-      this.#pendingWrites.push({ kind: "append", entries: (this.#pendingAppendEntries = entries.slice()) });
+      this.#pendingWrites.push({
+        kind: "append",
+        entries: (this.#entriesOfLastPendingAppend = entries.slice()),
+      });
     this.#recordLogEnd(entries.at(-1)?.index ?? 0);
   }
 
@@ -82,9 +85,9 @@ export class DurabilityTracker {
 
   /** Records that the log will be durable up to `lastIndex` once the pending batch of writes is synced. */
   #recordLogEnd(lastIndex: LogIndex): void {
-    const mark = this.#unsyncedLogEnds.at(-1);
+    const mark = this.#logEndsOfUnsyncedBatches.at(-1);
     if (mark?.writeSequence === this.#nextWriteSequence) mark.lastIndex = lastIndex;
-    else this.#unsyncedLogEnds.push({ writeSequence: this.#nextWriteSequence, lastIndex });
+    else this.#logEndsOfUnsyncedBatches.push({ writeSequence: this.#nextWriteSequence, lastIndex });
   }
 
   /**
@@ -94,7 +97,7 @@ export class DurabilityTracker {
    */
   #invalidateDurabilityFrom(from: LogIndex): void {
     this.#durableIndex = Math.min(this.#durableIndex, from - 1);
-    for (const mark of this.#unsyncedLogEnds) mark.lastIndex = Math.min(mark.lastIndex, from - 1);
+    for (const mark of this.#logEndsOfUnsyncedBatches) mark.lastIndex = Math.min(mark.lastIndex, from - 1);
   }
 
   /**
@@ -102,10 +105,10 @@ export class DurabilityTracker {
    * `index` to be durable.
    */
   sequenceOfWriteCovering(index: LogIndex): number {
-    if (index <= this.#durableIndex) return this.#hardStateWriteSequence;
-    const mark = this.#unsyncedLogEnds.find(({ lastIndex }) => lastIndex >= index);
+    if (index <= this.#durableIndex) return this.#lastHardStateWriteSequence;
+    const mark = this.#logEndsOfUnsyncedBatches.find(({ lastIndex }) => lastIndex >= index);
     assert(mark !== undefined, `entry ${index} was never written`);
-    return Math.max(this.#hardStateWriteSequence, mark.writeSequence);
+    return Math.max(this.#lastHardStateWriteSequence, mark.writeSequence);
   }
 
   isPersisted(sequence: number): boolean {
@@ -113,12 +116,12 @@ export class DurabilityTracker {
   }
 
   /** If the only pending disk write is an append, the index of its first entry. Otherwise null. */
-  get firstPendingAppendIndex(): LogIndex | null {
+  get firstIndexIfOnlyAppendPending(): LogIndex | null {
     const isOnlyAppend =
       this.#pendingHardState === null &&
       this.#pendingWrites.length === 1 &&
       this.#pendingWrites[0]?.kind === "append";
-    return isOnlyAppend ? (this.#pendingAppendEntries[0]?.index ?? null) : null;
+    return isOnlyAppend ? (this.#entriesOfLastPendingAppend[0]?.index ?? null) : null;
   }
 
   /** Returns the disk writes collected since the last call, or null if there are none. */
@@ -137,9 +140,12 @@ export class DurabilityTracker {
     assert(sequence <= this.#submittedWriteSequence, `group ${sequence} was never taken`);
     assert(sequence > this.#persistedWriteSequence, `group ${sequence} was persisted before`);
     this.#persistedWriteSequence = sequence;
-    while (this.#unsyncedLogEnds[0] !== undefined && this.#unsyncedLogEnds[0].writeSequence <= sequence) {
-      this.#durableIndex = Math.max(this.#durableIndex, this.#unsyncedLogEnds[0].lastIndex);
-      this.#unsyncedLogEnds.shift();
+    while (
+      this.#logEndsOfUnsyncedBatches[0] !== undefined &&
+      this.#logEndsOfUnsyncedBatches[0].writeSequence <= sequence
+    ) {
+      this.#durableIndex = Math.max(this.#durableIndex, this.#logEndsOfUnsyncedBatches[0].lastIndex);
+      this.#logEndsOfUnsyncedBatches.shift();
     }
   }
 }

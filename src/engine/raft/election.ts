@@ -152,7 +152,7 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
     state.outgoingReplies.push({ rpcId: rpc, reply });
-    if (state.earlyElection !== null) yieldToRivalOrAskItAgain(state, request, reply.voteGranted);
+    if (state.earlyElection !== null) yieldToRivalOrRetryPreVote(state, request, reply.voteGranted);
     return;
   }
   if (request.term > state.currentTerm) state.stepDown(request.term, "higherTerm");
@@ -175,8 +175,8 @@ function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {
   // A request that is outdated or comes from a removed server is no reason to campaign. A needless campaign could
   // interrupt an election in progress.
   if (rival.term <= state.currentTerm || !state.configurations.voters.includes(rival.candidateId)) return;
-  if (state.earlyElection !== null || state.lastRivalPreemptionTerm === state.currentTerm) return;
-  state.lastRivalPreemptionTerm = state.currentTerm;
+  if (state.earlyElection !== null || state.lastTermCampaignedAheadOfRival === state.currentTerm) return;
+  state.lastTermCampaignedAheadOfRival = state.currentTerm;
   beginEarlyElection(state);
   if (state.role.kind === "candidate") suspendElectionRetry(state);
   else campaign(state);
@@ -187,7 +187,7 @@ function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {
  * pre-vote, it stops campaigning. If it is the better candidate (`outranksCandidate`), it requests the rival's pre-vote
  * again.
  */
-function yieldToRivalOrAskItAgain(state: RaftState, rival: RequestVote, isGranted: boolean): void {
+function yieldToRivalOrRetryPreVote(state: RaftState, rival: RequestVote, isGranted: boolean): void {
   const isCampaigning = state.role.kind === "preCandidate";
   if (isGranted) {
     delayPreVoteToLetRivalWin(state);
@@ -206,7 +206,7 @@ function yieldToRivalOrAskItAgain(state: RaftState, rival: RequestVote, isGrante
 /** A granted pre-vote carries the requested term. A denied one carries this server's term, which may be higher. */
 function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply {
   const voteGranted =
-    !state.mustWithholdVoteFor({ index: request.lastLogIndex, term: request.lastLogTerm }) &&
+    !state.mustDenyVoteAfterDataLoss({ index: request.lastLogIndex, term: request.lastLogTerm }) &&
     !state.diskFull &&
     !hasLiveLeader(state) &&
     !(state.earlyElection !== null && outranksCandidate(state, request)) &&
@@ -219,7 +219,8 @@ function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply 
 
 /** Raft figure 2, "RequestVote RPC", receiver implementation. */
 function mayVoteFor(state: RaftState, request: RequestVote): boolean {
-  if (state.mustWithholdVoteFor({ index: request.lastLogIndex, term: request.lastLogTerm })) return false;
+  if (state.mustDenyVoteAfterDataLoss({ index: request.lastLogIndex, term: request.lastLogTerm }))
+    return false;
   if (request.term !== state.currentTerm) return false;
   if (state.votedFor !== null && state.votedFor !== request.candidateId) return false;
   return state.log.isCandidateLogUpToDate(request.lastLogIndex, request.lastLogTerm);

@@ -12,7 +12,7 @@
  * If a fetch fails, the leader sends its snapshot instead. If the snapshot does not cover the unreadable entry, the
  * leader retries at each heartbeat, until the driver has taken a newer snapshot.
  */
-import type { LogFetch } from "./batch.ts";
+import type { LogFetchFromDisk } from "./batch.ts";
 import { sliceEntriesWithinLimits, type Entry, type LogIndex, type MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { minReachableMatchIndex } from "./reachability.ts";
@@ -71,11 +71,11 @@ export function fetchEntriesForFollower(
 
 /** Replays committed entries from disk after a restart. To bound memory, each batch is fetched after the last one is applied. */
 export class StartupLogReplay {
-  #pendingFetchFromDisk: LogFetch | null = null;
+  #pendingFetchFromDisk: LogFetchFromDisk | null = null;
   #fetchedEntries: readonly Entry[] = [];
 
   /** Returns whether `takeEntriesOrStartFetch` would return entries or start a disk read. */
-  canAdvance({ appliedIndex }: RaftState, from: LogIndex): boolean {
+  canTakeOrFetchEntries({ appliedIndex }: RaftState, from: LogIndex): boolean {
     return (
       this.#pendingFetchFromDisk === null && (this.#fetchedEntries.length > 0 || appliedIndex + 1 >= from)
     );
@@ -87,7 +87,7 @@ export class StartupLogReplay {
    */
   takeEntriesOrStartFetch(state: RaftState, from: LogIndex): readonly Entry[] {
     const entries = this.#fetchedEntries;
-    if (entries.length === 0 && this.canAdvance(state, from)) {
+    if (entries.length === 0 && this.canTakeOrFetchEntries(state, from)) {
       const { maxEntriesPerApplyBatch: maxEntries, maxBatchBytes: maxBytes } = state.options;
       const through = state.log.firstCachedIndex - 1;
       this.#pendingFetchFromDisk = {
@@ -104,7 +104,7 @@ export class StartupLogReplay {
     return entries;
   }
 
-  handleFetchedEntries({ maxEntries, maxBytes }: LogFetch, entries: readonly Entry[]): void {
+  handleFetchedEntries({ maxEntries, maxBytes }: LogFetchFromDisk, entries: readonly Entry[]): void {
     this.#pendingFetchFromDisk = null;
     this.#fetchedEntries = sliceEntriesWithinLimits(entries, 0, maxEntries, maxBytes);
   }

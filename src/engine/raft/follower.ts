@@ -11,7 +11,7 @@ export function handleAppendEntries(state: RaftState, rpc: RpcId, request: Appen
     refuseAppendEntries(state, rpc, null);
     return;
   }
-  if (!state.log.matches(previous)) {
+  if (!state.log.matchesOrIsCompacted(previous)) {
     refuseAppendEntries(state, rpc, conflictAt(state, previous.index));
     return;
   }
@@ -78,7 +78,9 @@ function adoptTermOrGetRefusal(state: RaftState, term: Term): string | null {
  */
 function describeCommittedConflict(state: RaftState, positions: readonly LogPosition[]): string | null {
   const { commitIndex, log } = state;
-  const wrong = positions.find((position) => position.index <= commitIndex && !log.matches(position));
+  const wrong = positions.find(
+    (position) => position.index <= commitIndex && !log.matchesOrIsCompacted(position),
+  );
   if (wrong !== undefined) return `committed entry ${wrong.index} does not have term ${wrong.term}`;
   const committedTerm = log.termAt(commitIndex) ?? 0;
   const below = positions.find(({ index, term }) => index > commitIndex && term < committedTerm);
@@ -103,7 +105,7 @@ function followLeader(state: RaftState, { term, leaderId }: AppendEntries | Inst
  */
 function storeEntries(state: RaftState, request: AppendEntries): void {
   const { entries } = request;
-  const firstNew = entries.findIndex((entry) => !state.log.matches(entry));
+  const firstNew = entries.findIndex((entry) => !state.log.matchesOrIsCompacted(entry));
   if (firstNew < 0) return;
   const from = request.prevLogIndex + 1 + firstNew;
   if (from <= state.log.lastIndex) state.truncate(from);
@@ -113,7 +115,7 @@ function storeEntries(state: RaftState, request: AppendEntries): void {
 function conflictAt(state: RaftState, index: LogIndex): Conflict {
   const term = state.log.termAt(index);
   if (term === null) return { index: state.log.lastIndex + 1, term: 0 };
-  return { index: state.log.firstIndexOfTerm(term), term };
+  return { index: state.log.firstIndexWithTermAtLeast(term), term };
 }
 
 function refuseAppendEntries(state: RaftState, rpc: RpcId, conflict: Conflict | null): void {

@@ -3,20 +3,20 @@
  * sends heartbeats, and steps down when it cannot reach a majority.
  */
 import { assert, requireDefined } from "../../base/assert.ts";
-import type { LogFetch, FetchedEntries } from "./batch.ts";
+import type { LogFetchFromDisk, EntriesFromDisk } from "./batch.ts";
 import { sliceEntriesWithinLimits, type LogIndex, type MemberId } from "./entry.ts";
 import { fetchEntriesForFollower } from "./fetches.ts";
-import type { FollowerLinkState } from "./links.ts";
+import type { ReplicationPacingHints } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
 import { FAST_LINK_BATCH_SIZE_MULTIPLIER } from "./options.ts";
 import { Progress } from "./progress.ts";
 import { majority, valueReachedByMajority } from "./quorum.ts";
-import { votersFastestFirst, isMajorityReachable } from "./reachability.ts";
+import { reachableVotersFastestFirst, isMajorityReachable } from "./reachability.ts";
 import { ReadIndexRounds } from "./read-rounds.ts";
 import type { LeaderRole } from "./role.ts";
-import { needsSnapshot, recordMatch, sendSnapshot } from "./snapshots.ts";
+import { needsSnapshot, recordMatchIndex, sendSnapshot } from "./snapshots.ts";
 import type { RaftState } from "./state.ts";
-import { tickTransfer } from "./transfer.ts";
+import { tickLeaderTransfer } from "./transfer.ts";
 
 /** Makes the winner of an election the leader. Its first entry is a no-op of its own term (Raft §8). */
 export function becomeLeader(state: RaftState): void {
@@ -42,7 +42,7 @@ export function tickLeader(state: RaftState, leader: LeaderRole): void {
     state.stepDown(state.currentTerm, "noQuorum");
     return;
   }
-  tickTransfer(state, leader);
+  tickLeaderTransfer(state, leader);
   if (state.role !== leader) return;
   leader.heartbeatElapsedTicks += 1;
   if (leader.heartbeatElapsedTicks < state.options.heartbeatTicks) return;
@@ -77,10 +77,10 @@ export function sendHeartbeats(state: RaftState, leader: LeaderRole): void {
 export function votersForReadRound(
   state: RaftState,
   leader: LeaderRole,
-): ReturnType<typeof votersFastestFirst> {
+): ReturnType<typeof reachableVotersFastestFirst> {
   const { voters } = state.configurations;
   const count = majority(voters.length) - Number(voters.includes(state.id));
-  return votersFastestFirst(state, leader).slice(0, count);
+  return reachableVotersFastestFirst(state, leader).slice(0, count);
 }
 
 /** Sends heartbeats to just enough voters to confirm leadership for the pending reads. */
@@ -151,7 +151,7 @@ function lastIndexOf(request: AppendEntries): LogIndex {
 export function replicate(
   state: RaftState,
   leader: LeaderRole,
-  { followersToPipeline, highBandwidthFollowers, isThrottled }: FollowerLinkState,
+  { followersToPipeline, highBandwidthFollowers, isThrottled }: ReplicationPacingHints,
 ): void {
   const { maxBatchEntries, maxBatchBytes, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
@@ -211,8 +211,8 @@ export function replicate(
 export function sendFetchedEntries(
   state: RaftState,
   peer: MemberId,
-  wanted: LogFetch,
-  fetched: FetchedEntries | null,
+  wanted: LogFetchFromDisk,
+  fetched: EntriesFromDisk | null,
 ): void {
   const { role } = state;
   if (role.kind !== "leader") return;
@@ -282,7 +282,7 @@ function canDelayReplication(
  * entries share one fsync, which runs in parallel with the follower's.
  */
 export function mayDelayDiskWrite(state: RaftState, leader: LeaderRole): boolean {
-  const first = state.durability.firstPendingAppendIndex;
+  const first = state.durability.firstIndexIfOnlyAppendPending;
   if (first === null || state.options.pipelinesOnlyFullBatches !== true) return false;
   let isAwaited = false;
   for (const [peer, { state: kind, nextIndex, inflightCount }] of leader.progress) {
@@ -319,7 +319,7 @@ export function handleAppendEntriesReply(
     progress.rollBackMatchIndex(firstLost - 1);
     state.events.push({ kind: "followerLostEntries", followerId: from, matchIndex: firstLost - 1 });
   } else if (reply.success) {
-    recordMatch(state, progress, lastIndexOf(request));
+    recordMatchIndex(state, progress, lastIndexOf(request));
     advanceCommitIndex(state);
   } else if (
     finished === "probe" ||
@@ -362,7 +362,7 @@ function nextIndexAfterRefusal(
 ): LogIndex {
   if (reply.conflict === null) return request.prevLogIndex + (reply.diskFull ? 1 : 0);
   const { index, term } = reply.conflict;
-  const afterTerm = state.log.firstIndexOfTerm(term + 1);
+  const afterTerm = state.log.firstIndexWithTermAtLeast(term + 1);
   const leaderHasTerm = term > 0 && state.log.termAt(afterTerm - 1) === term;
   return Math.max(1, Math.min(request.prevLogIndex, leaderHasTerm ? afterTerm : index));
 }

@@ -1,7 +1,7 @@
 import type { MemberId } from "./entry.ts";
 
 /** The driver's view of the network links to the followers. It affects only the timing and size of batches. */
-export interface FollowerLinkState {
+export interface ReplicationPacingHints {
   /** Followers with high latency that should get another message now, even beyond the in-flight limit. */
   readonly followersToPipeline: readonly MemberId[];
   /** Followers on high-bandwidth links, which get larger batches. */
@@ -13,7 +13,7 @@ export interface FollowerLinkState {
   readonly isThrottled: (follower: MemberId) => boolean;
 }
 
-export const DEFAULT_LINK_STATE: FollowerLinkState = {
+export const NO_PACING_HINTS: ReplicationPacingHints = {
   followersToPipeline: [],
   highBandwidthFollowers: [],
   isThrottled: () => false,

@@ -68,7 +68,7 @@ export class Log {
    * Returns whether this log has an entry with the given index and term. Compacted entries before `base` always count
    * as matching: they are committed, so every leader has the same ones.
    */
-  matches({ index, term }: LogPosition): boolean {
+  matchesOrIsCompacted({ index, term }: LogPosition): boolean {
     const knownTerm = this.termAt(index);
     return knownTerm === term || (knownTerm === null && index < this.base.index);
   }
@@ -148,8 +148,8 @@ export class Log {
   }
 
   /** Returns the index of the first uncompacted entry whose term is at least `term`, or lastIndex + 1 if there is none. */
-  firstIndexOfTerm(term: Term): LogIndex {
-    return this.#terms.firstIndexOfTerm(term);
+  firstIndexWithTermAtLeast(term: Term): LogIndex {
+    return this.#terms.firstIndexWithTermAtLeast(term);
   }
 }
 

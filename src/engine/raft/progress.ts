@@ -1,6 +1,6 @@
 import { assert } from "../../base/assert.ts";
 import { remove } from "../../base/remove.ts";
-import type { LogFetch } from "./batch.ts";
+import type { LogFetchFromDisk } from "./batch.ts";
 import { CatchUpTracker } from "./catch-up.ts";
 import type { LogIndex } from "./entry.ts";
 import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./message.ts";
@@ -31,7 +31,7 @@ export class Progress {
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
   #inflightSnapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
-  pendingFetchFromDisk: LogFetch | null = null;
+  pendingFetchFromDisk: LogFetchFromDisk | null = null;
   /**
    * The index from which the log could not be replicated, or 0. Either the leader failed to read the entry, or the
    * follower seems to have lost entries that the leader has compacted. While `nextIndex` equals this index, the leader
@@ -146,7 +146,7 @@ export class Progress {
   }
 
   /** Records that the follower durably holds the log up to `index`. */
-  recordMatch(index: LogIndex): void {
+  recordMatchIndex(index: LogIndex): void {
     this.matchIndex = Math.max(this.matchIndex, index);
     this.nextIndex = Math.max(this.nextIndex, this.matchIndex + 1);
     if (this.state === "snapshot") return;

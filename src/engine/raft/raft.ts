@@ -24,7 +24,7 @@
  * correctness rules in src/RULES.md.
  */
 import { assert, unreachable } from "../../base/assert.ts";
-import type { ReadyBatch, LogFetch, FetchedEntries, ReadId, RpcId } from "./batch.ts";
+import type { ReadyBatch, LogFetchFromDisk, EntriesFromDisk, ReadId, RpcId } from "./batch.ts";
 import type { Configuration, ConfigurationChange } from "./configuration.ts";
 import {
   requestVotesIfOwnVoteIsDurable,
@@ -49,12 +49,12 @@ import {
   sendHeartbeats,
   tickLeader,
 } from "./leader.ts";
-import { DEFAULT_LINK_STATE, type FollowerLinkState } from "./links.ts";
+import { NO_PACING_HINTS, type ReplicationPacingHints } from "./links.ts";
 import { changeConfiguration, type MembershipProposalResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
-import { minReachableMatchIndex, rankedSuccessors } from "./reachability.ts";
+import { minReachableMatchIndex, leaderSuccessorsBestFirst } from "./reachability.ts";
 import {
   requestRead,
   readIndexWithoutHeartbeat,
@@ -73,7 +73,7 @@ import {
 import { RaftState } from "./state.ts";
 import type { RaftStatus } from "./status.ts";
 import {
-  continueTransfer,
+  continueLeaderTransfer,
   resignLeadership,
   handleTimeoutNowReply,
   transferLeadership,
@@ -162,14 +162,14 @@ export class Raft {
   /** On a leader, returns how long each follower has been silent. */
   silenceByFollower(): readonly {
     readonly id: MemberId;
-    readonly leaderSilenceTicks: number;
+    readonly silentTicks: number;
     readonly hasReplied: boolean;
   }[] {
     const { role, nowTick } = this.#state;
     if (role.kind !== "leader") return [];
     return Array.from(role.progress, ([id, { lastContactTick, createdAtTick, matchIndex }]) => ({
       id,
-      leaderSilenceTicks: nowTick - lastContactTick,
+      silentTicks: nowTick - lastContactTick,
       hasReplied: lastContactTick > createdAtTick || matchIndex > 0,
     }));
   }
@@ -259,7 +259,7 @@ export class Raft {
   get eligibleSuccessors(): readonly { readonly id: MemberId; readonly matchIndex: LogIndex }[] {
     const { role } = this.#state;
     if (role.kind !== "leader") return [];
-    return rankedSuccessors(this.#state, role)
+    return leaderSuccessorsBestFirst(this.#state, role)
       .filter(([, { state }]) => state !== "snapshot")
       .map(([id, { matchIndex }]) => ({ id, matchIndex }));
   }
@@ -293,7 +293,7 @@ export class Raft {
   /** Reports that all writes up to `sequence` are durable. */
   reportPersisted(sequence: number): void {
     this.#state.durability.markPersisted(sequence);
-    this.#state.sendReadyReplies();
+    this.#state.sendUnblockedReplies();
     requestVotesIfOwnVoteIsDurable(this.#state);
     advanceCommitIndex(this.#state);
   }
@@ -308,7 +308,7 @@ export class Raft {
    * `fetched` is null if the read failed. Returns false if that failure is fatal, because this server must still apply
    * the entries.
    */
-  handleFetchedEntries(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
+  handleFetchedEntries(wanted: LogFetchFromDisk, fetched: EntriesFromDisk | null): boolean {
     if (wanted.follower !== null) sendFetchedEntries(this.#state, wanted.follower, wanted, fetched);
     else if (fetched !== null) this.#startupLogReplay.handleFetchedEntries(wanted, fetched.entries);
     // The failed read is harmless if a leader's snapshot has replaced these entries in the meantime.
@@ -364,11 +364,11 @@ export class Raft {
 
   #onDiskStateChanged(): void {
     this.#state.diskFull = this.#diskState.isFull || this.#diskState.isStalled;
-    this.#state.sendReadyReplies();
+    this.#state.sendUnblockedReplies();
   }
 
   /** Returns the effects of all inputs since the last call. */
-  takeBatch(links: FollowerLinkState = DEFAULT_LINK_STATE): ReadyBatch {
+  takeBatch(links: ReplicationPacingHints = NO_PACING_HINTS): ReadyBatch {
     const state = this.#state;
     evictCachedEntries(state);
     if (state.role.kind === "leader") runLeaderTurn(state, state.role, links);
@@ -437,7 +437,10 @@ export class Raft {
   get hasCommittedEntriesToDeliver(): boolean {
     const from = this.#lastIndexHandedOutToApply + 1;
     if (from > this.#state.commitIndex) return false;
-    return from >= this.#state.log.firstCachedIndex || this.#startupLogReplay.canAdvance(this.#state, from);
+    return (
+      from >= this.#state.log.firstCachedIndex ||
+      this.#startupLogReplay.canTakeOrFetchEntries(this.#state, from)
+    );
   }
 
   /** Returns the term of the entry at `index`, or null if it is not in the log. Index 0 has term 0. */
@@ -490,8 +493,8 @@ export class Raft {
 }
 
 /** Runs a leader's per-turn work: reads, replication and leadership transfer. */
-function runLeaderTurn(state: RaftState, leader: LeaderRole, links: FollowerLinkState): void {
+function runLeaderTurn(state: RaftState, leader: LeaderRole, links: ReplicationPacingHints): void {
   advanceReadRounds(state, leader, links.followersToPipeline);
   replicate(state, leader, links);
-  continueTransfer(state, leader);
+  continueLeaderTransfer(state, leader);
 }

@@ -60,7 +60,10 @@ export function isMajorityCaughtUp(
 }
 
 /** Returns the reachable voters, fastest first: by the latest heartbeat round that they acknowledged, then by order of reply. */
-export function votersFastestFirst(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
+export function reachableVotersFastestFirst(
+  state: RaftState,
+  leader: LeaderRole,
+): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   return reachableFollowers(state, leader)
     .filter(([id]) => voters.includes(id))
@@ -76,7 +79,10 @@ export function votersFastestFirst(state: RaftState, leader: LeaderRole): readon
  * Voters that are caught up come first, ordered by shortest election timeout and then by longest log. Logs are seldom
  * equal under load, so a voter within one batch of the longest log counts as caught up.
  */
-export function rankedSuccessors(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
+export function leaderSuccessorsBestFirst(
+  state: RaftState,
+  leader: LeaderRole,
+): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   const { maxBatchEntries, electionTimeoutMs: ownTimeoutMs = 0 } = state.options;
   const able = reachableFollowers(state, leader).filter(
@@ -96,7 +102,7 @@ export function rankedSuccessors(state: RaftState, leader: LeaderRole): readonly
  * space while it catches up.
  */
 export function hasFollowerQuorumWithDiskSpace(state: RaftState, leader: LeaderRole): boolean {
-  const able = rankedSuccessors(state, leader).filter(
+  const able = leaderSuccessorsBestFirst(state, leader).filter(
     ([, { matchIndex }]) => matchIndex === state.log.lastIndex,
   );
   return hasMajority(state.configurations.voters, new Set(able.map(([id]) => id)));

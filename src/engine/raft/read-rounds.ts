@@ -6,7 +6,7 @@ interface PendingRead {
   readonly readId: ReadId;
   readonly readIndex: LogIndex;
   /** The first heartbeat round that begins after the read arrived. A majority must acknowledge this round or a later one. */
-  readonly round: number;
+  readonly requiredHeartbeatRound: number;
 }
 
 /**
@@ -23,19 +23,19 @@ export class ReadIndexRounds {
   #heartbeatAckCount = 0;
 
   add(read: ReadId, readIndex: LogIndex): void {
-    this.#pending.push({ readId: read, readIndex, round: this.latestRound + 1 });
+    this.#pending.push({ readId: read, readIndex, requiredHeartbeatRound: this.latestRound + 1 });
   }
 
   /** Whether reads have arrived since the last heartbeat round began, and so need another one. */
   get needsNewRound(): boolean {
     const last = this.#pending.at(-1);
-    return last !== undefined && last.round > this.latestRound;
+    return last !== undefined && last.requiredHeartbeatRound > this.latestRound;
   }
 
   /** Whether reads wait for replies to heartbeats that were already sent. */
   get isAwaitingReplies(): boolean {
     const [first] = this.#pending;
-    return first !== undefined && first.round <= this.latestRound;
+    return first !== undefined && first.requiredHeartbeatRound <= this.latestRound;
   }
 
   beginRound(): void {
@@ -55,7 +55,7 @@ export class ReadIndexRounds {
    * `round`.
    */
   confirm(round: number): readonly ReadIndexOutcome[] {
-    const firstLeft = this.#pending.findIndex((pending) => pending.round > round);
+    const firstLeft = this.#pending.findIndex((pending) => pending.requiredHeartbeatRound > round);
     const done = this.#pending.splice(0, firstLeft < 0 ? this.#pending.length : firstLeft);
     return done.map(({ readId, readIndex }) => ({ readId, readIndex }));
   }

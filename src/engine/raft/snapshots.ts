@@ -70,7 +70,7 @@ export function handleInstallSnapshot(state: RaftState, rpc: RpcId, request: Ins
     return;
   }
   if (snapshot.index > state.commitIndex) {
-    if (state.log.matches(snapshot)) state.commitTo(snapshot.index);
+    if (state.log.matchesOrIsCompacted(snapshot)) state.commitTo(snapshot.index);
     else state.installSnapshot(snapshot, request.configuration);
   }
   state.replyWhenDurable(rpc, reply, snapshot.index);
@@ -89,14 +89,14 @@ export function handleInstallSnapshotReply(
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
   progress.wasRequestLostSinceLastReply = false;
-  if (reply.success) recordMatch(state, progress, request.snapshot.index);
+  if (reply.success) recordMatchIndex(state, progress, request.snapshot.index);
   else if (wasOutstanding) progress.paused = true;
 }
 
 /** Records that a follower durably holds the log up to `index`. */
-export function recordMatch(state: RaftState, progress: Progress, index: LogIndex): void {
-  progress.recordMatch(index);
-  progress.catchUpTracker.advance(progress.matchIndex, state.log.lastIndex, state.nowTick);
+export function recordMatchIndex(state: RaftState, progress: Progress, index: LogIndex): void {
+  progress.recordMatchIndex(index);
+  progress.catchUpTracker.recordMatchIndex(progress.matchIndex, state.log.lastIndex, state.nowTick);
 }
 
 /** Handles an InstallSnapshot that failed or timed out. */

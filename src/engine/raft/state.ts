@@ -1,5 +1,5 @@
 import { assert, unreachable } from "../../base/assert.ts";
-import type { LogFetch, OutgoingReply, OutgoingRequest, ReadIndexOutcome, RpcId } from "./batch.ts";
+import type { LogFetchFromDisk, OutgoingReply, OutgoingRequest, ReadIndexOutcome, RpcId } from "./batch.ts";
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
 import { DurabilityTracker } from "./durability.ts";
@@ -28,7 +28,7 @@ export interface EarlyElection {
 const MAX_TERM_INCREASE = 2 ** 31;
 
 /** A reply that is held back until the batch of disk writes numbered `awaitedWriteSequence` is durable. */
-interface PendingReply extends OutgoingReply {
+interface ReplyAwaitingFsync extends OutgoingReply {
   readonly awaitedWriteSequence: number;
 }
 
@@ -65,7 +65,7 @@ export class RaftState {
    * The last term in which this server campaigned early because a rival's election timeout was longer than its own
    * (`campaignAheadOfRival`).
    */
-  lastRivalPreemptionTerm: Term | null = null;
+  lastTermCampaignedAheadOfRival: Term | null = null;
   /** Whether the disk is full or stalled, so that nothing can be persisted. */
   diskFull = false;
   /** After giving up leadership, this server does not campaign before this tick. */
@@ -75,10 +75,10 @@ export class RaftState {
   outgoingRequests: OutgoingRequest[] = [];
   outgoingReplies: OutgoingReply[] = [];
   readIndexOutcomes: ReadIndexOutcome[] = [];
-  logFetches: LogFetch[] = [];
+  logFetches: LogFetchFromDisk[] = [];
   events: RaftEvent[] = [];
   snapshotToInstall: LogPosition | null = null;
-  #pendingReplies: PendingReply[] = [];
+  #pendingReplies: ReplyAwaitingFsync[] = [];
 
   constructor(options: RaftOptions, recovered: PersistentState) {
     const { hardState, log, snapshot } = recovered;
@@ -174,21 +174,21 @@ export class RaftState {
     assert(term > this.#currentTerm, `term ${term} after ${this.#currentTerm}`);
     this.#currentTerm = term;
     this.#votedFor = null;
-    this.#saveHardState();
+    this.#queueHardStateWrite();
   }
 
   vote(candidate: MemberId): void {
     assert(this.#votedFor === null || this.#votedFor === candidate, "a second vote in one term");
     if (this.#votedFor === candidate) return;
     this.#votedFor = candidate;
-    this.#saveHardState();
+    this.#queueHardStateWrite();
   }
 
   /**
    * Returns whether this server must deny its vote because it has lost data. The candidate, whose log ends at `end`,
    * might lack an entry that this server acknowledged before the loss.
    */
-  mustWithholdVoteFor(end: LogPosition): boolean {
+  mustDenyVoteAfterDataLoss(end: LogPosition): boolean {
     return this.#abstention.hasLostEnd === true ? !mayStopAbstaining(this.#abstention, end) : this.abstains;
   }
 
@@ -198,11 +198,11 @@ export class RaftState {
     const { durableIndex: index } = this.durability;
     if (!mayStopAbstaining(this.#abstention, { index, term: this.log.termAt(index) ?? 0 })) return;
     this.#abstention = { abstainsUntil: null };
-    this.#saveHardState();
+    this.#queueHardStateWrite();
     this.events.push({ kind: "votesAgain", term: this.#currentTerm });
   }
 
-  #saveHardState(): void {
+  #queueHardStateWrite(): void {
     this.durability.queueHardStateWrite({
       currentTerm: this.#currentTerm,
       votedFor: this.#votedFor,
@@ -307,7 +307,7 @@ export class RaftState {
   }
 
   /** Sends the pending replies that need not wait any longer. */
-  sendReadyReplies(): void {
+  sendUnblockedReplies(): void {
     const pending = this.#pendingReplies;
     this.#pendingReplies = [];
     for (const reply of pending) this.#replyOrWait(reply);
@@ -321,7 +321,7 @@ export class RaftState {
    *   - The disk is full. A rejection needs no write, so heartbeats are still answered, and the leader's retries do not
    *     pile up.
    */
-  #replyOrWait(pending: PendingReply): void {
+  #replyOrWait(pending: ReplyAwaitingFsync): void {
     const { rpcId, reply, awaitedWriteSequence } = pending;
     if (reply.term !== this.#currentTerm) this.replyWhenDurable(rpcId, this.#rejectionReply(reply));
     else if (this.durability.isPersisted(awaitedWriteSequence)) this.outgoingReplies.push({ rpcId, reply });

@@ -48,7 +48,7 @@ export class TermsByLogIndex {
   }
 
   /** Returns the first index after the base whose term is at least `term`, or lastIndex + 1. */
-  firstIndexOfTerm(term: Term): LogIndex {
+  firstIndexWithTermAtLeast(term: Term): LogIndex {
     if (term <= this.#base.term) return this.#base.index + 1;
     return this.#termStarts.find((start) => start.term >= term)?.index ?? this.#lastIndex + 1;
   }

@@ -6,7 +6,7 @@
  *   2. It sends TimeoutNow, and repeats it with every heartbeat. The successor campaigns at once (handleTimeoutNow in
  *      election.ts), and its higher term makes this leader step down.
  *   3. If the successor refuses, or an election timeout has passed since step 1, the leader aborts the transfer, and
- *      normally keeps leading (see `abortTransfer`).
+ *      normally keeps leading (see `abortLeaderTransfer`).
  *
  * Reads continue during a transfer, since each read confirms the leadership. A transfer starts automatically if the
  * leader's disk is full while other members have space (rule P6), if it was removed (rule M4), if it cannot serve
@@ -15,7 +15,7 @@
 import { findMemberById } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";
 import type { TimeoutNow, TimeoutNowReply } from "./message.ts";
-import { isReachable, hasFollowerQuorumWithDiskSpace, rankedSuccessors } from "./reachability.ts";
+import { isReachable, hasFollowerQuorumWithDiskSpace, leaderSuccessorsBestFirst } from "./reachability.ts";
 import type { LeaderRole, LeaderTransfer } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
@@ -45,7 +45,7 @@ export type LeaderTransferStartResult =
 export function transferLeadership(state: RaftState, to: MemberId | null): LeaderTransferStartResult {
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
-  const successor = to ?? leader.transfer?.to ?? rankedSuccessors(state, leader)[0]?.[0] ?? null;
+  const successor = to ?? leader.transfer?.to ?? leaderSuccessorsBestFirst(state, leader)[0]?.[0] ?? null;
   if (successor === null) return { kind: "refused", why: "noSuccessor" };
   const why = reasonToRefuseTransfer(state, leader, successor);
   if (why !== null) return { kind: "refused", why };
@@ -89,7 +89,7 @@ function reasonToRefuseTransfer(
 }
 
 /** Sends TimeoutNow when the successor is ready for it. Called once per turn. */
-export function continueTransfer(state: RaftState, leader: LeaderRole): void {
+export function continueLeaderTransfer(state: RaftState, leader: LeaderRole): void {
   const removed = isOwnRemovalCommitted(state);
   if (removed && leader.transfer === null && transferLeadership(state, null).kind === "refused") {
     state.stepDown(state.currentTerm, "removed");
@@ -115,7 +115,7 @@ function switchTargetIfUnresponsive(
 ): LeaderTransfer {
   if (transfer.isTargetExplicit || leader.progress.get(transfer.to)?.wasRequestLostSinceLastReply !== true)
     return transfer;
-  const live = rankedSuccessors(state, leader).find(
+  const live = leaderSuccessorsBestFirst(state, leader).find(
     ([, { wasRequestLostSinceLastReply }]) => !wasRequestLostSinceLastReply,
   );
   return live === undefined
@@ -138,12 +138,12 @@ function sendTimeoutNow(state: RaftState, transfer: LeaderTransfer): void {
 }
 
 /** Aborts a transfer that takes too long. Starts a transfer if this leader cannot write to its disk and the other members can. */
-export function tickTransfer(state: RaftState, leader: LeaderRole): void {
+export function tickLeaderTransfer(state: RaftState, leader: LeaderRole): void {
   const { transfer } = leader;
   if (transfer === null) {
     if (state.diskFull && hasFollowerQuorumWithDiskSpace(state, leader)) transferLeadership(state, null);
   } else if (state.nowTick - transfer.startTick >= state.options.electionTimeoutMaxTicks) {
-    abortTransfer(state, leader, transfer);
+    abortLeaderTransfer(state, leader, transfer);
   }
 }
 
@@ -156,14 +156,14 @@ export function handleTimeoutNowReply(
   const progress = state.getProgressOrStepDown(from, request.term, reply.term);
   const { role } = state;
   if (progress === null || role.kind !== "leader" || reply.success) return;
-  if (role.transfer?.lastTimeoutNow === request) abortTransfer(state, role, role.transfer);
+  if (role.transfer?.lastTimeoutNow === request) abortLeaderTransfer(state, role, role.transfer);
 }
 
 /**
  * Aborts a leadership transfer. The leader normally stays in office. It steps down without a successor if it was
  * removed, if `resignLeadership` was called recently, or if its disk is full while a majority has space.
  */
-function abortTransfer(state: RaftState, leader: LeaderRole, { to }: LeaderTransfer): void {
+function abortLeaderTransfer(state: RaftState, leader: LeaderRole, { to }: LeaderTransfer): void {
   leader.transfer = null;
   state.events.push({ kind: "transferFailed", term: state.currentTerm, to });
   if (isOwnRemovalCommitted(state)) state.stepDown(state.currentTerm, "removed");

@@ -13,7 +13,7 @@ import type { FileSystem } from "./fs/file-system.ts";
 import type { DiskLog } from "./log/disk-log.ts";
 import { hasIntactHeader, MAX_LOG_HEADER_BYTES, type LogFile } from "./log/log-file.ts";
 import { copyDamagedFileWithoutSync } from "./rebuild/damaged-files.ts";
-import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
+import type { PathWithSizeAndChecksum } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";
 import { ChecksumVerifier } from "./values/segment-reading.ts";
 import { canReadIntact } from "./read-outcome.ts";
@@ -25,7 +25,7 @@ import type { EndMark } from "./log/end-mark.ts";
  * client requests.
  */
 const CHUNK_BYTES = 128 * 1024;
-const MAX_ENTRIES_PER_CHUNK = 512;
+const MAX_LOG_ENTRIES_PER_READ = 512;
 
 interface DamagedFile {
   readonly kind: "checkpoint" | "log" | "state";
@@ -37,7 +37,7 @@ export interface FileRepairableFromMemory {
   readonly path: string;
   readonly isDamaged: () => Promise<boolean>;
   /** Rewrites the file from memory. Resolves to whether the write succeeded. */
-  readonly rewrite: () => Promise<boolean>;
+  readonly tryRewrite: () => Promise<boolean>;
 }
 
 interface FileAwaitingRepair extends DamagedFile {
@@ -53,7 +53,7 @@ export interface ScrubberDependencies {
   readonly diskLog: DiskLog;
   readonly endMark: EndMark;
   /** Returns the file of the snapshot in use. */
-  readonly currentCheckpointFile: () => StreamedFile | null;
+  readonly currentCheckpointFile: () => PathWithSizeAndChecksum | null;
 }
 
 export class FileScrubber {
@@ -63,7 +63,7 @@ export class FileScrubber {
   readonly #filesRepairableFromMemory: FileRepairableFromMemory[] = [];
   #damagedFiles: readonly FileAwaitingRepair[] = [];
   /** The writes in progress that save a copy of a damaged file, by the damaged file's path. */
-  readonly #damagedCopiesBeingSaved = new Map<string, Promise<void>>();
+  readonly #pendingCopiesOfDamagedFiles = new Map<string, Promise<void>>();
   #currentScan: AsyncGenerator<void> | null = null;
 
   constructor(files: ScrubberDependencies) {
@@ -133,13 +133,13 @@ export class FileScrubber {
 
   async #reportDamage(damage: FileAwaitingRepair): Promise<void> {
     const { path, isReplaced } = damage;
-    if (this.#damagedCopiesBeingSaved.has(path)) return this.#damagedCopiesBeingSaved.get(path);
+    if (this.#pendingCopiesOfDamagedFiles.has(path)) return this.#pendingCopiesOfDamagedFiles.get(path);
     if (isReplaced() || this.#damagedFiles.some((each) => each.path === path && !each.isReplaced())) return;
     const reporting = this.#saveDamagedCopy(damage);
-    this.#damagedCopiesBeingSaved.set(path, reporting);
+    this.#pendingCopiesOfDamagedFiles.set(path, reporting);
     await reporting;
     this.#damagedFiles = [...this.#damagedFiles, damage];
-    this.#damagedCopiesBeingSaved.delete(path);
+    this.#pendingCopiesOfDamagedFiles.delete(path);
   }
 
   async #saveDamagedCopy(damage: FileAwaitingRepair): Promise<void> {
@@ -180,7 +180,7 @@ export class FileScrubber {
       await this.#reportDamage({ kind: "state", path, compactionIndexForRepair: () => 0, isReplaced });
   }
 
-  async #checkAndRepairFromMemory({ path, isDamaged, rewrite }: FileRepairableFromMemory): Promise<void> {
+  async #checkAndRepairFromMemory({ path, isDamaged, tryRewrite }: FileRepairableFromMemory): Promise<void> {
     if (!(await isDamaged())) return;
     const damage: FileAwaitingRepair = {
       kind: "state",
@@ -189,7 +189,7 @@ export class FileScrubber {
       isReplaced: () => true,
     };
     await this.#saveDamagedCopy(damage);
-    if (await rewrite()) this.#damagedFiles = [...this.#damagedFiles, damage];
+    if (await tryRewrite()) this.#damagedFiles = [...this.#damagedFiles, damage];
   }
 
   /** Verifies the checkpoint's checksum. Yields the size of each chunk read. */
@@ -201,7 +201,7 @@ export class FileScrubber {
       const length = Math.min(CHUNK_BYTES, check.remainingBytes);
       const { consumedBytes } = check;
       const isIntact = await this.#isRangeIntact(path, consumedBytes, length, (bytes) => {
-        check.add(bytes);
+        check.addChunk(bytes);
         return true;
       });
       if (!isIntact) return await this.reportCheckpointDamage(path);
@@ -219,18 +219,18 @@ export class FileScrubber {
       if (!(await this.#isRangeIntact(`${directory}/${name}`, 0, MAX_LOG_HEADER_BYTES, hasIntactHeader)))
         await diskLog.markDamaged(logFile);
       for (let from = firstIndex; diskLog.logFiles.includes(logFile);) {
-        const through = Math.min(lastIndex, logFile.terms.lastIndex, diskLog.writtenIndex);
+        const through = Math.min(lastIndex, logFile.terms.lastIndex, diskLog.lastReadableIndex);
         if (from > through) break;
         const read = await diskLog.read(from, {
           through,
-          maxEntries: MAX_ENTRIES_PER_CHUNK,
+          maxEntries: MAX_LOG_ENTRIES_PER_READ,
           maxBytes: CHUNK_BYTES,
         });
         if (read === null) break;
         const start = entryOffsets[from - firstIndex] ?? 0;
         from += read.entries.length;
         const bytes = (entryOffsets[from - firstIndex] ?? entryOffsets.at(-1) ?? 0) - start;
-        yield read.entries.length === MAX_ENTRIES_PER_CHUNK ? CHUNK_BYTES : bytes;
+        yield read.entries.length === MAX_LOG_ENTRIES_PER_READ ? CHUNK_BYTES : bytes;
       }
     }
   }

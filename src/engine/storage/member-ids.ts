@@ -24,7 +24,7 @@ export interface InheritedEtcdIds {
   readonly keptMembers: readonly { readonly id: MemberId; readonly etcdId: string }[];
 }
 
-export interface ClusterIdSettings {
+export interface EtcdIdSettings {
   readonly clusterId: string;
   /** The settings for 64-bit, etcd-style member ids. If absent or null, a member's id in etcd's API is its server id plus one. */
   readonly longIds?: InheritedEtcdIds | null | undefined;
@@ -36,22 +36,22 @@ export const NO_INHERITED_ETCD_IDS: InheritedEtcdIds = { keptCluster: "", keptMe
  * Set in every hashed member id, so that the id has all 16 hexadecimal digits. It then cannot equal a `legacyMemberId`,
  * or be a substring of another id.
  */
-const BIT_SET_IN_HASHED_MEMBER_IDS = 1n << 60n;
+const BIT_TO_FORCE_16_HEX_DIGITS = 1n << 60n;
 
 export function legacyMemberId(id: MemberId): bigint {
   return BigInt(id + 1);
 }
 
-export function etcdMemberIdOf({ clusterId, longIds }: ClusterIdSettings, id: MemberId): bigint {
+export function etcdMemberIdOf({ clusterId, longIds }: EtcdIdSettings, id: MemberId): bigint {
   if (!longIds) return legacyMemberId(id);
   const kept = longIds.keptMembers.find((member) => member.id === id);
   return kept === undefined
-    ? hash64(`${clusterId} member ${id}`) | BIT_SET_IN_HASHED_MEMBER_IDS
+    ? hash64(`${clusterId} member ${id}`) | BIT_TO_FORCE_16_HEX_DIGITS
     : BigInt(`0x${kept.etcdId}`);
 }
 
 /** Returns a member's id as etcdctl and etcd's metrics print it. */
-export function hexMemberIdOf(cluster: ClusterIdSettings, id: MemberId): string {
+export function hexMemberIdOf(cluster: EtcdIdSettings, id: MemberId): string {
   return etcdMemberIdOf(cluster, id).toString(16);
 }
 
@@ -60,7 +60,7 @@ export function hexMemberIdOf(cluster: ClusterIdSettings, id: MemberId): string 
  * `servers` matches.
  */
 export function serverIdForEtcdMemberId(
-  cluster: ClusterIdSettings,
+  cluster: EtcdIdSettings,
   servers: readonly MemberId[],
   memberId: bigint,
 ): MemberId | null {
@@ -72,12 +72,12 @@ export function serverIdForEtcdMemberId(
 }
 
 /** Returns `cluster_id` of response headers. */
-export function etcdClusterIdOf({ clusterId, longIds }: ClusterIdSettings): bigint {
+export function etcdClusterIdOf({ clusterId, longIds }: EtcdIdSettings): bigint {
   return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hash64(clusterId) | 1n;
 }
 
 /** Returns `{ longIds }`, or `{}` if the cluster uses small ids. Used to build the `ServerIdentity` of a joining server. */
-export function longIdsField({ longIds }: Pick<ClusterIdSettings, "longIds">): {
+export function longIdsField({ longIds }: Pick<EtcdIdSettings, "longIds">): {
   readonly longIds?: InheritedEtcdIds;
 } {
   return longIds ? { longIds } : {};
@@ -85,7 +85,7 @@ export function longIdsField({ longIds }: Pick<ClusterIdSettings, "longIds">): {
 
 /** Returns the ids after --force-new-cluster. As in etcd, `survivor` keeps its member id. Later members get new ones. */
 export function etcdIdsAfterForceNewCluster(
-  former: ClusterIdSettings,
+  former: EtcdIdSettings,
   survivor: MemberId,
 ): { readonly longIds?: InheritedEtcdIds } {
   const keptMembers = [{ id: survivor, etcdId: hexMemberIdOf(former, survivor) }];

@@ -29,7 +29,7 @@ export function clusterVersionAt(raisedAt: ClusterUpgradeIndexes = [], index: Lo
  * Records that the entry or snapshot at `index` has cluster version `version`. The list has one element per version, so
  * a jump from version 1 to 3 at index 70 appends 70 twice.
  */
-export function withClusterUpgradeAt(
+export function extendClusterUpgradeIndexes(
   version: number,
   index: LogIndex,
   before?: ClusterUpgradeIndexes,
@@ -58,7 +58,7 @@ export function clusterUpgradeIndexesAfterAppend(
     if (payload.kind !== "command" || !mayChangeClusterInfo(payload.command)) continue;
     const command = decodeCommand(payload.command);
     if (command.kind === "clusterInfo" && command.change.kind === "version")
-      after = withClusterUpgradeAt(command.change.version, index, after);
+      after = extendClusterUpgradeIndexes(command.change.version, index, after);
   }
   return after;
 }

@@ -27,7 +27,7 @@ export class FileError extends RaftKvError {
 }
 
 /** Returns the file that an error is about, or null. */
-export function pathOfFileError(error: RaftKvError): string | null {
+export function filePathFromError(error: RaftKvError): string | null {
   return error instanceof FileError ? error.path : null;
 }
 
@@ -43,7 +43,7 @@ export function unusableFileError(path: string, what: string): RaftKvError {
 }
 
 /** A member of an existing cluster has no files. server/lifecycle/next-step.ts appends advice for the operator to the message. */
-export class NoFilesError extends RaftKvError {
+export class NoDataFilesError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
   }

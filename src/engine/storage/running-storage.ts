@@ -1,6 +1,6 @@
 import { assert, requireDefined, unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { LogReadLimits, FetchedEntries, LogWrite, PendingDiskWrites } from "../raft/batch.ts";
+import type { LogReadLimits, EntriesFromDisk, LogWrite, PendingDiskWrites } from "../raft/batch.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
@@ -9,8 +9,12 @@ import type { CommitIndexFiles } from "./log/commit-files.ts";
 import { FileScrubber } from "./file-scrubber.ts";
 import type { SyncReferencedFilesCallback } from "./fs/durable-files.ts";
 import type { FileSystem, FileLock } from "./fs/file-system.ts";
-import { clusterUpgradeIndexesAfterAppend, withClusterUpgradeAt, clusterVersionAt } from "./raised-format.ts";
-import { Scrubber } from "./values/scrubber.ts";
+import {
+  clusterUpgradeIndexesAfterAppend,
+  extendClusterUpgradeIndexes,
+  clusterVersionAt,
+} from "./raised-format.ts";
+import { SegmentScrubber } from "./values/scrubber.ts";
 import { openFileFromOffset } from "./values/segment-reading.ts";
 import type { DiskLog } from "./log/disk-log.ts";
 import { temporarySnapshotName, incomingSnapshotName, snapshotName } from "./server-files.ts";
@@ -18,7 +22,7 @@ import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
 import {
   snapshotInfoOf,
   SnapshotStream,
-  type StreamedFile,
+  type PathWithSizeAndChecksum,
   type SnapshotInfo,
   type SnapshotSource,
 } from "./snapshot/snapshot-stream.ts";
@@ -49,7 +53,7 @@ interface Snapshot {
 /** A finished snapshot that is not in use yet. Its segment files are protected from deletion until `release` is called. */
 interface FinishedSnapshot extends Snapshot {
   readonly path: string;
-  readonly release: () => Promise<void>;
+  readonly releaseSegments: () => Promise<void>;
 }
 
 export interface StorageDependencies {
@@ -75,7 +79,7 @@ export interface StorageDependencies {
 export class RunningStorage implements Storage {
   readonly fileScrubber: FileScrubber;
   readonly #dependencies: Omit<StorageDependencies, "snapshot">;
-  readonly #segmentScrubber: Scrubber;
+  readonly #segmentScrubber: SegmentScrubber;
   readonly #readBackVerifier: ReadBackVerifier;
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** A snapshot of this server's own state that is fully written, but not yet recorded in the state file. */
@@ -91,9 +95,10 @@ export class RunningStorage implements Storage {
     this.#dependencies = parts;
     const onError = (path: string, error: unknown): boolean =>
       parts.valueFiles.markForRepairIfDamaged(path, error);
-    this.#segmentScrubber = new Scrubber(parts.fs, onError);
+    this.#segmentScrubber = new SegmentScrubber(parts.fs, onError);
     this.#readBackVerifier = new ReadBackVerifier(parts.fs, onError);
-    this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
+    this.#snapshot =
+      snapshot === null || name === null ? null : { ...snapshotMetadataOf(snapshot, segments), name };
     this.fileScrubber = new FileScrubber({
       ...parts,
       fs: parts.fsNotUsingDiskReserve,
@@ -129,7 +134,7 @@ export class RunningStorage implements Storage {
     return this.#dependencies.diskLog.oldestIndexWithinBytesOf(index, maxBytes);
   }
 
-  readLog(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null> {
+  readLog(from: LogIndex, limits: LogReadLimits): Promise<EntriesFromDisk | null> {
     return this.#dependencies.diskLog.read(from, limits);
   }
 
@@ -207,7 +212,7 @@ export class RunningStorage implements Storage {
     return {
       includeSegments: (frozen) => {
         segments = frozen.map(({ info }) => info);
-        return valueFiles.makeDurable(frozen, numbers);
+        return valueFiles.writeAndSyncSegments(frozen, numbers);
       },
       append: (section) => writer.append(section),
       finish: async () => {
@@ -219,7 +224,7 @@ export class RunningStorage implements Storage {
           segments,
           segmentNumbers: numbers,
           path,
-          release,
+          releaseSegments: release,
         };
       },
       abandon: () => writer.abandon().finally(release),
@@ -301,7 +306,7 @@ export class RunningStorage implements Storage {
       .finally(() => dataDirectoryLock.release());
   }
 
-  #segmentFilesOf({ segments, segmentNumbers }: Snapshot): readonly StreamedFile[] {
+  #segmentFilesOf({ segments, segmentNumbers }: Snapshot): readonly PathWithSizeAndChecksum[] {
     return (segments ?? []).flatMap((info, at) =>
       SEGMENT_PARTS.map((part) => ({
         path: this.#dependencies.valueFiles.pathOf(segmentNumbers[at] ?? 0, part),
@@ -365,13 +370,13 @@ export class RunningStorage implements Storage {
       this.#incomingSnapshot,
       "a snapshot was received",
     );
-    const raisedAt = withClusterUpgradeAt(clusterVersion, snapshot.index);
+    const raisedAt = extendClusterUpgradeIndexes(clusterVersion, snapshot.index);
     this.#incomingSnapshot = null;
     // The snapshot replaces a conflicting log. If that log ends after the snapshot's position, first move the end mark
     // back to the snapshot, so that a restart does not report the discarded entries as lost.
     if (isLessUpToDate(snapshot, { index: diskLog.lastIndex, term: diskLog.lastTerm }))
       await this.#dependencies.endMark.moveBackTo(snapshot);
-    const received = { ...snapshotOf(content, segmentNumbers), path, release: releaseSegments };
+    const received = { ...snapshotMetadataOf(content, segmentNumbers), path, releaseSegments };
     await this.#activateSnapshot(received, snapshot, (named, syncName) =>
       diskLog.resetToSnapshot(snapshot, (names) =>
         stateFile.save({ ...named, log: names, raisedAt }, syncName),
@@ -393,7 +398,7 @@ export class RunningStorage implements Storage {
     ) => Promise<void>,
   ): Promise<void> {
     const { fsWaitingForDiskSpace, directory, valueFiles, replacedFiles } = this.#dependencies;
-    const { path, release, ...snapshot } = requireDefined(
+    const { path, releaseSegments, ...snapshot } = requireDefined(
       finished,
       "a snapshot is finished before it is used",
     );
@@ -416,7 +421,7 @@ export class RunningStorage implements Storage {
     valueFiles.noteSegmentsListedInStateFile(segmentNumbers);
     // Delete unused segments in the background, so that log writes do not wait. A failed deletion is retried at the
     // next cleanup.
-    void release().catch(() => {});
+    void releaseSegments().catch(() => {});
     if (previous === null) return;
     await replacedFiles.add("checkpoint", `${directory}/${previous.name}`, previous.fileSizeAndChecksum.size);
   }
@@ -442,7 +447,7 @@ export class RunningStorage implements Storage {
   }
 }
 
-function snapshotOf(
+function snapshotMetadataOf(
   { info, fileSizeAndChecksum, segmentList }: SnapshotContent,
   numbers: readonly number[],
 ): Snapshot {

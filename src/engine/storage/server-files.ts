@@ -12,7 +12,7 @@ import type { FileSystem } from "./fs/file-system.ts";
 export const CLUSTER_V1_FILE_FORMAT = 4;
 
 /** The name prefix of a damaged file's copy: "damaged" if found at startup, "damaged-running" if found while running. */
-export type DamagedCopyPrefix = "damaged" | "damaged-running";
+export type DamagedCopyNamePrefix = "damaged" | "damaged-running";
 
 export interface ServerPaths {
   readonly stateDir: string;
@@ -77,13 +77,13 @@ export function snapshotNamesNewestFirst(names: readonly string[]): readonly str
 }
 
 /** Returns the file name for a numbered copy of the damaged file `name` (rebuild/damaged-files.ts). */
-export function damagedCopyName(number: number, name: string, series: DamagedCopyPrefix): string {
+export function damagedCopyName(number: number, name: string, series: DamagedCopyNamePrefix): string {
   return `${series}-${number}-${name}`;
 }
 
 /** Parses a name that `damagedCopyName` built for `series`, and returns its number. Returns null for any other name. */
-export function damagedCopyNumber(name: string, series: DamagedCopyPrefix): number | null {
-  const [, found, number] = DAMAGED_COPY_PATTERN.exec(name) ?? [];
+export function damagedCopyNumber(name: string, series: DamagedCopyNamePrefix): number | null {
+  const [, found, number] = DAMAGED_COPY_NAME_PATTERN.exec(name) ?? [];
   return found === series ? Number(number) : null;
 }
 
@@ -112,7 +112,7 @@ export const END_MARK_FILE = "synced-end";
 export const STATE_COPY_FILE = "state-copy.json";
 
 export function isDamageMarkerOrDamagedCopy(name: string): boolean {
-  return name === DAMAGE_MARKER_FILE || DAMAGED_COPY_PATTERN.test(name);
+  return name === DAMAGE_MARKER_FILE || DAMAGED_COPY_NAME_PATTERN.test(name);
 }
 
 /** Returns the name of the numbered directory for files that are set aside. */
@@ -184,7 +184,7 @@ export function isLogFile(name: string): boolean {
 }
 
 const STATE_FILE_PATTERN = /^server_(0|[1-9][0-9]{0,8})\.json$/;
-const DAMAGED_COPY_PATTERN = /^(damaged|damaged-running)-([0-9]+)-/;
+const DAMAGED_COPY_NAME_PATTERN = /^(damaged|damaged-running)-([0-9]+)-/;
 export const LOCK_NAME = "lock";
 const LOG_FILE_PATTERN = /^log-[0-9]{16}\.bin$/;
 const SNAPSHOT_FILE_PATTERN = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;

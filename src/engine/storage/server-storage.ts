@@ -91,11 +91,11 @@ import {
 } from "./server-files.ts";
 import { loadServerFiles, requireServerFilesExist } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
-import { encodeStateFile, StateFile, type StateFileContent, writeStateCopy } from "./state-file.ts";
+import { encodeStateFile, StateFile, type StateFileContent, writeCopyOfStateFile } from "./state-file.ts";
 import type { RecoveredStorage, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
-import { withClusterUpgradeAt } from "./raised-format.ts";
+import { extendClusterUpgradeIndexes } from "./raised-format.ts";
 import { truncateOpenFile, removeFile } from "./fs/removal.ts";
 import { EndMark } from "./log/end-mark.ts";
 import { IntactValueFinder } from "./rebuild/spare-copies.ts";
@@ -161,7 +161,7 @@ export async function createServerStorage(
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
     const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
-    const raisedAt = withClusterUpgradeAt(version, snapshot?.position.index ?? 0);
+    const raisedAt = extendClusterUpgradeIndexes(version, snapshot?.position.index ?? 0);
     const state = { identity, hardState, ...named, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
   } finally {
@@ -182,7 +182,7 @@ export async function openServerStorage(
 ): Promise<{ readonly storage: Storage; readonly recovered: RecoveredStorage }> {
   const files = serverPaths(stateDir, serverId);
   const { reserve, windowBytes = Infinity } = options;
-  const fs = reserve?.wrapFileSystem(plainFs) ?? plainFs;
+  const fs = reserve?.wrapToUseReserveWhenFull(plainFs) ?? plainFs;
   await requireServerFilesExist(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
   let valueFiles: ValueFiles | null = null;
@@ -229,8 +229,9 @@ export async function openServerStorage(
     });
     await truncateSegmentFiles(fs, valueFiles, segments);
     const commitFiles = new CommitIndexFiles(fs, directory, identity.clusterId);
-    const known = await commitFiles.consumeSavedCommitIndex(found.terms);
-    const copyState = (next: StateFileContent): Promise<void> => writeStateCopy(plainFs, directory, next);
+    const known = await commitFiles.readIndexAndDeleteCleanStopFile(found.terms);
+    const copyState = (next: StateFileContent): Promise<void> =>
+      writeCopyOfStateFile(plainFs, directory, next);
     const stateFile = new StateFile(retryingFs, files.stateFile, stateFileContent, copyState);
     const saveNames: DiskLogDependencies["saveLogFileNames"] = (log, syncNamed) =>
       stateFile.save({ log }, syncNamed);

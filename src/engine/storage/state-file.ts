@@ -104,7 +104,7 @@ export class StateFile {
 }
 
 /** Writes the copy of the state file, and ignores disk errors. */
-export async function writeStateCopy(
+export async function writeCopyOfStateFile(
   fs: FileSystem,
   directory: string,
   state: StateFileContent,

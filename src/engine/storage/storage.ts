@@ -1,13 +1,13 @@
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
-import type { LogReadLimits, FetchedEntries, PendingDiskWrites } from "../raft/batch.ts";
+import type { LogReadLimits, EntriesFromDisk, PendingDiskWrites } from "../raft/batch.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { SavedLog } from "../raft/persistent-state.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { LogPosition } from "../raft/snapshot-position.ts";
-import type { FrozenSegment } from "../kv/store/frozen-store.ts";
-import type { SegmentList } from "../kv/store/segment-loader.ts";
+import type { PointInTimeSegment } from "../kv/store/frozen-store.ts";
+import type { SegmentManifest } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { SizeAndChecksum } from "../kv/store/value-segment.ts";
 import type { FileScrubber } from "./file-scrubber.ts";
@@ -18,7 +18,7 @@ import type { ServerIdentity } from "./identity.ts";
 import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
 
 /** The identity fields of a new cluster whose first members all run this release. */
-export const NEW_CLUSTER_IDENTITY_FIELDS: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
+export const NEW_CLUSTER_IDENTITY_DEFAULTS: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
   longIds: NO_INHERITED_ETCD_IDS,
   firstVersion: MAX_SUPPORTED_CLUSTER_VERSION,
 };
@@ -56,7 +56,7 @@ export interface SnapshotContent {
   /** The state machine's state. Its store is incomplete until the segments are loaded. */
   readonly state: KvState;
   /** The snapshot's segments; null if the keys are in the snapshot file itself. */
-  readonly segmentList: SegmentList | null;
+  readonly segmentList: SegmentManifest | null;
   /** The size and checksum of the snapshot file, without the segments. */
   readonly fileSizeAndChecksum: SizeAndChecksum;
 }
@@ -93,7 +93,7 @@ export interface Storage {
    * null if the entries are damaged, or if no file has entry `from`. Rejects with RaftKvError "diskFull" if there is no
    * free file descriptor: that code covers a lack of descriptors as well as a lack of space.
    */
-  readLog(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null>;
+  readLog(from: LogIndex, limits: LogReadLimits): Promise<EntriesFromDisk | null>;
   /** The files that a checkpoint has replaced, and that are not deleted yet. Absent if the storage keeps no such files. */
   readonly replacedFiles?: ReplacedFiles | undefined;
   /**
@@ -151,7 +151,7 @@ export interface SnapshotWriter {
    * Writes and syncs the segment files that the snapshot refers to. `segments` comes from a point-in-time view of the
    * store (`FrozenState`). Call this method before that view is released, and before `finish`.
    */
-  includeSegments(segments: readonly FrozenSegment[]): Promise<void>;
+  includeSegments(segments: readonly PointInTimeSegment[]): Promise<void>;
   /** Appends one serialized section of the KvState. Sections must come in the order that kv-state.ts defines. */
   append(section: string): Promise<void>;
   /** Completes the file and makes it durable. */

@@ -87,7 +87,7 @@ export function repairableUsersFile(
   save: () => Promise<void>,
 ): FileRepairableFromMemory {
   const isIntact = (): Promise<boolean> => canReadIntact(() => readUsersFile(fs, path));
-  return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };
+  return { path, isDamaged: async () => !(await isIntact()), tryRewrite: () => save().then(isIntact) };
 }
 
 export function usersPath(stateDir: string, serverId: number): string {

@@ -11,7 +11,7 @@ export class ChangeList {
   /** Changes up to this revision are reported without `prev_kv`, because the key's previous version is compacted. */
   readonly #compactedRevision: Revision;
   /** Pairs of a start and an exclusive end, one for each range of consecutive changes. */
-  readonly #changeRanges: ChangeNumber[] = [];
+  readonly #startAndEndChangeNumbers: ChangeNumber[] = [];
   #length = 0;
 
   constructor(store: StoreReader, compactedRevision: Revision = 0) {
@@ -25,17 +25,17 @@ export class ChangeList {
 
   /** The revision of the first change. The list must not be empty. */
   get firstRevision(): Revision {
-    return this.store.history.revisionOf(this.#changeRanges[0] as ChangeNumber);
+    return this.store.history.revisionOf(this.#startAndEndChangeNumbers[0] as ChangeNumber);
   }
 
   /** The revision of the last change. The list must not be empty. */
   get lastRevision(): Revision {
-    return this.store.history.revisionOf((this.#changeRanges.at(-1) as ChangeNumber) - 1);
+    return this.store.history.revisionOf((this.#startAndEndChangeNumbers.at(-1) as ChangeNumber) - 1);
   }
 
   /** Appends the changes from `first` (inclusive) to `end` (exclusive). */
   add(first: ChangeNumber, end: ChangeNumber = first + 1): void {
-    const runs = this.#changeRanges;
+    const runs = this.#startAndEndChangeNumbers;
     if (runs.length > 0 && runs[runs.length - 1] === first) runs[runs.length - 1] = end;
     else runs.push(first, end);
     this.#length += end - first;
@@ -53,7 +53,7 @@ export class ChangeList {
     return (
       isAlike &&
       this.#length === other.#length &&
-      this.#changeRanges.every((change, at) => change === other.#changeRanges[at])
+      this.#startAndEndChangeNumbers.every((change, at) => change === other.#startAndEndChangeNumbers[at])
     );
   }
 
@@ -70,9 +70,9 @@ export class ChangeList {
     if (this.firstRevision >= revision) return this;
     const first = this.store.history.firstChangeSince(revision);
     const rest = this.emptyCopy();
-    for (let at = 0; at < this.#changeRanges.length; at += 2) {
-      const end = this.#changeRanges[at + 1] as ChangeNumber;
-      if (end > first) rest.add(Math.max(first, this.#changeRanges[at] as ChangeNumber), end);
+    for (let at = 0; at < this.#startAndEndChangeNumbers.length; at += 2) {
+      const end = this.#startAndEndChangeNumbers[at + 1] as ChangeNumber;
+      if (end > first) rest.add(Math.max(first, this.#startAndEndChangeNumbers[at] as ChangeNumber), end);
     }
     return rest;
   }
@@ -92,14 +92,14 @@ export class ChangeList {
   /** Yields the id of the key version that each change created. */
   *versionIds(): Generator<VersionId, void, undefined> {
     const { history } = this.store;
-    for (let at = 0; at < this.#changeRanges.length; at += 2) {
-      const end = this.#changeRanges[at + 1] as ChangeNumber;
-      for (let change = this.#changeRanges[at] as ChangeNumber; change < end; change++)
+    for (let at = 0; at < this.#startAndEndChangeNumbers.length; at += 2) {
+      const end = this.#startAndEndChangeNumbers[at + 1] as ChangeNumber;
+      for (let change = this.#startAndEndChangeNumbers[at] as ChangeNumber; change < end; change++)
         yield history.versionIdOf(change);
     }
   }
 
   *[Symbol.iterator](): Generator<KeyVersion, void, undefined> {
-    for (const id of this.versionIds()) yield this.store.version(id);
+    for (const id of this.versionIds()) yield this.store.keyVersionById(id);
   }
 }

@@ -6,7 +6,7 @@ type RangeEnd = KeyRange["end"];
 
 interface IntervalTreeNode<T> extends KeyRange {
   readonly value: T;
-  readonly priority: number;
+  readonly treapPriority: number;
   left: IntervalTreeNode<T> | null;
   right: IntervalTreeNode<T> | null;
   highestEndInSubtree: RangeEnd;
@@ -39,7 +39,7 @@ export class RangeIndex<T> {
       start,
       end,
       value,
-      priority: this.#randomState,
+      treapPriority: this.#randomState,
       left: null,
       right: null,
       highestEndInSubtree: end,
@@ -87,7 +87,7 @@ function insertNode<T>(top: IntervalTreeNode<T> | null, node: IntervalTreeNode<T
     compareRanges(node, top) < 0 ? (["left", "right"] as const) : (["right", "left"] as const);
   const child = insertNode(top[side], node);
   top[side] = child;
-  if (child.priority <= top.priority) return updateHighestEnd(top);
+  if (child.treapPriority <= top.treapPriority) return updateHighestEnd(top);
   top[side] = child[other];
   child[other] = updateHighestEnd(top);
   return updateHighestEnd(child);
@@ -107,7 +107,7 @@ function mergeSubtrees<T>(
   right: IntervalTreeNode<T> | null,
 ): IntervalTreeNode<T> | null {
   if (left === null || right === null) return left ?? right;
-  if (left.priority > right.priority) {
+  if (left.treapPriority > right.treapPriority) {
     left.right = mergeSubtrees(left.right, right);
     return updateHighestEnd(left);
   }

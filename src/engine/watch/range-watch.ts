@@ -100,7 +100,7 @@ export class RangeWatch implements WatchSubscriber {
    * Returns whether the changes that the watch needs next are compacted. Also releases the watch's pin if it has
    * expired or its store was replaced.
    */
-  #checkIfNextRevisionIsCompacted(): boolean {
+  #dropStalePinAndCheckCompacted(): boolean {
     const { store } = this.#hub;
     if (this.#pin?.isHeld === true && this.#pin.store === store) return false;
     this.#unpin();
@@ -115,7 +115,7 @@ export class RangeWatch implements WatchSubscriber {
 
   #catchUp(): void {
     const { revision, compactedRevision } = this.#hub.store;
-    if (this.#checkIfNextRevisionIsCompacted()) {
+    if (this.#dropStalePinAndCheckCompacted()) {
       this.close();
       this.#receiver.onCompacted(compactedRevision);
     } else if (this.#nextRevision > revision) {
@@ -129,7 +129,7 @@ export class RangeWatch implements WatchSubscriber {
   /** Runs one step of catching up. Ends the watch if the changes that it needs have been compacted meanwhile. */
   #catchUpStep(): void {
     if (this.#state !== "behind") return;
-    if (!this.#checkIfNextRevisionIsCompacted()) {
+    if (!this.#dropStalePinAndCheckCompacted()) {
       this.#historyReadInProgress ??= this.#sendHistoryBatch();
       if (this.#historyReadInProgress.next().done === true) this.#historyReadInProgress = null;
       else this.#pin ??= this.#hub.pinChanges(this.#nextRevision);
@@ -144,7 +144,7 @@ export class RangeWatch implements WatchSubscriber {
     const pace = new WorkBudget(store.stepKeys);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
     let [bytes, last, end] = [0, 0, revision];
-    for (const change of store.changeNumbersInKeyRange(this.range, this.#nextRevision, pace)) {
+    for (const change of store.findChangesInKeyRange(this.range, this.#nextRevision, pace)) {
       if (change === null) {
         yield;
         continue;

@@ -46,7 +46,7 @@ export interface WatchScheduler {
 type SameRangeWatches = Set<WatchSubscriber>;
 
 /** A delivery in progress, and the store whose changes it reads. */
-interface WatchEventDelivery {
+interface EventDeliveryInProgress {
   readonly store: StoreReader;
   readonly steps: Steps<void>;
 }
@@ -59,14 +59,14 @@ export class WatchHub {
    * Called when a standby's store is replaced by a full copy of its source cluster. The listeners must cancel their
    * watches, because the new revisions may not continue those that the clients have seen.
    */
-  readonly standbyFullCopyListeners = new Set<() => void>();
+  readonly standbyStoreReplacedListeners = new Set<() => void>();
   #lastSeenStandbyFullCopyCount: number;
   readonly #stateMachine: StateReader;
   readonly #scheduler: WatchScheduler | null;
   readonly #syncedWatchesByRange = new RangeIndex<SameRangeWatches>();
   /** All changes up to this revision have been delivered. */
   #deliveredRevision: Revision;
-  #deliveryInProgress: WatchEventDelivery | null = null;
+  #deliveryInProgress: EventDeliveryInProgress | null = null;
   readonly #deliveryWaiters: (readonly [revision: Revision, action: () => void])[] = [];
 
   /**
@@ -129,7 +129,7 @@ export class WatchHub {
     if (loads !== this.#lastSeenStandbyFullCopyCount) this.#resetAfterStandbyFullCopy(loads);
     if (this.#deliveryInProgress !== null || store.revision === this.#deliveredRevision) return;
     if (this.#syncedWatchesByRange.isEmpty) return this.#markDelivered(store.revision);
-    this.#deliveryInProgress = { store, steps: this.#deliver(store) };
+    this.#deliveryInProgress = { store, steps: this.#deliverNewEvents(store) };
     this.#continueDelivery();
   }
 
@@ -137,7 +137,7 @@ export class WatchHub {
     this.#lastSeenStandbyFullCopyCount = loads;
     this.#deliveryInProgress?.steps.return();
     this.#deliveryInProgress = null;
-    for (const endWatches of this.standbyFullCopyListeners) endWatches();
+    for (const endWatches of this.standbyStoreReplacedListeners) endWatches();
     this.#deliveredRevision = this.store.revision;
     for (const [, action] of this.#deliveryWaiters.splice(0)) action();
   }
@@ -155,13 +155,13 @@ export class WatchHub {
     }
   }
 
-  *#deliver(store: StoreReader): Steps<void> {
+  *#deliverNewEvents(store: StoreReader): Steps<void> {
     const pace = new WorkBudget(store.stepKeys);
     // After a snapshot from the leader, the next undelivered changes may already be compacted.
     const hasGap = this.#deliveredRevision + 1 < store.compactedRevision;
     let unpin = store.pin(this.#deliveredRevision);
     try {
-      if (hasGap) yield* this.#markAllUnsynced(store.revision, pace);
+      if (hasGap) yield* this.#markAllWatchesUnsynced(store.revision, pace);
       while (this.#deliveredRevision < store.revision) {
         const changesByWatches = new Map<SameRangeWatches, ChangeList>();
         const revision = yield* this.#matchChangesToWatches(store, changesByWatches, pace);
@@ -215,7 +215,7 @@ export class WatchHub {
     return revision;
   }
 
-  *#markAllUnsynced(revision: Revision, pace: WorkBudget): Steps<void> {
+  *#markAllWatchesUnsynced(revision: Revision, pace: WorkBudget): Steps<void> {
     for (const watches of this.#syncedWatchesByRange.values()) {
       for (const watch of Array.from(watches)) {
         if (!watches.has(watch)) continue;

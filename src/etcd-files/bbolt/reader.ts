@@ -26,7 +26,7 @@ const MIN_PAGE_BYTES = 512;
  * The size limit of a tree node. bbolt never splits a leaf with up to four values, however large they are. This limit
  * allows for four values of 128 MiB.
  */
-const MAX_NODE_BYTES = 512 * 1024 * 1024;
+const MAX_BTREE_NODE_BYTES = 512 * 1024 * 1024;
 const MAX_DEPTH = 64;
 const READ_AHEAD_BYTES = 128 * 1024;
 
@@ -42,7 +42,7 @@ export interface BoltItem {
 /** A B+ tree node: a page with its overflow pages, or the leaf of an inline bucket. */
 interface BTreeNode {
   readonly bytes: Buffer;
-  readonly offset: number;
+  readonly fileOffset: number;
 }
 
 interface Meta {
@@ -69,7 +69,7 @@ export class BoltReader {
   readonly #meta: Meta;
   readonly #buckets = new Map<string, BoltItem>();
   /** The pages that were read last. */
-  #cachedPages: BTreeNode = { bytes: Buffer.alloc(0), offset: 0 };
+  #cachedPages: BTreeNode = { bytes: Buffer.alloc(0), fileOffset: 0 };
 
   constructor(path: string, file: ReadableFile) {
     this.path = path;
@@ -104,7 +104,7 @@ export class BoltReader {
     if (root !== 0) return this.#walk(this.#readNode(root, valueFileOffset, visited), visited);
     const inline = {
       bytes: value.subarray(BUCKET_HEADER_BYTES),
-      offset: valueFileOffset + BUCKET_HEADER_BYTES,
+      fileOffset: valueFileOffset + BUCKET_HEADER_BYTES,
     };
     return this.#walk(inline, visited);
   }
@@ -135,18 +135,18 @@ export class BoltReader {
 
   /** Reads pages through the cache. Reads ahead as long as access is sequential, which it usually is. */
   #readPages(offset: number, length: number): Buffer {
-    const end = this.#cachedPages.offset + this.#cachedPages.bytes.length;
-    if (offset < this.#cachedPages.offset || offset + length > end) {
+    const end = this.#cachedPages.fileOffset + this.#cachedPages.bytes.length;
+    if (offset < this.#cachedPages.fileOffset || offset + length > end) {
       const ahead =
         offset >= end && offset - end < READ_AHEAD_BYTES
           ? Math.min(2 * this.#cachedPages.bytes.length, READ_AHEAD_BYTES)
           : 0;
       const size = Math.max(length, Math.min(ahead, this.#meta.pageCount * this.#meta.pageBytes - offset));
-      this.#cachedPages = { bytes: this.#read(offset, size), offset };
+      this.#cachedPages = { bytes: this.#read(offset, size), fileOffset: offset };
     }
     return this.#cachedPages.bytes.subarray(
-      offset - this.#cachedPages.offset,
-      offset - this.#cachedPages.offset + length,
+      offset - this.#cachedPages.fileOffset,
+      offset - this.#cachedPages.fileOffset + length,
     );
   }
 
@@ -196,7 +196,7 @@ export class BoltReader {
     if (Number(first.readBigUInt64LE(PAGE_HEADER_OFFSETS.id)) !== id)
       throw this.corruptionError(offset, `this is not page ${id}`);
     const count = 1 + first.readUInt32LE(PAGE_HEADER_OFFSETS.overflow);
-    if (id + count > pageCount || count * pageBytes > MAX_NODE_BYTES)
+    if (id + count > pageCount || count * pageBytes > MAX_BTREE_NODE_BYTES)
       throw this.corruptionError(offset, `page ${id} is too long`);
     for (let page = id; page < id + count; page++) {
       const [at, bit] = [Math.floor(page / 8), 1 << (page % 8)];
@@ -204,13 +204,13 @@ export class BoltReader {
       if ((bits & bit) !== 0) throw this.corruptionError(from, `page ${page} is used twice`);
       visited[at] = bits | bit;
     }
-    return { bytes: count === 1 ? first : this.#readPages(offset, count * pageBytes), offset };
+    return { bytes: count === 1 ? first : this.#readPages(offset, count * pageBytes), fileOffset: offset };
   }
 
   *#walk(root: BTreeNode, visited: Uint8Array): Generator<BoltItem, void, undefined> {
     let last: Buffer | null = null;
     for (const leaf of this.#leaves(root, visited, 0)) {
-      const { bytes, offset } = leaf;
+      const { bytes, fileOffset } = leaf;
       const elementsEnd =
         PAGE_HEADER_BYTES + bytes.readUInt16LE(PAGE_HEADER_OFFSETS.count) * PAGE_ELEMENT_HEADER_BYTES;
       // bbolt packs keys and values without gaps. Requiring each key to start where the previous value ended therefore
@@ -220,20 +220,20 @@ export class BoltReader {
         const middle = start + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.keyLength);
         const end = middle + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.valueLength);
         if (at + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.position) !== start || end > bytes.length)
-          throw this.corruptionError(offset + at, "this element does not fit its page");
+          throw this.corruptionError(fileOffset + at, "this element does not fit its page");
         const key = bytes.subarray(start, middle);
         if (last !== null && last.compare(key) >= 0)
-          throw this.corruptionError(offset + start, "this key is out of order");
+          throw this.corruptionError(fileOffset + start, "this key is out of order");
         const isBucket = (bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.flags) & BUCKET_LEAF_FLAG) !== 0;
-        yield { key, value: bytes.subarray(middle, end), valueFileOffset: offset + middle, isBucket };
+        yield { key, value: bytes.subarray(middle, end), valueFileOffset: fileOffset + middle, isBucket };
         [last, start] = [key, end];
       }
     }
   }
 
   *#leaves(node: BTreeNode, visited: Uint8Array, depth: number): Generator<BTreeNode, void, undefined> {
-    const { bytes, offset } = node;
-    const wrong = (): RaftKvError => this.corruptionError(offset, "this is not a page of a tree");
+    const { bytes, fileOffset } = node;
+    const wrong = (): RaftKvError => this.corruptionError(fileOffset, "this is not a page of a tree");
     if (bytes.length < PAGE_HEADER_BYTES || depth > MAX_DEPTH) throw wrong();
     const [flags, count] = [
       bytes.readUInt16LE(PAGE_HEADER_OFFSETS.flags),
@@ -248,7 +248,7 @@ export class BoltReader {
     if (firstKey !== elementsEnd) throw wrong();
     for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += PAGE_ELEMENT_HEADER_BYTES) {
       const child = Number(bytes.readBigUInt64LE(at + BRANCH_ELEMENT_OFFSETS.child));
-      yield* this.#leaves(this.#readNode(child, offset + at, visited), visited, depth + 1);
+      yield* this.#leaves(this.#readNode(child, fileOffset + at, visited), visited, depth + 1);
     }
   }
 }

@@ -77,7 +77,7 @@ export class TreeLayout {
       if (entry === null || this.#workBudget.chargeAndCheckExhausted(1 / 4)) yield null;
       if (entry === null) continue;
       const added = PAGE_ELEMENT_HEADER_BYTES + entry.keyByteLength + entry.valueByteLength;
-      const empty = pagesFor(bytes) * PAGE_BYTES - bytes;
+      const empty = pageCountFor(bytes) * PAGE_BYTES - bytes;
       if (added > empty && empty <= MAX_UNUSED_FRACTION_OF_LEAF * (bytes + empty)) {
         yield* this.#emitLeaf(leaf, bytes);
         [leaf, bytes] = [[], PAGE_HEADER_BYTES];
@@ -120,12 +120,12 @@ export class TreeLayout {
   }
 
   #allocatePages(bytes: number): { readonly page: number; readonly pages: number } {
-    const [page, pages] = [this.#nextPageId, pagesFor(bytes)];
+    const [page, pages] = [this.#nextPageId, pageCountFor(bytes)];
     this.#nextPageId += pages;
     return { page, pages };
   }
 }
 
-function pagesFor(bytes: number): number {
+function pageCountFor(bytes: number): number {
   return Math.ceil(bytes / PAGE_BYTES);
 }

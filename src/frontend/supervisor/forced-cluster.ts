@@ -59,7 +59,8 @@ async function forceNewClusterFromBestSurvivor(
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
-  if ((await serversWithFiles(fs, stateDirectory)).length === 0) return mark.ignoreFlagAtFirstStart(logger);
+  if ((await serversWithFiles(fs, stateDirectory)).length === 0)
+    return mark.ignoreForceFlagAtFirstStart(logger);
   await local.processes.terminateAll(graceMs);
   const { id, unreadableServerReasons } = await findBestSurvivor(fs, stateDirectory);
   for (const reason of unreadableServerReasons) logger.warn("the files of a server are not used", { reason });

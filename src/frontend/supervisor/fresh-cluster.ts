@@ -17,12 +17,12 @@ import { waitUntil, type Deadline } from "../../base/deadline.ts";
 import { MemberRpcClients } from "../../leader-proxy/server-clients.ts";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../engine/kv/cluster-info.ts";
-import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";
+import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../../engine/kv/log-rules.ts";
 import { RetryWindow } from "../../engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { createServerStorage, type InitialServerState } from "../../engine/storage/server-storage.ts";
-import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../engine/storage/storage.ts";
+import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../engine/storage/storage.ts";
 import { loadLatestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
@@ -33,7 +33,7 @@ import { describeRoles, hasOneLeader } from "./server-statuses.ts";
 
 const STATUS_TIMEOUT_MS = 500;
 
-export interface ClusterReplacement {
+export interface ReplaceClusterOptions {
   /** The cluster being replaced, or null if there is none. */
   readonly oldCluster: Cluster | null;
   readonly newCluster: Cluster;
@@ -55,7 +55,7 @@ export interface ClusterReplacement {
  */
 export async function replaceCluster(
   local: LocalServers,
-  { oldCluster, newCluster, keepsOldFiles, deadline, signal, onClusterChanged }: ClusterReplacement,
+  { oldCluster, newCluster, keepsOldFiles, deadline, signal, onClusterChanged }: ReplaceClusterOptions,
 ): Promise<string | null> {
   const { fs, stateDirectory, logger } = local;
   const running = await local.processes.listRunningServers();
@@ -132,7 +132,7 @@ async function createCluster(
   try {
     await eraseServers(local.fs, local.stateDirectory);
     for (const { id } of members) {
-      const identity = { clusterId, serverId: id, members, ...NEW_CLUSTER_IDENTITY_FIELDS };
+      const identity = { clusterId, serverId: id, members, ...NEW_CLUSTER_IDENTITY_DEFAULTS };
       await createServerStorage(
         local.fs,
         local.stateDirectory,
@@ -170,9 +170,9 @@ function initialStateWithUsers(auth: AuthState, configuration: Configuration): I
   const state = {
     appliedIndex: position.index,
     store,
-    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY_IN_WRITES),
     auth,
-    clusterInfo: new ClusterInfo(new Map(), [], NEW_CLUSTER_IDENTITY_FIELDS.firstVersion),
+    clusterInfo: new ClusterInfo(new Map(), [], NEW_CLUSTER_IDENTITY_DEFAULTS.firstVersion),
   };
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },

@@ -8,7 +8,7 @@ import { processName } from "./process-table.ts";
 
 export interface LauncherOptions {
   /** The command that runs this executable (see selfCommand). */
-  readonly command: readonly string[];
+  readonly raftkvCommand: readonly string[];
   /** The absolute path of the state directory, which must exist. */
   readonly stateDirectory: string;
   readonly logger: Logger;
@@ -73,7 +73,7 @@ export function serverLogPath(stateDirectory: string, id: MemberId): string {
  * cannot be started.
  */
 export function launchServer(
-  { command, stateDirectory, logger }: LauncherOptions,
+  { raftkvCommand, stateDirectory, logger }: LauncherOptions,
   id: MemberId,
   creation: readonly string[],
 ): LaunchedServer {
@@ -85,7 +85,7 @@ export function launchServer(
   try {
     log = openSync(logPath, "a");
     const logStartBytes = fstatSync(log).size;
-    const child = Bun.spawn([...command, ...identity, ...creation], {
+    const child = Bun.spawn([...raftkvCommand, ...identity, ...creation], {
       argv0: name,
       env: { ...MEMBER_BUN_TUNING, ...environment },
       // Detach the server, so that Ctrl-C in a terminal signals only the frontend, which then stops its servers

@@ -14,14 +14,14 @@ import { isPortTaken } from "./port-check.ts";
 import { ProcessTable } from "./process-table.ts";
 
 /** How long the process table may take to show a new process. */
-const PROCESS_APPEAR_TIMEOUT_MS = 1000;
+const PROCESS_TABLE_UPDATE_TIMEOUT_MS = 1000;
 
 export interface LocalServersOptions {
   readonly config: Config;
   readonly authenticator: Authenticator;
   readonly fs: FileSystem;
   /** The command that runs this executable (see selfCommand). */
-  readonly command: readonly string[];
+  readonly raftkvCommand: readonly string[];
   readonly logger: Logger;
   /** How long the port of a server may stay in use after the server was killed, in milliseconds. */
   readonly portReleaseTimeoutMs: number;
@@ -71,11 +71,11 @@ export class LocalServers {
 
   /** Starts a server as launchServer does, and waits until the process table shows it. */
   async launch(id: MemberId, ...creation: readonly string[]): Promise<LaunchedServer> {
-    const { command } = this.#options;
+    const { raftkvCommand } = this.#options;
     const { logger, stateDirectory, processes } = this;
-    const server = launchServer({ command, logger, stateDirectory }, id, creation);
+    const server = launchServer({ raftkvCommand, logger, stateDirectory }, id, creation);
     const isListed = async (): Promise<boolean> => server.hasEnded || processes.isRunning(server);
-    await waitUntil(deadlineIn(PROCESS_APPEAR_TIMEOUT_MS), isListed);
+    await waitUntil(deadlineIn(PROCESS_TABLE_UPDATE_TIMEOUT_MS), isListed);
     return server;
   }
 

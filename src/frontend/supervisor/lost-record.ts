@@ -1,13 +1,13 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Cluster } from "../../leader-proxy/cluster.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { askSeeds, type SeedServer } from "../seed-search.ts";
+import { discoverClusterFromSeeds, type SeedServer } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { LocalServers } from "./local-servers.ts";
-import { statusesAt } from "../../net/probe.ts";
+import { fetchServerStatuses } from "../../net/probe.ts";
 
 /** This timeout is long so that a busy server is not mistaken for an absent one. A closed port fails at once. */
 const STATUS_TIMEOUT_MS = 5000;
@@ -47,7 +47,7 @@ export async function seedsToProbeForRunningCluster(
 ): Promise<readonly SeedServer[]> {
   const statuses = onlyOwn
     ? []
-    : await statusesAt(authenticator.dialer, ids.map(addressOf), STATUS_TIMEOUT_MS);
+    : await fetchServerStatuses(authenticator.dialer, ids.map(addressOf), STATUS_TIMEOUT_MS);
   const areForeign = await Promise.all(statuses.map((status) => processes.belongsToOtherFrontend(status)));
   const adoptable =
     onlyOwn || areForeign.includes(true) ? (await processes.listRunningServers()).map(({ id }) => id) : ids;
@@ -75,7 +75,7 @@ async function findClusterViaSeeds(
   seeds: readonly SeedServer[],
   logger: Logger,
 ): Promise<Cluster | null> {
-  const found = await askSeeds(dialer, seeds, STATUS_TIMEOUT_MS);
+  const found = await discoverClusterFromSeeds(dialer, seeds, STATUS_TIMEOUT_MS);
   if (!(found instanceof RaftKvError)) return found;
   if (found.code !== "unavailable") logger.warn("no cluster is taken over", { reason: found.message });
   return null;

@@ -16,7 +16,7 @@ const EXIT_TIMEOUT_AFTER_SIGKILL_MS = 3000;
 
 const isLinux = process.platform === "linux";
 
-/** The separator between arguments in a CommandLine. /proc uses NUL, and `ps` uses spaces. */
+/** The separator between arguments in a ProcessTableEntry. /proc uses NUL, and `ps` uses spaces. */
 const ARGUMENT_SEPARATOR = isLinux ? "\0" : " ";
 
 /** A server process that was running when the process table was read. It may have exited since. */
@@ -25,10 +25,10 @@ export interface SupervisedProcess {
   readonly id: MemberId;
 }
 
-interface CommandLine {
+interface ProcessTableEntry {
   readonly pid: number;
   /** The process name and its arguments, each followed by ARGUMENT_SEPARATOR. */
-  readonly command: string;
+  readonly commandLine: string;
 }
 
 export class ProcessTable {
@@ -63,7 +63,7 @@ export class ProcessTable {
   async belongsToOtherFrontend({ pid }: SupervisedProcess): Promise<boolean> {
     const line = await readCommandLine(pid);
     if (line === undefined || this.#parseServerCommandLine(line) !== null) return false;
-    const words = line.command.split(ARGUMENT_SEPARATOR);
+    const words = line.commandLine.split(ARGUMENT_SEPARATOR);
     const directory = words[words.indexOf("--state-dir") + 1];
     const has = (name: string): Promise<boolean> => Bun.file(`${directory}/${name}`).exists();
     return (await has("frontend.lock")) || has("cluster.json");
@@ -86,7 +86,7 @@ export class ProcessTable {
    * Signals the server's process. Returns false if the process has exited, or its pid has been reused. Throws
    * RaftKvError "io" if the signal cannot be sent.
    */
-  async signal(server: SupervisedProcess, signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
+  async sendSignal(server: SupervisedProcess, signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
     if (!(await this.isRunning(server))) return false;
     try {
       process.kill(server.pid, signal);
@@ -104,10 +104,10 @@ export class ProcessTable {
    */
   async terminate(server: SupervisedProcess, graceMs: number): Promise<void> {
     const isGone = (): Promise<boolean> => this.hasFullyExited(server);
-    if (graceMs > 0 && (await this.signal(server, "SIGTERM"))) {
+    if (graceMs > 0 && (await this.sendSignal(server, "SIGTERM"))) {
       if (await waitUntil(deadlineIn(graceMs), isGone)) return;
     }
-    await this.signal(server, "SIGKILL");
+    await this.sendSignal(server, "SIGKILL");
     if (await waitUntil(deadlineIn(EXIT_TIMEOUT_AFTER_SIGKILL_MS), isGone)) return;
     throw new RaftKvError("io", `server ${server.id} (process ${server.pid}) does not end after SIGKILL`);
   }
@@ -118,13 +118,13 @@ export class ProcessTable {
     await Promise.all(running.map((server) => this.terminate(server, graceMs)));
   }
 
-  #parseServerCommandLine({ pid, command }: CommandLine): SupervisedProcess | null {
-    const [name = ""] = command.split(ARGUMENT_SEPARATOR, 1);
+  #parseServerCommandLine({ pid, commandLine }: ProcessTableEntry): SupervisedProcess | null {
+    const [name = ""] = commandLine.split(ARGUMENT_SEPARATOR, 1);
     const digits = /^raftserver([1-9][0-9]{0,8})$/.exec(name)?.[1];
     if (digits === undefined) return null;
     const id = Number(digits) - 1;
     const expected = ["", "--mode", "server", "--id", id, "--state-dir", this.#stateDirectory, ""];
-    return command.includes(expected.join(ARGUMENT_SEPARATOR)) ? { pid, id } : null;
+    return commandLine.includes(expected.join(ARGUMENT_SEPARATOR)) ? { pid, id } : null;
   }
 }
 
@@ -134,22 +134,22 @@ export function processName(id: MemberId): string {
 }
 
 /** Returns a process's command line, or undefined if the process does not exist or is a zombie. */
-async function readCommandLine(pid: number): Promise<CommandLine | undefined> {
+async function readCommandLine(pid: number): Promise<ProcessTableEntry | undefined> {
   return isLinux ? readProcEntry(pid) : (await listProcessesFromPs("-ww", "-p", String(pid)))[0];
 }
 
 /** Lists processes by reading /proc, because minimal containers have no `ps`. */
-async function listProcessesFromProc(): Promise<readonly CommandLine[]> {
+async function listProcessesFromProc(): Promise<readonly ProcessTableEntry[]> {
   const pids = (await readdir("/proc")).filter((name) => /^[0-9]+$/.test(name));
   const lines = await Promise.all(pids.map((pid) => readProcEntry(Number(pid))));
   return lines.filter((line) => line !== undefined);
 }
 
 /** Returns a process's command line, or undefined if the process is gone or its command line is empty (a zombie). */
-async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
+async function readProcEntry(pid: number): Promise<ProcessTableEntry | undefined> {
   try {
     const command = await readFile(`/proc/${pid}/cmdline`, "utf8");
-    return command === "" ? undefined : { pid, command };
+    return command === "" ? undefined : { pid, commandLine: command };
   } catch {
     return undefined;
   }
@@ -182,7 +182,7 @@ async function readProcessUid(pid: number): Promise<number> {
 }
 
 /** Lists processes with `ps`. `selection` holds the `ps` flags that choose the processes. */
-async function listProcessesFromPs(...selection: readonly string[]): Promise<readonly CommandLine[]> {
+async function listProcessesFromPs(...selection: readonly string[]): Promise<readonly ProcessTableEntry[]> {
   return parsePs(await runPs(...selection, "-o", "pid=,stat=,command="));
 }
 
@@ -191,10 +191,10 @@ function runPs(...args: readonly string[]): Promise<string> {
 }
 
 /** Parses the output of `ps -o pid=,stat=,command=` and leaves out zombies. */
-export function parsePs(output: string): readonly CommandLine[] {
+export function parsePs(output: string): readonly ProcessTableEntry[] {
   return output.split("\n").flatMap((line) => {
     const [, pid, stat, command] = /^\s*([0-9]+)\s+(\S+)\s+(.*)$/.exec(line) ?? [];
     if (pid === undefined || stat === undefined || command === undefined || stat.startsWith("Z")) return [];
-    return [{ pid: Number(pid), command: `${command} ` }];
+    return [{ pid: Number(pid), commandLine: `${command} ` }];
   });
 }

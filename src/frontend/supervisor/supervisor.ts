@@ -175,7 +175,7 @@ export class Supervisor {
   /** Stops server `id` if it is running. With `kill`, sends SIGKILL at once. Rejects with RaftKvError. */
   stopServer(id: MemberId, kill: boolean): Promise<void> {
     return this.#runExclusive(async () => {
-      const cluster = this.#requireClusterForLocalServer(id);
+      const cluster = this.#checkServerIsLocalAndGetCluster(id);
       await this.#lock.take();
       const server = await this.#findProcess(id);
       if (server !== undefined) {
@@ -297,7 +297,7 @@ export class Supervisor {
    * this method resolves without waiting for it.
    */
   async #ensureServing(id: MemberId, launched: LaunchedServer | null, deadline: Deadline): Promise<boolean> {
-    const { clusterId } = await this.#runExclusive(async () => this.#requireClusterForLocalServer(id));
+    const { clusterId } = await this.#runExclusive(async () => this.#checkServerIsLocalAndGetCluster(id));
     const address = this.#localServers.addressOf(id);
     const clients = new MemberRpcClients(
       { clusterId, members: [{ id, address, voter: false }] },
@@ -325,7 +325,7 @@ export class Supervisor {
 
   async #findOrLaunch(id: MemberId, clusterId: string): Promise<SupervisedProcess | LaunchedServer> {
     const { fs, stateDirectory } = this.#localServers;
-    const cluster = this.#requireClusterForLocalServer(id);
+    const cluster = this.#checkServerIsLocalAndGetCluster(id);
     if (cluster.clusterId !== clusterId) {
       throw new RaftKvError("unavailable", "StartRaft has replaced the cluster");
     }
@@ -349,7 +349,7 @@ export class Supervisor {
    * Returns the current cluster. Throws RaftKvError if there is none, or if server `id` cannot run on this machine. The
    * server need not be a member yet.
    */
-  #requireClusterForLocalServer(id: MemberId): Cluster {
+  #checkServerIsLocalAndGetCluster(id: MemberId): Cluster {
     if (!Number.isSafeInteger(id) || id < 0) {
       throw new RaftKvError("invalidArgument", `a server's id is 0 or more, not ${id}`);
     }
@@ -364,7 +364,7 @@ export class Supervisor {
 
   /** Returns the cluster if server `id` can be replaced now. Throws RaftKvError otherwise. */
   async #checkReplaceable(id: MemberId): Promise<Cluster> {
-    const cluster = this.#requireClusterForLocalServer(id);
+    const cluster = this.#checkServerIsLocalAndGetCluster(id);
     if (findMemberById(cluster.members, id) === null) {
       const what = `server ${id} is not in the cluster (${describeMembers(cluster)})`;
       throw new RaftKvError("failedPrecondition", `${what}: start it (raftkv start-server ${id}) to add it`);

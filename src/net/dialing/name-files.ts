@@ -8,7 +8,7 @@ export interface ResolverConfig {
   readonly hosts: readonly { readonly address: string; readonly names: readonly string[] }[];
   /** The name servers from resolv.conf. Never empty. */
   readonly servers: readonly string[];
-  readonly search: readonly string[];
+  readonly searchDomains: readonly string[];
   /** A name with fewer dots is tried in the search domains first. */
   readonly ndots: number;
   /** Whether the system also resolves names by other means than the hosts file and plain DNS, such as mDNS or LDAP. */
@@ -35,7 +35,7 @@ export function readResolverConfig(
       .map(([address = "", ...names]) => ({ address, names: names.map(normalizeHostName) }))
       .filter(({ address }) => isIP(address) !== 0),
     servers: servers.length > 0 ? servers : ["127.0.0.1"],
-    search: (domains ?? [hostname().replace(/^[^.]*\.?/, "")]).map(normalizeHostName).filter(Boolean),
+    searchDomains: (domains ?? [hostname().replace(/^[^.]*\.?/, "")]).map(normalizeHostName).filter(Boolean),
     ndots: Number(ndots ?? 1),
     usesMoreThanHostsFileAndDns:
       options.includes("use-vc") || sources.some((each) => !/^(?:files$|dns$|\[)/.test(each)),
@@ -43,9 +43,12 @@ export function readResolverConfig(
 }
 
 /** Returns the names to ask a name server for, in order. */
-export function applySearchDomains(name: string, { search, ndots }: ResolverConfig): readonly string[] {
+export function applySearchDomains(
+  name: string,
+  { searchDomains, ndots }: ResolverConfig,
+): readonly string[] {
   if (name.endsWith(".")) return [name];
-  const inDomains = search.map((domain) => `${name}.${domain}.`);
+  const inDomains = searchDomains.map((domain) => `${name}.${domain}.`);
   return name.split(".").length > ndots ? [`${name}.`, ...inDomains] : [...inDomains, `${name}.`];
 }
 

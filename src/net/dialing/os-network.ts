@@ -1,7 +1,7 @@
 /** Implements Network with the operating system's sockets and name resolution. */
 import { isIP, type LookupFunction } from "node:net";
 import { ClientCall } from "../grpc/client/client-call.ts";
-import { openPlain, openTls } from "../grpc/client/client-socket.ts";
+import { openPlaintextSocket, openTls } from "../grpc/client/client-socket.ts";
 import { SocketConnection } from "../grpc/client/socket-connection.ts";
 import { monitorIdleConnection } from "../grpc/client/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
@@ -55,5 +55,7 @@ export function createNodeJsDnsLookup(): LookupFunction {
 }
 
 function openByteStream({ address, tls, connectionOpenedByPeer }: DialRoute, ip: string): ByteStream {
-  return connectionOpenedByPeer ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
+  return (
+    connectionOpenedByPeer ?? (tls === null ? openPlaintextSocket(address, ip) : openTls(address, tls, ip))
+  );
 }

@@ -79,7 +79,7 @@ export class Peer {
   }
 
   /** If the last verified connection was dialed to `address`, returns its IP address. If not, returns null. */
-  lastIp(address: string): string | null {
+  lastVerifiedIpFor(address: string): string | null {
     return this.lastVerifiedDial?.connection.address === address ? this.lastVerifiedDial.ip : null;
   }
 
@@ -90,7 +90,7 @@ export class Peer {
    * 3. Guesses, such as former addresses. They may lead to a different member, so they require `verifiesIdentity`.
    */
   chooseIpsToTry(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
-    const last = this.lastIp(address);
+    const last = this.lastVerifiedIpFor(address);
     const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
     const strays = this.lastDialFailure?.cause === "tls" ? this.fallbackIps : [];
     const guesses = verifiesIdentity ? [this.observedIpNotInDns, last, ...strays] : [];
@@ -136,7 +136,7 @@ export class Peer {
       this.lastDialFailure = null;
     if (
       nowMs - lastReceivedAtMs >=
-      (isServerSilentSinceLastCallBegan ? pingTimeoutOf(watched) : IDLE_PING_INTERVAL_MS)
+      (isServerSilentSinceLastCallBegan ? pingTimeoutMsOf(watched) : IDLE_PING_INTERVAL_MS)
     )
       pingUnlessAwaitingReply(watched, nowMs);
     if (watched.processId === null && nowMs - watched.connectedAtMs >= REDIAL_UNIDENTIFIED_PEER_AFTER_MS)
@@ -144,7 +144,7 @@ export class Peer {
   }
 
   #checkUnansweredPing(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
-    const timeoutMs = pingTimeoutOf(watched);
+    const timeoutMs = pingTimeoutMsOf(watched);
     if (nowMs - pingedAtMs < timeoutMs || watched.connection.hasLargeRequestInFlight) return;
     const newerConnection = this.#connections.values().find(({ beganAtMs }) => beganAtMs >= pingedAtMs);
     if (newerConnection === undefined) {
@@ -152,7 +152,7 @@ export class Peer {
       watched.reconnect();
     } else if (
       nowMs - pingedAtMs >= MIN_SILENCE_BEFORE_CLOSE_MS &&
-      nowMs - newerConnection.connectedAtMs >= pingTimeoutOf(newerConnection)
+      nowMs - newerConnection.connectedAtMs >= pingTimeoutMsOf(newerConnection)
     ) {
       this.#closeDeadConnection(watched, "the connection has gone silent");
     }
@@ -173,7 +173,7 @@ function isVerifiedConnectionToIp(
   return ip === wanted && processId !== null && !connection.isClosed;
 }
 
-function pingTimeoutOf({ roundTripMs }: MonitoredConnection): number {
+function pingTimeoutMsOf({ roundTripMs }: MonitoredConnection): number {
   return Math.min(Math.max(2 * roundTripMs, MIN_PING_TIMEOUT_MS), MAX_PING_TIMEOUT_MS);
 }
 
@@ -207,7 +207,7 @@ export class Peers {
   }
 
   /** Records a fallback IP address, which is tried when the member's resolved addresses fail. */
-  suggestIp(member: ClusterAndMemberId, ip: string): void {
+  recordFallbackIp(member: ClusterAndMemberId, ip: string): void {
     const peer = this.#peersByMemberIdentity.get(memberIdentityKey(member));
     if (peer !== undefined) peer.observedIpNotInDns = ip;
   }

@@ -16,7 +16,7 @@ import type { IpsOrErrorMessage, NameLookupBackend } from "./resolver.ts";
 
 const LOOKUP_TIMEOUT_MS = 10_000;
 /** The next name server is asked after this time, while the earlier ones may still answer. */
-const NEXT_SERVER_DELAY_MS = 150;
+const DELAY_BEFORE_NEXT_DNS_SERVER_MS = 150;
 /** The delay after querying the last name server before starting over with the first. */
 const QUERY_RETRY_DELAY_MS = 1000;
 /** How long to wait for AAAA records once A records have arrived. Some servers and firewalls drop all AAAA queries. */
@@ -111,7 +111,7 @@ async function queryNameServers(
   const askInTurn = (at: number): void => {
     void askServer(servers[at] ?? "", at);
     const next = (at + 1) % servers.length;
-    after(next === 0 ? QUERY_RETRY_DELAY_MS : NEXT_SERVER_DELAY_MS, () => askInTurn(next));
+    after(next === 0 ? QUERY_RETRY_DELAY_MS : DELAY_BEFORE_NEXT_DNS_SERVER_MS, () => askInTurn(next));
   };
   askInTurn(0);
   after(LOOKUP_TIMEOUT_MS, () => resolve(`no answer from the name server ${servers.join(" or ")}`));

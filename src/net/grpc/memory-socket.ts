@@ -3,7 +3,7 @@ import type { X509Certificate } from "node:crypto";
 import { EventEmitter } from "node:events";
 import type { ByteStream } from "./tcp-socket.ts";
 
-type ClientOrigin = Pick<ByteStream, "remoteAddress" | "remotePort" | "certificate">;
+type ClientAddressAndCertificate = Pick<ByteStream, "remoteAddress" | "remotePort" | "certificate">;
 
 class MemorySocket extends EventEmitter implements ByteStream {
   destroyed = false;
@@ -13,7 +13,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
   readonly certificate: X509Certificate | null;
   #peerSocket: MemorySocket | null = null;
 
-  constructor({ remoteAddress, remotePort, certificate }: ClientOrigin = {}) {
+  constructor({ remoteAddress, remotePort, certificate }: ClientAddressAndCertificate = {}) {
     super();
     this.remoteAddress = remoteAddress;
     this.remotePort = remotePort;
@@ -52,7 +52,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
 }
 
 /** Creates a connected pair of in-memory sockets. The server's socket reports the client address and certificate of `origin`. */
-export function createMemorySocketPair(origin: ClientOrigin): {
+export function createMemorySocketPair(origin: ClientAddressAndCertificate): {
   readonly client: ByteStream;
   readonly server: ByteStream;
 } {

@@ -25,14 +25,14 @@ export function frameMessage(message: Uint8Array): Buffer {
  * A message up to this size is copied into one buffer with its length prefix. For a longer one, the prefix is sent
  * separately.
  */
-const MAX_COPIED_MESSAGE_BYTES = 16 * 1024;
+const MAX_BYTES_TO_CONCAT_WITH_PREFIX = 16 * 1024;
 
 /** Sends a message with a length prefix. The caller must not modify `message` afterwards. */
 export function sendMessage(
   call: Record<"send" | "sendPartOfMessage", (content: Uint8Array) => void>,
   message: Uint8Array,
 ): void {
-  if (message.length <= MAX_COPIED_MESSAGE_BYTES) return call.send(frameMessage(message));
+  if (message.length <= MAX_BYTES_TO_CONCAT_WITH_PREFIX) return call.send(frameMessage(message));
   call.sendPartOfMessage(lengthPrefixOf(message.length));
   call.send(message);
 }
@@ -106,9 +106,12 @@ export class MessageReader extends LengthPrefixedRecordReader {
 
   /** Opens the flow-control window for the remainder of a partly received message, if the receiver accepts its size. */
   openWindowForMessage(): void {
-    const { missingBytes } = this;
-    if (missingBytes === 0 || this.#receiver.admits?.(this.partialRecordBytes + missingBytes) !== false)
-      this.#stream.openWindowForMessage(missingBytes);
+    const { recordBytesYetToArrive } = this;
+    if (
+      recordBytesYetToArrive === 0 ||
+      this.#receiver.admits?.(this.partialRecordBytes + recordBytesYetToArrive) !== false
+    )
+      this.#stream.openWindowForMessage(recordBytesYetToArrive);
   }
 
   /** Returns the last message's buffer to the pool. */
@@ -125,7 +128,10 @@ export class MessageReader extends LengthPrefixedRecordReader {
   }
 
   protected override get hasReservedMemory(): boolean {
-    return this.#stream.inboundMemory?.isGranted === true || this.#stream.memory.isHighPriorityConnection;
+    return (
+      this.#stream.inboundMemoryReservation?.isGranted === true ||
+      this.#stream.memory.isHighPriorityConnection
+    );
   }
 
   protected lengthOfRecordAt(bytes: Buffer, at: number): number {

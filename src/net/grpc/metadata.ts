@@ -30,7 +30,10 @@ export function metadataFields(metadata: Metadata): readonly HeaderField[] {
   return metadata.map(([name, value]) => {
     const text = typeof value === "string" ? value : Buffer.from(value).toString("base64");
     const field = new HeaderField(name, text);
-    assert(field.isValid && !field.isPseudo && !PROTOCOL_HEADERS.has(name), `invalid metadata "${name}"`);
+    assert(
+      field.isAllowedInHttp2 && !field.isPseudo && !PROTOCOL_HEADERS.has(name),
+      `invalid metadata "${name}"`,
+    );
     return field;
   });
 }

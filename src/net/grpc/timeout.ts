@@ -11,7 +11,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 };
 
 /** Parses a grpc-timeout header to milliseconds, capped at `MAX_TIMER_MS`. Returns null if the text is malformed. */
-export function parseTimeout(text: string): number | null {
+export function parseGrpcTimeoutToMs(text: string): number | null {
   const digits = text.length - 1;
   const unitMs = UNIT_MS[text.charAt(digits)];
   if (unitMs === undefined || digits < 1 || digits > 8) return null;

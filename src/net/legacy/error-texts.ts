@@ -13,7 +13,7 @@ const REASON_BY_MESSAGE: ReadonlyMap<string, ErrorReason> = new Map<string, Erro
   ["mutex: session is expired", "verdict"],
 ]);
 
-export function reasonOfText(message: string): ErrorReason | null {
+export function errorReasonFromMessage(message: string): ErrorReason | null {
   if (!message.startsWith(ETCD_ERROR_PREFIX)) return REASON_BY_MESSAGE.get(message) ?? null;
   return ETCD_ERRORS_BY_TEXT.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
 }

@@ -9,12 +9,12 @@ import type {
 } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
 import {
-  type KeyAccess,
+  type AccessedKeys,
   type RequestSpec,
   singleKeyDeleteOperation,
   putOperationWithDefaults,
   rangeOperationWithDefaults,
-  type DecodedBySchemaMarker,
+  type PlaceholderForGeneratedType,
 } from "./request-format.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { type LeaseId, type Revision, NO_LEASE } from "../../engine/kv/key-version.ts";
@@ -30,7 +30,7 @@ import {
 import { decodeWithinLimits } from "./request-cursor.ts";
 import { fieldDecoder, messageDecoder, type EtcdMessages } from "../wire/etcd-codec.ts";
 
-const toKeyAccess = (operation: KvOperation): KeyAccess => ({ operation });
+const toKeyAccess = (operation: KvOperation): AccessedKeys => ({ operation });
 
 export const RANGE_REQUEST_SPEC: RequestSpec<RangeOperation> = {
   decode: (bytes) => decodeWithinLimits(bytes, decodeRange),
@@ -55,7 +55,7 @@ export const TXN_REQUEST_SPEC: RequestSpec<TxnOperation> = {
 };
 
 /** Rate limits count LeaseGrant and LeaseRevoke as writes by the calling user, although these requests name no key. */
-export const LEASE_GRANT_OR_REVOKE_REQUEST_SPEC: RequestSpec<DecodedBySchemaMarker> = {
+export const LEASE_GRANT_OR_REVOKE_REQUEST_SPEC: RequestSpec<PlaceholderForGeneratedType> = {
   keys: () => ({ operation: null }),
 };
 
@@ -107,12 +107,12 @@ export function keyRangeOfLockOrElection(name: ByteString): KeyRange {
   return { start: `${name}/`, end: `${name}0` };
 }
 
-export function waiterKeyForLease(name: ByteString, lease: LeaseId): ByteString {
+export function lockOrElectionKeyForLease(name: ByteString, lease: LeaseId): ByteString {
   return `${name}/${lease.toString(16)}`;
 }
 
-function keyAccessOfLockOrCampaign({ name, lease, value }: LockOrCampaignRequest): KeyAccess {
-  const operation = putOperationWithPrevKv(waiterKeyForLease(name, lease), value, lease);
+function keyAccessOfLockOrCampaign({ name, lease, value }: LockOrCampaignRequest): AccessedKeys {
+  const operation = putOperationWithPrevKv(lockOrElectionKeyForLease(name, lease), value, lease);
   return { name, operation, ...(lease === NO_LEASE && { within: keyRangeOfLockOrElection(name) }) };
 }
 

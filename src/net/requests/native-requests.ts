@@ -1,10 +1,10 @@
 /** The `RequestSpec`s for raft.proto. A method needs one if it accesses keys or has a custom codec. */
 import { HISTORY_CHANGES_RPC } from "../wire/history-codec.ts";
 import type { ChangesQuery } from "../../engine/kv/history/history-types.ts";
-import { type EncodedWrite, splitKeyAndValue } from "../../engine/kv/commands/write-codec.ts";
+import { type KeyAndValueBuffers, splitKeyAndValue } from "../../engine/kv/commands/write-codec.ts";
 import type { GetKey, KeyValue, PutManyArgs, StringArg } from "../wire/wire.ts";
 import {
-  type KeyAccess,
+  type AccessedKeys,
   type RequestSpec,
   putOperationWithDefaults,
   rangeOperationWithDefaults,
@@ -13,8 +13,8 @@ import type { PutOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServedRpc } from "../wire/rpc.ts";
 import { singleKeyRange } from "../../engine/kv/key-range.ts";
 
-export const GET_AT_FRONTEND_REQUEST_SPEC: RequestSpec<GetKey> = { keys: ({ key }) => keyAccessOfGet(key) };
-export const GET_AT_MEMBER_REQUEST_SPEC: RequestSpec<StringArg> = { keys: ({ arg }) => keyAccessOfGet(arg) };
+export const SPEC_OF_GET_SENT_TO_FRONTEND: RequestSpec<GetKey> = { keys: ({ key }) => keyAccessOfGet(key) };
+export const SPEC_OF_GET_SENT_TO_MEMBER: RequestSpec<StringArg> = { keys: ({ arg }) => keyAccessOfGet(arg) };
 export const NATIVE_PUT_REQUEST_SPEC: RequestSpec<KeyValue> = {
   keys: (write) => ({ operation: putOperationOf(write) }),
 };
@@ -38,10 +38,10 @@ export function requestSpecFromCodec<Request, Answer extends object>(
   return { decode: codec.requestDeserialize, encode: (answer) => codec.responseSerialize(answer as Answer) };
 }
 
-function keyAccessOfGet(key: Buffer): KeyAccess {
+function keyAccessOfGet(key: Buffer): AccessedKeys {
   return { operation: rangeOperationWithDefaults(singleKeyRange(key.toString("latin1"))) };
 }
 
-function putOperationOf({ key, value }: EncodedWrite): PutOperation {
+function putOperationOf({ key, value }: KeyAndValueBuffers): PutOperation {
   return putOperationWithDefaults(key.toString("latin1"), { bytes: value, start: 0, length: value.length });
 }

@@ -28,21 +28,21 @@ export function newRequestCursor(
 
 class CursorWithVarintCountLimit extends MessageCursor {
   /** The remaining budget of varints, shared by all nested messages of the request. */
-  readonly #varintBudget: { integers: number };
+  readonly #remainingVarintBudget: { integers: number };
 
   constructor({ bytes, offset, end }: MessageCursor, count: { integers: number }) {
     super(bytes, offset, end);
-    this.#varintBudget = count;
+    this.#remainingVarintBudget = count;
   }
 
   override readInteger(): number {
-    this.#varintBudget.integers -= 1;
-    if (this.#varintBudget.integers < 0) throw invalidArgumentError("request is too large");
+    this.#remainingVarintBudget.integers -= 1;
+    if (this.#remainingVarintBudget.integers < 0) throw invalidArgumentError("request is too large");
     return super.readInteger();
   }
 
   override readMessage(): MessageCursor {
-    return new CursorWithVarintCountLimit(super.readMessage(), this.#varintBudget);
+    return new CursorWithVarintCountLimit(super.readMessage(), this.#remainingVarintBudget);
   }
 }
 

@@ -14,7 +14,7 @@ import { NO_LEASE } from "../../engine/kv/key-version.ts";
 import type { RequestLimits } from "./request-limits.ts";
 
 /** Describes which keys a request reads or writes. */
-export interface KeyAccess {
+export interface AccessedKeys {
   /** The equivalent etcd KV operation, or null for a write that names no key. */
   readonly operation: KvOperation | null;
   /** What logs show in place of the key, such as the name of a lock. */
@@ -37,17 +37,17 @@ export interface RequestSpec<Request> {
    * Returns the keys that the request accesses. May throw like `decode`. A method without this function accesses no
    * keys and is not rate limited.
    */
-  keys?(request: Request): KeyAccess;
+  keys?(request: Request): AccessedKeys;
 }
 
 /**
  * A placeholder for the type of a request that is decoded by its protobuf schema. `declareService` in declaration.ts
  * replaces it with the generated type.
  */
-export type DecodedBySchemaMarker = "bySchema";
+export type PlaceholderForGeneratedType = "bySchema";
 
 /** The request format of a method that neither reads nor writes keys. */
-export const KEYLESS_SPEC: RequestSpec<DecodedBySchemaMarker> = {};
+export const KEYLESS_SPEC: RequestSpec<PlaceholderForGeneratedType> = {};
 
 export function putOperationWithDefaults(key: ByteString, value: ByteString | ByteRange): PutOperation {
   return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false };

@@ -5,8 +5,8 @@ import type { PutCommand, PutManyCommand, KeyValueToPut } from "../../engine/kv/
 import { invalidArgumentError } from "../../base/received.ts";
 import { isWtf8 } from "../../base/text.ts";
 import type { KeyValue, PutManyArgs } from "./wire.ts";
-import { splitKeyAndValue, type EncodedWrite } from "../../engine/kv/commands/write-codec.ts";
-import { parseRequestId, parseFrontendRetryIds } from "../../engine/kv/commands/write-ids.ts";
+import { splitKeyAndValue, type KeyAndValueBuffers } from "../../engine/kv/commands/write-codec.ts";
+import { validateRequestId, validateFrontendRetryIds } from "../../engine/kv/commands/write-ids.ts";
 
 /** The maximum number of writes in a PutMany. A server does nothing else while it applies them. */
 export const MAX_PUT_MANY_WRITES = 4096;
@@ -20,7 +20,7 @@ export const MAX_CONFIGURABLE_REQUEST_BYTES = 64 * 1024 * 1024;
 /** The maximum size of a PutMany, unless the largest possible Put is larger. */
 const MAX_PUT_MANY_BYTES = 1024 * 1024;
 /** The maximum number of bytes that protobuf encoding adds to the key and value of one write. */
-const MAX_WRITE_OVERHEAD_BYTES = 16;
+const MAX_PROTOBUF_BYTES_ADDED_PER_WRITE = 16;
 
 /** Size limits for keys and values, in UTF-8 bytes. */
 export interface KeyValueSizeLimits {
@@ -31,31 +31,36 @@ export interface KeyValueSizeLimits {
 /** Throws RaftKvError "invalidArgument" for a key that is empty, too long or not UTF-8. */
 export function parseKey(key: Buffer, limits: KeyValueSizeLimits): ByteString {
   if (key.length === 0) throw invalidArgumentError("the key is empty");
-  return parseText("key", key, limits.maxKeyBytes);
+  return validateTextAsByteString("key", key, limits.maxKeyBytes);
 }
 
 /** Validates a Put and converts it to a command. Throws RaftKvError "invalidArgument". */
 export function parsePut(message: KeyValue, limits: KeyValueSizeLimits): PutCommand {
   const write = parseWrite(message, limits);
-  return { kind: "put", ...write, request: parseRequestId(message), routed: parseFrontendRetryIds(message) };
+  return {
+    kind: "put",
+    ...write,
+    request: validateRequestId(message),
+    routed: validateFrontendRetryIds(message),
+  };
 }
 
 /**
  * Validates a Put before a frontend forwards it. Throws RaftKvError "invalidArgument".
  *
- * Only the leader checks that the value is UTF-8, which saves the frontend 1 µs. The fields that `parseFrontendRetryIds`
+ * Only the leader checks that the value is UTF-8, which saves the frontend 1 µs. The fields that `validateFrontendRetryIds`
  * reads are not checked, because the frontend overwrites them.
  */
 export function checkPut(message: KeyValue, limits: KeyValueSizeLimits): void {
   parseKey(message.key, limits);
   checkSize("value", message.value, limits.maxValueBytes);
-  parseRequestId(message);
+  validateRequestId(message);
 }
 
 /** Validates a PutMany and converts it to a command. Throws RaftKvError "invalidArgument", naming the first invalid write. */
 export function parsePutMany(message: PutManyArgs, limits: KeyValueSizeLimits): PutManyCommand {
-  const request = parseRequestId(message);
-  const routed = parseFrontendRetryIds(message);
+  const request = validateRequestId(message);
+  const routed = validateFrontendRetryIds(message);
   checkPutManyAndCountBytes(message, limits);
   const writes = message.writes.map((bytes, position) => {
     try {
@@ -77,7 +82,7 @@ export function checkPutManyAndCountBytes({ writes }: PutManyArgs, limits: KeyVa
     throw invalidArgumentError(`the batch has more than ${MAX_PUT_MANY_WRITES} writes`);
   const maxBytes = Math.max(
     MAX_PUT_MANY_BYTES,
-    limits.maxKeyBytes + limits.maxValueBytes + MAX_WRITE_OVERHEAD_BYTES,
+    limits.maxKeyBytes + limits.maxValueBytes + MAX_PROTOBUF_BYTES_ADDED_PER_WRITE,
   );
   const bytes = writes.reduce((sum, write) => sum + write.length, 0);
   if (bytes > maxBytes)
@@ -90,14 +95,20 @@ export function checkPutManyAndCountBytes({ writes }: PutManyArgs, limits: KeyVa
  * because `raftkv put` uses that API.
  */
 export function etcdRequestSizeLimit({ maxKeyBytes, maxValueBytes }: KeyValueSizeLimits): number {
-  return Math.max(MAX_ETCD_REQUEST_BYTES, maxKeyBytes + maxValueBytes + 2 * MAX_WRITE_OVERHEAD_BYTES);
+  return Math.max(
+    MAX_ETCD_REQUEST_BYTES,
+    maxKeyBytes + maxValueBytes + 2 * MAX_PROTOBUF_BYTES_ADDED_PER_WRITE,
+  );
 }
 
-function parseWrite({ key, value }: EncodedWrite, limits: KeyValueSizeLimits): KeyValueToPut {
-  return { key: parseKey(key, limits), value: parseText("value", value, limits.maxValueBytes) };
+function parseWrite({ key, value }: KeyAndValueBuffers, limits: KeyValueSizeLimits): KeyValueToPut {
+  return {
+    key: parseKey(key, limits),
+    value: validateTextAsByteString("value", value, limits.maxValueBytes),
+  };
 }
 
-function parseText(name: string, bytes: Buffer, maxBytes: number): ByteString {
+function validateTextAsByteString(name: string, bytes: Buffer, maxBytes: number): ByteString {
   checkSize(name, bytes, maxBytes);
   if (!isWtf8(bytes)) throw invalidArgumentError(`the ${name} is not valid UTF-8`);
   return bytes.toString("latin1");

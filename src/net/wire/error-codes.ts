@@ -1,7 +1,7 @@
 /** How each kind of RaftKvError crosses the wire: in the `Code` of a reply of raft.proto, or as the status of a call. */
 import type { ErrorCode } from "../../base/errors.ts";
 import { STATUS, type GrpcError } from "../grpc/status.ts";
-import { reasonOfText } from "../legacy/error-texts.ts";
+import { errorReasonFromMessage } from "../legacy/error-texts.ts";
 import type { ErrorReason } from "./etcd-errors.ts";
 import type { WireCode } from "./wire.ts";
 
@@ -76,5 +76,5 @@ export function errorCodeOfStatus(status: number, reason: string | null): ErrorC
 
 /** Returns the error's reason, or null if it comes from the transport rather than from a handler. */
 export function reasonOf({ reason, message }: Pick<GrpcError, "reason" | "message">): ErrorReason | null {
-  return reason === "" ? reasonOfText(message) : (reason as ErrorReason);
+  return reason === "" ? errorReasonFromMessage(message) : (reason as ErrorReason);
 }

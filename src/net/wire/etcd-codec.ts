@@ -8,7 +8,7 @@ import { MessageCodec, type CodecOptions } from "./message-codec.ts";
 import type { MessageToSend } from "./wire.ts";
 
 /**
- * Strings are decoded as bytes, because they may be invalid UTF-8. `maxFields` is unlimited, because the cursor from
+ * Strings are decoded as bytes, because they may be invalid UTF-8. `maxFieldsPerMessage` is unlimited, because the cursor from
  * `newRequestCursor` already limits the decoding work.
  */
 const ETCD_CODEC_OPTIONS: CodecOptions = {
@@ -21,20 +21,20 @@ const ETCD_CODEC_OPTIONS: CodecOptions = {
     string: "byteString",
     bytes: "byteString",
   },
-  maxFields: Infinity,
+  maxFieldsPerMessage: Infinity,
 };
 
 /**
  * The type of a generated protobuf message after decoding with OPTIONS: strings and bytes become ByteString, and enums
  * become numbers.
  */
-export type Decoded<Value> = Value extends Buffer
+export type DecodedProtobuf<Value> = Value extends Buffer
   ? ByteString
   : Value extends string
     ? string extends Value
       ? ByteString
       : number
-    : { readonly [Field in keyof Value]: Decoded<Value[Field]> };
+    : { readonly [Field in keyof Value]: DecodedProtobuf<Value[Field]> };
 
 type EtcdMessageNameWithoutPackage<Name> = Name extends `raft.${string}`
   ? never
@@ -44,7 +44,7 @@ type EtcdMessageNameWithoutPackage<Name> = Name extends `raft.${string}`
 
 /** The messages of proto/etcd, by their names without the package. */
 export type EtcdMessages = {
-  readonly [Name in keyof Messages as EtcdMessageNameWithoutPackage<Name>]: Decoded<Messages[Name]>;
+  readonly [Name in keyof Messages as EtcdMessageNameWithoutPackage<Name>]: DecodedProtobuf<Messages[Name]>;
 };
 
 export type OutgoingEtcdMessage<Type extends keyof EtcdMessages> = MessageToSend<EtcdMessages[Type]>;

@@ -41,7 +41,7 @@ class MessageFieldScanner {
   /** The elements of the message's only repeated field. */
   elementsOfSoleRepeatedField: MessageCursor[] = [];
   /** The integer fields, indexed by field number. */
-  readonly #integers: number[] = Array.from({ length: 32 }, () => 0);
+  readonly #integersByFieldNumber: number[] = Array.from({ length: 32 }, () => 0);
   #presentFieldMask = 0;
   /** Caches this process's cluster id, because comparing bytes is faster than creating a string for each message. */
   #cachedClusterId = "";
@@ -51,7 +51,7 @@ class MessageFieldScanner {
    * Reads a message's fields. `integerBits` is a bitmask of the expected integer fields. Returns false at an unexpected
    * field.
    */
-  scan(cursor: MessageCursor, integerBits: number, listTag: number = -1): boolean {
+  tryScanExpectedFields(cursor: MessageCursor, integerBits: number, listTag: number = -1): boolean {
     this.clusterId = "";
     this.#presentFieldMask = 0;
     if (this.elementsOfSoleRepeatedField.length > 0) this.elementsOfSoleRepeatedField = [];
@@ -60,12 +60,12 @@ class MessageFieldScanner {
       const tag = cursor.readInteger();
       const number = tag >>> 3;
       if (tag === listTag) this.elementsOfSoleRepeatedField.push(cursor.readMessage());
-      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & MAY_HAVE_CLUSTER_ID_BIT) !== 0)
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & FIELD_MASK_ALLOWING_CLUSTER_ID) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number)) return false;
       else if ((integerBits & (1 << number)) === 0) return false;
       else {
-        this.#integers[number] = cursor.readInteger();
+        this.#integersByFieldNumber[number] = cursor.readInteger();
         this.#presentFieldMask |= 1 << number;
       }
     }
@@ -81,7 +81,7 @@ class MessageFieldScanner {
   }
 
   optionalInteger(number: number): number | undefined {
-    return (this.#presentFieldMask & (1 << number)) === 0 ? undefined : this.#integers[number];
+    return (this.#presentFieldMask & (1 << number)) === 0 ? undefined : this.#integersByFieldNumber[number];
   }
 
   integer(number: number): number {
@@ -121,7 +121,7 @@ const fieldScanner = new MessageFieldScanner();
  * In a mask of expected fields, bit N stands for field number N. No protobuf field has the number 0, so bit 0 means
  * instead that the message may have a cluster id.
  */
-const MAY_HAVE_CLUSTER_ID_BIT = 1;
+const FIELD_MASK_ALLOWING_CLUSTER_ID = 1;
 
 function fieldMaskOf(numbers: Readonly<Record<string, number>>): number {
   return Object.values(numbers).reduce((bits, number) => bits | (1 << number), 0);
@@ -142,7 +142,7 @@ function writeBoolean(out: MessageWriter, number: number, value: boolean = false
   if (value) writeOptionalInteger(out, number, 1);
 }
 
-const APPEND_FIELDS = {
+const APPEND_ARGS_FIELD_NUMBERS = {
   term: 1,
   leaderId: 2,
   prevLogIndex: 3,
@@ -152,44 +152,44 @@ const APPEND_FIELDS = {
   toIncarnation: 18,
   runId: 31,
 } as const;
-const APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
+const APPEND_FIELD_MASK = fieldMaskOf(APPEND_ARGS_FIELD_NUMBERS) | FIELD_MASK_ALLOWING_CLUSTER_ID;
 const ENTRIES_FIELD = 5;
 
-const appendEntriesCodec: FastCodec<AppendEntriesArgs> = {
+const codecForAppendEntriesArgs: FastCodec<AppendEntriesArgs> = {
   write(out, message) {
     const { entries } = message;
     if (message.history !== undefined || typeof entries !== "function") return false;
-    writeOptionalInteger(out, APPEND_FIELDS.runId, message.runId);
-    writeOptionalInteger(out, APPEND_FIELDS.toIncarnation, message.toIncarnation);
-    writeOptionalInteger(out, APPEND_FIELDS.to, message.to);
+    writeOptionalInteger(out, APPEND_ARGS_FIELD_NUMBERS.runId, message.runId);
+    writeOptionalInteger(out, APPEND_ARGS_FIELD_NUMBERS.toIncarnation, message.toIncarnation);
+    writeOptionalInteger(out, APPEND_ARGS_FIELD_NUMBERS.to, message.to);
     fieldScanner.writeClusterId(out, message.clusterId);
-    writeInteger(out, APPEND_FIELDS.leaderCommit, message.leaderCommit);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
-    writeInteger(out, APPEND_FIELDS.prevLogTerm, message.prevLogTerm);
-    writeInteger(out, APPEND_FIELDS.prevLogIndex, message.prevLogIndex);
-    writeInteger(out, APPEND_FIELDS.leaderId, message.leaderId);
-    writeInteger(out, APPEND_FIELDS.term, message.term);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.prevLogTerm, message.prevLogTerm);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.prevLogIndex, message.prevLogIndex);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.leaderId, message.leaderId);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD))) return null;
+    if (!fieldScanner.tryScanExpectedFields(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD))) return null;
     return {
-      term: fieldScanner.integer(APPEND_FIELDS.term),
-      leaderId: fieldScanner.integer(APPEND_FIELDS.leaderId),
-      prevLogIndex: fieldScanner.integer(APPEND_FIELDS.prevLogIndex),
-      prevLogTerm: fieldScanner.integer(APPEND_FIELDS.prevLogTerm),
+      term: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.term),
+      leaderId: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.leaderId),
+      prevLogIndex: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.prevLogIndex),
+      prevLogTerm: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.prevLogTerm),
       entries: fieldScanner.takeRepeatedField(),
-      leaderCommit: fieldScanner.integer(APPEND_FIELDS.leaderCommit),
+      leaderCommit: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.leaderCommit),
       clusterId: fieldScanner.clusterId,
-      to: fieldScanner.optionalInteger(APPEND_FIELDS.to),
-      toIncarnation: fieldScanner.optionalInteger(APPEND_FIELDS.toIncarnation),
+      to: fieldScanner.optionalInteger(APPEND_ARGS_FIELD_NUMBERS.to),
+      toIncarnation: fieldScanner.optionalInteger(APPEND_ARGS_FIELD_NUMBERS.toIncarnation),
       history: null,
-      runId: fieldScanner.optionalInteger(APPEND_FIELDS.runId),
+      runId: fieldScanner.optionalInteger(APPEND_ARGS_FIELD_NUMBERS.runId),
     };
   },
 };
 
-const APPEND_REPLY_FIELDS = {
+const APPEND_REPLY_FIELD_NUMBERS = {
   term: 1,
   success: 2,
   conflictIndex: 16,
@@ -202,93 +202,99 @@ const APPEND_REPLY_FIELDS = {
   isWatched: 27,
   electionTimeoutMs: 28,
 } as const;
-const APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY_FIELDS);
+const APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY_FIELD_NUMBERS);
 
-const appendEntriesReplyCodec: FastCodec<WireAppendEntriesReply> = {
+const codecForAppendEntriesReply: FastCodec<WireAppendEntriesReply> = {
   write(out, message) {
     if (message.history !== undefined) return false;
-    writeOptionalInteger(out, APPEND_REPLY_FIELDS.electionTimeoutMs, message.electionTimeoutMs);
-    writeBoolean(out, APPEND_REPLY_FIELDS.isWatched, message.isWatched);
-    writeOptionalInteger(out, APPEND_REPLY_FIELDS.timeOfDayMs, message.timeOfDayMs);
-    writeOptionalInteger(out, APPEND_REPLY_FIELDS.roomBytes, message.roomBytes);
-    writeBoolean(out, APPEND_REPLY_FIELDS.isWritingSlowly, message.isWritingSlowly);
-    writeBoolean(out, APPEND_REPLY_FIELDS.cannotCallLeader, message.cannotCallLeader);
-    writeBoolean(out, APPEND_REPLY_FIELDS.diskFull, message.diskFull);
-    writeInteger(out, APPEND_REPLY_FIELDS.conflictTerm, message.conflictTerm);
-    writeInteger(out, APPEND_REPLY_FIELDS.conflictIndex, message.conflictIndex);
-    writeBoolean(out, APPEND_REPLY_FIELDS.success, message.success);
-    writeInteger(out, APPEND_REPLY_FIELDS.term, message.term);
+    writeOptionalInteger(out, APPEND_REPLY_FIELD_NUMBERS.electionTimeoutMs, message.electionTimeoutMs);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.isWatched, message.isWatched);
+    writeOptionalInteger(out, APPEND_REPLY_FIELD_NUMBERS.timeOfDayMs, message.timeOfDayMs);
+    writeOptionalInteger(out, APPEND_REPLY_FIELD_NUMBERS.roomBytes, message.roomBytes);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.isWritingSlowly, message.isWritingSlowly);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.cannotCallLeader, message.cannotCallLeader);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.diskFull, message.diskFull);
+    writeInteger(out, APPEND_REPLY_FIELD_NUMBERS.conflictTerm, message.conflictTerm);
+    writeInteger(out, APPEND_REPLY_FIELD_NUMBERS.conflictIndex, message.conflictIndex);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.success, message.success);
+    writeInteger(out, APPEND_REPLY_FIELD_NUMBERS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, APPEND_REPLY_FIELD_MASK)) return null;
+    if (!fieldScanner.tryScanExpectedFields(cursor, APPEND_REPLY_FIELD_MASK)) return null;
     return {
-      term: fieldScanner.integer(APPEND_REPLY_FIELDS.term),
-      success: fieldScanner.boolean(APPEND_REPLY_FIELDS.success),
-      conflictIndex: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictIndex),
-      conflictTerm: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictTerm),
-      diskFull: fieldScanner.boolean(APPEND_REPLY_FIELDS.diskFull),
-      cannotCallLeader: fieldScanner.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
-      isWritingSlowly: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
-      roomBytes: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
-      timeOfDayMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
-      isWatched: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWatched),
-      electionTimeoutMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
+      term: fieldScanner.integer(APPEND_REPLY_FIELD_NUMBERS.term),
+      success: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.success),
+      conflictIndex: fieldScanner.integer(APPEND_REPLY_FIELD_NUMBERS.conflictIndex),
+      conflictTerm: fieldScanner.integer(APPEND_REPLY_FIELD_NUMBERS.conflictTerm),
+      diskFull: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.diskFull),
+      cannotCallLeader: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.cannotCallLeader),
+      isWritingSlowly: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.isWritingSlowly),
+      roomBytes: fieldScanner.optionalInteger(APPEND_REPLY_FIELD_NUMBERS.roomBytes),
+      timeOfDayMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELD_NUMBERS.timeOfDayMs),
+      isWatched: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.isWatched),
+      electionTimeoutMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELD_NUMBERS.electionTimeoutMs),
       history: null,
     };
   },
 };
 
-const FORWARD_FIELDS = { checkedIndex: 2, from: 3, to: 17 } as const;
-const FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
+const FORWARD_ARGS_FIELD_NUMBERS = { checkedIndex: 2, from: 3, to: 17 } as const;
+const FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_ARGS_FIELD_NUMBERS) | FIELD_MASK_ALLOWING_CLUSTER_ID;
 const COMMANDS_FIELD = 1;
 
-const forwardCodec: FastCodec<ForwardArgs> = {
+const codecForForwardArgs: FastCodec<ForwardArgs> = {
   write(out, message) {
     const { commands } = message;
     if (typeof commands !== "function") return false;
-    writeOptionalInteger(out, FORWARD_FIELDS.to, message.to);
+    writeOptionalInteger(out, FORWARD_ARGS_FIELD_NUMBERS.to, message.to);
     fieldScanner.writeClusterId(out, message.clusterId);
-    writeOptionalInteger(out, FORWARD_FIELDS.from, message.from);
-    writeInteger(out, FORWARD_FIELDS.checkedIndex, message.checkedIndex);
+    writeOptionalInteger(out, FORWARD_ARGS_FIELD_NUMBERS.from, message.from);
+    writeInteger(out, FORWARD_ARGS_FIELD_NUMBERS.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD))) return null;
+    if (!fieldScanner.tryScanExpectedFields(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
+      return null;
     return {
       commands: fieldScanner
         .takeRepeatedField()
         .map(({ bytes, offset, end }) => sliceOrCopy(bytes, offset, end)),
-      checkedIndex: fieldScanner.integer(FORWARD_FIELDS.checkedIndex),
-      from: fieldScanner.optionalInteger(FORWARD_FIELDS.from),
+      checkedIndex: fieldScanner.integer(FORWARD_ARGS_FIELD_NUMBERS.checkedIndex),
+      from: fieldScanner.optionalInteger(FORWARD_ARGS_FIELD_NUMBERS.from),
       clusterId: fieldScanner.clusterId,
-      to: fieldScanner.optionalInteger(FORWARD_FIELDS.to),
+      to: fieldScanner.optionalInteger(FORWARD_ARGS_FIELD_NUMBERS.to),
     };
   },
 };
 
-const FORWARD_REPLY_FIELDS = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 } as const;
-const FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY_FIELDS);
+const FORWARD_REPLY_FIELD_NUMBERS = {
+  accepted: 1,
+  rightsIndex: 3,
+  committedIndex: 4,
+  committedTerm: 5,
+} as const;
+const FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY_FIELD_NUMBERS);
 
-const leaderReplyCodec: FastCodec<WireLeaderReply> = {
+const codecForForwardReply: FastCodec<WireLeaderReply> = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
     if (refusal !== "" || (answer ?? status ?? error ?? reason ?? withheld) !== undefined) return false;
-    writeInteger(out, FORWARD_REPLY_FIELDS.committedTerm, message.committedTerm);
-    writeInteger(out, FORWARD_REPLY_FIELDS.committedIndex, message.committedIndex);
-    writeInteger(out, FORWARD_REPLY_FIELDS.rightsIndex, message.rightsIndex);
-    writeInteger(out, FORWARD_REPLY_FIELDS.accepted, message.accepted);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.committedTerm, message.committedTerm);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.committedIndex, message.committedIndex);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.rightsIndex, message.rightsIndex);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.accepted, message.accepted);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, FORWARD_REPLY_FIELD_MASK)) return null;
+    if (!fieldScanner.tryScanExpectedFields(cursor, FORWARD_REPLY_FIELD_MASK)) return null;
     return {
-      accepted: fieldScanner.integer(FORWARD_REPLY_FIELDS.accepted),
+      accepted: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.accepted),
       refusal: "",
-      rightsIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.rightsIndex),
-      committedIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedIndex),
-      committedTerm: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedTerm),
+      rightsIndex: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.rightsIndex),
+      committedIndex: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.committedIndex),
+      committedTerm: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -298,58 +304,63 @@ const leaderReplyCodec: FastCodec<WireLeaderReply> = {
   },
 };
 
-const READ_INDEX_FIELDS = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 } as const;
-const READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
+const READ_INDEX_ARGS_FIELD_NUMBERS = {
+  supportedVersion: 17,
+  askerId: 18,
+  askerTerm: 19,
+  runId: 31,
+} as const;
+const READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_ARGS_FIELD_NUMBERS) | FIELD_MASK_ALLOWING_CLUSTER_ID;
 
-const readIndexCodec: FastCodec<ReadIndexArgs> = {
+const codecForReadIndexArgs: FastCodec<ReadIndexArgs> = {
   write(out, message) {
-    writeOptionalInteger(out, READ_INDEX_FIELDS.runId, message.runId);
-    writeInteger(out, READ_INDEX_FIELDS.askerTerm, message.askerTerm);
-    writeInteger(out, READ_INDEX_FIELDS.askerId, message.askerId);
-    writeOptionalInteger(out, READ_INDEX_FIELDS.supportedVersion, message.supportedVersion);
+    writeOptionalInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.runId, message.runId);
+    writeInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.askerTerm, message.askerTerm);
+    writeInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.askerId, message.askerId);
+    writeOptionalInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.supportedVersion, message.supportedVersion);
     fieldScanner.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, READ_INDEX_FIELD_MASK)) return null;
+    if (!fieldScanner.tryScanExpectedFields(cursor, READ_INDEX_FIELD_MASK)) return null;
     return {
       clusterId: fieldScanner.clusterId,
-      supportedVersion: fieldScanner.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
-      askerId: fieldScanner.integer(READ_INDEX_FIELDS.askerId),
-      askerTerm: fieldScanner.integer(READ_INDEX_FIELDS.askerTerm),
-      runId: fieldScanner.optionalInteger(READ_INDEX_FIELDS.runId),
+      supportedVersion: fieldScanner.optionalInteger(READ_INDEX_ARGS_FIELD_NUMBERS.supportedVersion),
+      askerId: fieldScanner.integer(READ_INDEX_ARGS_FIELD_NUMBERS.askerId),
+      askerTerm: fieldScanner.integer(READ_INDEX_ARGS_FIELD_NUMBERS.askerTerm),
+      runId: fieldScanner.optionalInteger(READ_INDEX_ARGS_FIELD_NUMBERS.runId),
     };
   },
 };
 
-const READ_INDEX_REPLY_FIELDS = { index: 1, indexTerm: 24 } as const;
-const READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY_FIELDS);
+const READ_INDEX_REPLY_FIELD_NUMBERS = { index: 1, indexTerm: 24 } as const;
+const READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY_FIELD_NUMBERS);
 
-const readIndexReplyCodec: FastCodec<WireReadIndexReply> = {
+const codecForReadIndexReply: FastCodec<WireReadIndexReply> = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined) return false;
-    writeInteger(out, READ_INDEX_REPLY_FIELDS.indexTerm, message.indexTerm);
-    writeInteger(out, READ_INDEX_REPLY_FIELDS.index, message.index);
+    writeInteger(out, READ_INDEX_REPLY_FIELD_NUMBERS.indexTerm, message.indexTerm);
+    writeInteger(out, READ_INDEX_REPLY_FIELD_NUMBERS.index, message.index);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, READ_INDEX_REPLY_FIELD_MASK)) return null;
+    if (!fieldScanner.tryScanExpectedFields(cursor, READ_INDEX_REPLY_FIELD_MASK)) return null;
     return {
-      index: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.index),
+      index: fieldScanner.integer(READ_INDEX_REPLY_FIELD_NUMBERS.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.indexTerm),
+      indexTerm: fieldScanner.integer(READ_INDEX_REPLY_FIELD_NUMBERS.indexTerm),
     };
   },
 };
 
 /** The fast codecs, by full message name. tests/net/wire/fast-codecs.test.ts fails if one ignores a field of raft.proto. */
 export const FAST_CODECS: Readonly<Record<string, object>> = {
-  ".raft.AppendEntriesArgs": appendEntriesCodec,
-  ".raft.AppendEntriesReply": appendEntriesReplyCodec,
-  ".raft.ForwardArgs": forwardCodec,
-  ".raft.LeaderReply": leaderReplyCodec,
-  ".raft.ReadIndexArgs": readIndexCodec,
-  ".raft.ReadIndexReply": readIndexReplyCodec,
+  ".raft.AppendEntriesArgs": codecForAppendEntriesArgs,
+  ".raft.AppendEntriesReply": codecForAppendEntriesReply,
+  ".raft.ForwardArgs": codecForForwardArgs,
+  ".raft.LeaderReply": codecForForwardReply,
+  ".raft.ReadIndexArgs": codecForReadIndexArgs,
+  ".raft.ReadIndexReply": codecForReadIndexReply,
 };

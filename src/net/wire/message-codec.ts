@@ -36,18 +36,18 @@ export interface CodecOptions {
   /** How each scalar protobuf type, and "enum", is represented in a decoded message. */
   readonly representationByType: Readonly<Record<string, FieldRepresentation>>;
   /** The maximum number of fields that the decoder accepts in a message. Each element of a repeated field counts. */
-  readonly maxFields: number;
+  readonly maxFieldsPerMessage: number;
   /** Hand-written fast codecs for frequent messages, by full message name. */
   readonly shortcuts?: Readonly<Record<string, object>>;
 }
 
 /**
- * The codec options for raft.proto. `maxFields` is twice the 5,000 fields that a valid message can have. Without the
+ * The codec options for raft.proto. `maxFieldsPerMessage` is twice the 5,000 fields that a valid message can have. Without the
  * limit, an AppendEntries could hold 8 million empty entries, and decoding each million would take 0.7 s and 370 MB.
  */
 export const RAFT_PROTO_CODEC_OPTIONS: CodecOptions = {
   representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
-  maxFields: 10_000,
+  maxFieldsPerMessage: 10_000,
   shortcuts: FAST_CODECS,
 };
 
@@ -90,7 +90,7 @@ export class MessageCodec<M extends object = object> {
   readonly #fields: readonly Field[];
   readonly #fieldsByNumber: readonly (Field | undefined)[];
   readonly #defaults: Readonly<Message>;
-  readonly #maxFields: number;
+  readonly #maxFieldsPerMessage: number;
   readonly #fastCodec: FastCodec<M> | undefined;
 
   /** Returns the codec of a message, whose generated type is `M`. */
@@ -105,7 +105,7 @@ export class MessageCodec<M extends object = object> {
     // Cache this codec before building those of its fields, so that a recursive message such as TxnRequest does not
     // recurse forever.
     codecs.set(options, (codecs.get(options) ?? new Map()).set(type, this));
-    this.#maxFields = options.maxFields;
+    this.#maxFieldsPerMessage = options.maxFieldsPerMessage;
     this.#fastCodec = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
     this.#fields = type.fieldsArray
       .map((field) => buildFieldDescriptor(field, options))
@@ -133,7 +133,7 @@ export class MessageCodec<M extends object = object> {
   encodeLengthPrefixedZeroCopy(message: MessageToSend<M>): Buffer | ByteChain {
     this.#writeTopLevelMessage(message);
     writeLengthPrefix(writer);
-    return writer.toChain();
+    return writer.finishWithoutCopyingLongFields();
   }
 
   /** Decodes a message, or throws if it is malformed. Large binary fields are not copied: they share memory with the input. */
@@ -149,7 +149,8 @@ export class MessageCodec<M extends object = object> {
   read(cursor: MessageCursor): M {
     const message: Message = { ...this.#defaults };
     for (let fields = 0; cursor.offset < cursor.end; fields++) {
-      if (fields === this.#maxFields) throw invalidArgumentError(`a message has more than ${fields} fields`);
+      if (fields === this.#maxFieldsPerMessage)
+        throw invalidArgumentError(`a message has more than ${fields} fields`);
       const tag = cursor.readInteger();
       const field = this.#fieldsByNumber[tag >>> 3];
       if (field?.tag !== tag) cursor.skip(tag & 7);

@@ -1,9 +1,9 @@
 /** Codecs that convert the request and response of the Sizes service to and from their raft.proto messages. */
 import { invalidArgumentError } from "../../base/received.ts";
 import {
-  DEFAULT_PREFIX_CHILD_COUNT,
-  MAX_PREFIX_CHILD_COUNT,
-  type PrefixSizes,
+  DEFAULT_KEY_GROUPS_TO_LIST,
+  MAX_KEY_GROUPS_TO_LIST,
+  type SizeBreakdownUnderPrefix,
   type PrefixSizesQuery,
 } from "../../engine/kv/sizes/size-types.ts";
 import { codecOfNativeMessage } from "./definition.ts";
@@ -18,15 +18,15 @@ const MAX_SEARCH_PATTERN_BYTES = 1024;
 const REQUEST_CODEC = codecOfNativeMessage("raft.ChildrenArgs");
 const REPLY_CODEC = codecOfNativeMessage("raft.ChildrenReply");
 
-export const SIZES_UNDER_PREFIX_RPC: ServedRpc<PrefixSizesQuery, PrefixSizes> = {
+export const SIZES_UNDER_PREFIX_RPC: ServedRpc<PrefixSizesQuery, SizeBreakdownUnderPrefix> = {
   path: "/raft.Sizes/Children",
   requestSerialize: ({ range, ...rest }) =>
     REQUEST_CODEC.encode({ ...rest, start: range.start, end: range.end ?? "" }),
   requestDeserialize: (bytes) => {
     const args = REQUEST_CODEC.decode(bytes);
     const { limit, byName, withoutDeleted } = args;
-    if (limit < 0 || limit > MAX_PREFIX_CHILD_COUNT)
-      throw invalidArgumentError(`limit must be from 0 to ${MAX_PREFIX_CHILD_COUNT}`);
+    if (limit < 0 || limit > MAX_KEY_GROUPS_TO_LIST)
+      throw invalidArgumentError(`limit must be from 0 to ${MAX_KEY_GROUPS_TO_LIST}`);
     for (const name of ["containing", "separator"] as const) {
       if (args[name].length > MAX_SEARCH_PATTERN_BYTES)
         throw invalidArgumentError(`${name} must have at most ${MAX_SEARCH_PATTERN_BYTES} bytes`);
@@ -36,7 +36,7 @@ export const SIZES_UNDER_PREFIX_RPC: ServedRpc<PrefixSizesQuery, PrefixSizes> = 
       range: { start: args.start.toString("latin1"), end: args.end.toString("latin1") || null },
       containing: args.containing.toString("latin1"),
       separator: args.separator.toString("latin1") || "/",
-      limit: limit || DEFAULT_PREFIX_CHILD_COUNT,
+      limit: limit || DEFAULT_KEY_GROUPS_TO_LIST,
       byName,
       withoutDeleted,
     };

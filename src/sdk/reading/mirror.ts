@@ -20,7 +20,7 @@ import {
   abortError,
   linkedAbortController,
   timeLeftMs,
-  onAbort,
+  subscribeToAbort,
   sleep,
   raceAgainstDeadline,
   type TimeBudget,
@@ -64,7 +64,7 @@ interface DualClockTime {
 const INFINITELY_LONG_AGO: DualClockTime = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 /** The entries from one listing of the keys, plus the changes that a watch has delivered since. */
-interface StagedCache<Value> {
+interface EntriesAtRevision<Value> {
   readonly replica: MirrorEntries<Value>;
   /** `replica` has received all changes up to this revision. Readers see them only after `#publishStagedChanges`. */
   revision: number;
@@ -75,9 +75,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
   readonly #range: Range;
   readonly #labelForWarnings: string;
   readonly #codec: Codec<Value, never>;
-  readonly #onInvalid: MirrorOptions["onInvalid"];
+  readonly #onInvalidValue: MirrorOptions["onInvalid"];
   readonly #stopController: AbortController;
-  #currentSyncController: AbortController;
+  #syncAbortController: AbortController;
   readonly #callTimeoutMs: number | undefined;
   readonly #listeners = new Set<() => unknown>();
   /** Callbacks that wake the pending calls of `reach`. */
@@ -104,12 +104,12 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#range = parseRangeArgument(options);
     this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
-    this.#onInvalid = options.onInvalid;
+    this.#onInvalidValue = options.onInvalid;
     this.#cache = this.#newCache();
     this.#stopController = linkedAbortController(connection.closed);
-    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
+    this.#syncAbortController = linkedAbortController(this.#stopController.signal);
     this.#callTimeoutMs = options.timeoutMs;
-    onAbort(this.#stopController.signal, () => {
+    subscribeToAbort(this.#stopController.signal, () => {
       clearTimeout(this.#stalenessTimer);
       this.#notifyListeners();
       this.#listeners.clear();
@@ -127,11 +127,11 @@ export class LiveMirror<Value> implements Mirror<Value> {
     const { signal } = connection.newTimeBudget(options);
     const mirror = new LiveMirror(connection, options, codec);
     const stop = mirror.#stopController;
-    const forget = onAbort(signal, () => {
+    const forget = subscribeToAbort(signal, () => {
       // A signal from AbortSignal.timeout() limits only the initial load. If it fires later, the mirror keeps running.
       if (mirror.#revision === 0 || signal?.reason?.name !== "TimeoutError") stop.abort(signal?.reason);
     });
-    onAbort(stop.signal, forget);
+    subscribeToAbort(stop.signal, forget);
     try {
       await mirror.#start();
       return mirror;
@@ -151,7 +151,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   get isInTouch(): boolean {
     return (
-      !this.#currentSyncController.signal.aborted &&
+      !this.#syncAbortController.signal.aborted &&
       this.#error === undefined &&
       ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS
     );
@@ -220,7 +220,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   /** The options of the mirror's own calls. */
   get #callOptions(): CallOptions {
-    return { timeoutMs: this.#callTimeoutMs, signal: this.#currentSyncController.signal };
+    return { timeoutMs: this.#callTimeoutMs, signal: this.#syncAbortController.signal };
   }
 
   #isStopped(): boolean {
@@ -228,11 +228,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   #newCache(): MirrorEntries<Value> {
-    return new MirrorEntries(this.#codec, (error) => void callAndWarnOnError(() => this.#onInvalid?.(error)));
+    return new MirrorEntries(
+      this.#codec,
+      (error) => void callAndWarnOnError(() => this.#onInvalidValue?.(error)),
+    );
   }
 
   async #start(): Promise<void> {
-    let source: StagedCache<Value> | undefined;
+    let source: EntriesAtRevision<Value> | undefined;
     for (let lists = 1; source === undefined; lists++)
       source = await this.#loadAllKeys().catch((error: unknown) => {
         if (hasCode(error, "compacted") && lists < MAX_INITIAL_LIST_ATTEMPTS) return undefined;
@@ -240,14 +243,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
       });
     if (this.#isStopped()) throw abortError(this.#stopController.signal);
     if (this.#error !== undefined) throw this.#error;
-    void this.#syncAcrossClusterChanges(source);
+    void this.#syncAcrossClusterReplacements(source);
   }
 
-  async #syncAcrossClusterChanges(first: StagedCache<Value>): Promise<void> {
-    for (let source: StagedCache<Value> | null = first; !this.#isStopped(); source = null) {
-      const session = this.#currentSyncController;
+  async #syncAcrossClusterReplacements(first: EntriesAtRevision<Value>): Promise<void> {
+    for (let source: EntriesAtRevision<Value> | null = first; !this.#isStopped(); source = null) {
+      const session = this.#syncAbortController;
       const fail = (error: KvError): void => this.#fail(error, session);
-      const forget = onAbort(this.#connection.clusterReplacedSignal, () => session.abort());
+      const forget = subscribeToAbort(this.#connection.clusterReplacedSignal, () => session.abort());
       await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollStoreRevision().catch(fail)]);
       forget();
       if (!this.#isStopped()) await this.#resetForNewCluster();
@@ -257,7 +260,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   async #resetForNewCluster(): Promise<void> {
     if (this.#revisionInCurrentCluster > 0)
       warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
-    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
+    this.#syncAbortController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#revisionInCurrentCluster = 0;
     this.#lastKnownFreshAt = INFINITELY_LONG_AGO;
@@ -267,8 +270,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   /** Lists the keys into a new map. Readers keep the old one meanwhile. */
-  async #loadAllKeys(): Promise<StagedCache<Value>> {
-    const began = now();
+  async #loadAllKeys(): Promise<EntriesAtRevision<Value>> {
+    const began = readBothClocks();
     const source = { replica: this.#newCache(), revision: 0 };
     const least = this.#revisionInCurrentCluster;
     let request: PageRequest | null = { ...this.#range, limit: FIRST_PAGE_KEY_LIMIT, revision: 0 };
@@ -285,8 +288,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
     return source;
   }
 
-  async #runWatchLoop(source: StagedCache<Value> | null): Promise<void> {
-    for (let failures = 0; !this.#currentSyncController.signal.aborted; failures++) {
+  async #runWatchLoop(source: EntriesAtRevision<Value> | null): Promise<void> {
+    for (let failures = 0; !this.#syncAbortController.signal.aborted; failures++) {
       try {
         source ??= await this.#loadAllKeys();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
@@ -312,13 +315,13 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * Makes the staged changes visible to readers. If a value is invalid and there is no `onInvalid` handler, readers
    * keep seeing the last fully valid revision.
    */
-  #publishStagedChanges({ replica, revision }: StagedCache<Value>): void {
+  #publishStagedChanges({ replica, revision }: EntriesAtRevision<Value>): void {
     // Never go back to an older revision. Example: a key is created at revision 41 and deleted at 42.
     // `#advanceRevisionIfKeysUnchanged` sees no difference, and moves the mirror from 40 to 42. The watch may deliver
     // revision 41 only afterwards.
-    if (this.#currentSyncController.signal.aborted || revision < this.#revisionInCurrentCluster) return;
+    if (this.#syncAbortController.signal.aborted || revision < this.#revisionInCurrentCluster) return;
     this.#setError(
-      this.#onInvalid === undefined ? replica.decodingErrorsByKey.values().next().value : undefined,
+      this.#onInvalidValue === undefined ? replica.decodingErrorsByKey.values().next().value : undefined,
     );
     if (this.#error !== undefined) return this.#notifyListeners();
     const hasChanges = replica.applyStagedChanges() || replica !== this.#cache;
@@ -330,9 +333,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   async #pollStoreRevision(): Promise<void> {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#lastKnownFreshAt; !this.#currentSyncController.signal.aborted;) {
+    for (let began = this.#lastKnownFreshAt; !this.#syncAbortController.signal.aborted;) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
-      began = now();
+      began = readBothClocks();
       const least = this.#revisionInCurrentCluster;
       const budget = this.#connection.newTimeBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
@@ -351,17 +354,17 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #resetStalenessTimer(): void {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
-    if (remainingMs > 0 && !this.#currentSyncController.signal.aborted)
+    if (remainingMs > 0 && !this.#syncAbortController.signal.aborted)
       this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
 
   async #catchUpTo(revision: number, budget: TimeBudget): Promise<void> {
-    const session = this.#currentSyncController;
+    const session = this.#syncAbortController;
     let movedMs = performance.now();
     for (
       let waits = 1;
-      this.#revisionInCurrentCluster < revision || session !== this.#currentSyncController;
+      this.#revisionInCurrentCluster < revision || session !== this.#syncAbortController;
       waits++
     ) {
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
@@ -377,7 +380,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
           new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`)
         );
       const before = this.#revisionInCurrentCluster;
-      if (waits > 1) void this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
+      if (waits > 1) void this.#requestWatchProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
       const deadline = Math.min(
         budget.deadline,
         performance.now() + backoffMs(PROGRESS_REQUEST_BACKOFF, waits),
@@ -391,7 +394,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   async #waitForRevision(revision: number, budget: TimeBudget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {
-      if (this.#revisionInCurrentCluster >= revision || this.#currentSyncController.signal.aborted) wake?.();
+      if (this.#revisionInCurrentCluster >= revision || this.#syncAbortController.signal.aborted) wake?.();
     };
     this.#revisionWaiters.add(waiter);
     await raceAgainstDeadline(new Promise<void>((resolve) => (wake = resolve)), budget);
@@ -403,12 +406,12 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * sending an event. etcd's proxy does not answer such requests, so a range read is the fallback when the answer is
    * overdue.
    */
-  async #askForProgress(isOverdue: boolean): Promise<void> {
+  async #requestWatchProgress(isOverdue: boolean): Promise<void> {
     if (this.#isRequestingWatchProgress || this.#watch === null || this.#error !== undefined) return;
-    const session = this.#currentSyncController;
+    const session = this.#syncAbortController;
     this.#isRequestingWatchProgress = true;
     try {
-      const isAsked = await this.#watch.askForProgress();
+      const isAsked = await this.#watch.tryRequestProgress();
       const needsScan = this.#connection.currentEndpoint?.isRaftKv === false && (!isAsked || isOverdue);
       if (needsScan && performance.now() >= this.#nextScanForChangesAtMs)
         await this.#advanceRevisionIfKeysUnchanged().catch(falseIfTransient);
@@ -435,7 +438,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
     const pauseMs = (performance.now() - startMs) * PAUSE_MS_PER_MS_OF_SCAN;
     // Cap the delay before the next scan. This scan may have been slow only because the cluster was unreachable.
     this.#nextScanForChangesAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
-    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#cache.totalKeyCount;
+    const isUnchanged =
+      response.kvs.length === 0 && Number(response.count) === this.#cache.keyCountIncludingInvalid;
     if (
       !isUnchanged ||
       this.#revisionInCurrentCluster !== before ||
@@ -479,7 +483,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 }
 
-function now(): DualClockTime {
+function readBothClocks(): DualClockTime {
   return { monotonicMs: performance.now(), wallMs: Date.now() };
 }
 

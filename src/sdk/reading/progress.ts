@@ -5,7 +5,7 @@ import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
-const progressReliabilityByEndpoint = new WeakMap<Endpoint, boolean>();
+const trustsWatchProgressByEndpoint = new WeakMap<Endpoint, boolean>();
 
 /**
  * Returns whether this etcd version sends a progress notification only after the events that it covers. That holds from
@@ -23,7 +23,7 @@ export async function hasReliableProgressNotify(
   options: CallOptions,
 ): Promise<boolean> {
   if (endpoint.isRaftKv) return true;
-  if (!progressReliabilityByEndpoint.has(endpoint)) {
+  if (!trustsWatchProgressByEndpoint.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.newTimeBudget(options)).then(
       ({ version }) => etcdSendsProgressAfterEvents(version),
       // "permission denied" shows that etcd is new enough, because only releases after 3.5.13 require a permission for
@@ -31,7 +31,7 @@ export async function hasReliableProgressNotify(
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
     );
     if (verdict !== undefined && connection.currentEndpoint === endpoint)
-      progressReliabilityByEndpoint.set(endpoint, verdict);
+      trustsWatchProgressByEndpoint.set(endpoint, verdict);
   }
-  return progressReliabilityByEndpoint.get(endpoint) === true;
+  return trustsWatchProgressByEndpoint.get(endpoint) === true;
 }

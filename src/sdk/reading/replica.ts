@@ -11,14 +11,14 @@ export class MirrorEntries<Value> {
   /** The keys whose latest value is not valid. */
   readonly decodingErrorsByKey = new Map<string, KvError>();
   /** The number of mirrored keys at the published revision, including keys with invalid values. */
-  totalKeyCount = 0;
+  keyCountIncludingInvalid = 0;
   readonly #stagedChanges = new Map<string, Value | typeof STAGED_DELETION>();
   readonly #codec: Codec<Value, never>;
-  readonly #onInvalid: (error: KvError) => void;
+  readonly #onInvalidValue: (error: KvError) => void;
 
   constructor(codec: Codec<Value, never>, onInvalid: (error: KvError) => void) {
     this.#codec = codec;
-    this.#onInvalid = onInvalid;
+    this.#onInvalidValue = onInvalid;
   }
 
   async stage(kvs: readonly KeyValue[]): Promise<void> {
@@ -31,7 +31,7 @@ export class MirrorEntries<Value> {
       } catch (cause) {
         const error = invalidValue(kv, cause);
         this.decodingErrorsByKey.set(key, error);
-        this.#onInvalid(error);
+        this.#onInvalidValue(error);
       }
       // Changes wait in `#stagedChanges` until readers may see them, which can take long while some value is invalid.
       // If a key is created and deleted during that wait, forget it, so that short-lived keys do not pile up.
@@ -47,7 +47,7 @@ export class MirrorEntries<Value> {
       if (value === STAGED_DELETION) this.entries.delete(key);
       else this.entries.set(key, value);
     this.#stagedChanges.clear();
-    this.totalKeyCount = this.entries.size + this.decodingErrorsByKey.size;
+    this.keyCountIncludingInvalid = this.entries.size + this.decodingErrorsByKey.size;
     return hasChanges;
   }
 }

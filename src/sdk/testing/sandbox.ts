@@ -32,14 +32,14 @@ const LOG_TAIL_LINES = 20;
 
 /** A shell script in a process group of its own. It does not keep this process alive. */
 export class SandboxProcess {
-  readonly process: ChildProcess;
+  readonly childProcess: ChildProcess;
   /** The exit code, signal or spawn error of the process, as text; null while it runs. */
   exitReason: string | null = null;
   readonly #exitPromise: Promise<void>;
 
   constructor(script: string, args: readonly string[], output: number | "ignore") {
     const variables = Object.entries(process.env).filter(([name]) => !UNINHERITED_ENV_PATTERN.test(name));
-    this.process = spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
+    this.childProcess = spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
       detached: true,
       env: Object.fromEntries(variables),
       stdio: ["pipe", output, output],
@@ -49,26 +49,26 @@ export class SandboxProcess {
         this.exitReason = end;
         done();
       };
-      this.process.on("error", (error) => finish(error.message));
-      this.process.on("exit", (code, signal) => finish(signal ?? `exit code ${code}`));
+      this.childProcess.on("error", (error) => finish(error.message));
+      this.childProcess.on("exit", (code, signal) => finish(signal ?? `exit code ${code}`));
     });
     // Ignore write errors. They occur only if the process has exited, which `exitReason` reports.
-    this.process.stdin?.on("error", () => {});
-    (this.process.stdin as Partial<Socket> | null)?.unref?.();
-    this.process.unref();
+    this.childProcess.stdin?.on("error", () => {});
+    (this.childProcess.stdin as Partial<Socket> | null)?.unref?.();
+    this.childProcess.unref();
   }
 
   signal(name: NodeJS.Signals): void {
-    if (this.exitReason !== null || this.process.pid === undefined) return;
+    if (this.exitReason !== null || this.childProcess.pid === undefined) return;
     try {
-      process.kill(-this.process.pid, name);
+      process.kill(-this.childProcess.pid, name);
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== "ESRCH") throw error;
     }
   }
 
   waitForExit(): Promise<void> {
-    this.process.ref();
+    this.childProcess.ref();
     return this.#exitPromise;
   }
 }
@@ -92,11 +92,11 @@ export class Sandbox {
     const log = openSync(join(this.directory, `${name}.log`), "w");
     try {
       const child = new SandboxProcess(WAIT_THEN_EXEC_SCRIPT, command, log);
-      if (child.process.pid === undefined) return child;
+      if (child.childProcess.pid === undefined) return child;
       this.#stopSignalByChild.set(child, signal);
-      this.#sendPidsToWatchdog(() => child.process.stdin?.end("\n"));
+      this.#sendPidsToWatchdog(() => child.childProcess.stdin?.end("\n"));
       // The watchdog must forget a process that has exited, because the system reuses its pid.
-      child.process.on("exit", () => {
+      child.childProcess.on("exit", () => {
         this.#stopSignalByChild.delete(child);
         this.#sendPidsToWatchdog();
       });
@@ -115,13 +115,16 @@ export class Sandbox {
     for (const [child, signal] of this.#stopSignalByChild) child.signal(`SIG${signal}`);
     await Promise.all(Array.from(this.#stopSignalByChild.keys(), (child) => child.waitForExit()));
     for (const port of this.#ports) port.release();
-    this.#watchdog.process.stdin?.end();
+    this.#watchdog.childProcess.stdin?.end();
     await this.#watchdog.waitForExit();
-    if (this.#watchdog.process.exitCode !== 0) throw new Error(`${this.directory} could not be removed`);
+    if (this.#watchdog.childProcess.exitCode !== 0) throw new Error(`${this.directory} could not be removed`);
   }
 
   #sendPidsToWatchdog(onWritten?: () => void): void {
-    const groups = Array.from(this.#stopSignalByChild, ([child, signal]) => `${signal}:${child.process.pid}`);
-    this.#watchdog.process.stdin?.write(`${groups.join(" ")}\n`, onWritten);
+    const groups = Array.from(
+      this.#stopSignalByChild,
+      ([child, signal]) => `${signal}:${child.childProcess.pid}`,
+    );
+    this.#watchdog.childProcess.stdin?.write(`${groups.join(" ")}\n`, onWritten);
   }
 }

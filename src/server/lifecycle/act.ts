@@ -24,7 +24,7 @@ import {
   type ClusterTokenAndBackup,
   type RejoinStep,
   asAutoJoinIntent,
-  prefersExistingCluster,
+  prefersJoiningToBootstrapping,
 } from "./model/intent.ts";
 import type { RecoveryOrder } from "./model/order.ts";
 import { isActiveMembership } from "./model/own-peer-state.ts";
@@ -33,7 +33,7 @@ import type { StepWithSideEffects } from "./model/step.ts";
 import { type StartingMember, bootstrapMemberId } from "./starting-member.ts";
 import { bootstrap } from "./steps/bootstrap.ts";
 import { convertEtcdDirectory } from "./steps/conversion.ts";
-import { announceForcedStart } from "./steps/force-notice.ts";
+import { announceForceNewClusterToPeers } from "./steps/force-notice.ts";
 import {
   type ForcedStartAnnouncer,
   forceNewClusterForRecoveryOrder,
@@ -41,7 +41,7 @@ import {
 } from "./steps/forcing.ts";
 import { bootstrapAlone, registerClusterOnPlatform } from "./steps/platform-bootstrap.ts";
 import { join } from "./steps/joining.ts";
-import { persistDecision } from "./steps/marking.ts";
+import { persistLifecycleDecision } from "./steps/marking.ts";
 import { type MemberSetupContext, checkDiskIsWritable } from "./steps/new-server.ts";
 import { refuseStart } from "./steps/refusing.ts";
 import { rejoin } from "./steps/rejoin.ts";
@@ -50,7 +50,7 @@ import { openBackup } from "./steps/restoring.ts";
 
 const ADD_LEARNER_TIMEOUT_MS = 10_000;
 /** The delay before a failed recovery order is retried. It is long because an attempt may read all data. */
-const RECOVERY_ORDER_RETRY_MS = 15_000;
+const RECOVERY_ORDER_RETRY_DELAY_MS = 15_000;
 
 export class StartupStepRunner {
   readonly #member: StartingMember;
@@ -97,7 +97,7 @@ export class StartupStepRunner {
       case "giveUp":
       case "fence":
       case "refuseOrder":
-        return persistDecision(this.#member.dependenciesForStartupStep(), step, facts);
+        return persistLifecycleDecision(this.#member.dependenciesForStartupStep(), step, facts);
       case "refuse":
         return refuseStart(this.#member.dependenciesForStartupStep(), step, facts);
       default:
@@ -106,10 +106,10 @@ export class StartupStepRunner {
   }
 
   async bootstrap(step: BootstrapStep, stop: AbortSignal, isHeld: () => boolean): Promise<void> {
-    const calls = prefersExistingCluster(this.#options.intent)
+    const calls = prefersJoiningToBootstrapping(this.#options.intent)
       ? { handlers: this.#member.handlersToDetectExistingCluster(), isBootstrapPaused: isHeld }
       : null;
-    const calledBy = this.#member.incomingClusterCalls.lastRaftSenderClusterId;
+    const calledBy = this.#member.callingClusterTracker.clusterIdOfLastRaftMessage;
     const { log } = this.#member.getOrCreateComponents(step.id);
     if (calledBy !== null)
       log.warn("another cluster has called this address: check the data directory and DNS", { calledBy });
@@ -134,7 +134,7 @@ export class StartupStepRunner {
    */
   async deleteStaleUploadedBackup(facts: StartupFacts): Promise<void> {
     if (facts.survey?.platformState)
-      await this.#backupReceiver.discardUnlessForRecoveryOrder(recoveryOrderText(facts));
+      await this.#backupReceiver.keepBackupOnlyForRecoveryOrder(recoveryOrderText(facts));
   }
 
   async #convertEtcdFiles(conversion: PendingEtcdConversion): Promise<void> {
@@ -172,7 +172,7 @@ export class StartupStepRunner {
    */
   #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, hasRestoreFlag } = this.#options;
-    if (!prefersExistingCluster(intent)) return;
+    if (!prefersJoiningToBootstrapping(intent)) return;
     const { log } = this.#member.getOrCreateComponents(id);
     if (way !== null) log.warn(`this member has no data, and will ${way} its cluster`, { id });
     if (hasRestoreFlag) log.warn("nothing was restored: the data comes from the running cluster");
@@ -248,7 +248,7 @@ export class StartupStepRunner {
     const { id, condition } = requireOwnFiles(facts);
     const server = this.#member.dependenciesForStartupStep(id);
     const announce: ForcedStartAnnouncer = (former, notice) =>
-      announceForcedStart(server, former, notice, prefersExistingCluster(intent));
+      announceForceNewClusterToPeers(server, former, notice, prefersJoiningToBootstrapping(intent));
     const force = async (): Promise<void> => {
       this.#member.stopReportingFileStateToPeers();
       if (condition === "retired")
@@ -307,7 +307,7 @@ export class StartupStepRunner {
     } else if (intent.forceNewCluster !== null) {
       // Ignore --force-new-cluster on a member without data. Its flags may have been copied from the member that forced
       // the new cluster.
-      await new ForcedStartMarker(fs, stateDirectory, id).ignoreFlagAtFirstStart(server.log);
+      await new ForcedStartMarker(fs, stateDirectory, id).ignoreForceFlagAtFirstStart(server.log);
     }
     await create(server);
     if (writesPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
@@ -330,7 +330,10 @@ export class StartupStepRunner {
 
   #throwIfRecoveryFailedRecently(order: string): void {
     const failed = this.#failedRecoveryOrder;
-    if (failed?.text === order && this.#options.system.clock.nowMs() < failed.atMs + RECOVERY_ORDER_RETRY_MS)
+    if (
+      failed?.text === order &&
+      this.#options.system.clock.nowMs() < failed.atMs + RECOVERY_ORDER_RETRY_DELAY_MS
+    )
       throw failed.error;
   }
 }

@@ -24,7 +24,7 @@ import {
   NO_CLUSTER_ID,
   type OrderToForceNewCluster,
   type RecoveryOrder,
-  type RecoveryOrderScope,
+  type RecoveryOrderPreconditions,
   formatRecoveryOrder,
   parseRecoveryOrder,
 } from "./model/order.ts";
@@ -184,7 +184,7 @@ function remedyText(advice: RecoveryAdvice, facts: StartupFacts): string {
         `${unreachableMembersText(advice)} Bringing the other members back with their files loses nothing. ` +
         `If their files are lost for good, ${force} those of ${remedy.survivorName}. ` +
         "That loses the history, and the acknowledged writes that only the others had. " +
-        forceOrRestoreAdvice(intent, view, advice, remedy)
+        adviceToForceNewClusterOrRestore(intent, view, advice, remedy)
       ).trim();
     }
     case "restore":
@@ -247,7 +247,7 @@ function summarizeSurvivorLog(name: string, { last, commitIndex = 0 }: ReplicaSt
   return { memberLabel: name, lastIndex: last.index, commitIndex };
 }
 
-function forceOrRestoreAdvice(
+function adviceToForceNewClusterOrRestore(
   intent: AutoJoinIntent,
   view: PlatformState | null,
   { members }: RecoveryAdvice,
@@ -299,7 +299,7 @@ function forceOrRestoreAdvice(
 function allFilesLostText(
   intent: AutoJoinIntent,
   view: PlatformState | null,
-  target: RecoveryOrderScope,
+  target: RecoveryOrderPreconditions,
 ): string {
   const how = restoreInstructions(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
@@ -313,7 +313,7 @@ function allFilesLostText(
 function restoreInstructions(
   intent: AutoJoinIntent,
   view: PlatformState | null,
-  target: RecoveryOrderScope,
+  target: RecoveryOrderPreconditions,
 ): string {
   const order: RecoveryOrder = { ...target, kind: "restore" };
   const how = recoveryOrderInstructions(intent, view, order);

@@ -14,22 +14,26 @@ import { seedDnsCacheFromSavedIps } from "../peer-hint.ts";
 import { type ServingMember, startServer } from "../server.ts";
 import { StartupStepRunner } from "./act.ts";
 import { leaderlessText, ignoredRecoveryOrderText, waitingText } from "./advice.ts";
-import { type Decision, StartupFactCollector } from "./facts/observer.ts";
+import { type StartupDecision, StartupFactCollector } from "./facts/observer.ts";
 import { finishSettingAside } from "./facts/own-files.ts";
-import { readLogSummary, readLocalState } from "./facts/read-local.ts";
+import { readReplicaStateFromFiles, readLocalState } from "./facts/read-local.ts";
 import {
   type StartupFacts,
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   type PeerState,
   requireOwnFiles,
 } from "./model/facts.ts";
-import { type BootstrapStep, type ManualMembershipIntent, prefersExistingCluster } from "./model/intent.ts";
+import {
+  type BootstrapStep,
+  type ManualMembershipIntent,
+  prefersJoiningToBootstrapping,
+} from "./model/intent.ts";
 import { STATE_REPORTED_IF_FILES_UNKNOWN, stateToReportWhileWaiting } from "./model/own-peer-state.ts";
 import type { StepWithSideEffects, ServeStep, WaitStep } from "./model/step.ts";
 import { appendOperatorAdvice } from "./next-step.ts";
 import { RepeatSuppressingLog } from "./repeating-log.ts";
-import { ServingLoop } from "./serving-loop.ts";
+import { LifecycleLoopWhileServing } from "./serving-loop.ts";
 import { StartingMember } from "./starting-member.ts";
 import { checkFlagsAgainstFiles } from "./steps/refusing.ts";
 
@@ -42,7 +46,7 @@ const SHORT_WAIT_POLL_INTERVAL_MS = 200;
  */
 const DECISION_RECHECK_INTERVAL_MS = 2000;
 /** The delay before the process restarts after a failed start. A retry needs a new process, because files may still be open. */
-const RESTART_DELAY_MS = 30_000;
+const RESTART_AFTER_FAILED_START_MS = 30_000;
 
 /**
  * Resolves when the member serves. Rejects with RaftKvError: "unavailable" when `options.stop` is aborted, "io" if a port cannot be opened,
@@ -67,7 +71,7 @@ class MemberLifecycleLoop {
   readonly #stepRunner: StartupStepRunner;
   readonly #log: RepeatSuppressingLog;
   /** What this process has learned about its files beyond what `readLocalState` reports. */
-  #learnedFileState: Partial<Pick<OwnFiles, "logSummary" | "condition" | "standing">> = {};
+  #localStateOverrides: Partial<Pick<OwnFilesState, "logSummary" | "condition" | "standing">> = {};
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
   #hasEtcdFiles: boolean;
   #hasCheckedFlagsAgainstFiles = false;
@@ -79,7 +83,7 @@ class MemberLifecycleLoop {
     this.#factCollector = new StartupFactCollector(
       options,
       () => member.getOrCreateComponents(),
-      member.incomingClusterCalls,
+      member.callingClusterTracker,
     );
     this.#stepRunner = new StartupStepRunner(member);
     this.#log = new RepeatSuppressingLog(options.system.createLogger("server"), options.system.clock);
@@ -88,7 +92,7 @@ class MemberLifecycleLoop {
 
   async run(): Promise<ServingMember> {
     while (!this.#options.stop.aborted) {
-      let decision: Decision | null = null;
+      let decision: StartupDecision | null = null;
       try {
         decision = await this.#decide();
         const running = this.#options.stop.aborted ? null : await this.#runStep(decision);
@@ -100,7 +104,7 @@ class MemberLifecycleLoop {
     throw new RaftKvError("unavailable", "stopped before the member had started");
   }
 
-  async #decide(): Promise<Decision> {
+  async #decide(): Promise<StartupDecision> {
     if (this.#hasEtcdFiles) return this.#factCollector.decide({ kind: "etcd" });
     const local = await this.#readLocalState();
     const { intent } = this.#options;
@@ -117,16 +121,16 @@ class MemberLifecycleLoop {
     return this.#factCollector.decide(local);
   }
 
-  async #readLocalState(): Promise<NoFiles | OwnFiles> {
+  async #readLocalState(): Promise<NoFiles | OwnFilesState> {
     const { intent, system, stateDirectory } = this.#options;
     const location = { fs: system.createFileSystem(), stateDirectory };
     if (intent.kind === "automatic") await finishSettingAside(location);
     const local = await readLocalState(location, intent);
-    return local.kind === "files" ? { ...local, ...this.#learnedFileState } : local;
+    return local.kind === "files" ? { ...local, ...this.#localStateOverrides } : local;
   }
 
   /** Carries out a decision. Resolves to the running server if the member now serves, and to null otherwise. */
-  async #runStep({ step, facts }: Decision): Promise<ServingMember | null> {
+  async #runStep({ step, facts }: StartupDecision): Promise<ServingMember | null> {
     assert(step.kind !== "survey", "the observer takes the surveys");
     await this.#stepRunner.deleteStaleUploadedBackup(facts);
     if (step.kind === "serve") return this.#serve(requireOwnFiles(facts), step, facts);
@@ -141,17 +145,17 @@ class MemberLifecycleLoop {
     await this.#stepRunner.run(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
     // Keep the new membership status in memory too, because writing it may have failed on a full disk.
-    if (step.kind === "giveUp") this.#learnedFileState = { standing: step.standing };
+    if (step.kind === "giveUp") this.#localStateOverrides = { standing: step.standing };
     else if (step.kind !== "refuseOrder") {
-      this.#learnedFileState = {};
+      this.#localStateOverrides = {};
       this.#failedStart = null;
     }
   }
 
-  async #loadLogSummary(local: OwnFiles): Promise<void> {
-    this.#learnedFileState = {
-      ...this.#learnedFileState,
-      logSummary: await readLogSummary(this.#member.dependenciesForStartupStep(), local),
+  async #loadLogSummary(local: OwnFilesState): Promise<void> {
+    this.#localStateOverrides = {
+      ...this.#localStateOverrides,
+      logSummary: await readReplicaStateFromFiles(this.#member.dependenciesForStartupStep(), local),
     };
   }
 
@@ -174,29 +178,25 @@ class MemberLifecycleLoop {
    * confirms that it should continue.
    */
   async #bootstrap(step: BootstrapStep, facts: StartupFacts): Promise<void> {
-    const { incomingClusterCalls } = this.#member;
-    let weighedCalls = incomingClusterCalls.countOfCallsAffectingStartup;
+    const { callingClusterTracker } = this.#member;
+    let weighedCalls = callingClusterTracker.recordedCallCount;
     const isStillChosen = async (): Promise<boolean> => {
-      const { countOfCallsAffectingStartup } = incomingClusterCalls;
-      if (!prefersExistingCluster(facts.intent)) return true;
+      const { recordedCallCount } = callingClusterTracker;
+      if (!prefersJoiningToBootstrapping(facts.intent)) return true;
       if ((await this.#factCollector.decide(facts.local)).step.kind !== "bootstrap") return false;
-      weighedCalls = countOfCallsAffectingStartup;
+      weighedCalls = recordedCallCount;
       return true;
     };
     await this.#runUntilDecisionChanges(isStillChosen, (stop) =>
-      this.#stepRunner.bootstrap(
-        step,
-        stop,
-        () => incomingClusterCalls.countOfCallsAffectingStartup !== weighedCalls,
-      ),
+      this.#stepRunner.bootstrap(step, stop, () => callingClusterTracker.recordedCallCount !== weighedCalls),
     );
   }
 
-  async #serve(local: OwnFiles, step: ServeStep, facts: StartupFacts): Promise<ServingMember | null> {
+  async #serve(local: OwnFilesState, step: ServeStep, facts: StartupFacts): Promise<ServingMember | null> {
     const { clock } = this.#options.system;
     if (this.#failedStart !== null) {
       const { error, atMs } = this.#failedStart;
-      if (clock.nowMs() < atMs + RESTART_DELAY_MS) throw error;
+      if (clock.nowMs() < atMs + RESTART_AFTER_FAILED_START_MS) throw error;
       throw new NeedsRebuildError(error, "the files could not be used: starting again to check them");
     }
     if (step.advice !== null) this.#log.warn(ignoredRecoveryOrderText(step.advice, facts));
@@ -204,26 +204,29 @@ class MemberLifecycleLoop {
     const process = this.#member.getOrCreateComponents(local.id);
     try {
       const files = await this.#openMemberFiles(process, local);
-      this.#learnedFileState = {};
-      return files && (await startServer(process, files, (parts) => new ServingLoop(process, local, parts)));
+      this.#localStateOverrides = {};
+      return (
+        files &&
+        (await startServer(process, files, (parts) => new LifecycleLoopWhileServing(process, local, parts)))
+      );
     } catch (cause) {
       const error = raftKvErrorOrRethrow(cause);
       this.#failedStart = { error, atMs: clock.nowMs() };
-      this.#learnedFileState = error.code === "corruption" ? { condition: "beyondRepair" } : {};
-      this.#member.discardComponents();
+      this.#localStateOverrides = error.code === "corruption" ? { condition: "beyondRepair" } : {};
+      this.#member.discardComponentsOfFailedStart();
       throw error;
     }
   }
 
   /** Opens the files. Resolves to null if `decide` chooses another step while a repair waits for peers. */
-  #openMemberFiles(process: MemberComponents, local: OwnFiles): Promise<MemberFiles | null> {
-    let repairing: OwnFiles | null = null;
+  #openMemberFiles(process: MemberComponents, local: OwnFilesState): Promise<MemberFiles | null> {
+    let repairing: OwnFilesState | null = null;
     const isStillChosen = async (): Promise<boolean> => {
       if (repairing === null || this.#options.intent.kind === "manual") return true;
       const { step, facts } = await this.#factCollector.decide(repairing);
       if (step.kind === "serve" && step.advice !== null) this.#log.warn(leaderlessText(step.advice, facts));
       if (step.kind !== "examine") return step.kind === "serve";
-      const log = await readLogSummary(this.#member.dependenciesForStartupStep(), repairing).catch(
+      const log = await readReplicaStateFromFiles(this.#member.dependenciesForStartupStep(), repairing).catch(
         nullIfRaftKvError,
       );
       repairing = { ...repairing, logSummary: log ?? "unread" };
@@ -269,12 +272,13 @@ class MemberLifecycleLoop {
    * Logs a failed step and waits before the retry, or rethrows if the member must exit. `decision` is null if the
    * directory was unreadable.
    */
-  async #handleFailedStep(decision: Decision | null, error: RaftKvError): Promise<void> {
+  async #handleFailedStep(decision: StartupDecision | null, error: RaftKvError): Promise<void> {
     const { intent, stop, system } = this.#options;
     if (error instanceof NeedsRebuildError || stop.aborted || this.#hasEtcdFiles) throw error;
     const isAboutFiles =
       intent.kind === "manual" || decision?.step.kind === "serve" || decision?.step.kind === "refuse";
-    const mayRetry = intent.kind === "automatic" || (await this.#mayRejoinLater(intent, error, decision));
+    const mayRetry =
+      intent.kind === "automatic" || (await this.#decideWhetherToRetryStart(intent, error, decision));
     const advised = isAboutFiles
       ? await appendOperatorAdvice(this.#member.getOrCreateComponents(), error)
       : error.message;
@@ -297,10 +301,10 @@ class MemberLifecycleLoop {
    * After any other step, such as a bootstrap, the member decides again, in case its cluster has just become reachable.
    * It then retries only if the new decision is a different step.
    */
-  async #mayRejoinLater(
+  async #decideWhetherToRetryStart(
     intent: ManualMembershipIntent,
     error: RaftKvError,
-    failed: Decision | null,
+    failed: StartupDecision | null,
   ): Promise<boolean> {
     if (
       !intent.rejoinsIfListedByCluster ||

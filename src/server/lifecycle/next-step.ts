@@ -7,7 +7,7 @@ import { isCorruptionError, nullIfRaftKvError } from "../../base/errors.ts";
 import {
   discardFilesAdvice,
   lostQuorumAdvice,
-  replacementAdvice,
+  adviceOnReplacingMemberFiles,
   salvageAdvice,
   type AdviceContext,
 } from "../../health/advice.ts";
@@ -21,7 +21,7 @@ import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { CorruptStateError, DivergedHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";
-import { LeftOutOfForcedClusterError, NoFilesError } from "../../engine/storage/refusal.ts";
+import { LeftOutOfForcedClusterError, NoDataFilesError } from "../../engine/storage/refusal.ts";
 import { listServerIdsOnDisk, serverPaths } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
@@ -85,7 +85,7 @@ function connectionFlagsFor(address: string, { tls }: Dialer): SuggestedConnecti
 export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): string {
   const member = situation?.members.find((each) => each.id === id);
   if (situation === null || member === undefined) return NO_PEERS_ADVICE;
-  const replacement = replacementAdvice(situation, member);
+  const replacement = adviceOnReplacingMemberFiles(situation, member);
   return replacement === null
     ? `It cannot get the data now, because no majority runs without it. ${lostQuorumAdvice(situation)}`
     : `Check the data directory and its mount. If its files are lost, ${replacement}`;
@@ -111,7 +111,7 @@ async function operatorAdviceFor(
 ): Promise<string | null> {
   const { id, stateDirectory, stop } = server.options;
   if (stop.aborted || error instanceof NeedsRebuildError) return null;
-  if (error instanceof NoFilesError) {
+  if (error instanceof NoDataFilesError) {
     const situation = await gatherAdviceContext(server, known);
     return situation === null && mayBeFirstStart(server)
       ? firstStartAdvice(id)
@@ -170,17 +170,17 @@ async function gatherAdviceContext(
   server: MemberComponents,
   known: Configuration,
 ): Promise<AdviceContext | null> {
-  const { id, stateDirectory, contactAddresses, config } = server.options;
+  const { id, stateDirectory, peerAddressesFromFlags, config } = server.options;
   const fs = server.system.createFileSystem();
   const identities = (await readIdentities(fs, stateDirectory).catch(nullIfRaftKvError)) ?? [];
   const { directory } = serverPaths(stateDirectory, id);
   const hinted = await new PeerAddressFile(fs, directory, identities[0]?.clusterId ?? "").read();
   const listed = [...known, ...identities.flatMap(({ members }) => members)]
     .filter((member) => member.id !== id)
-    .map((member) => server.addresses.dialAddress(member));
+    .map((member) => server.addresses.addressToDial(member));
   const situation = await surveyRunningCluster(
     server,
-    [...new Set([...contactAddresses, ...listed, ...hinted])],
+    [...new Set([...peerAddressesFromFlags, ...listed, ...hinted])],
     id,
   );
   if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;

@@ -2,7 +2,7 @@
  * Calls `decide` periodically while a member serves. If the chosen step would change the data files, the process
  * restarts and carries out the step at startup. While the cluster has a leader, only the leader surveys the peers.
  */
-import { claimProcessAsClusterMember } from "../../api/peer/peer-check.ts";
+import { tellProcessItBelongsToCluster } from "../../api/peer/peer-check.ts";
 import { assert, requireDefined } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
@@ -19,14 +19,14 @@ import {
   ignoredRecoveryOrderText,
   waitingText,
 } from "./advice.ts";
-import { type Decision, StartupFactCollector } from "./facts/observer.ts";
+import { type StartupDecision, StartupFactCollector } from "./facts/observer.ts";
 import type { StateLocation } from "./facts/own-files.ts";
 import { type SurveyAnswer, replicaStateFromStatus } from "./facts/survey.ts";
 import {
   type StartupFacts,
   type ReplicaState,
   EMPTY_SURVEY,
-  type OwnFiles,
+  type OwnFilesState,
   type PeerSurvey,
   isLeading,
   isOnlyVoter,
@@ -34,7 +34,7 @@ import {
 import { isFromOtherInstallation, isActiveMembership } from "./model/own-peer-state.ts";
 import type { ServeStep } from "./model/step.ts";
 import { RepeatSuppressingLog } from "./repeating-log.ts";
-import { persistDecision } from "./steps/marking.ts";
+import { persistLifecycleDecision } from "./steps/marking.ts";
 
 const LIFECYCLE_CHECK_INTERVAL_MS = 1000;
 const SURVEY_INTERVAL_WHILE_LEADING_MS = 5000;
@@ -43,30 +43,30 @@ const STATUS_TIMEOUT_MS = 1000;
  * The maximum age of the cached platform state, in case the watch on the platform fails silently. The leader's limit is
  * lower, because it must notice a scale-down within the 20 s that a stopping member waits for its removal.
  */
-const LEADER_PLATFORM_CACHE_TTL_MS = 10_000;
-const FOLLOWER_PLATFORM_CACHE_TTL_MS = 60_000;
+const PLATFORM_STATE_TTL_ON_LEADER_MS = 10_000;
+const PLATFORM_STATE_TTL_ON_FOLLOWER_MS = 60_000;
 
-export class ServingLoop implements MemberLifecycleHooks {
-  readonly #server: MemberComponents;
+export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
+  readonly #memberComponents: MemberComponents;
   readonly #node: Node;
   readonly #stateLocation: StateLocation;
   readonly #factCollector: StartupFactCollector;
   /** Adapts the membership to the desired size; null without --auto-join. */
   readonly #resizer: ClusterResizer | null;
   readonly #log: RepeatSuppressingLog;
-  #ownFiles: OwnFiles;
+  #ownFiles: OwnFilesState;
   #nextSurveyAtMs = -Infinity;
 
   constructor(
     server: MemberComponents,
-    local: OwnFiles,
+    local: OwnFilesState,
     { files, node, members }: LifecycleHookDependencies,
   ) {
-    const { options, incomingClusterCalls, incidents } = server;
+    const { options, callingClusterTracker, incidents } = server;
     const { intent, stateDirectory } = options;
     // Take the identity from the opened files, because a repair may have recovered fields that `local` lacks.
     const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
-    this.#server = server;
+    this.#memberComponents = server;
     this.#node = node;
     this.#stateLocation = { fs: files.fs, stateDirectory };
     this.#ownFiles = {
@@ -77,8 +77,8 @@ export class ServingLoop implements MemberLifecycleHooks {
       condition: "intact",
       startupPhase: "opened",
     };
-    incomingClusterCalls.takeClaimRequest();
-    this.#factCollector = new StartupFactCollector(options, () => server, incomingClusterCalls);
+    callingClusterTracker.takeClaimRequest();
+    this.#factCollector = new StartupFactCollector(options, () => server, callingClusterTracker);
     this.#resizer =
       intent.kind === "manual"
         ? null
@@ -94,7 +94,7 @@ export class ServingLoop implements MemberLifecycleHooks {
    * elects itself at once.
    */
   async confirmSafeToStartNode(): Promise<void> {
-    const { options, system, log } = this.#server;
+    const { options, system, log } = this.#memberComponents;
     if (options.intent.kind === "manual") return;
     if (
       !isOnlyVoter(this.#replicaState()) &&
@@ -122,7 +122,7 @@ export class ServingLoop implements MemberLifecycleHooks {
       ;
       !stop.aborted;
       await waitForNextPoll(
-        this.#server.system.clock,
+        this.#memberComponents.system.clock,
         this.#resizer?.reconcileIntervalMs ?? LIFECYCLE_CHECK_INTERVAL_MS,
       )
     ) {
@@ -143,8 +143,8 @@ export class ServingLoop implements MemberLifecycleHooks {
   }
 
   async #survey(): Promise<PeerSurvey> {
-    const { intent, contactAddresses } = this.#server.options;
-    const { clock } = this.#server.system;
+    const { intent, peerAddressesFromFlags } = this.#memberComponents.options;
+    const { clock } = this.#memberComponents.system;
     const own = this.#replicaState();
     const isForced = this.#ownFiles.formerClusters.length > 0;
     // A member also surveys addresses outside its configuration in two cases:
@@ -166,7 +166,7 @@ export class ServingLoop implements MemberLifecycleHooks {
     if (searches)
       return this.#factCollector.survey(this.#ownFilesWithFreshLogSummary(), wanted, { onAnswer });
     const further =
-      intent.kind === "manual" ? contactAddresses : wanted.desiredMembers.map(({ address }) => address);
+      intent.kind === "manual" ? peerAddressesFromFlags : wanted.desiredMembers.map(({ address }) => address);
     return this.#factCollector.survey(this.#ownFilesWithFreshLogSummary(), wanted, {
       contacts: looksFurther ? further : [],
       detailLevel: "status",
@@ -184,13 +184,17 @@ export class ServingLoop implements MemberLifecycleHooks {
     if (answer.kind === "holder" && answer.formerClusters.includes(clusterId)) return true;
     const { configuration } = this.#node.status();
     const { status, address } = answer;
-    const member = configuration.find((each) => this.#server.addresses.dialAddress(each) === address);
+    const member = configuration.find(
+      (each) => this.#memberComponents.addresses.addressToDial(each) === address,
+    );
     if (
       member !== undefined &&
       status !== null &&
       (status.clusterId !== clusterId || status.id !== member.id)
     )
-      claimProcessAsClusterMember(this.#server, clusterId, configuration, member).catch(nullIfRaftKvError);
+      tellProcessItBelongsToCluster(this.#memberComponents, clusterId, configuration, member).catch(
+        nullIfRaftKvError,
+      );
     return false;
   }
 
@@ -198,8 +202,8 @@ export class ServingLoop implements MemberLifecycleHooks {
    * Carries out a decision. Resolves to the reason for restarting the process, or to null to keep serving. Rejects if
    * the member must exit, which happens only without --auto-join.
    */
-  async #runStep({ step, facts }: Decision): Promise<string | null> {
-    const { clientGate, options, incidents } = this.#server;
+  async #runStep({ step, facts }: StartupDecision): Promise<string | null> {
+    const { clientGate, options, incidents } = this.#memberComponents;
     switch (step.kind) {
       case "serve":
         this.#publishRecoveryAdvice(step, facts);
@@ -207,7 +211,8 @@ export class ServingLoop implements MemberLifecycleHooks {
       case "refuseOrder":
         if (step.needsRead && (await this.#node.awaitLinearizableRead()).kind !== "ready") return null;
         if (
-          (await persistDecision(this.#stateLocation, step, facts).catch(nullIfRaftKvError)) === null ||
+          (await persistLifecycleDecision(this.#stateLocation, step, facts).catch(nullIfRaftKvError)) ===
+            null ||
           facts.survey?.platformState?.clusterRecord
         )
           return null;
@@ -216,15 +221,16 @@ export class ServingLoop implements MemberLifecycleHooks {
         return null;
       case "giveUp": {
         const why = abandonedFilesText(step.standing, this.#ownFiles.clusterId);
-        clientGate.close(why);
+        clientGate.closeUntilReopened(why);
         this.#ownFiles = { ...this.#ownFiles, standing: step.standing };
-        await persistDecision(this.#stateLocation, step, facts);
+        await persistLifecycleDecision(this.#stateLocation, step, facts);
         return why;
       }
       case "fence": {
-        clientGate.close("this member gives way to another cluster");
+        clientGate.closeUntilReopened("this member gives way to another cluster");
         const error = requireDefined(
-          (await persistDecision(this.#stateLocation, step, facts).catch(raftKvErrorOrRethrow)) ?? null,
+          (await persistLifecycleDecision(this.#stateLocation, step, facts).catch(raftKvErrorOrRethrow)) ??
+            null,
           "a fence has a reason",
         );
         if (options.intent.kind === "manual") throw error;
@@ -242,7 +248,7 @@ export class ServingLoop implements MemberLifecycleHooks {
   }
 
   #publishRecoveryAdvice({ advice, memberOfCompetingCluster }: ServeStep, facts: StartupFacts): void {
-    const { incidents, options } = this.#server;
+    const { incidents, options } = this.#memberComponents;
     if (memberOfCompetingCluster !== null)
       incidents.recordCompetingCluster(memberOfCompetingCluster.clusterId, memberOfCompetingCluster.members);
     if (options.intent.kind === "manual") return this.#log.warn(manualRecoveryAdviceText(facts));
@@ -253,7 +259,7 @@ export class ServingLoop implements MemberLifecycleHooks {
     else this.#log.warn(leaderlessText(advice, facts));
   }
 
-  #ownFilesWithFreshLogSummary(): OwnFiles {
+  #ownFilesWithFreshLogSummary(): OwnFilesState {
     return { ...this.#ownFiles, logSummary: this.#replicaState() };
   }
 
@@ -284,5 +290,5 @@ export class ServingLoop implements MemberLifecycleHooks {
  */
 function platformCacheTtlMs(own: ReplicaState): number {
   if (own.leaderId === null) return 0;
-  return isLeading(own) ? LEADER_PLATFORM_CACHE_TTL_MS : FOLLOWER_PLATFORM_CACHE_TTL_MS;
+  return isLeading(own) ? PLATFORM_STATE_TTL_ON_LEADER_MS : PLATFORM_STATE_TTL_ON_FOLLOWER_MS;
 }

@@ -16,11 +16,11 @@ import { freeDiskBytes } from "../disk-sizes.ts";
 import { ListeningPorts } from "../open-ports.ts";
 import type { ServerOptionsWithoutId, MemberComponents } from "../options.ts";
 import { createMemberComponents } from "../server.ts";
-import { IncomingClusterCalls } from "./facts/callers.ts";
+import { CallingClusterTracker } from "./facts/callers.ts";
 import { REPLICA_STATE_FILE } from "./facts/survey.ts";
 import type { PeerState } from "./model/facts.ts";
-import { type Intent, prefersExistingCluster } from "./model/intent.ts";
-import { type MemberSetupContext, serveStartupHandlers } from "./steps/new-server.ts";
+import { type StartupIntent, prefersJoiningToBootstrapping } from "./model/intent.ts";
+import { type MemberSetupContext, serveRpcsDuringStartup } from "./steps/new-server.ts";
 import { createReadFileRpcHandler } from "../../api/peer/member-files.ts";
 
 type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
@@ -28,7 +28,7 @@ type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 export class StartingMember {
   readonly options: ServerOptionsWithoutId;
   readonly ports: ListeningPorts;
-  readonly incomingClusterCalls: IncomingClusterCalls;
+  readonly callingClusterTracker: CallingClusterTracker;
   /** The addresses under which a cluster may list the member. */
   readonly ownAddresses: readonly string[];
   unwatchCertificates: () => void = () => {};
@@ -48,7 +48,7 @@ export class StartingMember {
     const { intent, system, dialer } = options;
     this.options = options;
     this.ports = new ListeningPorts(system);
-    this.incomingClusterCalls = new IncomingClusterCalls(system.clock, dialer.network.resolver);
+    this.callingClusterTracker = new CallingClusterTracker(system.clock, dialer.network.resolver);
     this.ownAddresses = intent.kind === "manual" ? intent.ownAddresses : [intent.self.address];
     this.#id = bootstrapMemberId(intent);
   }
@@ -64,7 +64,7 @@ export class StartingMember {
       this.#components = createMemberComponents(
         { ...this.options, id },
         this.ports,
-        this.incomingClusterCalls,
+        this.callingClusterTracker,
       );
       // Report certificate expiry even during startup. A member with an expired certificate may wait for its peers
       // forever, and the log must show why.
@@ -74,7 +74,7 @@ export class StartingMember {
   }
 
   /** Discards the components of a failed start, so that `getOrCreateComponents` creates new ones. */
-  discardComponents(): void {
+  discardComponentsOfFailedStart(): void {
     this.#components = null;
   }
 
@@ -88,7 +88,7 @@ export class StartingMember {
     return {
       ...this.getOrCreateComponents(id),
       ...peerListenOptions,
-      fs: reserve.wrapFileSystem(fs),
+      fs: reserve.wrapToUseReserveWhenFull(fs),
       stateDirectory,
       id,
     };
@@ -127,7 +127,7 @@ export class StartingMember {
         )(request, call);
       },
     };
-    await serveStartupHandlers(
+    await serveRpcsDuringStartup(
       this.dependenciesForStartupStep(),
       this.ports,
       handlers,
@@ -139,8 +139,8 @@ export class StartingMember {
   }
 
   handlersToDetectExistingCluster(): PeerHandlers {
-    return prefersExistingCluster(this.options.intent)
-      ? this.incomingClusterCalls.handlers(this.ownAddresses)
+    return prefersJoiningToBootstrapping(this.options.intent)
+      ? this.callingClusterTracker.rpcHandlersWhileNotServing(this.ownAddresses)
       : {};
   }
 
@@ -172,7 +172,7 @@ export class StartingMember {
 }
 
 /** Returns the id that the member gets if it bootstraps a cluster. */
-export function bootstrapMemberId(intent: Intent): MemberId {
+export function bootstrapMemberId(intent: StartupIntent): MemberId {
   if (intent.kind === "automatic") return intent.peers.ordinalOf(intent.self.address) ?? 0;
   return intent.id ?? (intent.creationMethod?.kind === "bootstrap" ? intent.creationMethod.id : 0);
 }

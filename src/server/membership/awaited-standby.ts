@@ -15,7 +15,7 @@ export function refuseClientsUntilClusterIsStandby(
   const isUnused = (): boolean => machine.clusterInfo.standby === null && machine.revision <= 1;
   if (!options.waitsToBecomeStandby || !isUnused()) return;
   log.info(WAITING_TO_BECOME_STANDBY_MESSAGE);
-  const open = clientGate.close(WAITING_TO_BECOME_STANDBY_MESSAGE, "client");
+  const open = clientGate.closeUntilReopened(WAITING_TO_BECOME_STANDBY_MESSAGE, "client");
   addAppliedListener(() => {
     if (clientGate.isClosed && !isUnused()) open();
   });

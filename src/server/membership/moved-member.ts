@@ -13,7 +13,7 @@ import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { waitForNextPoll, type Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { PeerUrls } from "../../net/peer-urls.ts";
+import type { PeerUrlSelector } from "../../net/peer-urls.ts";
 import { probeMember, callMemberOnce } from "../../net/probe.ts";
 
 const ANNOUNCE_PEER_URL_INTERVAL_MS = 1000;
@@ -23,7 +23,7 @@ const RPC_TIMEOUT_MS = 1000;
 export async function announceNewPeerUrl(
   clock: Clock,
   authenticator: Authenticator,
-  urls: PeerUrls,
+  urls: PeerUrlSelector,
   id: MemberId,
   clusterId: string,
   stop: AbortSignal,

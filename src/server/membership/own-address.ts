@@ -55,8 +55,8 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
     const { id, configuration } = node.status();
     const self = findMemberById(configuration, id);
     // Skip a cluster of one. There, a second process with this member's id would disturb no other member.
-    if (self === null || configuration.length === 1 || addresses.dialAddress(self) === confirmed) continue;
-    const address = addresses.dialAddress(self);
+    if (self === null || configuration.length === 1 || addresses.addressToDial(self) === confirmed) continue;
+    const address = addresses.addressToDial(self);
     const found = await statusAt(member, self);
     confirmed = found?.processId === processId ? address : null;
     if (confirmed !== null || stop.aborted) continue;
@@ -115,7 +115,7 @@ function reportSwappedAddresses(
     `The cluster lists server ${self.id} at ${addresses.advertisedAddress(self)}`;
   const advice = "check whether their data directories or their addresses are swapped";
   const { resolver } = authenticator.dialer.network;
-  if ([self, owner].every((each) => resolver.needsNoLookup(splitAddress(addresses.dialAddress(each)).host)))
+  if ([self, owner].every((each) => resolver.needsNoLookup(splitAddress(addresses.addressToDial(each)).host)))
     throw new RaftKvError("failedPrecondition", `${found}: ${advice}`);
   log.warn(`${found}. DNS may be out of date. If it is not, ${advice}`);
 }
@@ -128,6 +128,6 @@ async function statusAt(
   { addresses, authenticator, clusterId }: AddressCheckContext,
   member: Member,
 ): Promise<ServerStatus | null> {
-  const status = await askStatus(authenticator.dialer, addresses.dialAddress(member), RPC_TIMEOUT_MS);
+  const status = await askStatus(authenticator.dialer, addresses.addressToDial(member), RPC_TIMEOUT_MS);
   return status instanceof RaftKvError || status.clusterId !== clusterId ? null : status;
 }

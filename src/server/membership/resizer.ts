@@ -21,7 +21,7 @@ import {
   type DesiredMemberCount,
 } from "./resizing.ts";
 import { readPlatformStateWithTimeout } from "../lifecycle/facts/observer.ts";
-import type { OwnMembershipRecord, OwnFiles, PeerSurvey } from "../lifecycle/model/facts.ts";
+import type { OwnMembershipRecord, OwnFilesState, PeerSurvey } from "../lifecycle/model/facts.ts";
 
 /** The interval between two reads of the platform's desired size. */
 const PLATFORM_POLL_MS = 2000;
@@ -41,7 +41,7 @@ const REMOVAL_DRAIN_DELAY_MS = 3000;
  */
 const MAX_LEARNER_LAG_ENTRIES = 4096;
 
-const FEW_VOTERS_WARNING_INTERVAL_MS = 20_000;
+const TOO_FEW_VOTERS_WARNING_INTERVAL_MS = 20_000;
 
 const TOO_FEW_VOTERS_MESSAGE =
   "a new cluster refuses clients until three members vote. If a pod cannot start because its node is lost, delete its volume claim " +
@@ -67,14 +67,14 @@ export class ClusterResizer {
   /** The last desired size read from the platform, and when it was first seen. */
   #lastChangeOfDesiredSize: { readonly wanted: number; readonly sinceMs: number } | null = null;
   #isPlatformDown = false;
-  #nextFewVotersWarningAtMs: number | null = null;
+  #tooFewVotersWarningDueAtMs: number | null = null;
 
   /** A member that has never served starts by refusing clients. It admits them once it has joined the cluster. */
   constructor(
     server: MemberComponents,
     autoJoin: AutoJoinSettings,
     place: StateLocation,
-    own: OwnFiles,
+    own: OwnFilesState,
     node: Node,
     members: Members,
   ) {
@@ -86,7 +86,8 @@ export class ClusterResizer {
     this.#members = members;
     this.#formerClusterIds = own.formerClusters;
     this.#membershipRecord = own;
-    if (own.standing === "new") this.#admitClientsAfterJoin = server.clientGate.close(JOINING_MESSAGE);
+    if (own.standing === "new")
+      this.#admitClientsAfterJoin = server.clientGate.closeUntilReopened(JOINING_MESSAGE);
     server.clientGate.allowsLearnerToReportReady = autoJoin.platform !== null;
   }
 
@@ -107,10 +108,11 @@ export class ClusterResizer {
   }: Pick<PeerSurvey, "platformState" | "memberLookupFailure">): Promise<void> {
     this.#updateDesiredSize(platformState, memberLookupFailure);
     if (this.#node.status().role === "leader") {
-      if (platformState?.clusterRecord === null) await this.#recreateClusterRecord().catch(nullIfRaftKvError);
-      if (this.#recordedLogIndexOfClusterGrowth(platformState) === 0)
-        await this.#recordLogIndexOfClusterGrowth(platformState).catch(nullIfRaftKvError);
-      while (await this.#resize());
+      if (platformState?.clusterRecord === null)
+        await this.#recreateClusterRecordOnPlatform().catch(nullIfRaftKvError);
+      if (this.#configurationIndexOnPlatform(platformState) === 0)
+        await this.#saveConfigurationIndexOnPlatform(platformState).catch(nullIfRaftKvError);
+      while (await this.#tryNextResizeStep());
     }
     await this.#admitOrRefuseClients(this.#desiredSizeOf(platformState));
   }
@@ -123,18 +125,18 @@ export class ClusterResizer {
     const clock = this.#clock;
     const { log, clientGate } = this.#memberComponents;
     const endMs = clock.nowMs() + REMOVAL_TIMEOUT_MS;
-    await this.#readPlatform();
-    if (!this.#isNeededToFinishScaleDown()) return;
+    await this.#refreshPlatformState();
+    if (!this.#scaleDownStillNeedsThisMember()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
-    this.#admitClientsIfRemovalCancelled ??= clientGate.close(LEAVING_MESSAGE);
+    this.#admitClientsIfRemovalCancelled ??= clientGate.closeUntilReopened(LEAVING_MESSAGE);
     for (; clock.nowMs() < endMs; await pause(clock, JOIN_OR_LEAVE_POLL_MS)) {
-      if (isRemoved() || !this.#isNeededToFinishScaleDown()) return;
+      if (isRemoved() || !this.#scaleDownStillNeedsThisMember()) return;
     }
     log.warn("this member stops before its removal. If the others have no leader then, scale back");
   }
 
-  #isNeededToFinishScaleDown(): boolean {
+  #scaleDownStillNeedsThisMember(): boolean {
     const size = this.#lastChangeOfDesiredSize?.wanted ?? null;
     const { peers, self } = this.#autoJoinSettings;
     const { configurationIndex, commitIndex } = this.#node.status();
@@ -146,7 +148,7 @@ export class ClusterResizer {
   }
 
   /** Resolves to null if there is no platform, or it does not answer. */
-  async #readPlatform(): Promise<PlatformState | null> {
+  async #refreshPlatformState(): Promise<PlatformState | null> {
     const { platform } = this.#autoJoinSettings;
     const answer =
       platform && (await readPlatformStateWithTimeout(platform, this.#clock).catch(raftKvErrorOrRethrow));
@@ -182,11 +184,11 @@ export class ClusterResizer {
    * Recreates the platform's cluster record if it is missing. A member that runs from an old volume must not record its
    * obsolete cluster as the live one. So a linearizable read first confirms that a majority follows this leader.
    */
-  async #recreateClusterRecord(): Promise<void> {
+  async #recreateClusterRecordOnPlatform(): Promise<void> {
     const { clusterId } = this.#membershipRecord;
     if ((await this.#node.awaitLinearizableRead()).kind !== "ready") return;
     if (
-      await this.#autoJoinSettings.platform?.compareAndSwapRecord(null, {
+      await this.#autoJoinSettings.platform?.compareAndSwapClusterRecord(null, {
         clusterId,
         replaced: this.#formerClusterIds,
       })
@@ -194,7 +196,7 @@ export class ClusterResizer {
       this.#memberComponents.log.info("recorded the running cluster", { clusterId });
   }
 
-  #recordedLogIndexOfClusterGrowth(view: PlatformState | null): number {
+  #configurationIndexOnPlatform(view: PlatformState | null): number {
     return view?.clusterRecord?.clusterId === this.#membershipRecord.clusterId
       ? (view.clusterRecord.grownAt ?? 0)
       : 0;
@@ -207,20 +209,21 @@ export class ClusterResizer {
    *
    * Only a committed index is recorded, because even up-to-date files may lack an uncommitted entry.
    */
-  async #recordLogIndexOfClusterGrowth(view: PlatformState | null): Promise<boolean> {
+  async #saveConfigurationIndexOnPlatform(view: PlatformState | null): Promise<boolean> {
     const { platform } = this.#autoJoinSettings;
     const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
-    if (platform === null || this.#recordedLogIndexOfClusterGrowth(view) >= grownAt) return true;
+    if (platform === null || this.#configurationIndexOnPlatform(view) >= grownAt) return true;
     if (view?.clusterRecord?.clusterId !== this.#membershipRecord.clusterId) return false;
     if (votersOf(configuration).length < 2 || grownAt > commitIndex) return false;
-    return platform.compareAndSwapRecord(view.clusterRecord, { ...view.clusterRecord, grownAt });
+    return platform.compareAndSwapClusterRecord(view.clusterRecord, { ...view.clusterRecord, grownAt });
   }
 
   async #admitOrRefuseClients(size: DesiredMemberCount): Promise<void> {
     const self = this.#membersForResize().find(({ id }) => id === this.#membershipRecord.id);
     if (self === undefined) return;
     if (shouldBeRemoved(self, size)) {
-      this.#admitClientsIfRemovalCancelled ??= this.#memberComponents.clientGate.close(LEAVING_MESSAGE);
+      this.#admitClientsIfRemovalCancelled ??=
+        this.#memberComponents.clientGate.closeUntilReopened(LEAVING_MESSAGE);
       return;
     }
     this.#admitClientsIfRemovalCancelled?.();
@@ -235,16 +238,16 @@ export class ClusterResizer {
 
   #warnOfTooFewVoters(): void {
     const nowMs = this.#clock.nowMs();
-    this.#nextFewVotersWarningAtMs ??= nowMs + FEW_VOTERS_WARNING_INTERVAL_MS;
-    if (nowMs < this.#nextFewVotersWarningAtMs || this.#node.status().role !== "leader") return;
-    this.#nextFewVotersWarningAtMs = nowMs + FEW_VOTERS_WARNING_INTERVAL_MS;
+    this.#tooFewVotersWarningDueAtMs ??= nowMs + TOO_FEW_VOTERS_WARNING_INTERVAL_MS;
+    if (nowMs < this.#tooFewVotersWarningDueAtMs || this.#node.status().role !== "leader") return;
+    this.#tooFewVotersWarningDueAtMs = nowMs + TOO_FEW_VOTERS_WARNING_INTERVAL_MS;
     this.#memberComponents.log.warn(TOO_FEW_VOTERS_MESSAGE, {
       joined: this.#members.list().map(({ address }) => address),
     });
   }
 
   /** Makes the next membership change or leadership transfer. Resolves to whether it made one. */
-  async #resize(): Promise<boolean> {
+  async #tryNextResizeStep(): Promise<boolean> {
     const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
     const listed = this.#membersForResize();
     // `listed` assumes that every member has caught up. If even that best case calls for no change, there is no need to
@@ -269,14 +272,14 @@ export class ClusterResizer {
         isCaughtUp: member.id === id || (keepsUp && findMemberById(unstarted, member.id) === null),
       };
     });
-    const view = await this.#readPlatform();
+    const view = await this.#refreshPlatformState();
     const change = nextResize(members, id, this.#desiredSizeOf(view));
     // With three voters, writes can commit without the member that bootstrapped the cluster. An old copy of that
     // member's files lists it as the only voter, so a start from the copy would lose those writes. Before promoting the
     // third voter, therefore store `grownAt` on the platform. A sole voter checks it at startup, and abandons older
     // files.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
-    if (addsThird && !(await this.#recordLogIndexOfClusterGrowth(view))) return false;
+    if (addsThird && !(await this.#saveConfigurationIndexOnPlatform(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
     const isDraining =
       this.#clock.nowMs() < (this.#lastChangeOfDesiredSize?.sinceMs ?? 0) + REMOVAL_DRAIN_DELAY_MS;
@@ -307,7 +310,7 @@ export class ClusterResizer {
  * Resolves to why the leader must not add a member at `address`, or to null if it may. Rejects if the platform does not
  * answer.
  */
-export async function reasonToRefuseAdmission(
+export async function reasonToRefuseNewMember(
   { options: { intent }, system }: MemberComponents,
   clusterId: string,
   address: string,

@@ -13,7 +13,7 @@ import { pause } from "../../base/clock.ts";
 import type { Engine } from "../engine.ts";
 import type { MemberComponents } from "../options.ts";
 
-const ROOT_SETUP_POLL_MS = 50;
+const ROOT_USER_SETUP_POLL_MS = 50;
 const ROOT_SETUP_RETRY_MS = 2000;
 
 const PASSWORD_IGNORED_MESSAGE =
@@ -31,7 +31,7 @@ export function refuseClientsWhileAuthDisabled(
   { options, clientGate, log }: MemberComponents,
   { machine, addAppliedListener }: Engine,
 ): void {
-  if (!options.requiresAuth) return;
+  if (!options.refusesClientsWhileAuthDisabled) return;
   let open: (() => void) | null = null;
   const update = (): void => {
     if (machine.auth.isEnabled) {
@@ -39,7 +39,7 @@ export function refuseClientsWhileAuthDisabled(
       open = null;
     } else if (open === null) {
       log.info(AUTH_REQUIRED_MESSAGE);
-      open = clientGate.close(AUTH_REQUIRED_MESSAGE, "client");
+      open = clientGate.closeUntilReopened(AUTH_REQUIRED_MESSAGE, "client");
     }
   };
   update();
@@ -52,7 +52,7 @@ export function refuseClientsUntilRootExists(
   { machine, addAppliedListener }: Engine,
 ): void {
   if (options.rootPassword === null || nextRootSetupStep(machine) === null) return;
-  const open = clientGate.close("a new cluster serves when it has the user root");
+  const open = clientGate.closeUntilReopened("a new cluster serves when it has the user root");
   addAppliedListener(() => {
     if (clientGate.isClosed && nextRootSetupStep(machine) === null) open();
   });
@@ -88,12 +88,14 @@ export async function setUpRootAuth(
     const passwords = new PasswordService(system.clock, system.newSecret(), bcryptCost);
     return { kind, user: ROOT_NAME, passwordHash: await passwords.hash(rootPassword) };
   };
-  for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, ROOT_SETUP_POLL_MS)) {
+  for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, ROOT_USER_SETUP_POLL_MS)) {
     // Catch up first. Otherwise a lagging member would mistake a cluster that already has data for a new one.
     if ((await node.awaitLinearizableRead()).kind !== "ready" || machine.auth.isEnabled) continue;
     const step = nextRootSetupStep(machine);
     if (step === null)
-      return log.warn(options.requiresAuth ? AUTH_REQUIRED_MESSAGE : PASSWORD_IGNORED_MESSAGE);
+      return log.warn(
+        options.refusesClientsWhileAuthDisabled ? AUTH_REQUIRED_MESSAGE : PASSWORD_IGNORED_MESSAGE,
+      );
     if (node.status().role !== "leader") continue;
     const change = await changeOf(step).catch(describeError);
     if (typeof change === "string") {

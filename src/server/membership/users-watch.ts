@@ -23,17 +23,17 @@ import { decodeAuthState } from "../lifecycle/steps/first-users.ts";
  * by at most this long.
  */
 const PEER_ANSWER_TIMEOUT_MS = 2000;
-const PEER_USERS_POLL_MS = 500;
-const LEADER_POLL_MS = 50;
+const AUTH_STATE_POLL_INTERVAL_MS = 500;
+const CATCH_UP_CHECK_INTERVAL_MS = 50;
 
-interface PeerUsersReply {
+interface AuthStateReply {
   readonly isLeader: boolean;
   /**
    * The peer's users and roles, or:
    * - "withheld": the peer has authentication enabled, but does not trust this member with its users.
    * - null: the peer has authentication disabled, or withholds its users but has no entries beyond those applied here.
    */
-  readonly users: AuthState | "withheld" | null;
+  readonly authState: AuthState | "withheld" | null;
 }
 
 export class AuthStatePoller {
@@ -43,7 +43,7 @@ export class AuthStatePoller {
   readonly #services: Pick<ApiComponents, "users" | "authorizer">;
   readonly #clusterId: string;
   readonly #firstPollDone = Promise.withResolvers<boolean>();
-  readonly #usersByPeer = new Map<MemberId, PeerUsersReply["users"]>();
+  readonly #authStateByPeer = new Map<MemberId, AuthStateReply["authState"]>();
   #isPollingPeers = false;
   /**
    * An authentication state that rejects every client. Used while a peer's reply is "withheld". This member then knows
@@ -76,25 +76,27 @@ export class AuthStatePoller {
   pollPeersUntilCaughtUp(stop: AbortSignal): void {
     if (this.#isPollingPeers) return;
     this.#isPollingPeers = true;
-    this.#useUsersFromPeersUntilCaughtUp(stop)
+    this.#useAuthStateOfPeersUntilCaughtUp(stop)
       .catch(this.#memberComponents.exitWithError)
       .finally(() => (this.#isPollingPeers = false));
   }
 
-  async #useUsersFromPeersUntilCaughtUp(stop: AbortSignal): Promise<void> {
+  async #useAuthStateOfPeersUntilCaughtUp(stop: AbortSignal): Promise<void> {
     const caughtUp = new AbortController();
     const giveUp = (): void => this.#firstPollDone.resolve(false);
     stop.addEventListener("abort", giveUp);
-    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#memberComponents.exitWithError);
+    this.#pollPeersForAuthState(AbortSignal.any([stop, caughtUp.signal])).catch(
+      this.#memberComponents.exitWithError,
+    );
     while (!stop.aborted && !(await this.#hasCaughtUp()))
-      await waitForNextPoll(this.#memberComponents.system.clock, LEADER_POLL_MS);
+      await waitForNextPoll(this.#memberComponents.system.clock, CATCH_UP_CHECK_INTERVAL_MS);
     // During shutdown the member still answers calls, so it keeps using the users and roles that it fetched from its
     // peers.
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
     caughtUp.abort();
-    this.#usersByPeer.clear();
-    this.#applyPeerUsers();
+    this.#authStateByPeer.clear();
+    this.#applyAuthStateFromPeers();
     this.#firstPollDone.resolve(true);
   }
 
@@ -105,25 +107,25 @@ export class AuthStatePoller {
     );
   }
 
-  async #pollPeerUsers(stop: AbortSignal): Promise<void> {
+  async #pollPeersForAuthState(stop: AbortSignal): Promise<void> {
     const learnFrom = async (member: Member): Promise<void> => {
-      const answer = await this.#fetchPeerUsers(member).catch(nullIfRaftKvError);
+      const answer = await this.#fetchAuthStateFromPeer(member).catch(nullIfRaftKvError);
       if (answer === null || stop.aborted) return;
-      this.#usersByPeer.set(member.id, answer.users);
-      this.#applyPeerUsers();
+      this.#authStateByPeer.set(member.id, answer.authState);
+      this.#applyAuthStateFromPeers();
       // Stop waiting for the other members if the leader has answered, or if authentication is known to be enabled. A
       // follower's report that authentication is disabled is not enough, because that follower may be out of date.
       if (answer.isLeader || this.#services.users.auth.isEnabled) this.#firstPollDone.resolve(true);
     };
-    for (; !stop.aborted; await pause(this.#memberComponents.system.clock, PEER_USERS_POLL_MS)) {
+    for (; !stop.aborted; await pause(this.#memberComponents.system.clock, AUTH_STATE_POLL_INTERVAL_MS)) {
       await Promise.all(otherMembersOf(this.#node).map(learnFrom));
       if (!stop.aborted) this.#firstPollDone.resolve(true);
     }
   }
 
   /** Asks a peer for its users. Resolves to null if a server of another cluster answers. Rejects with RaftKvError. */
-  async #fetchPeerUsers(member: Member): Promise<PeerUsersReply | null> {
-    const address = this.#memberComponents.addresses.dialAddress(member);
+  async #fetchAuthStateFromPeer(member: Member): Promise<AuthStateReply | null> {
+    const address = this.#memberComponents.addresses.addressToDial(member);
     const client = new RpcClient(
       "KeyValueStore",
       address,
@@ -135,21 +137,21 @@ export class AuthStatePoller {
     ]).finally(() => client.close());
     if (status.clusterId !== this.#clusterId) return null;
     const isLeader = status.role === "leader";
-    if (check.users !== "") return { isLeader, users: decodeAuthState(check.users, address) };
+    if (check.users !== "") return { isLeader, authState: decodeAuthState(check.users, address) };
     // A lagging peer may have missed AuthDisable. So trust `authEnabled` only if the peer has entries that this member
     // has not applied yet.
     const mayBeAhead = status.lastLogIndex > this.#machine.appliedIndex;
-    return { isLeader, users: check.authEnabled && mayBeAhead ? "withheld" : null };
+    return { isLeader, authState: check.authEnabled && mayBeAhead ? "withheld" : null };
   }
 
-  #applyPeerUsers(): void {
+  #applyAuthStateFromPeers(): void {
     const { users, authorizer } = this.#services;
-    const reported = [...this.#usersByPeer.values()];
+    const reported = [...this.#authStateByPeer.values()];
     const [newest = null] = reported
       .filter((each) => each instanceof AuthState)
       .toSorted((a, b) => b.revision - a.revision);
     const wasEnabled = users.auth.isEnabled;
-    users.setAuthOverrides(
+    users.overrideLocalAuthState(
       newest,
       reported.includes("withheld") ? this.#authStateThatDeniesEveryone() : null,
     );

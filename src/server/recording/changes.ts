@@ -7,7 +7,7 @@ import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import { LIMIT_KINDS } from "../../engine/kv/limits.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import { type ByteString, decodeUtf8OrNull } from "../../base/byte-string.ts";
-import type { ClusterInfoCommand, Command, CommandStamp } from "../../engine/kv/commands/command.ts";
+import type { ChangeClusterInfoCommand, Command, CommandStamp } from "../../engine/kv/commands/command.ts";
 import {
   type ConfigurationChange,
   findMemberById,
@@ -75,7 +75,7 @@ function describeAuthChange(change: AuthChange): string {
  * publishes its own attributes.
  */
 function clusterInfoEvent(
-  { change, author }: ClusterInfoCommand & CommandStamp,
+  { change, author }: ChangeClusterInfoCommand & CommandStamp,
   members: Pick<Members, "fromEtcdMemberId">,
 ): NewEvent | null {
   switch (change.kind) {

@@ -1,7 +1,7 @@
 /** Records journal events for disk problems, clock jumps, process pauses and the health of continuous backups. */
 import { formatEventDuration } from "../../api/journal/event-texts.ts";
 import { archiveWarnings, describeArchiveGap } from "../../health/archives.ts";
-import type { RecorderDependencies } from "./leadership.ts";
+import type { LeadershipRecorderDependencies } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 
@@ -15,7 +15,7 @@ const MIN_CLOCK_JUMP_MS = 2000;
 const HEALTH_CHANGE_DEBOUNCE_MS = 5000;
 
 export class HealthChangeRecorder {
-  readonly #dependencies: RecorderDependencies;
+  readonly #dependencies: LeadershipRecorderDependencies;
   #lastPollMonotonicMs: number;
   #lastPollWallClockMs: number;
   /** When the disk was last seen full. Null at first, and again once a "diskHasSpace" event is recorded. */
@@ -26,7 +26,7 @@ export class HealthChangeRecorder {
    */
   readonly #lastStateByArchive = new Map<string, { readonly cause: string; sinceMs: number }>();
 
-  constructor(parts: RecorderDependencies) {
+  constructor(parts: LeadershipRecorderDependencies) {
     this.#dependencies = parts;
     [this.#lastPollMonotonicMs, this.#lastPollWallClockMs] = [parts.clock.nowMs(), parts.timeOfDay()];
   }

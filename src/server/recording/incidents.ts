@@ -23,7 +23,7 @@ const TEXTS_FOR_RESTORE_WITHOUT_EFFECT = {
 
 type WhyRestoreHadNoEffect = keyof typeof TEXTS_FOR_RESTORE_WITHOUT_EFFECT;
 
-const DATA_LOSS_START_KINDS: ReadonlySet<string> = new Set([
+const STARTUP_KINDS_THAT_MAY_LOSE_DATA: ReadonlySet<string> = new Set([
   "replacedCluster",
   "restored",
   "startedFromCopy",
@@ -33,14 +33,14 @@ const DATA_LOSS_START_KINDS: ReadonlySet<string> = new Set([
  * A set-aside directory that an operator should inspect. "writes" means that it may hold writes that the cluster lacks.
  * "lostEnd" means that entries were lost from the end of a log.
  */
-export interface DirectoryNeedingReview {
+export interface SetAsideDirForOperatorReview {
   readonly path: string;
   readonly kind: "writes" | "lostEnd";
 }
 
 export class IncidentTracker {
   /** Lists the set-aside directories that only an operator may delete. set-aside-keeper.ts replaces this default function. */
-  directoriesNeedingReview: () => readonly DirectoryNeedingReview[] = () => [];
+  setAsideDirsForOperatorReview: () => readonly SetAsideDirForOperatorReview[] = () => [];
   /**
    * What the operator should do about a missing leader; "" if nothing. Only --auto-join members set it; for others it
    * is null.
@@ -48,7 +48,7 @@ export class IncidentTracker {
   recoveryAdvice: string | null = null;
   /** The last recovery order that this member has permanently refused because the cluster still worked; "" if there is none. */
   invalidatedRecoveryOrderText = "";
-  forcedStartMarkerPath = "";
+  forceNewClusterMarkerPath = "";
   readonly #journal: Journal;
   readonly #system: Pick<OperatingSystem, "clock" | "timeOfDay">;
   /** The wall-clock times of the crashes since the last clean stop. */
@@ -69,7 +69,9 @@ export class IncidentTracker {
    */
   loadFromJournal(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
-    this.#lastStartupThatMayHaveLostData = own.findLast(({ kind }) => DATA_LOSS_START_KINDS.has(kind));
+    this.#lastStartupThatMayHaveLostData = own.findLast(({ kind }) =>
+      STARTUP_KINDS_THAT_MAY_LOSE_DATA.has(kind),
+    );
     this.#crashTimesMs = own
       .slice(own.findLastIndex(({ kind }) => kind === "stopped") + 1)
       .filter(({ kind }) => kind === "crashed" || kind === "failed")
@@ -114,13 +116,13 @@ export class IncidentTracker {
     const { clock, timeOfDay } = this.#system;
     const isRecent = (timeMs: number): boolean => Math.abs(timeOfDay() - timeMs) < DAY_MS;
     const crashes = this.#crashTimesMs.filter(isRecent).length;
-    const { writes, lostEnd } = Object.groupBy(this.directoriesNeedingReview(), ({ kind }) => kind);
+    const { writes, lostEnd } = Object.groupBy(this.setAsideDirsForOperatorReview(), ({ kind }) => kind);
     const { cause, atMs: undoneMs = 0 } = this.#lastRestoreWithoutEffect ?? {};
     const { atMs: claimedMs, ...claim } = this.#conflictingCluster ?? { atMs: -Infinity };
     return {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
       ...(this.invalidatedRecoveryOrderText !== "" && { refusedOrder: this.invalidatedRecoveryOrderText }),
-      ...(this.forcedStartMarkerPath !== "" && { forceMark: this.forcedStartMarkerPath }),
+      ...(this.forceNewClusterMarkerPath !== "" && { forceMark: this.forceNewClusterMarkerPath }),
       ...(writes && { setAsideWrites: formatPathsAsLines(writes) }),
       ...(lostEnd && { lostEnds: formatPathsAsLines(lostEnd) }),
       ...(this.#lastStartupThatMayHaveLostData &&
@@ -135,6 +137,6 @@ export class IncidentTracker {
   }
 }
 
-function formatPathsAsLines(directories: readonly DirectoryNeedingReview[]): string {
+function formatPathsAsLines(directories: readonly SetAsideDirForOperatorReview[]): string {
   return directories.map(({ path }) => resolve(path)).join("\n");
 }

@@ -23,7 +23,7 @@ const STARTUP_OUTAGE_GRACE_MS = 10_000;
  * A member may already be down when a leader is elected, so the leader cannot know when the outage began. It records
  * the election time minus this offset, so that the journal lists the outage first.
  */
-const OUTAGE_DATED_BEFORE_ELECTION_MS = 10;
+const ASSUMED_OUTAGE_AGE_AT_ELECTION_MS = 10;
 const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
   "unreachable",
   "reachable",
@@ -32,7 +32,7 @@ const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
   "added",
 ]);
 
-export interface RecorderDependencies {
+export interface LeadershipRecorderDependencies {
   readonly node: Pick<Node, "status" | "health" | "logFeed">;
   readonly journal: Journal;
   readonly audit: ClientActionAuditor;
@@ -50,32 +50,32 @@ interface LeaderLoss {
   /** The time of the last contact with the leader. */
   readonly lastContactAtMs: number;
   /** When the loss is to be recorded in the journal; Infinity once it has been. */
-  recordInJournalAtMs: number;
+  journalEntryDueAtMs: number;
   event?: JournalEvent;
 }
 
 export class LeadershipRecorder {
   /** Set at shutdown, to suppress the events that the shutdown itself causes. */
-  isStopping = false;
-  readonly #dependencies: RecorderDependencies;
+  isMemberShuttingDown = false;
+  readonly #dependencies: LeadershipRecorderDependencies;
   /** The last leader that this member knew. */
   #lastKnownLeader: { readonly id: MemberId; readonly term: Term } | null = null;
-  #leaderLoss: LeaderLoss | null;
+  #ongoingLeaderLoss: LeaderLoss | null;
   /**
    * This member's last election win. `silent` is empty unless the previous leader had stopped responding. In that case,
    * it maps the previous leader's id to the time of the last contact.
    */
   #lastElectionWon: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */
-  readonly #wasUnreachableByFollowerId = new Map<MemberId, boolean>();
+  readonly #followerWasUnreachableAtLastPoll = new Map<MemberId, boolean>();
 
-  constructor(parts: RecorderDependencies) {
+  constructor(parts: LeadershipRecorderDependencies) {
     this.#dependencies = parts;
     const atMs = parts.clock.nowMs();
-    this.#leaderLoss = {
+    this.#ongoingLeaderLoss = {
       cause: "start",
       lastContactAtMs: atMs,
-      recordInJournalAtMs: atMs + Math.max(STARTUP_OUTAGE_GRACE_MS, parts.outageThresholdMs),
+      journalEntryDueAtMs: atMs + Math.max(STARTUP_OUTAGE_GRACE_MS, parts.outageThresholdMs),
     };
   }
 
@@ -105,25 +105,27 @@ export class LeadershipRecorder {
   }
 
   /** Records the outages that have lasted long enough, with the time at which they began. */
-  poll(): void {
+  pollForOutages(): void {
     const { node, clock, journal } = this.#dependencies;
     const { role, leaderId, configuration } = node.status();
-    if (role === "leader") return this.#pollFollowers();
+    if (role === "leader") return this.#recordFollowerReachabilityChanges();
     if (leaderId !== null || configuration.length === 0) return;
     // Polling must detect a lost leader too, because a member that cannot campaign emits no event when it forgets its
     // leader.
     this.#onLeaderLost("silent");
-    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.recordInJournalAtMs) return;
+    if (this.#ongoingLeaderLoss === null || clock.nowMs() < this.#ongoingLeaderLoss.journalEntryDueAtMs)
+      return;
     this.#recordLeaderPortClosed();
-    this.#leaderLoss.recordInJournalAtMs = Infinity;
+    this.#ongoingLeaderLoss.journalEntryDueAtMs = Infinity;
     const text = "had no leader: it reached no majority that could elect one";
-    this.#leaderLoss.event = journal.record({
+    this.#ongoingLeaderLoss.event = journal.record({
       kind: "noLeader",
-      cause: this.#leaderLoss.cause === "start" ? "start" : "",
-      atMs: this.#leaderLoss.lastContactAtMs + 1,
+      cause: this.#ongoingLeaderLoss.cause === "start" ? "start" : "",
+      atMs: this.#ongoingLeaderLoss.lastContactAtMs + 1,
       text,
     });
-    if (this.#leaderLoss.cause !== "start") void this.#recordUnreachableVoters(this.#leaderLoss.event);
+    if (this.#ongoingLeaderLoss.cause !== "start")
+      void this.#recordUnreachableVoters(this.#ongoingLeaderLoss.event);
   }
 
   /**
@@ -133,7 +135,7 @@ export class LeadershipRecorder {
   async #recordUnreachableVoters({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
     const { journal, findUnreachableVoters } = this.#dependencies;
     for (const member of await findUnreachableVoters()) {
-      if (this.isStopping || this.#isRecordedAsUnreachable(member)) continue;
+      if (this.isMemberShuttingDown || this.#isRecordedAsUnreachable(member)) continue;
       const text = "stopped responding, and no majority was left";
       journal.storeLocally({
         kind: "unreachable",
@@ -158,28 +160,33 @@ export class LeadershipRecorder {
     const { clock, node, outageThresholdMs } = this.#dependencies;
     const nowMs = clock.nowMs();
     const atMs = cause === "gone" || cause === "transfer" ? nowMs : (node.health.leaderLastSeenAtMs ?? nowMs);
-    this.#leaderLoss ??= { cause, lastContactAtMs: atMs, recordInJournalAtMs: nowMs + outageThresholdMs };
+    this.#ongoingLeaderLoss ??= {
+      cause,
+      lastContactAtMs: atMs,
+      journalEntryDueAtMs: nowMs + outageThresholdMs,
+    };
   }
 
   #onLeaderFound(id: MemberId, term: Term): void {
     const { journal, clock } = this.#dependencies;
-    if (this.#leaderLoss?.recordInJournalAtMs === Infinity) {
-      const text = `has a leader again, after ${formatEventDuration(clock.nowMs() - this.#leaderLoss.lastContactAtMs)}`;
+    if (this.#ongoingLeaderLoss?.journalEntryDueAtMs === Infinity) {
+      const text = `has a leader again, after ${formatEventDuration(clock.nowMs() - this.#ongoingLeaderLoss.lastContactAtMs)}`;
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
-      if (this.#leaderLoss.event !== undefined) journal.sendEventToPeers(this.#leaderLoss.event);
+      if (this.#ongoingLeaderLoss.event !== undefined)
+        journal.sendEventToPeers(this.#ongoingLeaderLoss.event);
     } else if (term !== this.#lastKnownLeader?.term) this.#recordLeaderPortClosed();
-    [this.#lastKnownLeader, this.#leaderLoss] = [{ id, term }, null];
+    [this.#lastKnownLeader, this.#ongoingLeaderLoss] = [{ id, term }, null];
   }
 
   #recordLeaderPortClosed(): void {
-    if (this.#leaderLoss?.cause !== "gone" || this.#lastKnownLeader === null) return;
+    if (this.#ongoingLeaderLoss?.cause !== "gone" || this.#lastKnownLeader === null) return;
     const text = "stopped responding: its port was closed, as after a crash";
     this.#dependencies.journal.record({
       kind: "unreachable",
       member: this.#lastKnownLeader.id,
       cause: "gone",
-      atMs: this.#leaderLoss.lastContactAtMs,
+      atMs: this.#ongoingLeaderLoss.lastContactAtMs,
       text,
     });
   }
@@ -187,7 +194,7 @@ export class LeadershipRecorder {
   #onElected(term: Term): void {
     const { journal, clock, node } = this.#dependencies;
     const nowMs = clock.nowMs();
-    const { cause = "start", lastContactAtMs = nowMs } = this.#leaderLoss ?? {};
+    const { cause = "start", lastContactAtMs = nowMs } = this.#ongoingLeaderLoss ?? {};
     const former = this.#lastKnownLeader;
     const election = {
       term,
@@ -199,12 +206,12 @@ export class LeadershipRecorder {
       atMs: nowMs,
       silent: new Map(former !== null && cause === "silent" ? [[former.id, lastContactAtMs]] : []),
     };
-    this.#wasUnreachableByFollowerId.clear();
+    this.#followerWasUnreachableAtLastPoll.clear();
     this.#onLeaderFound(node.status().id, term);
   }
 
   #recordStepDown(term: Term): void {
-    if (this.isStopping) return;
+    if (this.isMemberShuttingDown) return;
     const { node, journal, audit } = this.#dependencies;
     const author = audit.authorOf({ kind: "transfer" });
     const cause = author === null ? causeOfResigning(node) : "requested";
@@ -217,7 +224,7 @@ export class LeadershipRecorder {
     journal.sendEventToPeers(first);
   }
 
-  #pollFollowers(): void {
+  #recordFollowerReachabilityChanges(): void {
     const { node, journal, clock, outageThresholdMs } = this.#dependencies;
     const [nowMs, election] = [clock.nowMs(), this.#lastElectionWon];
     if (election === null) return;
@@ -227,10 +234,10 @@ export class LeadershipRecorder {
       if (
         silentMs === Infinity ||
         (!isSilent && !hasReplied) ||
-        isSilent === this.#wasUnreachableByFollowerId.get(member)
+        isSilent === this.#followerWasUnreachableAtLastPoll.get(member)
       )
         continue;
-      this.#wasUnreachableByFollowerId.set(member, isSilent);
+      this.#followerWasUnreachableAtLastPoll.set(member, isSilent);
       // Skip the event if an earlier leader has already recorded this state.
       if (isSilent === this.#isRecordedAsUnreachable(member)) continue;
       if (isSilent) {
@@ -241,7 +248,7 @@ export class LeadershipRecorder {
           ...(atMs === undefined
             ? {
                 cause: "absent",
-                atMs: election.atMs - OUTAGE_DATED_BEFORE_ELECTION_MS,
+                atMs: election.atMs - ASSUMED_OUTAGE_AGE_AT_ELECTION_MS,
                 text: "did not respond to the next leader",
               }
             : { cause: "silent", atMs, text: "stopped responding to the leader" }),
@@ -251,7 +258,7 @@ export class LeadershipRecorder {
   }
 }
 
-function causeOfResigning(node: RecorderDependencies["node"]): ElectionCause {
+function causeOfResigning(node: LeadershipRecorderDependencies["node"]): ElectionCause {
   const { id, diskStalled, diskFull, hasRecentlyResigned, configuration } = node.status();
   if (findMemberById(configuration, id)?.voter !== true) return "removed";
   if (diskStalled) return "diskStalled";

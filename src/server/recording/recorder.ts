@@ -19,7 +19,7 @@ import type { MemberComponents } from "../options.ts";
 import { askAll } from "../../base/ask-all.ts";
 import { describeError } from "../../base/errors.ts";
 import { standbyState } from "../../api/native/standby-service.ts";
-import { standbyEvents } from "./standby.ts";
+import { eventsForStandbyStateChange } from "./standby.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { JournalEvent } from "../../../proto/raft.ts";
 
@@ -28,7 +28,7 @@ const SHUTDOWN_BROADCAST_TIMEOUT_MS = 200;
 const PROBE_TIMEOUT_MS = 1000;
 const BROADCAST_TIMEOUT_MS = 2000;
 /** The limit on events being sent to peers at once. Further events stay in this member's journal only. */
-const MAX_BROADCASTS_IN_FLIGHT = 16;
+const MAX_EVENT_BROADCASTS_IN_FLIGHT = 16;
 const START_STOP_EVENT_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "failed"]);
 
 export class JournalRecorder {
@@ -37,7 +37,7 @@ export class JournalRecorder {
   readonly #node: Node;
   readonly #eventBroadcastsInFlight = new Set<Promise<unknown>>();
   /** The recorders that poll the node for changes of leadership and health; null until the member serves. */
-  #pollingRecorders: {
+  #leadershipAndHealthRecorders: {
     readonly leadership: LeadershipRecorder;
     readonly conditions: HealthChangeRecorder;
   } | null = null;
@@ -98,32 +98,32 @@ export class JournalRecorder {
       findUnreachableVoters: () => this.#findUnreachableVoters(),
     };
     const [leadership, conditions] = [new LeadershipRecorder(parts), new HealthChangeRecorder(parts)];
-    this.#pollingRecorders = { leadership, conditions };
+    this.#leadershipAndHealthRecorders = { leadership, conditions };
     let standby = standbyState(machine, 0);
     const poll = (): void => {
       const before = standby;
       if (before?.isOpen !== true) standby = standbyState(machine, 0);
       if (before !== standby && this.#termIfLeader() !== null)
-        for (const event of standbyEvents(before, standby)) journal.record(event);
+        for (const event of eventsForStandbyStateChange(before, standby)) journal.record(event);
       conditions.poll();
-      leadership.poll();
+      leadership.pollForOutages();
       this.#pollTimer = clock.setTimer(msUntilNextPoll(clock, JOURNAL_RECORDER_POLL_MS), poll);
     };
     poll();
   }
 
   onNodeEvent(event: NodeEvent): void {
-    this.#pollingRecorders?.conditions.onNodeEvent(event);
-    this.#pollingRecorders?.leadership.onNodeEvent(event);
+    this.#leadershipAndHealthRecorders?.conditions.onNodeEvent(event);
+    this.#leadershipAndHealthRecorders?.leadership.onNodeEvent(event);
   }
 
   /** Records why the member is stopping. Pass null for a clean stop. Later calls are ignored. */
   recordStop(failure: unknown): void {
-    if (this.#hasRecordedStop || this.#pollingRecorders === null) return;
+    if (this.#hasRecordedStop || this.#leadershipAndHealthRecorders === null) return;
     this.#hasRecordedStop = true;
     this.#pollTimer?.cancel();
-    this.#pollingRecorders.leadership.isStopping = true;
-    this.#pollingRecorders.conditions.poll(true);
+    this.#leadershipAndHealthRecorders.leadership.isMemberShuttingDown = true;
+    this.#leadershipAndHealthRecorders.conditions.poll(true);
     this.#memberComponents.journal.record(
       failure === null
         ? { kind: "stopped", text: "was stopped cleanly" }
@@ -156,7 +156,7 @@ export class JournalRecorder {
       ...(timeMs ? { timeMs } : {}),
       ...authorFields(author),
     });
-    if (this.#pollingRecorders !== null) journal.writeEventToLogger(kept);
+    if (this.#leadershipAndHealthRecorders !== null) journal.writeEventToLogger(kept);
   }
 
   /**
@@ -198,14 +198,14 @@ export class JournalRecorder {
   }
 
   #broadcastEvent(event: JournalEvent): void {
-    if (this.#eventBroadcastsInFlight.size >= MAX_BROADCASTS_IN_FLIGHT) return;
+    if (this.#eventBroadcastsInFlight.size >= MAX_EVENT_BROADCASTS_IN_FLIGHT) return;
     const { options, addresses, authenticator } = this.#memberComponents;
     const request = { clusterId: this.#files.identity.clusterId, events: [event] };
     const others = this.#node.status().configuration.filter(({ id }) => id !== options.id);
     const share: Promise<unknown> = askAll(others, (member) =>
       callMemberOnce(
         authenticator.privilegedDialer,
-        addresses.dialAddress(member),
+        addresses.addressToDial(member),
         "ShareEvents",
         request,
         BROADCAST_TIMEOUT_MS,

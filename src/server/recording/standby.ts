@@ -4,7 +4,10 @@ import { standbyPhaseOf } from "../../health/standby-phase.ts";
 import { formatLoadOnSource, replicationHaltReason } from "../../health/standby.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 
-export function standbyEvents(before: StandbyState | null, after: StandbyState | null): readonly NewEvent[] {
+export function eventsForStandbyStateChange(
+  before: StandbyState | null,
+  after: StandbyState | null,
+): readonly NewEvent[] {
   if (after === null || after.notes === null) return [];
   const { loadReason, differentRevision, isTakingOver, isSourceLost, awaitsUsers, hasFrozenUsers, cost } =
     after.notes;

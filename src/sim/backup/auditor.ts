@@ -12,7 +12,7 @@ import { check } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { parseResponseHeader, parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
-import { trueTimeMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
 import type { StoredObjects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween, ObservedStoreStates, type ObservedStoreState } from "./observed-states.ts";
@@ -26,7 +26,7 @@ const REVISIONS_WRITTEN_AFTER_ROLLBACK = 12;
  */
 const ARCHIVE_CATCH_UP_TIMEOUT_MS = 45_000;
 const ARCHIVE_CATCH_UP_POLL_MS = 3500;
-const MAX_DAMAGED_OBJECTS = 4;
+const MAX_BAD_OBJECTS_TO_INJECT = 4;
 
 interface StoreStateAtTime {
   readonly timeMs: number;
@@ -46,7 +46,10 @@ export class RestoreAuditor {
   async recordCurrentStoreState(): Promise<void> {
     const state = await this.readServedState(this.#site.machines[0]);
     if (state !== null)
-      this.#storeStatesOverTime.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
+      this.#storeStatesOverTime.push({
+        timeMs: wallTimeWithoutDriftMs(this.#site.environment.timeline),
+        state,
+      });
     // Wait, so that the next write gets a later timestamp. Timestamps can lag by one message delay, because a leader
     // with a wrong clock uses the median of the times that the voters have reported (rule H5).
     await this.#site.sleep(MESSAGE_DELAY_MS);
@@ -80,7 +83,7 @@ export class RestoreAuditor {
    */
   async checkRestoreToIdlePeriod(archive: SimArchive): Promise<void> {
     const present = await this.readServedState(this.#site.machines[0]);
-    const timeMs = trueTimeMs(this.#site.environment.timeline);
+    const timeMs = wallTimeWithoutDriftMs(this.#site.environment.timeline);
     if (present === null) return;
     for (let waitedMs = 0; waitedMs < ARCHIVE_CATCH_UP_TIMEOUT_MS; waitedMs += ARCHIVE_CATCH_UP_POLL_MS) {
       await this.#site.sleep(ARCHIVE_CATCH_UP_POLL_MS);
@@ -104,7 +107,7 @@ export class RestoreAuditor {
     const present = await this.readServedState(this.#site.machines[0]);
     const latest = await this.#restoreAndVerify(archive.openCopy(), null, null);
     const names = [...archive.store.objects.keys()].filter((name) => /\/(?:base|log)\//.test(name));
-    for (const name of names.slice(-MAX_DAMAGED_OBJECTS)) {
+    for (const name of names.slice(-MAX_BAD_OBJECTS_TO_INJECT)) {
       this.#site.traceOperatorAction(`harms ${name} in a copy`);
       const damaged = archive.openCopy((copy) => copy.damage(name));
       const restored = await this.#restoreAndVerify(damaged, null, null);
@@ -124,7 +127,7 @@ export class RestoreAuditor {
   async checkDivergedLogsNotMixed(archive: SimArchive, other: StoredObjects): Promise<void> {
     const logs = [...other].filter(([name]) => name.includes("/log/") && !archive.store.objects.has(name));
     const present = await this.readServedState(this.#site.machines[0]);
-    for (const [name, object] of logs.slice(0, MAX_DAMAGED_OBJECTS)) {
+    for (const [name, object] of logs.slice(0, MAX_BAD_OBJECTS_TO_INJECT)) {
       this.#site.traceOperatorAction(`adds ${name} to a copy`);
       const mixed = archive.openCopy((copy) => copy.objects.set(name, object));
       await this.#restoreAndVerify(mixed, null, null);
@@ -245,7 +248,7 @@ export class RestoreAuditor {
       return nullIfRaftKvError(error);
     });
     if (restored === null) return null;
-    const state = this.observedStates.findByStoreContent(restored.replay.machine.store) ?? null;
+    const state = this.observedStates.findByStoreContent(restored.replay.stateMachine.store) ?? null;
     this.#site.traceOperatorAction(`restores ${what}: revision ${restored.replay.appliedPosition.revision}`);
     check(
       "Restores are true",
@@ -262,7 +265,7 @@ export class RestoreAuditor {
     const state =
       this.observedStates.find(
         parseResponseHeader(answer).revision,
-        answer.messages(2).map(parseKeyValueFields),
+        answer.repeatedMessageField(2).map(parseKeyValueFields),
       ) ?? null;
     check(
       "Linearizable reads",

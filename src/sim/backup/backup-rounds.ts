@@ -7,23 +7,23 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
 import type { BackupFault } from "../faults/fault-kinds.ts";
-import { Clients, type OutcomeCounts } from "../lifecycle/clients.ts";
+import { WorkloadClients, type OutcomeCounts } from "../lifecycle/clients.ts";
 import {
   mountEmptyVolume,
   runForceNewClusterScenario,
   restoreSiteFromBackup,
 } from "../lifecycle/disasters.ts";
-import type { UndoFault } from "../lifecycle/fault.ts";
-import { copyVolumes, restoreVolumes, rollBackMajority } from "../lifecycle/rollback.ts";
+import type { UndoFaultCallback } from "../lifecycle/fault.ts";
+import { copyVolumes, restoreVolumes, restartMajorityOnStaleVolumes } from "../lifecycle/rollback.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
-import { trueTimeMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
 import { RestoreAuditor } from "./auditor.ts";
-import { forgetReplacedClusters, runCheckCommandAndVerifyVerdict } from "./check-command.ts";
+import { runBackupForgetForLostClusters, runCheckCommandAndVerifyVerdict } from "./check-command.ts";
 import { checkArchiveGapsAreReported } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
 
-/** The number of keys that `#writeRandomKeys` overwrites. `Clients` uses other keys, and writes each only once. */
+/** The number of keys that `#writeRandomKeys` overwrites. `WorkloadClients` uses other keys, and writes each only once. */
 const HOT_KEY_COUNT = 24;
 const WRONG_ENCRYPTION_KEY_ID = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
@@ -33,7 +33,7 @@ const FREQUENT_FAULTS = ["allRolledBack", "archivesMixed", "clockJump"] as const
 export class BackupRounds {
   readonly #site: ClusterSite;
   readonly #outcomeCounts: OutcomeCounts;
-  readonly #clients: Clients;
+  readonly #clients: WorkloadClients;
   readonly #auditor: RestoreAuditor;
   readonly #archives: [SimArchive, ...SimArchive[]];
   /** How far each host's wall clock is from the true time. */
@@ -42,10 +42,10 @@ export class BackupRounds {
 
   constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     [this.#site, this.#outcomeCounts, this.#auditor] = [site, outcomes, new RestoreAuditor(site)];
-    this.#clients = new Clients(site, outcomes);
+    this.#clients = new WorkloadClients(site, outcomes);
     this.#archives = [this.#newArchive()];
     for (const machine of site.machines) {
-      machine.systemOverrides = {
+      machine.serverDependencyOverrides = {
         timeOfDay: () => this.#wallClockMsAt(machine.host),
         createEngine: (parts) =>
           createEngine({
@@ -66,7 +66,7 @@ export class BackupRounds {
     this.#archives[0].startAgent();
     await this.#writeRandomKeys();
     for (let round = 0; round < rounds; round++) {
-      const remedies: UndoFault[] = [];
+      const remedies: UndoFaultCallback[] = [];
       for (const kind of new Set(random.shuffle(weighted).slice(0, random.int(1, 3)))) {
         site.traceOperatorAction(kind);
         faultCounter.increment(kind);
@@ -122,7 +122,7 @@ export class BackupRounds {
     let problems: readonly string[] = [];
     await site.pollUntil(async () => {
       await site.sleep(750);
-      await forgetReplacedClusters(site);
+      await runBackupForgetForLostClusters(site);
       problems = await this.#runHealthCheck();
       return problems.length === 0;
     });
@@ -131,7 +131,7 @@ export class BackupRounds {
 
   /** One function per kind of fault. Each injects the fault, and returns an undo function if it needs one. */
   readonly #faultInjectors: Readonly<
-    Record<BackupFault, (archive: SimArchive) => Promise<UndoFault | void> | UndoFault | void>
+    Record<BackupFault, (archive: SimArchive) => Promise<UndoFaultCallback | void> | UndoFaultCallback | void>
   > = {
     objectDamaged: (archive) => this.#damageRandomObject(archive, (name) => archive.store.damage(name)),
     objectMissing: (archive) => this.#damageRandomObject(archive, (name) => archive.loseObjects([name])),
@@ -175,12 +175,12 @@ export class BackupRounds {
       const archive = this.#newArchive();
       this.#archives.push(archive);
       archive.startAgent();
-      return () => this.#retireArchive(archive);
+      return () => this.#stopAgentsAndForgetArchive(archive);
     },
     clockJump: () => {
       const { random, timeline } = this.#site.environment;
       const hosts = ["agent", ...this.#site.machines.map(({ host }) => host)] as const;
-      const offsetMs = random.pick([FIVE_YEARS_MS, 60_000 - trueTimeMs(timeline)]);
+      const offsetMs = random.pick([FIVE_YEARS_MS, 60_000 - wallTimeWithoutDriftMs(timeline)]);
       for (const host of random.chance(0.6) ? hosts : [random.pick(hosts)])
         this.#clockOffsetMsByHost.set(host, offsetMs);
       return () => this.#clockOffsetMsByHost.clear();
@@ -195,7 +195,7 @@ export class BackupRounds {
     allRolledBack: (archive) => this.#rollBackAllMembers(archive),
     archivesMixed: (archive) => this.#rollBackMembersAndArchive(archive),
     twoHistories: () =>
-      rollBackMajority(this.#site, this.#clients, async () => {
+      restartMajorityOnStaleVolumes(this.#site, this.#clients, async () => {
         await this.#writeRandomKeys();
         await this.#runHealthCheck();
       }),
@@ -263,7 +263,7 @@ export class BackupRounds {
     archive.startAgent();
   }
 
-  async #retireArchive(archive: SimArchive): Promise<void> {
+  async #stopAgentsAndForgetArchive(archive: SimArchive): Promise<void> {
     const site = this.#site;
     await archive.stopAgents("SIGKILL");
     await site.sleep(1000);
@@ -311,11 +311,13 @@ export class BackupRounds {
   }
 
   #wallClockMsAt(host: string): number {
-    return trueTimeMs(this.#site.environment.timeline) + (this.#clockOffsetMsByHost.get(host) ?? 0);
+    return (
+      wallTimeWithoutDriftMs(this.#site.environment.timeline) + (this.#clockOffsetMsByHost.get(host) ?? 0)
+    );
   }
 }
 
-function setWithUndo<T, K extends keyof T>(target: T, key: K, value: T[K]): UndoFault {
+function setWithUndo<T, K extends keyof T>(target: T, key: K, value: T[K]): UndoFaultCallback {
   const former = target[key];
   target[key] = value;
   return () => void (target[key] = former);

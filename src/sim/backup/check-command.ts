@@ -4,7 +4,7 @@ import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { clusterProblems } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
-import { trueTimeMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
 import type { RestoreAuditor } from "./auditor.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween } from "./observed-states.ts";
@@ -14,7 +14,7 @@ import type { MemberStatus } from "../../net/wire/wire.ts";
 
 /** Allows for the network delay of agent reports and status responses. */
 const NETWORK_DELAY_SLACK_MS = 500;
-const FORGET_ARCHIVE_TIMEOUT_MS = 2000;
+const FORGET_ARCHIVE_RPC_TIMEOUT_MS = 2000;
 const MAX_AGENT_SILENCE_MS = 6000;
 
 /**
@@ -35,7 +35,7 @@ export async function runCheckCommandAndVerifyVerdict(
   const readings = new Map(archives.map((archive) => [archive, archive.openCopy()]));
   const problems = clusterProblems(
     members,
-    trueTimeMs(site.environment.timeline),
+    wallTimeWithoutDriftMs(site.environment.timeline),
     await dialAndCompareMembers(members, site.authenticator.privilegedDialer, site.clock),
     // Ignore "crashing". The simulator crashes members on purpose, and `raftkv check` keeps reporting a crash for an
     // hour.
@@ -125,14 +125,14 @@ export function memberStatuses(site: ClusterSite): Promise<readonly MemberStatus
 }
 
 /** Runs `raftkv backup forget`, as `check` advises, for each lost cluster that was replaced by an empty cluster. */
-export async function forgetReplacedClusters(site: ClusterSite): Promise<void> {
+export async function runBackupForgetForLostClusters(site: ClusterSite): Promise<void> {
   const [machine] = site.machines;
   const { clusterId = "", archives = [] } = (await site.statusOf(machine)) ?? {};
   for (const archive of archives.flatMap(({ lostHistory }) => lostHistory ?? [])) {
     site.traceOperatorAction(`accepts the loss of ${archive}`);
     const client = new RpcClient("Backup", machine.address, site.authenticator.privilegedDialer);
     await client
-      .call("ForgetArchive", { clusterId, archive }, FORGET_ARCHIVE_TIMEOUT_MS)
+      .call("ForgetArchive", { clusterId, archive }, FORGET_ARCHIVE_RPC_TIMEOUT_MS)
       .catch(nullIfRaftKvError);
     client.close();
   }

@@ -5,7 +5,7 @@ import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.
 import { informationalClusterNotices } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
-import { trueTimeMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
 import type { RestoreAuditor } from "./auditor.ts";
 import { memberStatuses } from "./check-command.ts";
 import type { SimArchive } from "./sim-archive.ts";
@@ -25,7 +25,7 @@ export async function checkArchiveGapsAreReported(
 ): Promise<void> {
   let mistake: string | null = null;
   const isRight = await site.pollUntil(async () => {
-    mistake = await findGapReportMismatch(site, auditor, archive);
+    mistake = await findMisreportedArchiveGap(site, auditor, archive);
     if (mistake !== null) await site.sleep(POLL_INTERVAL_MS);
     return mistake === null;
   }, MAX_TIME_TO_REPORT_ARCHIVE_GAP_MS);
@@ -36,7 +36,7 @@ export async function checkArchiveGapsAreReported(
  * Resolves to a description of how `raftkv check` misreports the archive's gaps. Resolves to null if the report is
  * right, or if the archive has not caught up yet.
  */
-async function findGapReportMismatch(
+async function findMisreportedArchiveGap(
   site: ClusterSite,
   auditor: RestoreAuditor,
   archive: SimArchive,
@@ -44,7 +44,8 @@ async function findGapReportMismatch(
   const history = await auditor.findCurrentHistory(archive.openCopy());
   if (history === null) return null;
   const members = await memberStatuses(site);
-  const sinceMs = trueTimeMs(site.environment.timeline) - Math.max(...archive.agentRetentionsMs);
+  const sinceMs =
+    wallTimeWithoutDriftMs(site.environment.timeline) - Math.max(...archive.retentionMsOfRunningAgents);
   const isKept = ({ after, before }: ArchiveGap): boolean =>
     before === null || before.timeMs > sinceMs || (after?.timeMs ?? 0) > sinceMs;
   const gap = history.gaps.findLast(isKept);

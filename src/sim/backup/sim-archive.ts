@@ -15,7 +15,7 @@ import type { ClusterSite } from "../lifecycle/site.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import { SimProcess } from "../world/process.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
-import { STUB_CLUSTER_SECRET, trueTimeMs } from "../world/rpc/system.ts";
+import { STUB_CLUSTER_SECRET, wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
 import { FaultyObjectStore, type StoredObjects } from "./faulty-store.ts";
 
 const ARCHIVE_LIST_INTERVAL_MS = 3000;
@@ -34,7 +34,7 @@ export class SimArchive {
   /** Whether the archived log may have a gap, because objects were removed or swapped, or a backup agent had to skip entries. */
   mayHaveGap = false;
   /** The retention period of each running agent. */
-  readonly agentRetentionsMs: number[] = [];
+  readonly retentionMsOfRunningAgents: number[] = [];
   readonly #agents = new Map<BackupAgent, SimProcess>();
   readonly #site: ClusterSite;
   readonly #wallClockMs: () => number;
@@ -43,7 +43,7 @@ export class SimArchive {
   constructor(site: ClusterSite, name: string, wallMs: () => number) {
     [this.#site, this.name, this.#wallClockMs] = [site, name, wallMs];
     this.store = new FaultyObjectStore(site.environment.random.int(0, 2 ** 30));
-    this.store.nowMs = () => trueTimeMs(site.environment.timeline);
+    this.store.nowMs = () => wallTimeWithoutDriftMs(site.environment.timeline);
     this.store.beforeCall = (operation, object) => {
       if (
         operation === "get"
@@ -66,14 +66,16 @@ export class SimArchive {
     };
     const agentId = String(random.int(0, 2 ** 30));
     const keepMs = random.pick([20_000, 3_600_000, 3_600_000]);
-    const store = this.#openAgentStore(this.store, key, () => pause(clock, random.intSkewedToMin(1, 20)));
+    const store = this.#openObjectStoreForAgent(this.store, key, () =>
+      pause(clock, random.intSkewedToMin(1, 20)),
+    );
     const agent = new BackupAgent({
       store,
       clock,
       archiveName: this.name,
       sourceMembers: new RemoteSourceMembers(
         addresses,
-        new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
+        new Authenticator({ dialer, clusterSecretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
         null,
       ),
       log: { debug: () => {}, info: log, warn: log, error: log },
@@ -89,7 +91,7 @@ export class SimArchive {
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
-    this.agentRetentionsMs.push(keepMs);
+    this.retentionMsOfRunningAgents.push(keepMs);
     this.noAgentSinceMs = Infinity;
     agent.run().catch(nullIfRaftKvError).catch(fail);
   }
@@ -103,7 +105,7 @@ export class SimArchive {
       this.noAgentSinceMs = clock.nowMs();
     }
     this.#agents.clear();
-    this.agentRetentionsMs.length = 0;
+    this.retentionMsOfRunningAgents.length = 0;
     return isComplete;
   }
 
@@ -138,13 +140,17 @@ export class SimArchive {
     change?.(copy);
     copy.beforeCall = this.store.beforeCall;
     return createReadContext(
-      this.#openAgentStore(copy, this.encryptionKeyId, async () => {}),
+      this.#openObjectStoreForAgent(copy, this.encryptionKeyId, async () => {}),
       this.store.nowMs,
     );
   }
 
   /** Opens the store as an agent sees it. `latency` delays each call, and never resolves once the agent is killed. */
-  #openAgentStore(objects: FaultyObjectStore, key: number, latency: () => Promise<void>): ObjectStore {
+  #openObjectStoreForAgent(
+    objects: FaultyObjectStore,
+    key: number,
+    latency: () => Promise<void>,
+  ): ObjectStore {
     const store = new EnvelopeStore(objects, null, Infinity);
     let volume = objects.objects;
     const onVolume = (): ObjectStore => {
@@ -177,7 +183,7 @@ export class SimArchive {
       },
       hasOtherKeys: async (name) => isLocked(name),
       uploadedSize: (name) => store.uploadedSize(name),
-      newHandle: () => this.#openAgentStore(objects, key, latency),
+      newHandle: () => this.#openObjectStoreForAgent(objects, key, latency),
       acceptVolume: () => void (volume = objects.objects),
       list: async (prefix) => (prefix === "" ? store : onVolume()).list(prefix).finally(latency),
       delete: async (name) => onVolume().delete(name).finally(latency),

@@ -2,7 +2,7 @@
 import { settingsFromSeed } from "../settings.ts";
 import { describeFailure, asFailedRun, failureJson, findSmallerRun } from "./failure.ts";
 import { recordRun } from "./recorded-run.ts";
-import { campaignJson, describeMultiSeedRun, type SimulationReport } from "./report.ts";
+import { multiSeedReportAsJson, describeMultiSeedRun, type SimulationReport } from "./report.ts";
 import { MultiSeedRunTally, type SeedReport } from "./tally.ts";
 import { runSeeds } from "./workers.ts";
 
@@ -44,11 +44,11 @@ export async function simulateSeedsAndReport(
       requestedSeedCount: seedCount,
       elapsedSeconds: progress.elapsedSeconds,
     };
-    const [first] = tally.violations;
+    const [first] = tally.seedReportsWithViolations;
     if (first !== undefined) progress.print(`seed ${first.seed}: looking for a smaller run that also fails`);
     const explained = first === undefined ? null : await explainViolation(first, signal);
     const lines = [...describeMultiSeedRun(summary), ...(explained === null ? [] : ["", ...explained.lines])];
-    const json = { ...campaignJson(summary), firstViolation: explained?.json ?? null };
+    const json = { ...multiSeedReportAsJson(summary), firstViolation: explained?.json ?? null };
     return { passed: tally.passed, text: lines.join("\n"), json };
   } finally {
     progress.end();

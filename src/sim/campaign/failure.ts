@@ -44,7 +44,7 @@ export async function findSmallerRun(
   const found = await minimiseFailingRun({ seed, settings, violatedProperty: violation.property }, attempt);
   if (signal.aborted || found.settings === settings) return null;
   const smaller = asFailedRun(recordRun(found.seed, found.settings));
-  return smaller === null ? null : { ...smaller, attempts: found.attemptCount };
+  return smaller === null ? null : { ...smaller, attempts: found.shrinkAttemptCount };
 }
 
 /** Returns a human-readable report of the failure. */

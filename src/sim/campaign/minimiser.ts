@@ -8,7 +8,7 @@
  */
 import type { CheckedProperty } from "../checks/violation.ts";
 import {
-  RETRY_WINDOW_FITTING_ALL_CALLS,
+  NEVER_EVICTING_RETRY_WINDOW_SIZE,
   type DiskSettings,
   type NetworkSettings,
   type SimulationSettings,
@@ -30,7 +30,7 @@ export interface MinimisedRun {
   /** The seed of the smaller run. It can differ from the original seed, because the search also tries the next few seeds. */
   readonly seed: number;
   readonly settings: SimulationSettings;
-  readonly attemptCount: number;
+  readonly shrinkAttemptCount: number;
 }
 
 export interface MinimiserOptions {
@@ -68,7 +68,7 @@ export async function minimiseFailingRun(
     for (const reduce of SETTINGS_SHRINKERS) {
       for (let shrunk = true; shrunk;) shrunk = await anyStillFails(reduce(settings), stillFails);
     }
-    if (settings === before) return { seed, settings, attemptCount: attempts };
+    if (settings === before) return { seed, settings, shrinkAttemptCount: attempts };
   }
 }
 
@@ -110,24 +110,25 @@ const SETTINGS_SHRINKERS: readonly SettingsShrinker[] = [
     ),
   (settings) => settingsVariants(settings, "clients", smallerValuesToTry(settings.clients)),
   (settings) => settingsVariants(settings, "keys", smallerValuesToTry(settings.keys)),
-  (settings) => settingsVariants(settings, "watchers", zeroAsValueToTry(settings.watchers)),
-  (settings) => settingsVariants(settings, "leaseholders", zeroAsValueToTry(settings.leaseholders)),
-  (settings) => settingsVariants(settings, "historians", zeroAsValueToTry(settings.historians)),
-  (settings) => settingsVariants(settings, "tenants", zeroAsValueToTry(settings.tenants)),
-  (settings) => settingsVariants(settings, "administrators", zeroAsValueToTry(settings.administrators)),
-  (settings) => settingsVariants(settings, "rangeClients", zeroAsValueToTry(settings.rangeClients)),
-  (settings) => settingsVariants(settings, "contenders", zeroAsValueToTry(settings.contenders)),
+  (settings) => settingsVariants(settings, "watchers", zeroUnlessAlreadyZero(settings.watchers)),
+  (settings) => settingsVariants(settings, "leaseholders", zeroUnlessAlreadyZero(settings.leaseholders)),
+  (settings) => settingsVariants(settings, "historians", zeroUnlessAlreadyZero(settings.historians)),
+  (settings) => settingsVariants(settings, "tenants", zeroUnlessAlreadyZero(settings.tenants)),
+  (settings) => settingsVariants(settings, "administrators", zeroUnlessAlreadyZero(settings.administrators)),
+  (settings) => settingsVariants(settings, "rangeClients", zeroUnlessAlreadyZero(settings.rangeClients)),
+  (settings) => settingsVariants(settings, "contenders", zeroUnlessAlreadyZero(settings.contenders)),
   (settings) => settingsVariants(settings, "retention", settings.retention === null ? [] : [null]),
-  (settings) => settingsVariants(settings, "batchShare", zeroAsValueToTry(settings.batchShare)),
-  (settings) => settingsVariants(settings, "swapShare", zeroAsValueToTry(settings.swapShare)),
-  (settings) => settingsVariants(settings, "deleteShare", zeroAsValueToTry(settings.deleteShare)),
-  (settings) => settingsVariants(settings, "touchShare", zeroAsValueToTry(settings.touchShare)),
-  (settings) => settingsVariants(settings, "clockDrift", zeroAsValueToTry(settings.clockDrift)),
+  (settings) => settingsVariants(settings, "batchShare", zeroUnlessAlreadyZero(settings.batchShare)),
+  (settings) => settingsVariants(settings, "swapShare", zeroUnlessAlreadyZero(settings.swapShare)),
+  (settings) => settingsVariants(settings, "deleteShare", zeroUnlessAlreadyZero(settings.deleteShare)),
+  (settings) => settingsVariants(settings, "touchShare", zeroUnlessAlreadyZero(settings.touchShare)),
+  (settings) => settingsVariants(settings, "clockDrift", zeroUnlessAlreadyZero(settings.clockDrift)),
   (settings) => settingsVariants(settings, "network", simplerIoSettings(settings.network)),
   (settings) => settingsVariants(settings, "disk", simplerIoSettings(settings.disk)),
   (settings) => settingsVariants(settings, "snapshot", simplerSnapshotSettingsToTry(settings)),
-  (settings) => settingsVariants(settings, "retryWindow", largerRetryWindows(settings)),
-  (settings) => settingsVariants(settings, "frontendRestart", zeroAsValueToTry(settings.frontendRestart)),
+  (settings) => settingsVariants(settings, "retryWindow", largerRetryWindowsToTry(settings)),
+  (settings) =>
+    settingsVariants(settings, "frontendRestart", zeroUnlessAlreadyZero(settings.frontendRestart)),
   (settings) => settingsVariants(settings, "frontends", smallerValuesToTry(settings.frontends)),
   (settings) => settingsVariants(settings, "maxBatchEntries", smallerValuesToTry(settings.maxBatchEntries)),
   (settings) => settingsVariants(settings, "maxInflight", smallerValuesToTry(settings.maxInflight)),
@@ -153,7 +154,7 @@ function smallerValuesToTry(value: number): readonly number[] {
   return [...new Set(candidates)].filter((candidate) => candidate >= 1 && candidate < value);
 }
 
-function zeroAsValueToTry(probability: number): readonly number[] {
+function zeroUnlessAlreadyZero(probability: number): readonly number[] {
   return probability === 0 ? [] : [0];
 }
 
@@ -191,6 +192,6 @@ function simplerSnapshotSettingsToTry({
   ];
 }
 
-function largerRetryWindows({ retryWindow }: SimulationSettings): readonly number[] {
-  return retryWindow < RETRY_WINDOW_FITTING_ALL_CALLS ? [RETRY_WINDOW_FITTING_ALL_CALLS] : [];
+function largerRetryWindowsToTry({ retryWindow }: SimulationSettings): readonly number[] {
+  return retryWindow < NEVER_EVICTING_RETRY_WINDOW_SIZE ? [NEVER_EVICTING_RETRY_WINDOW_SIZE] : [];
 }

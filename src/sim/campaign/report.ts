@@ -72,7 +72,7 @@ function describeTotals({ tally, elapsedSeconds }: MultiSeedRunSummary): readonl
       "operations",
       `${formatCount(doneOperations)} done, ${formatCount(unknownOutcomeOperations)} unknown, ${formatCount(failedOperations)} failed`,
     ],
-    ["violations", formatCount(tally.violations.length)],
+    ["violations", formatCount(tally.seedReportsWithViolations.length)],
     ...(replayed === 0
       ? []
       : [["second runs", `${formatCount(repeated)} of ${formatCount(replayed)} identical`]]),
@@ -84,12 +84,12 @@ function describeTotals({ tally, elapsedSeconds }: MultiSeedRunSummary): readonl
 function describeMissingFaults({
   neverInjectedFaults,
   faultsExpectedButNeverInjected,
-  violations,
+  seedReportsWithViolations,
 }: MultiSeedRunTally): readonly string[] {
   const rare = neverInjectedFaults.filter((kind) => !faultsExpectedButNeverInjected.includes(kind));
   // Mention uninjected faults only if all seeds passed. A violation ends its run early, before many faults could
   // happen.
-  const mention = rare.length > 0 && violations.length === 0;
+  const mention = rare.length > 0 && seedReportsWithViolations.length === 0;
   return [
     ...(mention ? ["", `No seed injected ${rare.join(", ")}. That is normal for so few seeds.`] : []),
     ...faultsExpectedButNeverInjected.flatMap((kind) => [
@@ -99,7 +99,10 @@ function describeMissingFaults({
   ];
 }
 
-function describeFailures({ violations, nondeterministicSeeds }: MultiSeedRunTally): readonly string[] {
+function describeFailures({
+  seedReportsWithViolations,
+  nondeterministicSeeds,
+}: MultiSeedRunTally): readonly string[] {
   return [
     ...formatList(
       "FAILED: the second run of these seeds differed from the first",
@@ -107,7 +110,7 @@ function describeFailures({ violations, nondeterministicSeeds }: MultiSeedRunTal
     ),
     ...formatList(
       "FAILED: these seeds violated a property",
-      violations.map(({ seed, violation }) => `seed ${seed}: ${violation?.property ?? ""}`),
+      seedReportsWithViolations.map(({ seed, violation }) => `seed ${seed}: ${violation?.property ?? ""}`),
     ),
   ];
 }
@@ -126,7 +129,7 @@ function formatCount(number: number): string {
  * Returns the report for JSON output. All fields except `seconds` and `seedsPerSecond` are deterministic for the same
  * seeds and build.
  */
-export function campaignJson({
+export function multiSeedReportAsJson({
   tally,
   firstSeed,
   requestedSeedCount,
@@ -139,7 +142,7 @@ export function campaignJson({
     seedCountsPerFaultPair,
     neverInjectedFaults,
     faultsExpectedButNeverInjected,
-    violations,
+    seedReportsWithViolations,
     nondeterministicSeeds,
     passed,
   } = tally;
@@ -155,7 +158,7 @@ export function campaignJson({
     pairs: seedCountsPerFaultPair,
     neverInjected: neverInjectedFaults,
     missingFaults: faultsExpectedButNeverInjected,
-    violations: violations.map(({ seed, violation }) => ({
+    violations: seedReportsWithViolations.map(({ seed, violation }) => ({
       seed,
       property: violation?.property,
       message: violation?.message,

@@ -40,14 +40,14 @@ export function seedReport(result: SimulationResult, replay: SimulationResult | 
   };
 }
 
-export interface FaultTotal {
+export interface FaultInjectionCounts {
   readonly kind: FaultKind;
   /** How many seeds enabled this fault. */
   readonly seeds: number;
   readonly injected: number;
 }
 
-export interface FaultPairTotal {
+export interface SeedCountForFaultPair {
   readonly pair: FaultPair;
   /** In how many seeds the two faults happened together. */
   readonly seeds: number;
@@ -125,7 +125,7 @@ export class MultiSeedRunTally {
   }
 
   /** The totals of every kind, in the order of FAULT_KINDS. */
-  get faults(): readonly FaultTotal[] {
+  get faults(): readonly FaultInjectionCounts[] {
     return FAULT_KINDS.map((kind) => {
       const { seedCount, injected } = this.#totalsByFault.get(kind) ?? { seedCount: 0, injected: 0 };
       return { kind, seeds: seedCount, injected };
@@ -133,7 +133,7 @@ export class MultiSeedRunTally {
   }
 
   /** Every pair of faults, the rarest first. */
-  get seedCountsPerFaultPair(): readonly FaultPairTotal[] {
+  get seedCountsPerFaultPair(): readonly SeedCountForFaultPair[] {
     return FAULT_PAIRS_TO_COVER.map((pair) => ({
       pair,
       seeds: this.#seedCountByFaultPair.get(pair) ?? 0,
@@ -157,7 +157,7 @@ export class MultiSeedRunTally {
   }
 
   /** The seeds that violated a property, in ascending order. */
-  get violations(): readonly SeedReport[] {
+  get seedReportsWithViolations(): readonly SeedReport[] {
     return this.#failedSeedReports
       .filter(({ violation }) => violation !== null)
       .toSorted((a, b) => a.seed - b.seed);

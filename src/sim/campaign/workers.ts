@@ -71,7 +71,7 @@ class SeedWorker {
   readonly #options: WorkerPoolOptions;
   readonly #process: Bun.Subprocess<"pipe", "pipe", "inherit">;
   /** The seeds that were sent to the worker and are not reported yet. */
-  #pendingSeeds: readonly number[] = [];
+  #seedsAwaitingReport: readonly number[] = [];
 
   constructor(queue: Iterator<number>, options: WorkerPoolOptions) {
     this.#remainingSeeds = queue;
@@ -103,11 +103,11 @@ class SeedWorker {
     for await (const line of readStreamLines(this.#process.stdout)) {
       if (signal.aborted) return;
       const report: SeedReport = JSON.parse(line);
-      this.#pendingSeeds = this.#pendingSeeds.filter((seed) => seed !== report.seed);
+      this.#seedsAwaitingReport = this.#seedsAwaitingReport.filter((seed) => seed !== report.seed);
       onReport(report);
       this.#sendNextSeed();
     }
-    const [seed] = this.#pendingSeeds;
+    const [seed] = this.#seedsAwaitingReport;
     if (seed === undefined || signal.aborted) return;
     await this.exited;
     const { exitCode, signalCode } = this.#process;
@@ -121,9 +121,9 @@ class SeedWorker {
   #sendNextSeed(): void {
     const next = this.#remainingSeeds.next();
     if (next.done !== true) {
-      this.#pendingSeeds = [...this.#pendingSeeds, next.value];
+      this.#seedsAwaitingReport = [...this.#seedsAwaitingReport, next.value];
       void this.#writeToStdin(`${next.value}\n`);
-    } else if (this.#pendingSeeds.length === 0) {
+    } else if (this.#seedsAwaitingReport.length === 0) {
       void this.#writeToStdin(null);
     }
   }

@@ -41,7 +41,7 @@ export class ExactlyOnceChecker {
   }
 
   /** Returns the index of the log entry that wrote `value`, or undefined if no entry did. */
-  indexThatWrote(value: string): LogIndex | undefined {
+  indexOfEntryThatWrote(value: string): LogIndex | undefined {
     return this.#logIndexByValue.get(value);
   }
 
@@ -52,7 +52,7 @@ export class ExactlyOnceChecker {
     const result = kind === "refused" ? "applied" : kind;
     // The client's own request id (`request`) is not used up: if the client retries in a new call, the write must take
     // effect.
-    const allowed = this.advanceAndGetAllowedResults(
+    const allowed = this.applyToModelAndGetAllowedResults(
       kind === "refused" ? { ...command, request: null } : command,
       result,
     );
@@ -73,7 +73,7 @@ export class ExactlyOnceChecker {
    * Returns the results that are allowed for the next command in the log, and updates the model. If several are
    * allowed, the model follows `result`, which is what the server actually returned.
    */
-  advanceAndGetAllowedResults(command: Command, result: ApplyResultKind): readonly ApplyResultKind[] {
+  applyToModelAndGetAllowedResults(command: Command, result: ApplyResultKind): readonly ApplyResultKind[] {
     const { kind, request, routed } = command;
     if (routed !== null) {
       const { resultsIfDeduplicated, mayTakeEffect } = this.#allowedOutcomes(routed);

@@ -9,7 +9,7 @@ import { check } from "./violation.ts";
 
 interface InflightWindow {
   readonly name: string;
-  readonly limit: number;
+  readonly maxMessages: number;
 }
 
 /** Counts the messages of one server process. */
@@ -19,7 +19,7 @@ export class PeerTrafficChecker {
   readonly #inFlightCountByWindow = new Map<string, number>();
   #peers: Configuration = [];
   /** How often each peer was removed or got a new incarnation. The leader then resets the peer's in-flight window. */
-  readonly #windowResetCountByPeer = new Map<MemberId, number>();
+  readonly #inflightResetCountByPeer = new Map<MemberId, number>();
 
   constructor(
     id: MemberId,
@@ -33,19 +33,19 @@ export class PeerTrafficChecker {
     for (const { id, incarnation } of this.#peers) {
       const peer = findMemberById(peers, id);
       if (peer === null || peer.incarnation !== incarnation)
-        this.#windowResetCountByPeer.set(id, (this.#windowResetCountByPeer.get(id) ?? 0) + 1);
+        this.#inflightResetCountByPeer.set(id, (this.#inflightResetCountByPeer.get(id) ?? 0) + 1);
     }
     this.#peers = peers;
   }
 
   /** Checks and counts an outgoing request. Returns the function to call when the request is answered or lost. */
   onSend(to: MemberId, request: PeerRequest): () => void {
-    this.#checkSize(request);
+    this.#checkRequestSize(request);
     const window = this.#inflightWindowFor(to, request);
     if (window === null) return () => {};
-    const { name, limit } = window;
+    const { name, maxMessages } = window;
     const count = (this.#inFlightCountByWindow.get(name) ?? 0) + 1;
-    check("Bounded queues", count <= limit, () => {
+    check("Bounded queues", count <= maxMessages, () => {
       return `server ${this.#serverId} has ${count} messages in flight: ${name}`;
     });
     this.#inFlightCountByWindow.set(name, count);
@@ -57,7 +57,7 @@ export class PeerTrafficChecker {
     return this.#inFlightCountByWindow.get(this.#nameOfAppendEntriesWindow(to, term)) ?? 0;
   }
 
-  #checkSize(request: PeerRequest): void {
+  #checkRequestSize(request: PeerRequest): void {
     const { maxBatchEntries, snapshot } = this.#settings;
     if (request.kind === "appendEntries") {
       check("Bounded queues", request.entries.length <= maxBatchEntries, () => {
@@ -73,21 +73,21 @@ export class PeerTrafficChecker {
   /** Returns the in-flight window that limits the request, or null. */
   #inflightWindowFor(to: MemberId, request: PeerRequest): InflightWindow | null {
     if (request.kind === "snapshotChunk")
-      return { name: `snapshot chunks to ${this.#peerLabel(to)}`, limit: 1 };
+      return { name: `snapshot chunks to ${this.#peerIdWithResetCount(to)}`, maxMessages: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
     // While the leader searches for a follower's match index, it may send one AppendEntries beyond `maxInflight`.
     return {
       name: this.#nameOfAppendEntriesWindow(to, request.term),
-      limit: this.#settings.maxInflight + 1 + pipelined,
+      maxMessages: this.#settings.maxInflight + 1 + pipelined,
     };
   }
 
   #nameOfAppendEntriesWindow(to: MemberId, term: Term): string {
-    return `entries to ${this.#peerLabel(to)} in term ${term}`;
+    return `entries to ${this.#peerIdWithResetCount(to)} in term ${term}`;
   }
 
-  #peerLabel(to: MemberId): string {
-    return `${to}/${this.#windowResetCountByPeer.get(to) ?? 0}`;
+  #peerIdWithResetCount(to: MemberId): string {
+    return `${to}/${this.#inflightResetCountByPeer.get(to) ?? 0}`;
   }
 }

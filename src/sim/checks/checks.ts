@@ -264,7 +264,7 @@ export class InvariantCheckers {
    * Returns a view of the node that can also read entries evicted from its memory. The view takes those entries from
    * `committedLog`. The node's copies on disk are checked separately, by `checkEntryFromDisk`.
    */
-  nodeViewWithEvictedEntries(node: ObservedNode): ObservedNode {
+  nodeViewIncludingEvictedEntries(node: ObservedNode): ObservedNode {
     return {
       status: () => node.status(),
       termAt: (index) => node.termAt(index),

@@ -23,7 +23,7 @@ export class ClientResponseChecker {
   /** Checks that server `id` has applied a write before it acknowledges the write to a client. */
   checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
     for (const { key, value } of nativePutsOf(command)) {
-      const index = this.#exactlyOnceChecker.indexThatWrote(value);
+      const index = this.#exactlyOnceChecker.indexOfEntryThatWrote(value);
       // Once a client has given up on a call, the state machine stops tracking that call. If the call arrives later, it
       // is dropped as "repeated", even if it never took effect. No client receives that response. The linearizability
       // check covers the responses that clients do receive.

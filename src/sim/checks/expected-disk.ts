@@ -31,7 +31,7 @@ export class ExpectedDisk {
    */
   #indexOfSnapshotBeingInstalled: LogIndex | null = null;
   /** The `entryKey` of every entry that was ever durable, including entries that were truncated later. */
-  readonly #everDurableEntries = new Set<number>();
+  readonly #keysOfEntriesEverDurable = new Set<number>();
   #hardState: HardState;
   /** The latest hard state that the store was asked to write. It may reach the disk before the store reports it as durable. */
   #lastHardStateSentToStorage: HardState;
@@ -96,7 +96,7 @@ export class ExpectedDisk {
 
   /** Returns whether the entry is durable, or was before it was truncated. */
   wasEverDurable(index: LogIndex, term: Term): boolean {
-    return this.hasDurableEntry(index, term) || this.#everDurableEntries.has(entryKey(index, term));
+    return this.hasDurableEntry(index, term) || this.#keysOfEntriesEverDurable.has(entryKey(index, term));
   }
 
   /** Records the start of a disk write. Entries that the write truncates no longer count as durable. */
@@ -154,7 +154,7 @@ export class ExpectedDisk {
   }
 
   #recordDurableEntry({ index, term }: { readonly index: LogIndex; readonly term: Term }): void {
-    if (this.#entryTerms[index - 1] === term) this.#everDurableEntries.add(entryKey(index, term));
+    if (this.#entryTerms[index - 1] === term) this.#keysOfEntriesEverDurable.add(entryKey(index, term));
   }
 
   /**
@@ -242,7 +242,7 @@ export class ExpectedDisk {
     // Compare with the durable term, not with `#lastHardStateSentToStorage`. A rebuild is allowed to lose a term or vote whose
     // write had not finished, because it was never sent to a peer.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#lastHardStateSentToStorage = hardState;
-    if (this.#abstainsForLostTail(hardState)) this.#recordTruncatedTail(hardState);
+    if (this.#abstainsUntilLogTailIsRestored(hardState)) this.#recordAbstentionAndLostTail(hardState);
     const { index, term } = snapshot;
     if ((this.termAt(index) || term) !== term) this.#indexOfSnapshotBeingInstalled = index;
   }
@@ -251,7 +251,7 @@ export class ExpectedDisk {
    * Returns whether the server abstains from elections until its log has again reached its last durable entry. A server
    * that abstains this long may truncate a damaged log tail (rule P17).
    */
-  #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
+  #abstainsUntilLogTailIsRestored({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
     // A server that has joined or rejoined keeps abstaining while its log is behind `abstainsUntil` in index or in
     // term. Check that a log ending at the last durable entry would still be behind.
@@ -260,7 +260,7 @@ export class ExpectedDisk {
     return !isLessUpToDate(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });
   }
 
-  #recordTruncatedTail({ currentTerm, abstainsUntil }: HardState): void {
+  #recordAbstentionAndLostTail({ currentTerm, abstainsUntil }: HardState): void {
     this.#hardState = { ...this.#hardState, abstainsUntil };
     if (this.#lastHardStateSentToStorage.currentTerm === currentTerm)
       this.#lastHardStateSentToStorage = { ...this.#lastHardStateSentToStorage, abstainsUntil };
@@ -274,7 +274,7 @@ export class ExpectedDisk {
     this.#entryTerms = [];
     this.#snapshotIndex = 0;
     this.#indexOfSnapshotBeingInstalled = null;
-    this.#everDurableEntries.clear();
+    this.#keysOfEntriesEverDurable.clear();
     this.#hardState = hardState;
     this.#lastHardStateSentToStorage = hardState;
   }

@@ -62,7 +62,7 @@ export class WatchEventChecker {
   }
 
   /** Checks a progress notification. The watch must have received every change up to `revision`, and none after it. */
-  checkProgress(revision: Revision): void {
+  checkProgressNotification(revision: Revision): void {
     const missing = this.#nextExpectedChange();
     check("Watches", missing === null || missing.modRevision > revision, () => {
       return `a watch is told that it has everything up to revision ${revision}, and lacks ${describeKeyValue(missing)}`;

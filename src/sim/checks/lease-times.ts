@@ -10,7 +10,7 @@ import type { Timeline } from "../world/timeline.ts";
 import { check } from "./violation.ts";
 
 /** The clock of a leader may run 10 % fast. */
-const MAX_CLOCK_RATE = 1.1;
+const MAX_LEADER_CLOCK_SPEED_FACTOR = 1.1;
 
 /** A moment in the run: the virtual time, and the store's revision at that time. */
 export interface TimeAndRevision {
@@ -25,7 +25,7 @@ interface LeaseLifetime {
   /** The earliest time at which the lease may expire. */
   earliestExpiryUs: number;
   /** The earlier values of `earliestExpiryUs`, each with the time at which a renewal replaced it. */
-  readonly previousExpiries: { readonly earliestExpiryUs: number; readonly replacedUs: number }[];
+  readonly expiriesReplacedByRenewals: { readonly earliestExpiryUs: number; readonly replacedUs: number }[];
   /** When the lease ended, with the revision before its keys were deleted; null while it exists. */
   endedAt: (TimeAndRevision & { readonly hasExpired: boolean }) | null;
 }
@@ -42,13 +42,13 @@ export class LeaseChecker {
   readonly #timeline: Timeline;
   readonly #model: StoreModel;
   /** The shortest virtual time in which a leader may count down one second of TTL. */
-  readonly #shortestLeaseSecondInUs: number;
+  readonly #minVirtualUsPerSecondOfTtl: number;
   readonly #lifetimes = new Map<LeaseId, LeaseLifetime[]>();
 
   constructor(timeline: Timeline, model: StoreModel, leaseSpeed: number) {
     this.#timeline = timeline;
     this.#model = model;
-    this.#shortestLeaseSecondInUs = 1_000_000 / MAX_CLOCK_RATE / leaseSpeed;
+    this.#minVirtualUsPerSecondOfTtl = 1_000_000 / MAX_LEADER_CLOCK_SPEED_FACTOR / leaseSpeed;
   }
 
   get currentTimeAndRevision(): TimeAndRevision {
@@ -59,10 +59,16 @@ export class LeaseChecker {
   onApplied(command: Command, moment: TimeAndRevision): void {
     if (command.kind === "grantLease") {
       const { lease, ttlSeconds } = command;
-      const promisedUs = moment.atUs + ttlSeconds * this.#shortestLeaseSecondInUs;
+      const promisedUs = moment.atUs + ttlSeconds * this.#minVirtualUsPerSecondOfTtl;
       this.#lifetimes.set(lease, [
         ...this.#lifetimesOf(lease),
-        { ttlSeconds, grantedAt: moment, earliestExpiryUs: promisedUs, previousExpiries: [], endedAt: null },
+        {
+          ttlSeconds,
+          grantedAt: moment,
+          earliestExpiryUs: promisedUs,
+          expiriesReplacedByRenewals: [],
+          endedAt: null,
+        },
       ]);
     }
     const life = command.kind === "revokeLease" ? this.#lifetimesOf(command.lease).at(-1) : undefined;
@@ -83,10 +89,13 @@ export class LeaseChecker {
       () => `lease ${lease} is renewed for ${seconds} s, and there is no such lease`,
     );
     if (life === undefined || others.length > 0) return;
-    life.previousExpiries.push({ earliestExpiryUs: life.earliestExpiryUs, replacedUs: this.#timeline.nowUs });
+    life.expiriesReplacedByRenewals.push({
+      earliestExpiryUs: life.earliestExpiryUs,
+      replacedUs: this.#timeline.nowUs,
+    });
     life.earliestExpiryUs = Math.max(
       life.earliestExpiryUs,
-      sent.atUs + seconds * this.#shortestLeaseSecondInUs,
+      sent.atUs + seconds * this.#minVirtualUsPerSecondOfTtl,
     );
     // If the lease expired while the response was in transit, check that it lasted as long as this renewal promised.
     this.#checkExpiry(lease, life);
@@ -162,9 +171,9 @@ export class LeaseChecker {
     // Use the expiry time that applied when the request was sent. A renewal that was acknowledged since then may have
     // reached the server after this request.
     const promisedUs =
-      (life?.previousExpiries.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.earliestExpiryUs ??
-      0;
-    const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#shortestLeaseSecondInUs;
+      (life?.expiriesReplacedByRenewals.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)
+        ?.earliestExpiryUs ?? 0;
+    const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#minVirtualUsPerSecondOfTtl;
     check("Leases", earlyUs <= 0, () => `lease ${lease} ${what} ${earlyUs / 1000} ms too early`);
   }
 

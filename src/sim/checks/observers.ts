@@ -48,14 +48,14 @@ export class ObservedStateMachine extends KvStateMachine {
     this.#checks = checks;
     this.#faultCounter = faultCounter;
     this.#maxKeysPerLeaf = settings.leafKeys;
-    this.store.index.maxKeysPerLeaf = settings.leafKeys;
+    this.store.keyIndex.maxKeysPerLeaf = settings.leafKeys;
   }
 
   override beginApply(index: LogIndex, command: Command): ApplyResult | null {
     const { revision } = this;
     const result = super.beginApply(index, command);
     if (result !== null) {
-      this.#checkApplied(index, command, result);
+      this.#checkAppliedCommand(index, command, result);
       return result;
     }
     this.#commandInProgress = command;
@@ -81,11 +81,11 @@ export class ObservedStateMachine extends KvStateMachine {
     const command = this.#commandInProgress;
     if (result === null || command === null) return result;
     this.#commandInProgress = null;
-    this.#checkApplied(this.appliedIndex, command, result);
+    this.#checkAppliedCommand(this.appliedIndex, command, result);
     return result;
   }
 
-  #checkApplied(index: LogIndex, command: Command, result: ApplyResult): void {
+  #checkAppliedCommand(index: LogIndex, command: Command, result: ApplyResult): void {
     const alarm = this.clusterInfo.alarms.find(({ type }) => type === CORRUPT_ALARM);
     check(
       "Equal hashes",
@@ -118,7 +118,7 @@ export class ObservedStateMachine extends KvStateMachine {
 
   override skipNonCommandEntry(index: LogIndex): void {
     super.skipNonCommandEntry(index);
-    this.#checks.stateMachineChecker.onEntrySkipped(index);
+    this.#checks.stateMachineChecker.onNonCommandEntry(index);
   }
 
   override restore(state: KvState): void {
@@ -126,7 +126,7 @@ export class ObservedStateMachine extends KvStateMachine {
       return `server ${this.#serverId} has applied entry ${this.appliedIndex} and goes back to snapshot ${state.appliedIndex}`;
     });
     super.restore(state);
-    this.store.index.maxKeysPerLeaf = this.#maxKeysPerLeaf;
+    this.store.keyIndex.maxKeysPerLeaf = this.#maxKeysPerLeaf;
     this.#commandInProgress = null;
     this.pinInvalidationCount += 1;
     this.#checks.stateMachineChecker.checkState(this.#serverId, this);
@@ -136,7 +136,7 @@ export class ObservedStateMachine extends KvStateMachine {
 /** Only one snapshot in this many is compared by digest. Comparing all would double the cost of a run. */
 const SNAPSHOTS_PER_DIGEST_CHECK = 8;
 
-export interface StorageObserver {
+export interface StorageCheckDependencies {
   readonly id: MemberId;
   readonly checks: InvariantCheckers;
   readonly node: () => ObservedNode;
@@ -148,7 +148,7 @@ export interface StorageObserver {
   readonly onPersisted: () => void;
 }
 
-export function wrapStorageWithChecks(storage: Storage, observer: StorageObserver): Storage {
+export function wrapStorageWithChecks(storage: Storage, observer: StorageCheckDependencies): Storage {
   const { id, checks, node, faultCounter, filePaths, filesAfterPowerLoss, onPersisted } = observer;
   let snapshots = 0;
   const checkCheckpoint = async (): Promise<void> => {

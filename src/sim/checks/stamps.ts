@@ -72,7 +72,7 @@ export class RevisionStampChecker {
     const { compactedRevision, revision, history, stamps } = store;
     const versions = [
       ...store.versionsAt(FULL_KEY_RANGE, revision),
-      ...history.between(compactedRevision, revision),
+      ...history.versionsInRevisionRange(compactedRevision, revision),
     ];
     for (const at of new Set(versions.flatMap((version) => version?.modRevision ?? []))) {
       const record = stamps.storedStampBlockFor(at);

@@ -16,14 +16,14 @@ export function stateDigest(
   { appliedIndex, store, retryWindow, auth, clusterInfo }: KvState,
   lostAnswers: ReadonlySet<number> = new Set(),
 ): string {
-  const { requests, calls, sessions } = retryWindow.frozenCopy();
+  const { lastWriteByRequestId, calls, sessions } = retryWindow.frozenCopy();
   return [
     appliedIndex,
     store.revision,
     store.compactedRevision,
     keysDigest(store),
     leasesDigest(store.leases),
-    digestOf(requests),
+    digestOf(lastWriteByRequestId),
     digestOf(
       Array.from(calls, ([name, call]) => [
         name,

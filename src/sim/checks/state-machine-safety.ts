@@ -27,14 +27,14 @@ export class StateMachineSafetyChecker {
   /** The commands that `#referenceStateMachine` has applied, from index 1. null stands for an entry without a command. */
   readonly #referenceCommandLog: (Command | null)[] = [];
   /** The revision and the compacted revision after each entry, by log index. Index 0 describes the empty store. */
-  readonly #formattedRevisionsByLogIndex: string[] = [];
+  readonly #revisionRangeTextByLogIndex: string[] = [];
   /**
    * State machines that replay the log to verify snapshots, by descending applied index. They are kept so that later
    * replays need not start at entry 1.
    */
   readonly #stateMachinesForLogReplay: KvStateMachine[] = [];
   readonly #appliedCommands = new Map<LogIndex, AppliedCommand>();
-  readonly #lostResponseIndexes = new Set<LogIndex>();
+  readonly #logIndexesOfLostCachedResponses = new Set<LogIndex>();
   readonly #initialClusterVersion: number | undefined;
   readonly model: StoreModel;
   readonly stampChecker = new RevisionStampChecker();
@@ -44,7 +44,7 @@ export class StateMachineSafetyChecker {
     this.#initialClusterVersion = firstVersion;
     this.model = new StoreModel(firstVersion);
     this.#referenceStateMachine = this.#createEmptyStateMachine(retryWindow);
-    this.#formattedRevisionsByLogIndex.push(formatRevisions(this.#referenceStateMachine));
+    this.#revisionRangeTextByLogIndex.push(formatCurrentAndCompactedRevision(this.#referenceStateMachine));
   }
 
   #createEmptyStateMachine(retryWindow: number): KvStateMachine {
@@ -74,12 +74,12 @@ export class StateMachineSafetyChecker {
    * response because it has lost a value to disk damage. Other servers may still have the response.
    */
   onCachedResponseLost(index: LogIndex): void {
-    this.#lostResponseIndexes.add(index);
+    this.#logIndexesOfLostCachedResponses.add(index);
   }
 
   /** Returns a digest of the state that all servers must agree on. */
   replicatedStateDigest(state: KvState): string {
-    return stateDigest(state, this.#lostResponseIndexes);
+    return stateDigest(state, this.#logIndexesOfLostCachedResponses);
   }
 
   /** `state` comes from a snapshot taken or installed by server `id`. Checks that a replay of the log gives the same state. */
@@ -97,7 +97,7 @@ export class StateMachineSafetyChecker {
   /** Checks a durable checkpoint's keys and history against the model. `withDigest` adds a costly check of the whole state. */
   checkCheckpoint(id: MemberId, state: KvState, withDigest: boolean): void {
     const { appliedIndex: index, store } = state;
-    const isAtIndex = this.#formattedRevisionsByLogIndex[index] === formatRevisions(state);
+    const isAtIndex = this.#revisionRangeTextByLogIndex[index] === formatCurrentAndCompactedRevision(state);
     check("State Machine Safety", isAtIndex && historyMatchesModel(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
@@ -106,7 +106,7 @@ export class StateMachineSafetyChecker {
   }
 
   /** Advances the reference state machine past an entry without a command, such as a leader's no-op. */
-  onEntrySkipped(index: LogIndex): void {
+  onNonCommandEntry(index: LogIndex): void {
     if (index !== this.#referenceStateMachine.appliedIndex + 1) return;
     this.#referenceStateMachine.skipNonCommandEntry(index);
     this.#recordApplied(null);
@@ -175,7 +175,7 @@ export class StateMachineSafetyChecker {
 
   #recordApplied(command: Command | null): void {
     this.#referenceCommandLog.push(command);
-    this.#formattedRevisionsByLogIndex.push(formatRevisions(this.#referenceStateMachine));
+    this.#revisionRangeTextByLogIndex.push(formatCurrentAndCompactedRevision(this.#referenceStateMachine));
   }
 
   /**
@@ -199,6 +199,6 @@ export class StateMachineSafetyChecker {
   }
 }
 
-function formatRevisions({ store }: KvState): string {
+function formatCurrentAndCompactedRevision({ store }: KvState): string {
   return `${store.revision}-${store.compactedRevision}`;
 }

@@ -13,7 +13,7 @@ import { check } from "./violation.ts";
 interface ResendCheckOptions {
   readonly serverId: MemberId;
   readonly clock: Clock;
-  readonly linkTimeoutMs: number;
+  readonly forwardToLeaderTimeoutMs: number;
   readonly fail: (error: unknown) => void;
 }
 
@@ -31,9 +31,9 @@ interface WaitingWrite {
  * Wraps `writes.write` to check that lost writes are resent. The wrapper detects sends by intercepting
  * `writer.hasPermission`, which is called before each send.
  */
-export function installResendCheck(
+export function installCheckThatLostWritesAreResent(
   writes: Pick<WriteRouting, "write">,
-  { serverId, clock, linkTimeoutMs, fail }: ResendCheckOptions,
+  { serverId, clock, forwardToLeaderTimeoutMs, fail }: ResendCheckOptions,
 ): void {
   const all = new Set<WaitingWrite>();
   const write = writes.write.bind(writes);
@@ -60,7 +60,7 @@ export function installResendCheck(
       // another member.
       if (kind !== "done" || command.routed !== null) return;
       for (const each of all) {
-        if (each.state === "sent" && each.lastAttemptAtMs + linkTimeoutMs + 1 < beganMs)
+        if (each.state === "sent" && each.lastAttemptAtMs + forwardToLeaderTimeoutMs + 1 < beganMs)
           each.state = "overtaken";
       }
     };

@@ -13,7 +13,7 @@ const RAFT_EVENTS_USED_AS_CRASH_POINTS = [
   "installed",
 ] as const;
 /** The operations on the log and the state file at which a server may crash. */
-const LOG_AND_STATE_OPERATIONS = [
+const LOG_AND_STATE_FILE_OPERATIONS = [
   "openAppend",
   "append.append",
   "append.truncate",
@@ -29,7 +29,7 @@ const SEGMENT_FILE_OPERATIONS = [
   "removeFile",
 ] as const;
 const CRASHABLE_FILE_OPERATIONS: ReadonlySet<string> = new Set([
-  ...LOG_AND_STATE_OPERATIONS,
+  ...LOG_AND_STATE_FILE_OPERATIONS,
   ...SNAPSHOT_FILE_OPERATIONS,
   ...SEGMENT_FILE_OPERATIONS,
 ]);
@@ -37,7 +37,7 @@ const CRASHABLE_FILE_OPERATIONS: ReadonlySet<string> = new Set([
 export type CrashPoint =
   | "voted"
   | (typeof RAFT_EVENTS_USED_AS_CRASH_POINTS)[number]
-  | (typeof LOG_AND_STATE_OPERATIONS)[number]
+  | (typeof LOG_AND_STATE_FILE_OPERATIONS)[number]
   /** A file operation while the server takes a snapshot. */
   | `snapshot ${(typeof SNAPSHOT_FILE_OPERATIONS)[number]}`
   /** A file operation while the server writes, sends, receives or deletes a segment. */
@@ -48,7 +48,7 @@ export type CrashPoint =
 export const CRASH_POINTS: readonly [CrashPoint, ...CrashPoint[]] = [
   "voted",
   ...RAFT_EVENTS_USED_AS_CRASH_POINTS,
-  ...LOG_AND_STATE_OPERATIONS,
+  ...LOG_AND_STATE_FILE_OPERATIONS,
   ...SEGMENT_FILE_OPERATIONS.map((name): CrashPoint => `segment ${name}`),
   ...SNAPSHOT_FILE_OPERATIONS.flatMap((name): CrashPoint[] => [`snapshot ${name}`, `received ${name}`]),
 ];
@@ -68,7 +68,8 @@ export function crashPointOfOperation({
     const step = SEGMENT_FILE_OPERATIONS.find((each) => each === name);
     return step === undefined ? null : `segment ${step}`;
   }
-  if (!path.includes("/snapshot-")) return LOG_AND_STATE_OPERATIONS.find((step) => step === name) ?? null;
+  if (!path.includes("/snapshot-"))
+    return LOG_AND_STATE_FILE_OPERATIONS.find((step) => step === name) ?? null;
   const step = SNAPSHOT_FILE_OPERATIONS.find((each) => each === name);
   if (step === undefined) return null;
   return path.endsWith(".part") ? `received ${step}` : `snapshot ${step}`;

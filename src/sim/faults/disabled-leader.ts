@@ -13,7 +13,7 @@ export function partiallyIsolateLeader(healed: HealedCluster): void {
   // A member does not step down voluntarily twice in quick succession. The current leader may have stepped down and
   // been re-elected during the random faults, so wait for that cool-down to end.
   healed.runFor(STEP_DOWN_TIMEOUT_US);
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server, node } = picked.leader;
   const isBlocked = random.chance(0.5);

@@ -25,18 +25,18 @@ export interface DamageTarget {
 /** Damages a server's files. Returns a description for the trace, or null if nothing was damaged. */
 export type DamageInjector = (parts: DamageTarget) => string | null;
 
-interface FileChange {
+interface InjectedFileDamage {
   readonly description: string;
   readonly newContent: Uint8Array;
 }
 
 /** The probability that `flipBit` targets the end of the log. */
-const LOG_END_FLIP_CHANCE = 0.2;
+const CHANCE_TO_FLIP_BIT_AT_LOG_END = 0.2;
 
 /** Flips one bit of one file. */
 export const flipBit: DamageInjector = (parts) => {
   const { random } = parts;
-  if (random.chance(LOG_END_FLIP_CHANCE)) return flipBitAtLogEnd(parts);
+  if (random.chance(CHANCE_TO_FLIP_BIT_AT_LOG_END)) return flipBitAtLogEnd(parts);
   const path = pickFile(parts, () => true);
   return changeFile(parts, path, (bytes) => {
     // Half of the flips hit a low bit of a digit, so that the file usually still parses and only a checksum shows the
@@ -235,7 +235,7 @@ function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): st
 function changeFile(
   { disk }: DamageTarget,
   path: string | null,
-  change: (bytes: Uint8Array) => FileChange | null,
+  change: (bytes: Uint8Array) => InjectedFileDamage | null,
 ): string | null {
   const { faultFreeFileSystem } = disk;
   const whole = path === null ? null : runSynchronously(() => faultFreeFileSystem.readFile(path));
@@ -259,7 +259,7 @@ function changeFile(
 }
 
 /** Returns a copy with one bit flipped, or null if a server could not tell the result from a torn write. */
-function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange | null {
+function withFlippedBit(bytes: Uint8Array, at: number, bit: number): InjectedFileDamage | null {
   const changed = bytes.slice();
   changed[at] = (bytes[at] ?? 0) ^ (1 << bit);
   if (wouldBitFlipLookLikeTornWrite(Buffer.from(bytes), at)) return null;

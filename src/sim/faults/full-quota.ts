@@ -4,7 +4,7 @@ import { prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { check } from "../checks/violation.ts";
 import { plainPut } from "../model/store-model.ts";
-import { DirectClient } from "../world/clients/direct-client.ts";
+import { DirectToServerClient } from "../world/clients/direct-client.ts";
 import { operationRequest } from "../world/clients/operation-messages.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
@@ -19,7 +19,7 @@ export function fillQuota(healed: HealedCluster): void {
   if (leader === null) return;
   healed.beginPhase("clients fill the quota: writes must be refused until there is room again");
   const servers = runningVoters.map(({ server }) => server);
-  const client = new DirectClient("filler", cluster, servers, CONVERGENCE_TIMEOUT_US);
+  const client = new DirectToServerClient("filler", cluster, servers, CONVERGENCE_TIMEOUT_US);
   const { model } = cluster.checks.stateMachineChecker;
   const put = (n: number) =>
     healed.runUntilSettled(

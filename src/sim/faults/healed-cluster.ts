@@ -5,11 +5,11 @@ import { majority } from "../../engine/raft/quorum.ts";
 import { describeConfiguration } from "../checks/raft/configurations.ts";
 import { check } from "../checks/violation.ts";
 import { NOSPACE_ALARM } from "../model/store-model.ts";
-import { MIN_SERVERS_FOR_REPLACEMENT, type DiskSettings, type NetworkSettings } from "../settings.ts";
+import { MIN_CLUSTER_SIZE_TO_REPLACE_SERVER, type DiskSettings, type NetworkSettings } from "../settings.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
 import { MAX_ETCD_ATTEMPT_TIMEOUT_US, type SimClient } from "../world/clients/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import type { DirectClient } from "../world/clients/direct-client.ts";
+import type { DirectToServerClient } from "../world/clients/direct-client.ts";
 import { MAX_LEASE_TTL_US } from "../world/clients/leaseholder.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/clients/watcher.ts";
@@ -20,7 +20,7 @@ export const CONVERGENCE_TIMEOUT_US = 20 * 300_000;
 /** The longest wait for a repair that need not succeed. Longer waits could exceed the simulator's limit on events per run. */
 const BEST_EFFORT_REPAIR_TIMEOUT_US = 120_000_000;
 /** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
-const DISK_OPS_PER_LOG_FILE = 9;
+const DISK_OPS_TO_START_LOG_FILE = 9;
 /** The number of disk operations needed to sync, send, receive and load one segment. */
 const DISK_OPS_TO_TRANSFER_SEGMENT = 24;
 /** The mean size of an entry in the log. */
@@ -29,7 +29,7 @@ const MEAN_ENTRY_BYTES = 300;
 export interface HealedClusterDependencies {
   readonly cluster: SimCluster;
   readonly clients: readonly SimClient[];
-  readonly directClients: readonly DirectClient[];
+  readonly directClients: readonly DirectToServerClient[];
   readonly watchers: readonly SimWatcher[];
   readonly randomFaults: RandomFaults;
   /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */
@@ -47,21 +47,21 @@ export interface ServerWithNode {
  * and after each targeted fault.
  */
 export class HealedCluster {
-  readonly #parts: HealedClusterDependencies;
+  readonly #dependencies: HealedClusterDependencies;
 
   constructor(parts: HealedClusterDependencies) {
-    this.#parts = parts;
+    this.#dependencies = parts;
   }
 
   get cluster(): SimCluster {
-    return this.#parts.cluster;
+    return this.#dependencies.cluster;
   }
   get clients(): readonly SimClient[] {
-    return this.#parts.clients;
+    return this.#dependencies.clients;
   }
 
   endFaults(): void {
-    const { cluster, clients, directClients, randomFaults } = this.#parts;
+    const { cluster, clients, directClients, randomFaults } = this.#dependencies;
     const { network, servers, settings } = cluster;
     this.beginPhase("all faults end: the servers must agree soon");
     const noFaults = { loss: 0, duplication: 0, delay: 0, holdBack: 0, lateCalls: 0 };
@@ -119,7 +119,7 @@ export class HealedCluster {
       if (server?.state.kind !== "refused") continue;
       const voters = votersOf(this.configuration);
       const mustSucceed =
-        voters.length >= MIN_SERVERS_FOR_REPLACEMENT &&
+        voters.length >= MIN_CLUSTER_SIZE_TO_REPLACE_SERVER &&
         this.runningVoters.length === voters.filter((voter) => voter !== id).length;
       void server.repair();
       // Allow time for one full snapshot transfer per running member, because a rebuild may try each member's snapshot.
@@ -159,12 +159,12 @@ export class HealedCluster {
 
   /** Runs the simulation for some time. */
   runFor(durationUs: number): void {
-    this.#parts.runUntil(durationUs, () => false);
+    this.#dependencies.runUntil(durationUs, () => false);
   }
 
   /** Runs the simulation until `isDone` returns true. Returns false if it does not within `durationUs`. */
   runUntil(durationUs: number, isDone: () => boolean): boolean {
-    return this.#parts.runUntil(durationUs, isDone);
+    return this.#dependencies.runUntil(durationUs, isDone);
   }
 
   /**
@@ -234,7 +234,10 @@ export class HealedCluster {
    * Picks a random follower that can fail without breaking the quorum. Returns null if there is none, or if there is no
    * leader.
    */
-  pickFollower(): { readonly leader: ServerWithNode; readonly follower: ServerWithNode } | null {
+  pickLeaderAndSpareFollower(): {
+    readonly leader: ServerWithNode;
+    readonly follower: ServerWithNode;
+  } | null {
     const { leader, runningVoters } = this;
     const followers = runningVoters.filter(({ server }) => server !== leader?.server);
     const [follower] = this.cluster.random.shuffle(followers);
@@ -254,7 +257,7 @@ export class HealedCluster {
    */
   runUntilConverged(what: string): void {
     this.#awaitConvergence(what);
-    const { watchers } = this.#parts;
+    const { watchers } = this.#dependencies;
     const areComplete = (): boolean => watchers.every((watcher) => watcher.hasReceivedAllEvents);
     if (areComplete()) return;
     const allowedUs = CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs;
@@ -303,7 +306,8 @@ export class HealedCluster {
     );
     return (
       messages * (network.latencyMaxUs + disk.latencyMaxUs) +
-      (segments * DISK_OPS_PER_LOG_FILE + valueSegments * DISK_OPS_TO_TRANSFER_SEGMENT) * disk.latencyMaxUs
+      (segments * DISK_OPS_TO_START_LOG_FILE + valueSegments * DISK_OPS_TO_TRANSFER_SEGMENT) *
+        disk.latencyMaxUs
     );
   }
 
@@ -319,7 +323,7 @@ export class HealedCluster {
   /** About how long it takes to send one entry to a follower, to write it there, and to reply. */
   get meanReplicationLatencyUs(): number {
     const { network, disk, maxSegmentBytes } = this.cluster.settings;
-    const operations = 1 + (DISK_OPS_PER_LOG_FILE * MEAN_ENTRY_BYTES) / maxSegmentBytes;
+    const operations = 1 + (DISK_OPS_TO_START_LOG_FILE * MEAN_ENTRY_BYTES) / maxSegmentBytes;
     return 2 * meanLatencyUs(network) + operations * meanLatencyUs(disk);
   }
 
@@ -329,7 +333,7 @@ export class HealedCluster {
    * be outstanding.
    */
   get hasConverged(): boolean {
-    const { clients, directClients, randomFaults, cluster } = this.#parts;
+    const { clients, directClients, randomFaults, cluster } = this.#dependencies;
     if (randomFaults.isOperatorBusy || cluster.network.hasMessagesDelayedByPartition) return false;
     if (!clients.every((client) => client.isIdle) || !directClients.every((client) => client.isIdle))
       return false;
@@ -358,7 +362,7 @@ export class HealedCluster {
 
   /** Returns the state of every server in a few words. */
   describe(): string {
-    const { clients, cluster } = this.#parts;
+    const { clients, cluster } = this.#dependencies;
     const servers = cluster.servers.map(({ id, state, node }) => {
       if (node === null) return `server ${id} ${state.kind}`;
       const { role, currentTerm, commitIndex, firstLogIndex, lastLogIndex, snapshotIndex } = node.status();
@@ -370,7 +374,7 @@ export class HealedCluster {
       `members ${describeConfiguration(this.configuration)}`,
       ...servers,
       ...(isIdle ? [] : ["a client waits for an answer"]),
-      ...(this.#parts.randomFaults.isOperatorBusy ? ["the operator waits for an answer"] : []),
+      ...(this.#dependencies.randomFaults.isOperatorBusy ? ["the operator waits for an answer"] : []),
     ].join("; ");
   }
 }

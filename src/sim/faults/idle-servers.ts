@@ -37,7 +37,7 @@ const MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS = 6;
 const MAX_LEAK_CHECK_ATTEMPTS = 4;
 
 /** A snapshot chunk with a stale term. A server rejects it without reading its data, so it only occupies a queue slot. */
-const STALE_TERM_CHUNK: SnapshotChunk = {
+const SNAPSHOT_CHUNK_WITH_STALE_TERM: SnapshotChunk = {
   kind: "snapshotChunk",
   term: 0,
   leaderId: 0,
@@ -51,7 +51,7 @@ export function checkIdleServers(healed: HealedCluster): void {
   healed.beginPhase("nothing happens any more: no server may have collected anything");
   checkQueueCapacity(healed);
   healed.runUntilConverged("after the queues were filled");
-  checkSnapshotsOnDemand(healed);
+  checkSnapshotRequestsAreAnswered(healed);
   checkLogLengths(healed);
   checkNoLeakedFiles(healed);
   const { settings, checks } = healed.cluster;
@@ -67,7 +67,7 @@ export function checkIdleServers(healed: HealedCluster): void {
 }
 
 /** Requests two snapshots from every member. The second must be answered although nothing was written since the first. */
-function checkSnapshotsOnDemand(healed: HealedCluster): void {
+function checkSnapshotRequestsAreAnswered(healed: HealedCluster): void {
   for (const what of ["a snapshot", "another snapshot"]) {
     const outcomes = healed.runUntilSettled(
       Promise.allSettled(healed.runningMembers.map(({ node }) => node.maintenance.takeSnapshot())),
@@ -227,19 +227,19 @@ function retryUntilNoProblems(
   find: (attempt: number) => readonly string[],
 ): readonly string[] {
   let found: readonly string[] = [];
-  let leastBytes = storedBytes(healed);
+  let leastBytes = totalSegmentBytesOfRunningMembers(healed);
   for (let attempt = 0, left = MAX_LEAK_CHECK_ATTEMPTS; left > 0; attempt += 1) {
     found = find(attempt);
     if (found.length === 0) break;
     healed.runFor(SETTLE_TIME_US);
-    const bytes = storedBytes(healed);
+    const bytes = totalSegmentBytesOfRunningMembers(healed);
     if (bytes < leastBytes) leastBytes = bytes;
     else left -= 1;
   }
   return found;
 }
 
-function storedBytes({ runningMembers }: HealedCluster): number {
+function totalSegmentBytesOfRunningMembers({ runningMembers }: HealedCluster): number {
   const sizes = runningMembers.map(({ server: { state } }) =>
     state.kind === "running" ? state.machine.store.segments.totalBytes : 0,
   );
@@ -276,7 +276,9 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
 
 function findSnapshotChunkQueueProblems(healed: HealedCluster): readonly string[] {
   return healed.runningMembers.flatMap(({ server, node }) => {
-    const chunks = Array.from({ length: MAX_QUEUED_CHUNKS }, () => node.handleRequest(STALE_TERM_CHUNK));
+    const chunks = Array.from({ length: MAX_QUEUED_CHUNKS }, () =>
+      node.handleRequest(SNAPSHOT_CHUNK_WITH_STALE_TERM),
+    );
     const outcomes = healed.runUntilSettled(Promise.allSettled(chunks)) ?? [];
     const refused = outcomes.filter(({ status }) => status === "rejected").length;
     return refused === 0 ? [] : [`server ${server.id} refuses ${refused} of ${chunks.length} snapshots`];

@@ -6,7 +6,7 @@ import type { SimServer } from "../world/server.ts";
 const CALL_TIMEOUT_US = 1_000_000;
 
 /** A call that has reached a server, with the server's state at that time. A later crash leaves the call unanswered. */
-interface ReceiverOfPendingCall {
+interface UnansweredCallToServer {
   readonly server: SimServer;
   readonly serverStateAtCall: SimServer["state"];
 }
@@ -14,7 +14,7 @@ interface ReceiverOfPendingCall {
 /** Sends an operator's calls to a server that believes it is the leader. The network may delay or lose them. */
 export class SimOperatorClient {
   readonly #cluster: SimCluster;
-  readonly #pendingCalls = new Set<ReceiverOfPendingCall>();
+  readonly #pendingCalls = new Set<UnansweredCallToServer>();
   #isStopped = false;
 
   constructor(cluster: SimCluster) {
@@ -55,7 +55,7 @@ export class SimOperatorClient {
     timeline.schedule(CALL_TIMEOUT_US, () => settle(null));
     network.sendOnClientLink(() => {
       if (server.node === null) return;
-      server.process.scheduleInput(0, () => {
+      server.process.scheduleIoCallback(0, () => {
         if (server.node === null || this.#isStopped) return;
         const call = { server, serverStateAtCall: server.state };
         this.#pendingCalls.add(call);

@@ -15,21 +15,21 @@ import {
 } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import { addressOfAddedServer } from "../world/network.ts";
+import { addressOfNonBootstrapMember } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import type { FaultKind } from "./fault-kinds.ts";
 import type { DamagedServers } from "./file-damage.ts";
 import type { SimOperatorClient } from "./leader-calls.ts";
 
-const MAX_CHANGE_RETRY_DELAY_US = 200_000;
-const MAX_CHANGE_ATTEMPTS = 15;
+const MAX_CONF_CHANGE_RETRY_DELAY_US = 200_000;
+const MAX_CONF_CHANGE_ATTEMPTS = 15;
 /** The longest pause between two steps of an operator. */
 const MAX_OPERATOR_PAUSE_US = 300_000;
 /**
  * The longest delay between requesting a membership change and disrupting the leader. It is short, so that the change
  * is in the leader's log but may not be committed yet.
  */
-const MAX_US_FROM_CHANGE_TO_LEADER_FAULT = 20_000;
+const MAX_FAULT_DELAY_AFTER_CONF_CHANGE_US = 20_000;
 /** A disrupted leader stays unavailable long enough for the other servers to hold an election. */
 const MIN_LEADER_OUTAGE_US = 300_000;
 const MAX_LEADER_OUTAGE_US = 1_500_000;
@@ -46,7 +46,7 @@ const RETRYABLE_REFUSALS: ReadonlySet<MembershipChangeRefusal> = new Set([
  */
 type MembershipChange = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
 /** For each kind of change, the refusal which means that the change has already been made. */
-const ALREADY_DONE_REFUSALS: Readonly<Record<MembershipChange["kind"], MembershipChangeRefusal>> = {
+const REFUSALS_THAT_MEAN_ALREADY_DONE: Readonly<Record<MembershipChange["kind"], MembershipChangeRefusal>> = {
   add: "member",
   promote: "voter",
   remove: "unknownMember",
@@ -60,7 +60,7 @@ const FAULT_KIND_BY_CHANGE: Readonly<Record<MembershipChange["kind"], FaultKind>
 export interface MembershipActionsDependencies {
   readonly cluster: SimCluster;
   readonly damagedServers: DamagedServers;
-  readonly leaderClient: SimOperatorClient;
+  readonly operatorClient: SimOperatorClient;
   /** Replaces the disk of a server by an empty one, unless too few intact copies of the data would be left. */
   readonly loseDisk: (server: SimServer) => void;
 }
@@ -68,7 +68,7 @@ export interface MembershipActionsDependencies {
 export class MembershipActions {
   readonly #cluster: SimCluster;
   readonly #damagedServers: DamagedServers;
-  readonly #leaderClient: SimOperatorClient;
+  readonly #operatorClient: SimOperatorClient;
   readonly #loseDisk: MembershipActionsDependencies["loseDisk"];
   /** For each removed server, whether it has kept its old files or was given new ones. */
   readonly #oldOrNewFilesByRemovedServer = new Map<MemberId, "oldFiles" | "newFiles">();
@@ -77,11 +77,11 @@ export class MembershipActions {
   #termOfLastMembershipChange = Infinity;
   #isStopped = false;
 
-  constructor({ cluster, damagedServers, leaderClient, loseDisk }: MembershipActionsDependencies) {
+  constructor({ cluster, damagedServers, operatorClient, loseDisk }: MembershipActionsDependencies) {
     this.#cluster = cluster;
     this.#loseDisk = loseDisk;
     this.#damagedServers = damagedServers;
-    this.#leaderClient = leaderClient;
+    this.#operatorClient = operatorClient;
     if (cluster.settings.faults.includes("membership")) this.#runActionLoop().catch(cluster.fail);
   }
 
@@ -106,7 +106,7 @@ export class MembershipActions {
 
   async #runRandomAction(): Promise<void> {
     const { random, servers } = this.#cluster;
-    const leader = this.#leaderClient.findLeader();
+    const leader = this.#operatorClient.findLeader();
     if (leader === null) return;
     const { configuration } = leader.node.status();
     const [outsider] = random.shuffle(servers.filter(({ id }) => findMemberById(configuration, id) === null));
@@ -117,7 +117,7 @@ export class MembershipActions {
       ...(outsider === undefined ? [] : [() => this.#addMember(outsider)]),
       ...(nonVoter === undefined
         ? []
-        : [() => this.#changeWithRetries({ kind: "promote", id: nonVoter.id })]),
+        : [() => this.#changeMembershipWithRetries({ kind: "promote", id: nonVoter.id })]),
       () => this.#removeMember(member),
       () => this.#removeAndAddBack(member),
       () => this.#removeAndAddBack(member),
@@ -141,7 +141,7 @@ export class MembershipActions {
 
   async #removeMember({ id }: SimServer): Promise<boolean> {
     const { random, servers } = this.#cluster;
-    const isRemoved = await this.#changeWithRetries({ kind: "remove", id });
+    const isRemoved = await this.#changeMembershipWithRetries({ kind: "remove", id });
     // Sometimes kill the removed server, as a frontend does with a server that it supervises.
     if (isRemoved && random.chance(0.5)) servers[id]?.kill();
     return isRemoved;
@@ -165,9 +165,9 @@ export class MembershipActions {
     if (!random.chance(0.1)) server.start();
     const isFirstMember =
       findMemberById(checks.configurationTracker.committedConfigurationAt(0), id) !== null;
-    const address = isFirstMember ? "" : addressOfAddedServer(id);
-    const isAdded = await this.#changeWithRetries({ kind: "add", id, address });
-    if (isAdded && random.chance(0.8)) await this.#changeWithRetries({ kind: "promote", id });
+    const address = isFirstMember ? "" : addressOfNonBootstrapMember(id);
+    const isAdded = await this.#changeMembershipWithRetries({ kind: "add", id, address });
+    if (isAdded && random.chance(0.8)) await this.#changeMembershipWithRetries({ kind: "promote", id });
   }
 
   /** Creates new files for a removed server, as `raftkv --join` does. Returns false if that is impossible now. */
@@ -185,11 +185,11 @@ export class MembershipActions {
   async #changeMembershipAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
     const { random, servers } = this.#cluster;
     const first: MembershipChange = { kind: "remove", id: member.id };
-    void this.#leaderClient.callLeader((server) => {
-      this.#scheduleUnlessStopped(random.intSkewedToMin(0, MAX_US_FROM_CHANGE_TO_LEADER_FAULT), () =>
+    void this.#operatorClient.callLeader((server) => {
+      this.#scheduleUnlessStopped(random.intSkewedToMin(0, MAX_FAULT_DELAY_AFTER_CONF_CHANGE_US), () =>
         this.#disruptLeader(server),
       );
-      return this.#requestChangeAt(server, first);
+      return this.#askServerToChangeMembership(server, first);
     });
     await this.#sleepUpTo(2 * MIN_LEADER_OUTAGE_US);
     if (outsider !== undefined && random.chance(0.5)) await this.#addMember(outsider);
@@ -214,16 +214,19 @@ export class MembershipActions {
   }
 
   /**
-   * Retries a membership change until it succeeds, is refused permanently, or has been tried `MAX_CHANGE_ATTEMPTS` times.
+   * Retries a membership change until it succeeds, is refused permanently, or has been tried `MAX_CONF_CHANGE_ATTEMPTS` times.
    * Resolves to whether the change is known to be in effect.
    */
-  async #changeWithRetries(change: MembershipChange): Promise<boolean> {
-    for (let attempt = 0; attempt < MAX_CHANGE_ATTEMPTS; attempt += 1) {
-      if (attempt > 0) await this.#sleepUpTo(MAX_CHANGE_RETRY_DELAY_US);
-      const outcome = await this.#leaderClient.callLeader((server) => this.#requestChangeAt(server, change));
+  async #changeMembershipWithRetries(change: MembershipChange): Promise<boolean> {
+    for (let attempt = 0; attempt < MAX_CONF_CHANGE_ATTEMPTS; attempt += 1) {
+      if (attempt > 0) await this.#sleepUpTo(MAX_CONF_CHANGE_RETRY_DELAY_US);
+      const outcome = await this.#operatorClient.callLeader((server) =>
+        this.#askServerToChangeMembership(server, change),
+      );
       if (outcome?.kind === "done") return true;
       if (outcome?.kind !== "refused") continue;
-      if (!RETRYABLE_REFUSALS.has(outcome.why)) return outcome.why === ALREADY_DONE_REFUSALS[change.kind];
+      if (!RETRYABLE_REFUSALS.has(outcome.why))
+        return outcome.why === REFUSALS_THAT_MEAN_ALREADY_DONE[change.kind];
     }
     return false;
   }
@@ -232,7 +235,7 @@ export class MembershipActions {
    * Requests a membership change from `server`. Resolves to null without asking if too few intact copies of the data
    * would remain.
    */
-  async #requestChangeAt(
+  async #askServerToChangeMembership(
     server: SimServer,
     change: MembershipChange,
   ): Promise<ConfigurationChangeOutcome | null> {

@@ -11,7 +11,7 @@ const LARGE_PUT_TRANSIT_SECONDS = 4;
 /** Throttles the leader's links. A put that takes seconds to replicate must commit without an election (rule R12). */
 export function throttleLeaderLinks(healed: HealedCluster): void {
   const { network } = healed.cluster;
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server, node } = picked.leader;
   const { currentTerm, lastLogIndex } = node.status();

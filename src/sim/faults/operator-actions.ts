@@ -12,30 +12,30 @@ import { MembershipActions } from "./membership-actions.ts";
 
 export class OperatorActions {
   readonly #cluster: SimCluster;
-  readonly #leaderClient: SimOperatorClient;
+  readonly #operatorClient: SimOperatorClient;
   readonly #membershipActions: MembershipActions;
 
   /** `loseDisk` replaces the disk of a server by an empty one, if the cluster can do without its data. */
   constructor(cluster: SimCluster, damaged: DamagedServers, loseDisk: (server: SimServer) => void) {
     this.#cluster = cluster;
-    this.#leaderClient = new SimOperatorClient(cluster);
+    this.#operatorClient = new SimOperatorClient(cluster);
     this.#membershipActions = new MembershipActions({
       cluster,
       damagedServers: damaged,
-      leaderClient: this.#leaderClient,
+      operatorClient: this.#operatorClient,
       loseDisk,
     });
   }
 
   /** Abandons all actions in progress. The operator sends no more calls, and receives no more responses. */
   stop(): void {
-    this.#leaderClient.stop();
+    this.#operatorClient.stop();
     this.#membershipActions.stop();
   }
 
   /** Whether an operator's call is still pending at a running server. */
   get hasPendingCall(): boolean {
-    return this.#leaderClient.hasPendingCall;
+    return this.#operatorClient.hasPendingCall;
   }
 
   /** Starts a random membership change, if a server claims to lead. */
@@ -47,7 +47,7 @@ export class OperatorActions {
   transferLeadership(): void {
     const { random, faultCounter, servers, recordTraceEvent } = this.#cluster;
     const to = random.chance(0.3) ? null : random.pick(servers).id;
-    void this.#leaderClient.callLeader(async ({ id }, node) => {
+    void this.#operatorClient.callLeader(async ({ id }, node) => {
       const outcome = await node.transferLeadership(to);
       check("Leadership transfer", outcome.kind !== "done" || outcome.leaderId !== id, () => {
         return `server ${id} reports that it has transferred leadership, and leads again`;

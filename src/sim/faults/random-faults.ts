@@ -26,7 +26,7 @@ const FAULT_START_SPREAD_US = 200_000;
 /** A server crashes at most this long after it reaches an armed crash point. */
 const MAX_DELAY_AFTER_CRASH_POINT_US = 50_000;
 /** A full disk has at most this much free space left. */
-const FULL_DISK_MAX_FREE_BYTES = 2000;
+const MAX_BYTES_LEFT_AFTER_FILLING_DISK = 2000;
 /** The probability that a "diskFull" fault hits all servers at once, as if they shared one disk. */
 const ALL_DISKS_FULL_CHANCE = 0.2;
 
@@ -70,11 +70,11 @@ export class RandomFaults {
   }
 
   /** Called when a server refuses to start because its files are damaged. Retries the repair until it succeeds. */
-  onStartRefused(server: SimServer): void {
+  onServerRefusedToStart(server: SimServer): void {
     this.#afterRandomDelay(() => {
       if (server.state.kind !== "refused") return;
       void server.repair();
-      this.onStartRefused(server);
+      this.onServerRefusedToStart(server);
     });
   }
 
@@ -115,21 +115,21 @@ export class RandomFaults {
     timeline.schedule(random.int(1, 2 * settings.faultEveryUs), () => {
       if (this.#isStopped) return;
       const target = random.pick(servers);
-      this.#injectAndCount(random.pick([first, ...others]), target);
+      this.#injectAndCountFault(random.pick([first, ...others]), target);
       for (let i = 1; i < settings.faultsAtOnce; i += 1) {
         // Half of the extra faults hit the same server as the first fault. For example, a server can be killed in the
         // middle of a graceful shutdown.
         const server = random.chance(0.5) ? target : random.pick(servers);
         const kind = random.pick([first, ...others]);
         timeline.schedule(random.intSkewedToMin(0, FAULT_START_SPREAD_US), () =>
-          this.#injectAndCount(kind, server),
+          this.#injectAndCountFault(kind, server),
         );
       }
       this.#scheduleNextFault();
     });
   }
 
-  #injectAndCount(kind: RandomFault, server: SimServer): void {
+  #injectAndCountFault(kind: RandomFault, server: SimServer): void {
     if (!this.#isStopped && this.#inject(kind, server)) this.#cluster.faultCounter.increment(kind);
   }
 
@@ -186,7 +186,7 @@ export class RandomFaults {
         return this.#damageFiles(server, random.pick([loseFile, loseDisk, restoreOldStateFile]));
       case "diskFull":
         for (const each of random.chance(ALL_DISKS_FULL_CHANCE) ? servers : [server])
-          this.#fillDisk(each, random.intSkewedToMin(0, FULL_DISK_MAX_FREE_BYTES));
+          this.#fillDisk(each, random.intSkewedToMin(0, MAX_BYTES_LEFT_AFTER_FILLING_DISK));
         return false;
       case "membership":
         this.#operatorActions.changeMembership();
@@ -206,7 +206,7 @@ export class RandomFaults {
     const size = random.int(1, servers.length - 1);
     const [left, right] = [shuffled.slice(0, size), shuffled.slice(size)];
     for (const server of left) network.cutBothWays(server, right);
-    return this.#tracePartitionAndHealLater(
+    return this.#logPartitionAndScheduleHealing(
       `servers [${left.map(({ id }) => id).join(" ")}] are cut off from the others`,
     );
   }
@@ -218,7 +218,7 @@ export class RandomFaults {
       if (receivesNothing) network.cut(other.id, server.id);
       else network.cut(server.id, other.id);
     }
-    return this.#tracePartitionAndHealLater(
+    return this.#logPartitionAndScheduleHealing(
       `server ${server.id} ${receivesNothing ? "receives nothing" : "reaches no other server"}`,
     );
   }
@@ -229,10 +229,10 @@ export class RandomFaults {
     const [a, b] = random.shuffle(servers);
     if (a === undefined || b === undefined) return false;
     network.cutBothWays(a, [b]);
-    return this.#tracePartitionAndHealLater(`server ${a.id} is cut off from server ${b.id}`);
+    return this.#logPartitionAndScheduleHealing(`server ${a.id} is cut off from server ${b.id}`);
   }
 
-  #tracePartitionAndHealLater(what: string): true {
+  #logPartitionAndScheduleHealing(what: string): true {
     const { recordTraceEvent, network } = this.#cluster;
     recordTraceEvent({ subject: "network", what });
     this.#afterRandomDelay(() => {

@@ -38,7 +38,7 @@ export function checkSpaceReclaimed(healed: HealedCluster): void {
   healed.runUntilSettled(Promise.all(writes));
   const { revision } = model;
   healed.runUntilSettled(leader.node.execute({ kind: "compact", revision, ...NO_DEDUP_IDS }));
-  const live = model.history.rangeAt(FULL_KEY_RANGE, revision);
+  const live = model.history.keyValuesInRangeAt(FULL_KEY_RANGE, revision);
   // A live key also retains the block that stores its revision's time and author, so count those blocks.
   const { state } = leader.server;
   const stampBytes = (start: number): number =>

@@ -2,7 +2,7 @@ import { prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { DEFAULT_STORE_TUNING } from "../../engine/kv/store/tuning.ts";
 import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { check } from "../checks/violation.ts";
-import { DirectClient } from "../world/clients/direct-client.ts";
+import { DirectToServerClient } from "../world/clients/direct-client.ts";
 import { sendAndCheckOperation } from "../world/clients/checked-calls.ts";
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
@@ -22,7 +22,7 @@ const TINY_SEGMENT_CHUNK_BYTES = 8;
 /** Makes each disk read block the leader's process. The leader must answer a large read without losing leadership (rule E14). */
 export function slowDownLeaderDiskReads(healed: HealedCluster): void {
   const { cluster } = healed;
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server, node } = picked.leader;
   if (server.state.kind !== "running") return;
@@ -45,7 +45,7 @@ export function slowDownLeaderDiskReads(healed: HealedCluster): void {
   if (leads()) {
     const allowedUs =
       CONVERGENCE_TIMEOUT_US + 2 * RANGE_READS_PER_TXN * RANGE_WORKLOAD_KEYS.length * DISK_READ_LATENCY_US;
-    const client = new DirectClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
+    const client = new DirectToServerClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
     const ranges = Array.from({ length: RANGE_READS_PER_TXN }, () =>
       rangeOperationWithDefaults(prefixKeyRange("r/")),
     );

@@ -3,7 +3,7 @@
  * that failed to protect its revision from compaction would then read freed versions (rule G9).
  */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
-import { DirectClient } from "../world/clients/direct-client.ts";
+import { DirectToServerClient } from "../world/clients/direct-client.ts";
 import { sendAndCheckOperation } from "../world/clients/checked-calls.ts";
 import { RandomOperations } from "../world/clients/random-operations.ts";
 import { sendRandomRead } from "../world/clients/range-client.ts";
@@ -16,7 +16,7 @@ const SLOW_READER_TEST_CHANCE = 0.5;
 const UNLIMITED_HISTORY_CHANCE = 0.8;
 const COMPACTION_ROUNDS = 8;
 const READS_PER_ROUND = 3;
-const WATCH_COUNT = 10;
+const WATCHES_PER_WATCHER = 10;
 
 export function compactDuringSlowReads(healed: HealedCluster): void {
   const { cluster, leader } = healed;
@@ -26,8 +26,8 @@ export function compactDuringSlowReads(healed: HealedCluster): void {
   if (server.state.kind !== "running" || !random.chance(SLOW_READER_TEST_CHANCE)) return;
   healed.beginPhase(`server ${server.id} reads slowly while keys are compacted: its answers must stay right`);
   const { cpuTimeClock } = server.state.services;
-  const client = new DirectClient("slow reader", cluster, [server], CONVERGENCE_TIMEOUT_US);
-  const watcher = new SimWatcher(settings.watchers, cluster, [server], WATCH_COUNT);
+  const client = new DirectToServerClient("slow reader", cluster, [server], CONVERGENCE_TIMEOUT_US);
+  const watcher = new SimWatcher(settings.watchers, cluster, [server], WATCHES_PER_WATCHER);
   const operations = new RandomOperations(cluster);
   const commit = (content: CommandContent): unknown =>
     healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));

@@ -15,7 +15,7 @@ export function stallDisk(healed: HealedCluster): void {
   const { leader, runningVoters } = healed;
   if (leader === null || runningVoters.length === 0) return;
   const { server, node } = healed.cluster.random.pick([leader, ...runningVoters]);
-  const canSpareOne = healed.pickFollower() !== null;
+  const canSpareOne = healed.pickLeaderAndSpareFollower() !== null;
   healed.beginPhase(`the disk of server ${server.id} hangs: it must say so, and writes must end`);
   const { settings } = server.disk;
   server.disk.settings = {

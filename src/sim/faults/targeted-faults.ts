@@ -71,7 +71,7 @@ import { forwardPutThenCatchUpBySnapshot } from "./targeted/skipped-write.ts";
 /** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
 const LOST_DISK_CHANCE = 0.2;
 const STALLED_DISK_CHANCE = 0.1;
-const DISABLED_LEADER_CHANCE = 0.15;
+const PARTIALLY_ISOLATE_LEADER_CHANCE = 0.15;
 const CHANCE_OF_DAMAGING_MAJORITY = 0.3;
 const THROTTLED_LINKS_CHANCE = 0.1;
 const FILL_DISKS_WITH_KEYS_CHANCE = 0.1;
@@ -79,10 +79,10 @@ const SLOW_READS_CHANCE = 0.15;
 /** The fraction of runs in which the files of all running members are damaged. */
 const BIT_ROT_CHANCE = 0.2;
 /** The fraction of runs in which clients fill the quota. */
-const FULL_QUOTA_CHANCE = 0.3;
+const FILL_STORAGE_QUOTA_CHANCE = 0.3;
 /** The probability of the fault in which clients reach the quota and the rate limit of a key prefix. */
-const QUOTA_AND_RATE_LIMIT_CHANCE = 0.4;
-const ISOLATE_TWO_LEADERS_CHANCE = 0.5;
+const REACH_PREFIX_LIMITS_CHANCE = 0.4;
+const ISOLATE_SUCCESSIVE_LEADERS_CHANCE = 0.5;
 /** The probability that the leader is paused instead of killed. It is low because a pause takes longer to simulate. */
 const LEADER_PAUSE_CHANCE = 0.3;
 
@@ -135,7 +135,7 @@ function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
   yield "fillLeadersDisk";
   yield "makeTargetedMembershipChanges";
   if (random.chance(LOST_DISK_CHANCE)) yield "loseFollowersDisk";
-  if (random.chance(ISOLATE_TWO_LEADERS_CHANCE)) yield "loseTwoLeaders";
+  if (random.chance(ISOLATE_SUCCESSIVE_LEADERS_CHANCE)) yield "loseTwoLeaders";
   if (random.chance(LEADER_PAUSE_CHANCE)) yield "pauseLeader";
   else yield "killLeader";
   yield "restartOnSlowDisk";
@@ -143,15 +143,15 @@ function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
   yield "serveWaitingClients";
   yield "compactUnderReaders";
   yield "checkIdleServers";
-  if (random.chance(FULL_QUOTA_CHANCE)) yield "fillQuota";
-  if (random.chance(DISABLED_LEADER_CHANCE)) yield "disableLeader";
+  if (random.chance(FILL_STORAGE_QUOTA_CHANCE)) yield "fillQuota";
+  if (random.chance(PARTIALLY_ISOLATE_LEADER_CHANCE)) yield "disableLeader";
   if (random.chance(STALLED_DISK_CHANCE)) yield "stallDisk";
   if (random.chance(THROTTLED_LINKS_CHANCE)) yield "narrowLinks";
   if (random.chance(BIT_ROT_CHANCE)) yield "rotFiles";
   if (random.chance(SLOW_READS_CHANCE)) yield "slowDownReads";
   if (random.chance(CHANCE_OF_DAMAGING_MAJORITY)) yield "damageMajority";
   if (random.chance(FILL_DISKS_WITH_KEYS_CHANCE)) yield "fillWithStore";
-  else if (random.chance(QUOTA_AND_RATE_LIMIT_CHANCE)) yield "reachLimits";
+  else if (random.chance(REACH_PREFIX_LIMITS_CHANCE)) yield "reachLimits";
   else
     yield random.pick<TargetedFault>([
       "replaceProposals",

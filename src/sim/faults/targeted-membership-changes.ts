@@ -16,7 +16,7 @@ import type { ConfigurationChangeOutcome } from "../../engine/node/pending-propo
 import { findMemberById, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
-import { addressOfAddedServer } from "../world/network.ts";
+import { addressOfNonBootstrapMember } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "./healed-cluster.ts";
 
@@ -25,7 +25,7 @@ const SETTLE_TIME_US = 1_200_000;
 /** Enough time for a few heartbeats. */
 const HEARTBEAT_WAIT_US = 300_000;
 /** The probability that a run tests any given scenario. Skipping the rest keeps runs short. */
-const SCENARIO_CHANCE = 0.5;
+const CHANCE_OF_RUNNING_EACH_SCENARIO = 0.5;
 /** With a slow network and slow disks, the first attempts may time out. */
 const MAX_REQUEST_ATTEMPTS = 5;
 
@@ -33,7 +33,7 @@ const MAX_REQUEST_ATTEMPTS = 5;
 export function makeTargetedMembershipChanges(healed: HealedCluster): void {
   const changes = [
     transferLeadership,
-    transferToDeadServer,
+    transferLeadershipToDeadServer,
     stopLeader,
     removeFollower,
     rollBackUncommittedRemoval,
@@ -42,7 +42,7 @@ export function makeTargetedMembershipChanges(healed: HealedCluster): void {
   ];
   // Wait for a few heartbeats, so that the leader hears from any server that was silent while its disk was full.
   healed.runFor(HEARTBEAT_WAIT_US);
-  for (const change of healed.cluster.random.subset(changes, SCENARIO_CHANCE)) change(healed);
+  for (const change of healed.cluster.random.subset(changes, CHANCE_OF_RUNNING_EACH_SCENARIO)) change(healed);
 }
 
 function transferLeadership(healed: HealedCluster): void {
@@ -73,8 +73,8 @@ function transferLeadership(healed: HealedCluster): void {
   healed.runUntilConverged("after a leadership transfer");
 }
 
-function transferToDeadServer(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+function transferLeadershipToDeadServer(healed: HealedCluster): void {
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { leader, follower } = picked;
   const { currentTerm } = leader.node.status();
@@ -119,7 +119,7 @@ function stopLeader(healed: HealedCluster): void {
 }
 
 function removeFollower(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { leader, follower } = picked;
   const { currentTerm } = leader.node.status();
@@ -141,7 +141,7 @@ function removeFollower(healed: HealedCluster): void {
  * restarted.
  */
 function rollBackUncommittedRemoval(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server, node } = picked.leader;
   const { id } = picked.follower.server;
@@ -174,7 +174,7 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
 
 /** Kills one of three voters. The leader must then refuse to remove itself, because that would leave no quorum. */
 export function tryRemovalThatBreaksQuorum(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null || votersOf(healed.configuration).length !== 3) return;
   const { leader, follower } = picked;
   const { id } = leader.server;
@@ -234,7 +234,7 @@ function addServer(healed: HealedCluster, leader: ServerWithNode, server: SimSer
   changeMembershipOrFail(healed, leader, {
     kind: "add",
     id,
-    address: isFirstMember ? "" : addressOfAddedServer(id),
+    address: isFirstMember ? "" : addressOfNonBootstrapMember(id),
   });
   healed.runUntilConverged(`after server ${id} was added`);
   // Look up the leader again: a server with its old files may have had a higher term, and so forced an election.

@@ -3,7 +3,7 @@ import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
 import { lock, unlock } from "../world/clients/contender.ts";
-import { DirectClient } from "../world/clients/direct-client.ts";
+import { DirectToServerClient } from "../world/clients/direct-client.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "../world/clients/checked-calls.ts";
 import { grantWithAutoId, renewLeaseAndCheck, queryLeaseTtlAndCheck } from "../world/clients/leaseholder.ts";
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
@@ -37,7 +37,7 @@ export function runLeaseOrLockScenario(healed: HealedCluster): void {
     ...(hasLeases && settings.store.stepKeys < 10 ? [renewLeaseDuringSlowTxn, renewLeaseDuringSlowTxn] : []),
   ]);
   if (scenario === undefined) return;
-  const client = new DirectClient(
+  const client = new DirectToServerClient(
     "waiting client",
     healed.cluster,
     healed.runningMembers.map(({ server }) => server),
@@ -53,12 +53,12 @@ export function runLeaseOrLockScenario(healed: HealedCluster): void {
 }
 
 /** Grants a lease. Returns null if the call times out on slow disks. */
-function grantLease(healed: HealedCluster, client: DirectClient, seconds: number): LeaseId | null {
+function grantLease(healed: HealedCluster, client: DirectToServerClient, seconds: number): LeaseId | null {
   return healed.runUntilSettled(grantWithAutoId(client, seconds * healed.cluster.settings.leaseSpeed));
 }
 
 /** Checks that leases expire on time, and cannot be renewed afterwards (rule W6). */
-function checkLeasesExpireOnTime(healed: HealedCluster, client: DirectClient): void {
+function checkLeasesExpireOnTime(healed: HealedCluster, client: DirectToServerClient): void {
   const { random, timeline, checks } = healed.cluster;
   healed.beginPhase("leases are not renewed, or only once: each must end in time");
   // Wait for the leader's first lease poll, because a new leader starts counting TTLs only then.
@@ -93,7 +93,7 @@ function checkLeasesExpireOnTime(healed: HealedCluster, client: DirectClient): v
  * Checks that a new leader resumes a long lease's countdown from the checkpointed TTL. A lease that was just renewed
  * must get its full TTL instead (rule W6).
  */
-function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void {
+function checkTtlCheckpoints(healed: HealedCluster, client: DirectToServerClient): void {
   const { settings, checks, fail } = healed.cluster;
   healed.beginPhase("the leader restarts twice: long leases must go on with the time that they had left");
   const leases = [1, 2, 3].map(() =>
@@ -135,7 +135,7 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
  * again. Until those entries are applied, the leader keeps counting down the old leases' TTLs. The expiry of an old
  * lease must not end the new lease with the same id.
  */
-function renewLeaseDuringSlowTxn(healed: HealedCluster, client: DirectClient): void {
+function renewLeaseDuringSlowTxn(healed: HealedCluster, client: DirectToServerClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;
   healed.beginPhase("a write takes seconds to apply: a lease that is renewed meanwhile must not end");
   const success = RANGE_WORKLOAD_KEYS.map(
@@ -158,7 +158,7 @@ function renewLeaseDuringSlowTxn(healed: HealedCluster, client: DirectClient): v
   const commands: readonly CommandContent[] = [
     {
       kind: "operation",
-      operation: new RandomOperations(healed.cluster).slowCompareTxn(RANGE_SCANS_IN_SLOW_TXN),
+      operation: new RandomOperations(healed.cluster).txnWithManyRangeComparisons(RANGE_SCANS_IN_SLOW_TXN),
     },
     ...reused.flatMap((id): CommandContent[] => {
       if (id === null) return [];
@@ -183,14 +183,19 @@ function renewLeaseDuringSlowTxn(healed: HealedCluster, client: DirectClient): v
   );
 }
 
-function checkLockHandover(healed: HealedCluster, client: DirectClient): void {
+function checkLockHandover(healed: HealedCluster, client: DirectToServerClient): void {
   const { fail } = healed.cluster;
   healed.beginPhase("a lock is released: the client that waits must get it");
   const [first = null, second = null] = [6, 6].map((seconds) => grantLease(healed, client, seconds));
   const key = first === null ? null : healed.runUntilSettled(lock(client, first));
   if (key === null || second === null) return;
   const waiting = lock(
-    new DirectClient("next client", healed.cluster, client.servers, 3 * ONE_SECOND_ON_SLOWEST_CLOCK_US),
+    new DirectToServerClient(
+      "next client",
+      healed.cluster,
+      client.servers,
+      3 * ONE_SECOND_ON_SLOWEST_CLOCK_US,
+    ),
     second,
   );
   waiting.catch(fail);

@@ -2,7 +2,7 @@ import type { GrpcServerFactory } from "../../api/rpc-server.ts";
 import { check } from "../checks/violation.ts";
 
 /** Wraps `newServer` for one process, so that `listen` throws Violation if the process reopens a port (rule P22). */
-export function withPortReopenCheck(host: string, newServer: GrpcServerFactory): GrpcServerFactory {
+export function forbidReopeningPorts(host: string, newServer: GrpcServerFactory): GrpcServerFactory {
   const opened = new Set<number>();
   return (options) => {
     const server = newServer(options);

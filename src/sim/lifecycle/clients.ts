@@ -8,7 +8,7 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
 import { check } from "../checks/violation.ts";
 import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
-import { valueOfWrite } from "./ledger.ts";
+import { valueForWriteId } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
 import type { ClusterSite } from "./site.ts";
 
@@ -27,7 +27,7 @@ export interface OutcomeCounts {
   failed: number;
 }
 
-export class Clients {
+export class WorkloadClients {
   /** While this is false, the clients send no writes. The members' logs then stop growing, and no checkpoints are taken. */
   shouldWrite = true;
   readonly #site: ClusterSite;
@@ -46,8 +46,8 @@ export class Clients {
     for (;;) {
       await site.sleep(this.shouldWrite ? random.intSkewedToMin(5, MAX_THINK_TIME_MS) : MAX_THINK_TIME_MS);
       const machine = random.pick(site.machines);
-      const { acknowledgedWrites } = site.ledgerOfWrites;
-      const write = acknowledgedWrites.at(-1 - random.intSkewedToMin(0, acknowledgedWrites.length));
+      const { acknowledgedWriteIds } = site.ledgerOfWrites;
+      const write = acknowledgedWriteIds.at(-1 - random.intSkewedToMin(0, acknowledgedWriteIds.length));
       if (random.chance(0.5)) {
         if (this.shouldWrite) this.put(machine).catch(fail);
       } else if (random.chance(0.3)) {
@@ -69,11 +69,11 @@ export class Clients {
     const write = (this.#writeCount += 1);
     const answer = await this.#site.callEtcdApi(
       machine,
-      etcdRequest("KV/Put", [1, keyOfWrite(write)], [2, valueOfWrite(write)]),
+      etcdRequest("KV/Put", [1, keyOfWrite(write)], [2, valueForWriteId(write)]),
     );
     const isDone = this.#site.isFromExpectedCluster(answer);
     this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
-    if (isDone) this.#site.ledgerOfWrites.acknowledgedWrites.push(write);
+    if (isDone) this.#site.ledgerOfWrites.acknowledgedWriteIds.push(write);
     return isDone;
   }
 
@@ -82,10 +82,10 @@ export class Clients {
    * member does not answer.
    */
   async verifyAllWrites(machine: SimMachine): Promise<boolean> {
-    const { acknowledgedWrites } = this.#site.ledgerOfWrites;
+    const { acknowledgedWriteIds } = this.#site.ledgerOfWrites;
     const lost = this.#site.ledgerOfWrites.unreadableWrites();
-    if (lost.size === 0) return this.#readAndVerify(machine, [...acknowledgedWrites], "key", "kez");
-    const writes = acknowledgedWrites.filter((write) => !lost.has(write));
+    if (lost.size === 0) return this.#readAndVerify(machine, [...acknowledgedWriteIds], "key", "kez");
+    const writes = acknowledgedWriteIds.filter((write) => !lost.has(write));
     return (
       await Promise.all(writes.map((write) => this.#readAndVerify(machine, [write], keyOfWrite(write), "")))
     ).every(Boolean);
@@ -103,11 +103,11 @@ export class Clients {
     if (!isDone) return false;
     const found = new Map(
       answer
-        .messages(2)
+        .repeatedMessageField(2)
         .map(parseKeyValueFields)
         .map((pair) => [pair.key, pair.value]),
     );
-    const missing = expected.filter((write) => found.get(keyOfWrite(write)) !== valueOfWrite(write));
+    const missing = expected.filter((write) => found.get(keyOfWrite(write)) !== valueForWriteId(write));
     check("Linearizable reads", missing.length === 0, () => {
       return `a read at ${machine.host} lacks the acknowledged writes ${missing.join(", ")}`;
     });
@@ -136,7 +136,7 @@ export class Clients {
     );
     check(
       "Users",
-      !site.isFromExpectedCluster(read) || read.messages(2).length === 0,
+      !site.isFromExpectedCluster(read) || read.repeatedMessageField(2).length === 0,
       () => `${machine.host} returns keys without a login`,
     );
   }

@@ -7,7 +7,7 @@ import type { SimMachine } from "./machine.ts";
 import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
 
-export const FSYNC_WAIT_MS = 500;
+export const TIME_FOR_FSYNC_TO_FINISH_MS = 500;
 const COMPARED_VALUE = "a value that a transaction compares";
 const BACKUP_PATH = "/backup";
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
@@ -27,13 +27,13 @@ export async function runForceNewClusterScenario(
   const others = machines.filter((machine) => machine !== survivor);
   await site.callEtcdApi(survivor, etcdRequest("KV/Put", [1, "compared"], [2, COMPARED_VALUE]));
   // Only the writes acknowledged so far must survive. Later ones may never reach the survivor.
-  const kept = [...ledgerOfWrites.acknowledgedWrites];
+  const kept = [...ledgerOfWrites.acknowledgedWriteIds];
   await site.requireEventually(`${survivor.host} has all writes`, () => hasRead(survivor));
   // Wait for the survivor's fsync: a member can serve a committed write before its own disk has it.
-  await site.sleep(FSYNC_WAIT_MS);
+  await site.sleep(TIME_FOR_FSYNC_TO_FINISH_MS);
   site.traceOperatorAction(`forces a new cluster at ${survivor.host}`);
   environment.faultCounter.increment("forcedCluster");
-  await abandonCluster(site, kept);
+  await killClusterAndResetExpectations(site, kept);
   if (environment.random.chance(0.5)) destroyStateFile(site, survivor);
   survivor.flags.forceNewCluster = true;
   survivor.start();
@@ -85,15 +85,18 @@ async function forceNewClusterAfterValueLoss(site: ClusterSite, machine: SimMach
     const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(COMPARED_VALUE) : -1;
     if (offset >= 0) file.overwrite(offset, Buffer.from("?"));
   }
-  repeatForceNewCluster(machine);
+  removeForcedMarkerAndStart(machine);
   await site.learnClusterIdFrom(machine);
   const answer = await site.callEtcdApi(machine, etcdRequest("KV/Put", [1, "churn"]));
   if (site.isFromExpectedCluster(answer))
-    await site.callEtcdApi(machine, compactionRequest(Number(answer.messages(1)[0]?.bigInteger(3))));
+    await site.callEtcdApi(
+      machine,
+      compactionRequest(Number(answer.repeatedMessageField(1)[0]?.bigIntegerField(3))),
+    );
 }
 
 /** Deletes the `.forced` marker file, so that --force-new-cluster applies again, and starts the member. */
-export function repeatForceNewCluster(machine: SimMachine): void {
+export function removeForcedMarkerAndStart(machine: SimMachine): void {
   for (const { name, parent } of machine.drive.volume.files())
     if (name.endsWith(".forced")) parent.remove(name);
   machine.start();
@@ -105,13 +108,13 @@ export async function restoreSiteFromBackup(
   afterBackup?: () => Promise<void>,
 ): Promise<void> {
   const { machines, ledgerOfWrites, environment } = site;
-  const kept = [...ledgerOfWrites.acknowledgedWrites];
+  const kept = [...ledgerOfWrites.acknowledgedWriteIds];
   const backup = await takeBackup(site, machines[0]).catch(nullIfRaftKvError);
   if (backup === null) return;
   if (afterBackup) await afterBackup();
   site.traceOperatorAction("restores a backup");
   environment.faultCounter.increment("repeatedRestore");
-  await abandonCluster(site, kept);
+  await killClusterAndResetExpectations(site, kept);
   const initialCluster = machines.map(({ address }) => address);
   for (const machine of machines) {
     mountEmptyVolume(site, machine);
@@ -146,10 +149,10 @@ export async function takeBackup(
 }
 
 /** Kills all members before the cluster is replaced. From now on, only the writes in `kept` are required to survive. */
-export async function abandonCluster(site: ClusterSite, kept: number[]): Promise<void> {
+export async function killClusterAndResetExpectations(site: ClusterSite, kept: number[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.ledgerOfWrites.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWriteIds = kept;
   site.forgetClusterId();
 }
 

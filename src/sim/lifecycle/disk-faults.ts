@@ -5,7 +5,7 @@ import type { DiskFault } from "../faults/fault-kinds.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import type { InjectedIoError } from "./drive.ts";
 import type { FaultEffect } from "./exposure.ts";
-import { stopOrKill, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
+import { stopOrKill, type FaultInjector, type FaultContext, type UndoFaultCallback } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import type { ClusterSite } from "./site.ts";
 import type { VolumeFile } from "./volume.ts";
@@ -36,20 +36,20 @@ interface FileBlock extends VolumeFile {
 }
 
 export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
-  zeroedBlock: blockDamageFault("zeroes", (block) => overwriteBlock(block, undefined)),
-  staleBlock: blockDamageFault("loses the writes to", (block, { volumeCopiesBeforeRound }, machine) => {
+  zeroedBlock: faultThatDamagesBlock("zeroes", (block) => overwriteBlock(block, undefined)),
+  staleBlock: faultThatDamagesBlock("loses the writes to", (block, { volumeCopiesBeforeRound }, machine) => {
     const former = volumeCopiesBeforeRound
       .get(machine)
       ?.files()
       .find(({ path }) => path === block.path);
     overwriteBlock(block, former?.file.read(block.offset, block.length));
   }),
-  misdirectedBlock: blockDamageFault("writes another block over", (block, { random }, machine) => {
+  misdirectedBlock: faultThatDamagesBlock("writes another block over", (block, { random }, machine) => {
     const source = pickBlock(random, machine);
     overwriteBlock(block, source?.file.read(source.offset, block.length));
   }),
-  shortFile: blockDamageFault("cuts off", ({ file, offset }) => file.truncate(offset)),
-  missingFile: blockDamageFault("loses the file with", ({ parent, name }) => {
+  shortFile: faultThatDamagesBlock("cuts off", ({ file, offset }) => file.truncate(offset)),
+  missingFile: faultThatDamagesBlock("loses the file with", ({ parent, name }) => {
     parent.remove(name);
     parent.sync();
   }),
@@ -72,11 +72,11 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   },
   /** Rolls back only the state file, to its content before an election. */
   async olderStateFile(context, machine) {
-    const { site, faultImpact, machinesWithVolumeFault } = context;
+    const { site, faultImpact, machinesWithWrongVolumeOrClone } = context;
     const find = (): VolumeFile | undefined =>
       machine.drive.volume.files().find(({ path }) => STATE_FILE_PATTERN.test(path));
     const former = find()?.file.read();
-    if (former === undefined || machinesWithVolumeFault.has(machine)) return null;
+    if (former === undefined || machinesWithWrongVolumeOrClone.has(machine)) return null;
     for (const each of site.machines) {
       if ((await site.statusOf(each))?.role !== "leader") continue;
       faultImpact.addEffects(each);
@@ -104,7 +104,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
       const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE_PATTERN.test(name));
-      if (found === undefined || context.machinesWithVolumeFault.has(machine)) continue;
+      if (found === undefined || context.machinesWithWrongVolumeOrClone.has(machine)) continue;
       const block = { ...found, offset: 0, length: Math.min(4096, found.file.size) };
       damageBlock(context, machine, "zeroes", block, () => overwriteBlock(block, undefined));
     }
@@ -136,7 +136,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
  * follows the advice in the server's log: create an empty file in place of the missing one, and restart the member that
  * lost the file.
  */
-export async function recreateLostValueFiles(site: ClusterSite): Promise<void> {
+export async function replaceLostValueFilesWithEmpty(site: ClusterSite): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>
     site.ledgerOfWrites.irreplaceableFiles(drive.volume);
   const waiting = site.machines.filter((machine) => missingAt(machine).length > 0);
@@ -159,9 +159,12 @@ async function haveAllMembersCaughtUp(site: ClusterSite): Promise<boolean> {
 }
 
 /** Zeroes the last sectors of the log, as if the disk had acknowledged their fsync without writing them. */
-async function loseLastSectors(context: FaultContext, machine: SimMachine): Promise<UndoFault | null> {
+async function loseLastSectors(
+  context: FaultContext,
+  machine: SimMachine,
+): Promise<UndoFaultCallback | null> {
   const found = machine.drive.volume.logFiles().at(-1);
-  if (found === undefined || context.machinesWithVolumeFault.has(machine)) return null;
+  if (found === undefined || context.machinesWithWrongVolumeOrClone.has(machine)) return null;
   const sector = Math.floor(lastNonZeroOffset(found) / SECTOR_BYTES) - context.random.int(0, 7);
   const offset = Math.min(found.file.size, Math.max(1, sector) * SECTOR_BYTES);
   const block = { ...found, offset, length: found.file.size - offset };
@@ -196,13 +199,13 @@ function ioErrorFault(code: InjectedIoError["code"]): FaultInjector {
   });
 }
 
-function blockDamageFault(
+function faultThatDamagesBlock(
   verb: string,
   change: (block: FileBlock, context: FaultContext, machine: SimMachine) => void,
 ): FaultInjector {
   return withChanceOfStoppingMemberFirst(async (context, machine) => {
     const block = pickBlock(context.random, machine);
-    if (block === null || context.machinesWithVolumeFault.has(machine)) return null;
+    if (block === null || context.machinesWithWrongVolumeOrClone.has(machine)) return null;
     damageBlock(context, machine, verb, block, () => change(block, context, machine));
     return () => {};
   });
@@ -220,7 +223,7 @@ function damageBlock(
     `the disk of ${machine.host} ${verb} ${path} at ${offset}+${length} of ${file.size}`,
   );
   faultImpact.addEffects(machine, ...effectsOfDamage(block));
-  site.ledgerOfWrites.applyAndRecordDamage(machine.drive.volume, block, change);
+  site.ledgerOfWrites.damageFileAndRecordLostCopies(machine.drive.volume, block, change);
   file.sync();
 }
 

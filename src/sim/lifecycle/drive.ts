@@ -25,7 +25,7 @@ const FAILING_OPERATIONS_BY_ERRNO = {
 } as const;
 
 /** The operations that modify a file by path instead of through an open handle. */
-const MODIFY_BY_PATH_OPERATIONS = /^(?:writeFile|rename|removeFile|openAppend)$/;
+const PATH_BASED_WRITE_OPS_PATTERN = /^(?:writeFile|rename|removeFile|openAppend)$/;
 const DESTRUCTIVE_OPERATIONS = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
 
 export interface InjectedIoError {
@@ -76,7 +76,7 @@ export class Drive {
     const { random, settings, fail } = this.#environment;
     const latency = (): Promise<void> =>
       new Promise((resolve) => {
-        clock.scheduleInput(
+        clock.scheduleIoCallback(
           random.intSkewedToMin(settings.disk.latencyMinUs, settings.disk.latencyMaxUs),
           resolve,
         );
@@ -86,10 +86,10 @@ export class Drive {
       this.#throwIfErrorInjected(name, path);
       this.onOperation(name);
       const what = `${subject} calls ${name} for ${target}`;
-      if (MODIFY_BY_PATH_OPERATIONS.test(name) && (own ??= this.#volume) !== this.#volume)
+      if (PATH_BASED_WRITE_OPS_PATTERN.test(name) && (own ??= this.#volume) !== this.#volume)
         fail(new Violation("Foreign files are untouched", `${what} on a volume that was mounted later`));
       if (DESTRUCTIVE_OPERATIONS.test(name))
-        this.#ledgerOfWrites.checkLastCopyOfWritesKept(
+        this.#ledgerOfWrites.scheduleDataLossCheck(
           this.#volume,
           target.slice(DATA_DIRECTORY.length + 1),
           what,

@@ -26,7 +26,7 @@ export type FaultEffect =
   /** The member runs on an older copy of its files, and cannot detect that. */
   | "rolledBack";
 
-export class FaultImpact {
+export class FaultEffectTracker {
   readonly #memberCount: number;
   readonly #effectsByMachine = new Map<SimMachine, ReadonlySet<FaultEffect>>();
 
@@ -41,11 +41,11 @@ export class FaultImpact {
     );
   }
 
-  hasEffect(machine: SimMachine, effect: FaultEffect): boolean {
+  machineHasEffect(machine: SimMachine, effect: FaultEffect): boolean {
     return this.#effectsByMachine.get(machine)?.has(effect) === true;
   }
 
-  get isMajorityDisturbed(): boolean {
+  get isMajorityAffectedByFaults(): boolean {
     return this.#countMembersWith("disturbed") >= majority(this.#memberCount);
   }
 
@@ -57,7 +57,7 @@ export class FaultImpact {
     const forgetful =
       this.#countMembersWith("rolledBack") + this.#countMembersWith("logDamaged", "markBehind");
     return (
-      (forgetful > 0 && this.isMajorityDisturbed) ||
+      (forgetful > 0 && this.isMajorityAffectedByFaults) ||
       this.#countMembersWith("formerIncarnation") >= majority(this.#memberCount)
     );
   }

@@ -6,7 +6,7 @@ import { requireDefined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
-import { repeatForceNewCluster, FSYNC_WAIT_MS } from "./disasters.ts";
+import { removeForcedMarkerAndStart, TIME_FOR_FSYNC_TO_FINISH_MS } from "./disasters.ts";
 import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
 
@@ -14,15 +14,15 @@ import { Volume } from "./volume.ts";
  * How long to watch for a member that wrongly bootstraps a second cluster. This is longer than a starting member waits
  * to hear from an existing cluster.
  */
-const TIME_TO_RULE_OUT_BOOTSTRAP_MS = 4000;
+const TIME_TO_WATCH_FOR_SECOND_CLUSTER_MS = 4000;
 /** Time for the service manager to start a member twice. */
-const TIME_TO_START_MEMBER_TWICE_MS = 5000;
+const TIME_FOR_TWO_AUTO_RESTARTS_MS = 5000;
 
 /**
  * Checks that --force-new-cluster is refused while the cluster has a leader, and stays refused after the other members
  * go down (rule B6).
  */
-export async function forceClusterDespiteLeader(site: ClusterSite): Promise<void> {
+export async function tryForceNewClusterDespiteLeader(site: ClusterSite): Promise<void> {
   const { random, faultCounter } = site.environment;
   const machine = random.pick(site.machines);
   if (machine.flags.forceNewCluster || (await site.statusOf(machine))?.role !== "follower") return;
@@ -42,16 +42,16 @@ export async function forceClusterDespiteLeader(site: ClusterSite): Promise<void
   await site.requireEventually(`${ahead.host} has a later write`, async () =>
     site.isFromExpectedCluster(await site.callEtcdApi(ahead, etcdRequest("KV/Put", [1, "churn"]))),
   );
-  await site.sleep(FSYNC_WAIT_MS);
+  await site.sleep(TIME_FOR_FSYNC_TO_FINISH_MS);
   for (const other of others) other.kill();
-  await site.sleep(TIME_TO_START_MEMBER_TWICE_MS);
+  await site.sleep(TIME_FOR_TWO_AUTO_RESTARTS_MS);
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster after a refusal`);
 
   machine.kill();
   ahead.start();
   await site.requireEventually(`${ahead.host} serves`, () => ahead.isServing);
   machine.lastExitError = "";
-  repeatForceNewCluster(machine);
+  removeForcedMarkerAndStart(machine);
   await site.requireEventually(
     `${machine.host} serves or exits`,
     () => machine.isServing || machine.lastExitError !== "",
@@ -67,7 +67,7 @@ export async function forceClusterDespiteLeader(site: ClusterSite): Promise<void
  * Kills all members, and restarts a majority on empty volumes. The members that still have data start later. Checks
  * that no second cluster results (rules P9, P19).
  */
-export async function startWithoutVolumes(site: ClusterSite): Promise<void> {
+export async function restartMajorityOnEmptyVolumes(site: ClusterSite): Promise<void> {
   const { machines, ledgerOfWrites, environment } = site;
   if (machines.length === 1) return;
   site.traceOperatorAction("starts a majority without its volumes");
@@ -79,7 +79,7 @@ export async function startWithoutVolumes(site: ClusterSite): Promise<void> {
     machine.drive.mount(new Volume());
     machine.start();
   }
-  await site.sleep(TIME_TO_RULE_OUT_BOOTSTRAP_MS);
+  await site.sleep(TIME_TO_WATCH_FOR_SECOND_CLUSTER_MS);
   for (const { host, flags, isServing } of unmounted) {
     const mayServe = flags.initialCluster.length === 1;
     check("One cluster", mayServe || !isServing, () => `${host} serves without the members that have data`);

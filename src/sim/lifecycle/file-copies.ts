@@ -1,8 +1,8 @@
 /** The operator copies the files of running members one by one, as cp, rsync and tar do, and later puts those copies back (rule P20). */
 import { majority } from "../../engine/raft/quorum.ts";
 import { MemoryDirectory, MemoryFile, type MemoryFileOrDirectory } from "../world/memory-disk.ts";
-import type { Clients } from "./clients.ts";
-import { abandonCluster } from "./disasters.ts";
+import type { WorkloadClients } from "./clients.ts";
+import { killClusterAndResetExpectations } from "./disasters.ts";
 import type { SimMachine } from "./machine.ts";
 import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
@@ -25,13 +25,13 @@ const DELAY_BEFORE_COPY_MS = 200;
  * The delay between two members' starts. It is shorter than the timeout of the term poll that a member runs when it
  * starts from copied files.
  */
-const DELAY_BETWEEN_STARTS_MS = 500;
+const DELAY_BETWEEN_MEMBER_STARTS_MS = 500;
 
 /**
  * Copies the files of one member, a majority or all members, and later restores the copies. Resolves when the cluster
  * is healthy again. Rejects with Violation.
  */
-export async function restoreFileCopies(site: ClusterSite, clients: Clients): Promise<void> {
+export async function restoreFileCopies(site: ClusterSite, clients: WorkloadClients): Promise<void> {
   const { machines, ledgerOfWrites } = site;
   const { random, faultCounter } = site.environment;
   const copied = random
@@ -39,7 +39,7 @@ export async function restoreFileCopies(site: ClusterSite, clients: Clients): Pr
     .slice(0, random.pick([1, majority(machines.length), machines.length]));
   await requireAllWritesServed(site, clients);
   await site.sleep(DELAY_BEFORE_COPY_MS);
-  const before = [...ledgerOfWrites.acknowledgedWrites];
+  const before = [...ledgerOfWrites.acknowledgedWriteIds];
   const copies = new Map<SimMachine, MemoryDirectory>();
   for (const machine of copied) {
     site.traceOperatorAction(`copies the files of ${machine.host}`);
@@ -53,24 +53,26 @@ export async function restoreFileCopies(site: ClusterSite, clients: Clients): Pr
   }
   for (let left = random.int(0, 20); left > 0; left--) await clients.put(random.pick(machines));
   // Writes made after the copy must survive unless every member is rolled back.
-  const kept = copied.length === machines.length ? before : [...ledgerOfWrites.acknowledgedWrites];
+  const kept = copied.length === machines.length ? before : [...ledgerOfWrites.acknowledgedWriteIds];
   await requireAllWritesServed(site, clients);
-  await site.sleep(DELAY_BETWEEN_STARTS_MS);
+  await site.sleep(DELAY_BETWEEN_MEMBER_STARTS_MS);
   faultCounter.increment("fileCopies");
-  if (copied.length >= majority(machines.length)) await abandonCluster(site, kept);
+  if (copied.length >= majority(machines.length)) await killClusterAndResetExpectations(site, kept);
   for (const [machine, copy] of copies) restoreMemberFilesFromCopy(site, machine, copy);
   for (const machine of random.shuffle(machines)) {
     machine.start();
-    await site.sleep(random.pick([0, DELAY_BETWEEN_STARTS_MS]));
+    await site.sleep(random.pick([0, DELAY_BETWEEN_MEMBER_STARTS_MS]));
   }
   for (const machine of machines) await site.learnClusterIdFrom(machine);
   await requireAllWritesServed(site, clients);
 }
 
-export async function requireAllWritesServed(site: ClusterSite, clients: Clients): Promise<void> {
+export async function requireAllWritesServed(site: ClusterSite, clients: WorkloadClients): Promise<void> {
   for (const machine of site.machines) {
     const serves = async (): Promise<boolean> =>
-      (await site.isVoting(machine)) && (await clients.verifyAllWrites(machine)) && clients.put(machine);
+      (await site.isEligibleToVote(machine)) &&
+      (await clients.verifyAllWrites(machine)) &&
+      clients.put(machine);
     await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
   }
 }

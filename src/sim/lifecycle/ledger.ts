@@ -11,17 +11,17 @@ import type { Volume, VolumeFile } from "./volume.ts";
 const VALUE_PATTERN = /<(\d+)=+\1>/g;
 const KEY_PATTERN = /key(\d+)/g;
 
-export function valueOfWrite(write: number): string {
+export function valueForWriteId(write: number): string {
   return `<${write}${"=".repeat(1 + ((write * 37) % 200))}${write}>`;
 }
 
 export class WriteLedger {
   /** The numbers of the writes, in the order of their acknowledgements. */
-  acknowledgedWrites: number[] = [];
+  acknowledgedWriteIds: number[] = [];
   /** The volumes that are mounted, or that the operator will mount again. */
   readonly volumes: Set<Volume> = new Set();
   /** The writes whose value was damaged on every volume that had it. Reads of them may fail, but their keys must still exist. */
-  readonly destroyedWrites: Set<number> = new Set();
+  readonly writeIdsWithNoIntactCopy: Set<number> = new Set();
   /**
    * The writes whose value is damaged, by volume. A write is listed even if the volume's log still has an intact copy,
    * because the member may compact its log before it notices the damage.
@@ -30,7 +30,7 @@ export class WriteLedger {
   /** The value files that faults have deleted, with the writes that each contained. */
   readonly #writesInDeletedValueFiles = new Map<VolumeFile, readonly number[]>();
   /** Maps a `.values` file to the original content of its `.keys` file, if a fault has damaged the `.keys` file. */
-  readonly #intactKeysFileByValueFile = new Map<MemoryFile, string>();
+  readonly #originalKeysContentByValueFile = new Map<MemoryFile, string>();
   readonly #environment: SimEnvironment;
 
   constructor(environment: SimEnvironment) {
@@ -38,17 +38,17 @@ export class WriteLedger {
   }
 
   /** Runs `change`, which damages a file of the volume, and records which writes the damage has hit. */
-  applyAndRecordDamage(volume: Volume, damaged: VolumeFile, change: () => void): void {
+  damageFileAndRecordLostCopies(volume: Volume, damaged: VolumeFile, change: () => void): void {
     const { parent, name, file } = damaged;
-    const before = intactWritesByOffset(file);
+    const before = intactWriteIdsByOffset(file);
     const values = name.endsWith(".keys") ? parent.get(name.replace(".keys", ".values")) : null;
-    if (values instanceof MemoryFile && !this.#intactKeysFileByValueFile.has(values))
-      this.#intactKeysFileByValueFile.set(values, readAsLatin1(file));
+    if (values instanceof MemoryFile && !this.#originalKeysContentByValueFile.has(values))
+      this.#originalKeysContentByValueFile.set(values, readAsLatin1(file));
     change();
     volume.noteDamage(damaged);
     // A value that is no longer at its original offset counts as damaged, because the keys file refers to values by
     // offset.
-    const after = parent.get(name) === null ? null : intactWritesByOffset(file);
+    const after = parent.get(name) === null ? null : intactWriteIdsByOffset(file);
     const hit = [...before]
       .filter(([offset, write]) => after?.get(offset) !== write)
       .map(([, write]) => write);
@@ -64,7 +64,7 @@ export class WriteLedger {
   irreplaceableFiles(volume: Volume): readonly VolumeFile[] {
     const directories = new Set(volume.files().map(({ parent }) => parent));
     return [...this.#writesInDeletedValueFiles]
-      .filter(([, writes]) => writes.some((write) => this.destroyedWrites.has(write)))
+      .filter(([, writes]) => writes.some((write) => this.writeIdsWithNoIntactCopy.has(write)))
       .map(([removed]) => removed)
       .filter(({ parent, name }) => directories.has(parent) && parent.get(name) === null);
   }
@@ -80,13 +80,13 @@ export class WriteLedger {
     let left = new Set(unlocated.values().flatMap((writes) => writes));
     for (const [volume, writes] of unlocated)
       if (left.size > 0) left = left.difference(this.#intactWritesOn(volume).difference(writes));
-    return left.union(this.destroyedWrites);
+    return left.union(this.writeIdsWithNoIntactCopy);
   }
 
   /** Records that the volume is permanently lost, together with any writes that have no other copy. */
   discardVolume(volume: Volume): void {
     this.volumes.delete(volume);
-    this.#markDestroyedIfNoCopy([...writesStoredOn(volume)]);
+    this.#markDestroyedIfNoCopy([...writeIdsStoredOn(volume)]);
   }
 
   /** Notes that all members have intact copies again. */
@@ -94,7 +94,7 @@ export class WriteLedger {
     for (const volume of this.volumes) volume.clearDamageFlags();
     this.#damagedWritesByVolume.clear();
     this.#writesInDeletedValueFiles.clear();
-    this.#intactKeysFileByValueFile.clear();
+    this.#originalKeysContentByValueFile.clear();
   }
 
   /**
@@ -102,18 +102,18 @@ export class WriteLedger {
    * removes, truncates or replaces the file. It notes which writes the file holds now, and schedules a check that they
    * still exist on some volume after the operation.
    */
-  checkLastCopyOfWritesKept(volume: Volume, path: string, what: string): void {
+  scheduleDataLossCheck(volume: Volume, path: string, what: string): void {
     if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;
     const found = volume.files().find((each) => each.path === path);
-    const writes = found === undefined ? [] : [...intactWritesByOffset(found.file).values()];
+    const writes = found === undefined ? [] : [...intactWriteIdsByOffset(found.file).values()];
     if (writes.length === 0) return;
     this.#environment.timeline.schedule(0, () => {
       let missing = new Set(writes)
-        .intersection(new Set(this.acknowledgedWrites))
-        .difference(this.destroyedWrites);
+        .intersection(new Set(this.acknowledgedWriteIds))
+        .difference(this.writeIdsWithNoIntactCopy);
       missing = missing.difference(this.#damagedWritesByVolume.get(volume) ?? new Set());
       for (const each of this.volumes)
-        if (missing.size > 0) missing = missing.difference(writesStoredOn(each));
+        if (missing.size > 0) missing = missing.difference(writeIdsStoredOn(each));
       if (missing.size === 0) return;
       const message = `${what}, which has the last copy of the writes ${[...missing].join(", ")}`;
       this.#environment.fail(new Violation("Last copy is kept", message));
@@ -134,7 +134,7 @@ export class WriteLedger {
   #writesWithLostValueOffsets(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();
     for (const { path, parent, name, file } of volume.files()) {
-      const intact = this.#intactKeysFileByValueFile.get(file);
+      const intact = this.#originalKeysContentByValueFile.get(file);
       if (intact === undefined || !path.includes("/set-aside-")) continue;
       const keys = parent.get(name.replace(".values", ".keys"));
       const present = keys instanceof MemoryFile ? readAsLatin1(keys) : "";
@@ -149,7 +149,7 @@ export class WriteLedger {
         const hasAnchor =
           next !== undefined &&
           present.includes(intact.slice(start, next.end)) &&
-          values.includes(valueOfWrite(write) + valueOfWrite(next.write));
+          values.includes(valueForWriteId(write) + valueForWriteId(next.write));
         if (!hasAnchor && !present.startsWith(intact.slice(0, end))) writes.add(write);
       }
     }
@@ -157,26 +157,26 @@ export class WriteLedger {
   }
 
   #intactWritesOn(volume: Volume): ReadonlySet<number> {
-    return writesStoredOn(volume).difference(this.#damagedWritesByVolume.get(volume) ?? new Set());
+    return writeIdsStoredOn(volume).difference(this.#damagedWritesByVolume.get(volume) ?? new Set());
   }
 
   #markDestroyedIfNoCopy(writes: readonly number[]): void {
     let left = new Set(writes);
     for (const volume of this.volumes) left = left.difference(this.#intactWritesOn(volume));
-    for (const write of left) this.destroyedWrites.add(write);
+    for (const write of left) this.writeIdsWithNoIntactCopy.add(write);
   }
 }
 
-export function writesStoredOn(volume: Volume): ReadonlySet<number> {
+export function writeIdsStoredOn(volume: Volume): ReadonlySet<number> {
   const files = volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
-  return new Set(files.values().flatMap(({ file }) => intactWritesByOffset(file).values()));
+  return new Set(files.values().flatMap(({ file }) => intactWriteIdsByOffset(file).values()));
 }
 
 /** Returns a map from the offset of each intact value in the file to the number of its write. */
-function intactWritesByOffset(file: MemoryFile): ReadonlyMap<number, number> {
+function intactWriteIdsByOffset(file: MemoryFile): ReadonlyMap<number, number> {
   const copies = new Map<number, number>();
   for (const { 0: text, 1: write, index } of readAsLatin1(file).matchAll(VALUE_PATTERN))
-    if (text === valueOfWrite(Number(write))) copies.set(index, Number(write));
+    if (text === valueForWriteId(Number(write))) copies.set(index, Number(write));
   return copies;
 }
 

@@ -18,14 +18,14 @@ import { runResizingRounds } from "../resizing/resizing-rounds.ts";
 import { StandbyFaultRounds } from "../standby/standby-rounds.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
-import { Clients, type OutcomeCounts } from "./clients.ts";
+import { WorkloadClients, type OutcomeCounts } from "./clients.ts";
 import { runForceNewClusterScenario, restoreSiteFromBackup } from "./disasters.ts";
-import { forceClusterDespiteLeader, startWithoutVolumes } from "./false-starts.ts";
+import { tryForceNewClusterDespiteLeader, restartMajorityOnEmptyVolumes } from "./false-starts.ts";
 import { FaultRound } from "./round.ts";
 import { ClusterSite } from "./site.ts";
-import { rollBackMajority } from "./rollback.ts";
+import { restartMajorityOnStaleVolumes } from "./rollback.ts";
 import { restoreFileCopies } from "./file-copies.ts";
-import { leaveAllMembersDamagedOrLagging } from "./mixed-damage.ts";
+import { testRecoveryFromDamageAndLag } from "./mixed-damage.ts";
 
 /**
  * The nominal duration of one round of faults and recovery. The number of rounds is `faultPhaseUs` divided by this
@@ -155,7 +155,7 @@ export class LifecycleRun {
     const happens = (kind: LifecycleFault, probability: number): boolean =>
       settings.lifecycle?.includes(kind) === true && random.chance(probability);
     await site.bootstrap();
-    const clients = new Clients(site, this.#outcomeCounts);
+    const clients = new WorkloadClients(site, this.#outcomeCounts);
     clients.run().catch(fail);
     const [first, ...others] = enabledNetworkFaults(settings);
     if (first !== undefined) {
@@ -168,14 +168,14 @@ export class LifecycleRun {
     while (this.#roundsLeft > 0) {
       this.#roundsLeft -= 1;
       recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "disks fail, and the operator makes mistakes" });
-      if (happens("forcedBesideLeader", 0.15)) await forceClusterDespiteLeader(site);
-      if (happens("majorityUnmounted", 0.15)) await startWithoutVolumes(site);
+      if (happens("forcedBesideLeader", 0.15)) await tryForceNewClusterDespiteLeader(site);
+      if (happens("majorityUnmounted", 0.15)) await restartMajorityOnEmptyVolumes(site);
       if (happens("forcedCluster", 0.1))
         await runForceNewClusterScenario(site, (survivor) => clients.verifyAllWrites(survivor));
       if (happens("repeatedRestore", 0.1)) await restoreSiteFromBackup(site);
-      if (happens("rolledBackMajority", 0.2)) await rollBackMajority(site, clients);
+      if (happens("rolledBackMajority", 0.2)) await restartMajorityOnStaleVolumes(site, clients);
       if (happens("fileCopies", 0.3)) await restoreFileCopies(site, clients);
-      if (happens("mixedDamage", 0.2)) await leaveAllMembersDamagedOrLagging(site, clients);
+      if (happens("mixedDamage", 0.2)) await testRecoveryFromDamageAndLag(site, clients);
       const isHealthy = await this.#runSingleThenMixedFaultRounds(site, clients);
       faultCounter.increment(isHealthy ? "recovered" : "beyondRepair");
       if (!isHealthy) return;
@@ -183,7 +183,7 @@ export class LifecycleRun {
   }
 
   /** Runs a few single-fault rounds and one round of mixed faults. Resolves to whether the cluster has recovered. */
-  async #runSingleThenMixedFaultRounds(site: ClusterSite, clients: Clients): Promise<boolean> {
+  async #runSingleThenMixedFaultRounds(site: ClusterSite, clients: WorkloadClients): Promise<boolean> {
     for (let left = site.machines.length > 1 ? SINGLE_FAULT_ROUND_COUNT : 0; left > 0; left--) {
       this.#currentRound = new FaultRound(site, clients);
       if (!(await this.#currentRound.runSingleFault())) return false;

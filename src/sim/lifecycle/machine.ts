@@ -3,20 +3,20 @@ import { crc32 } from "node:zlib";
 import { defaultConfig, type Config } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
-import { PeerUrls } from "../../net/peer-urls.ts";
+import { PeerUrlSelector } from "../../net/peer-urls.ts";
 import type { ServerOptions, ServerOptionsWithoutId } from "../../server/options.ts";
 import type { AutoJoinSettings } from "../../server/lifecycle/model/platform.ts";
 import type { ServingMember } from "../../server/server.ts";
 import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "../settings.ts";
 import { dnsNameOf } from "../world/rpc/address-plan.ts";
 import { SimProcess } from "../world/process.ts";
-import { withPortReopenCheck } from "./checked-ports.ts";
+import { forbidReopeningPorts } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { WriteLedger } from "./ledger.ts";
 import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
 import { PEER_PORT, simulatedServerOptions } from "../world/rpc/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
-import type { MemberCreationMethod, Intent } from "../../server/lifecycle/model/intent.ts";
+import type { MemberCreationMethod, StartupIntent } from "../../server/lifecycle/model/intent.ts";
 
 /** The service manager's restart delay. `REBUILD_RESTART_DELAY_US` applies instead when a member exits to rebuild its files. */
 const RESTART_DELAY_US = 2_000_000;
@@ -64,7 +64,7 @@ export class SimMachine {
   /** The error messages of the starts that failed because of corrupt files. */
   readonly startupCorruptionErrors: string[] = [];
   /** Whether the service is masked, as in systemd: `start` then starts no process. */
-  isStartBlocked = false;
+  ignoresStartRequests = false;
   hasStartedWithFiles = false;
   /**
    * Whether to check that each start recovers the durable term, vote and entries. Faults must then damage files through
@@ -72,7 +72,7 @@ export class SimMachine {
    */
   isDurabilityCheckEnabled = false;
   /** Overrides for the server's simulated dependencies, such as its wall clock or engine factory. */
-  systemOverrides: Partial<ServerOptions["system"]> = {};
+  serverDependencyOverrides: Partial<ServerOptions["system"]> = {};
   /** If set, the member uses this configuration instead of one derived from the simulation's settings. */
   config: Config | null = null;
   onLog: ((line: string) => void) | null = null;
@@ -102,7 +102,7 @@ export class SimMachine {
 
   start(): void {
     this.#restartsOnExit = true;
-    if (this.#process !== null || this.isStartBlocked) return;
+    if (this.#process !== null || this.ignoresStartRequests) return;
     const clock = new SimProcess(this.#network.environment.timeline, 1, () => {});
     const member: MemberProcess = {
       simProcess: clock,
@@ -199,7 +199,9 @@ export class SimMachine {
 
   #buildMemberOptions({ simProcess, stopController }: MemberProcess): ServerOptionsWithoutId {
     const { host, flags, drive } = this;
-    const urls = new PeerUrls([], false, false, [{ host: this.#urlHost, port: PEER_PORT, isTls: false }]);
+    const urls = new PeerUrlSelector([], false, false, [
+      { host: this.#urlHost, port: PEER_PORT, isTls: false },
+    ]);
     const storage = {
       createFileSystem: () => drive.createFileSystem(host, simProcess),
       freeBytes: () => drive.disk.freeBytes,
@@ -211,7 +213,7 @@ export class SimMachine {
       urls,
       this.onLog,
     );
-    const system = { ...simulated.system, ...this.systemOverrides };
+    const system = { ...simulated.system, ...this.serverDependencyOverrides };
     const createEngine: typeof system.createEngine = (parts) => {
       if (this.isDurabilityCheckEnabled)
         drive.volume.expectedDurableState.checkRecoveryAndTrackWrites(host, parts.recovered, parts.storage);
@@ -220,13 +222,13 @@ export class SimMachine {
     };
     return {
       ...simulated,
-      system: { ...system, createEngine, newGrpcServer: withPortReopenCheck(host, system.newGrpcServer) },
+      system: { ...system, createEngine, newGrpcServer: forbidReopeningPorts(host, system.newGrpcServer) },
       config: this.config ?? configFromSettings(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
-      contactAddresses: flags.initialCluster.filter((address) => address !== this.address),
+      peerAddressesFromFlags: flags.initialCluster.filter((address) => address !== this.address),
       publishedAttributes: { name: host, clientUrls: [`http://${this.address}`] },
       intent: startupIntentFromFlags(flags, this.address, simProcess),
-      secretPath: flags.secret ?? null,
+      clusterSecretPath: flags.secret ?? null,
       hasRestoreFlag: Boolean(flags.restore),
       hasEtcdFlags: true,
       allowsAnonymousAdmin: true,
@@ -241,7 +243,7 @@ export class SimMachine {
 }
 
 /** Translates flags as cli/commands/serve/etcd.ts does. */
-function startupIntentFromFlags(flags: MachineFlags, address: string, clock: SimProcess): Intent {
+function startupIntentFromFlags(flags: MachineFlags, address: string, clock: SimProcess): StartupIntent {
   const origin = { token: null, backupPath: flags.restore ?? null, revisionBump: 0 };
   if (flags.autoJoin !== undefined) return { kind: "automatic", ...flags.autoJoin(clock), origin };
   const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));

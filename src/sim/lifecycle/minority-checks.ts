@@ -12,7 +12,7 @@ import type { ClusterSite } from "./site.ts";
  * member are far smaller, so releasing the reserve frees more space than a start can need.
  */
 const SUFFICIENT_DISK_RESERVE_BYTES = 2 * 1024 * 1024;
-const STARTUP_WAIT_MS = 1000;
+const TIME_FOR_MEMBER_TO_START_MS = 1000;
 const TIME_TO_DETECT_SECOND_CLUSTER_MS = 20_000;
 
 /**
@@ -21,9 +21,9 @@ const TIME_TO_DETECT_SECOND_CLUSTER_MS = 20_000;
  */
 export async function checkWritableAndNoSecondCluster(context: FaultContext): Promise<void> {
   const { site, faultImpact, clients } = context;
-  if (faultImpact.isMajorityDisturbed) return;
+  if (faultImpact.isMajorityAffectedByFaults) return;
   for (const machine of site.machines) {
-    if (!faultImpact.hasEffect(machine, "disturbed")) {
+    if (!faultImpact.machineHasEffect(machine, "disturbed")) {
       await site.requireEventually(`${machine.host} accepts a write during the faults`, () =>
         clients.put(machine),
       );
@@ -43,7 +43,11 @@ export async function checkStableLeader(
 ): Promise<void> {
   const at = before.findIndex((status) => status?.role === "leader");
   const leader = site.machines[at];
-  if (leader === undefined || faultImpact.isMajorityDisturbed || faultImpact.hasEffect(leader, "disturbed"))
+  if (
+    leader === undefined ||
+    faultImpact.isMajorityAffectedByFaults ||
+    faultImpact.machineHasEffect(leader, "disturbed")
+  )
     return;
   const status = await site.statusOf(leader);
   check(
@@ -59,11 +63,11 @@ export async function checkStableLeader(
  * warning.
  */
 async function checkNoSecondCluster(
-  { site, machinesWithVolumeFault }: FaultContext,
+  { site, machinesWithWrongVolumeOrClone }: FaultContext,
   machine: SimMachine,
 ): Promise<void> {
-  if (!machinesWithVolumeFault.has(machine)) return;
-  await site.sleep(STARTUP_WAIT_MS);
+  if (!machinesWithWrongVolumeOrClone.has(machine)) return;
+  await site.sleep(TIME_FOR_MEMBER_TO_START_MS);
   if (!machine.flags.autoRejoin) return checkSecondClusterReported(site, machine);
   const hasNoOther = async (): Promise<boolean> =>
     ["", site.expectedClusterId].includes((await site.statusOf(machine))?.clusterId ?? "");

@@ -1,7 +1,7 @@
 /** Fault injectors for operator mistakes with volumes, and for member outages. */
 import { END_MARK_FILE } from "../../engine/storage/server-files.ts";
 import type { OperatorMistake, Outage } from "../faults/fault-kinds.ts";
-import { stopOrKill, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
+import { stopOrKill, type FaultInjector, type FaultContext, type UndoFaultCallback } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import { Volume } from "./volume.ts";
 
@@ -10,7 +10,7 @@ import { Volume } from "./volume.ts";
  * replicate meanwhile.
  */
 const VOLUME_ROLLBACK_DOWNTIME_MS = 2000;
-const STARTUP_WAIT_MS = 1000;
+const TIME_FOR_MEMBER_TO_START_MS = 1000;
 /** A rough upper bound on how many file operations of one rebuild or rejoin match `INTERRUPTIBLE_OPERATION`. */
 const MAX_FILE_OPS_BEFORE_INTERRUPT = 20;
 const INTERRUPTIBLE_OPERATION = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
@@ -61,7 +61,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
     faultImpact.addEffects(machine, "impaired");
     site.ledgerOfWrites.discardVolume(await restartWithVolume(context, machine, new Volume()));
     return async () => {
-      if (await site.isVoting(machine)) return;
+      if (await site.isEligibleToVote(machine)) return;
       machine.flags.initialClusterState = "rejoin";
       machine.flags.initialCluster = site.machines.map(({ address }) => address);
       site.ledgerOfWrites.discardVolume(await restartWithVolume(context, machine, new Volume()));
@@ -71,7 +71,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
   olderCopy: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, faultImpact, volumeCopiesBeforeRound } = context;
     const backup = volumeCopiesBeforeRound.get(machine);
-    if (backup === undefined || faultImpact.isMajorityDisturbed) return null;
+    if (backup === undefined || faultImpact.isMajorityAffectedByFaults) return null;
     await stopOrKill(context, machine);
     await site.sleep(VOLUME_ROLLBACK_DOWNTIME_MS);
     faultImpact.addEffects(machine, "impaired", "rolledBack");
@@ -84,15 +84,15 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * after the cluster has recovered.
    */
   clonedVolume: withOneVolumeFaultPerMachine(async (context, machine) => {
-    const { site, random, faultImpact, machinesWithVolumeFault } = context;
+    const { site, random, faultImpact, machinesWithWrongVolumeOrClone } = context;
     const { spareMachine } = site;
     if (
       site.machines.length === 1 ||
-      machinesWithVolumeFault.has(spareMachine) ||
-      faultImpact.isMajorityDisturbed
+      machinesWithWrongVolumeOrClone.has(spareMachine) ||
+      faultImpact.isMajorityAffectedByFaults
     )
       return null;
-    machinesWithVolumeFault.add(spareMachine);
+    machinesWithWrongVolumeOrClone.add(spareMachine);
     if (random.chance(0.5)) await stopOrKill(context, machine);
     // Treat the clone like a rollback. While the original is unreachable, peers accept the clone as the same member at
     // a new address. The clone lacks the writes that the original has acknowledged since the copy, and vice versa.
@@ -109,11 +109,14 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * therefore comes back at the other's address.
    */
   swappedVolumes: withOneVolumeFaultPerMachine(async (context, machine) => {
-    const { site, random, faultImpact, machinesWithVolumeFault } = context;
+    const { site, random, faultImpact, machinesWithWrongVolumeOrClone } = context;
     const other = random.pick(site.machines);
-    if (machinesWithVolumeFault.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster)
+    if (
+      machinesWithWrongVolumeOrClone.has(other) ||
+      other.flags.forceNewCluster !== machine.flags.forceNewCluster
+    )
       return null;
-    machinesWithVolumeFault.add(other);
+    machinesWithWrongVolumeOrClone.add(other);
     faultImpact.addEffects(other);
     const swap = async (): Promise<void> => {
       await stopOrKill(context, other);
@@ -122,12 +125,12 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
     };
     await swap();
     if (random.chance(0.5) && site.isolatedHosts.size === 0) {
-      await site.sleep(STARTUP_WAIT_MS);
+      await site.sleep(TIME_FOR_MEMBER_TO_START_MS);
       const worksOrExits = async (): Promise<boolean> =>
         !machine.isServing || (await site.statusOf(machine))?.leaderId !== undefined;
       await site.requireEventually(`${machine.host} follows a leader or exits`, worksOrExits);
     }
-    return () => swap().then(() => void machinesWithVolumeFault.delete(other));
+    return () => swap().then(() => void machinesWithWrongVolumeOrClone.delete(other));
   }),
 };
 
@@ -135,7 +138,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
  * Arranges to kill the member, or cut its power, after a random number of file operations during startup. The member
  * then restarts at once.
  */
-export function interruptStart({ site, random }: FaultContext, machine: SimMachine): UndoFault {
+export function interruptStart({ site, random }: FaultContext, machine: SimMachine): UndoFaultCallback {
   const { timeline, faultCounter } = site.environment;
   const interrupt = (): void => {
     faultCounter.increment("startInterrupted");
@@ -159,16 +162,16 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
 
 function withOneVolumeFaultPerMachine(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
-    const { machinesWithVolumeFault } = context;
-    if (machinesWithVolumeFault.has(machine)) return null;
-    machinesWithVolumeFault.add(machine);
+    const { machinesWithWrongVolumeOrClone } = context;
+    if (machinesWithWrongVolumeOrClone.has(machine)) return null;
+    machinesWithWrongVolumeOrClone.add(machine);
     const undo = await fault(context, machine);
-    if (undo === null) machinesWithVolumeFault.delete(machine);
+    if (undo === null) machinesWithWrongVolumeOrClone.delete(machine);
     return (
       undo &&
       (async () => {
         await undo();
-        machinesWithVolumeFault.delete(machine);
+        machinesWithWrongVolumeOrClone.delete(machine);
       })
     );
   };

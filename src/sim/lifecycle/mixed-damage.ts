@@ -4,7 +4,7 @@
  */
 import { majority } from "../../engine/raft/quorum.ts";
 import { stripLogPadding } from "../../engine/storage/log/log-file.ts";
-import type { Clients } from "./clients.ts";
+import type { WorkloadClients } from "./clients.ts";
 import { requireAllWritesServed } from "./file-copies.ts";
 import type { SimMachine } from "./machine.ts";
 import type { ClusterSite } from "./site.ts";
@@ -13,7 +13,10 @@ import { RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 const WRITE_SETTLE_TIME_MS = 1000;
 
 /** Resolves when the cluster is healthy again. Rejects with Violation. */
-export async function leaveAllMembersDamagedOrLagging(site: ClusterSite, clients: Clients): Promise<void> {
+export async function testRecoveryFromDamageAndLag(
+  site: ClusterSite,
+  clients: WorkloadClients,
+): Promise<void> {
   const { machines } = site;
   const { random, faultCounter } = site.environment;
   if (machines.length < 3) return;
@@ -55,6 +58,6 @@ export function truncateLastLogFile(site: ClusterSite, { host, drive: { volume }
   // `WriteLedger` would find that value, and wrongly count it as an intact copy.
   const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(RECORD_TERMINATOR) + 1;
   site.traceOperatorAction(`the disk of ${host} cuts off ${found.path} at ${size}`);
-  site.ledgerOfWrites.applyAndRecordDamage(volume, found, () => found.file.truncate(size));
+  site.ledgerOfWrites.damageFileAndRecordLostCopies(volume, found, () => found.file.truncate(size));
   volume.sync();
 }

@@ -5,9 +5,9 @@
 import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
-import type { Clients } from "./clients.ts";
-import { abandonCluster, mountEmptyVolume } from "./disasters.ts";
-import { writesStoredOn } from "./ledger.ts";
+import type { WorkloadClients } from "./clients.ts";
+import { killClusterAndResetExpectations, mountEmptyVolume } from "./disasters.ts";
+import { writeIdsStoredOn } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
 import type { ClusterSite } from "./site.ts";
 import type { Volume } from "./volume.ts";
@@ -21,9 +21,9 @@ const ELECTION_WAIT_MS = 2000;
  * again. `whileForked` runs after both the rolled-back members and the other members have been started. Rejects with
  * Violation.
  */
-export async function rollBackMajority(
+export async function restartMajorityOnStaleVolumes(
   site: ClusterSite,
-  clients: Clients,
+  clients: WorkloadClients,
   whileForked?: () => Promise<unknown>,
 ): Promise<void> {
   const { machines, ledgerOfWrites, environment } = site;
@@ -33,15 +33,15 @@ export async function rollBackMajority(
   if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
-  const kept = [...ledgerOfWrites.acknowledgedWrites];
+  const kept = [...ledgerOfWrites.acknowledgedWriteIds];
   const copies = await copyVolumes(site, rolledBack);
   await runRandomWritesAndElections(site, clients, machines);
   site.traceOperatorAction(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
   environment.faultCounter.increment("rolledBackMajority");
-  const lost = ledgerOfWrites.acknowledgedWrites.slice(kept.length);
-  await abandonCluster(site, kept);
+  const lost = ledgerOfWrites.acknowledgedWriteIds.slice(kept.length);
+  await killClusterAndResetExpectations(site, kept);
   const evidence = new Map(
-    witnesses.map((machine) => [machine, writesStoredOn(machine.drive.volume).intersection(new Set(lost))]),
+    witnesses.map((machine) => [machine, writeIdsStoredOn(machine.drive.volume).intersection(new Set(lost))]),
   );
   for (const [machine, copy] of copies) {
     ledgerOfWrites.volumes.delete(machine.drive.volume);
@@ -52,7 +52,7 @@ export async function rollBackMajority(
   await runRandomWritesAndElections(site, clients, rolledBack);
 
   if (random.chance(0.5))
-    await checkNoElection(site, [...witnesses, ...rolledBack].slice(0, rolledBack.length));
+    await checkDivergedMembersElectNoLeader(site, [...witnesses, ...rolledBack].slice(0, rolledBack.length));
   for (const machine of witnesses) machine.lastExitError = "";
   for (const machine of random.shuffle(machines)) {
     machine.start();
@@ -67,14 +67,14 @@ export async function rollBackMajority(
   for (const [machine, writes] of evidence) {
     check(
       "Last copy is kept",
-      writes.isSubsetOf(writesStoredOn(machine.drive.volume)),
+      writes.isSubsetOf(writeIdsStoredOn(machine.drive.volume)),
       () => `${machine.host} has dropped lost writes`,
     );
     mountEmptyVolume(site, machine);
     machine.flags.initialClusterState = "rejoin";
     machine.flags.initialCluster = machines.map(({ address }) => address);
     machine.start();
-    await site.requireEventually(`${machine.host} votes`, () => site.isVoting(machine));
+    await site.requireEventually(`${machine.host} votes`, () => site.isEligibleToVote(machine));
   }
   await requireDivergenceReported(site, machines, 0);
   await site.requireEventually("the members have the same keys", () => areStateHashesEqual(site));
@@ -120,7 +120,7 @@ export async function restoreVolumes(
  */
 async function runRandomWritesAndElections(
   site: ClusterSite,
-  clients: Clients,
+  clients: WorkloadClients,
   machines: readonly SimMachine[],
 ): Promise<void> {
   const { random } = site.environment;
@@ -139,7 +139,10 @@ async function runRandomWritesAndElections(
  * all their votes. But only some of them were restored from older copies, and members with diverged histories must not
  * vote for each other.
  */
-async function checkNoElection(site: ClusterSite, mixed: readonly SimMachine[]): Promise<void> {
+async function checkDivergedMembersElectNoLeader(
+  site: ClusterSite,
+  mixed: readonly SimMachine[],
+): Promise<void> {
   for (const machine of site.machines) machine.kill();
   for (const machine of mixed) machine.start();
   const hasLeader = async (): Promise<boolean> => {

@@ -1,10 +1,10 @@
 /** One round: random faults hit a healthy cluster, the operator undoes the reversible ones, and all data must be served again. */
 import { check } from "../checks/violation.ts";
 import { DISK_FAULTS, OPERATOR_MISTAKES, OUTAGES } from "../faults/fault-kinds.ts";
-import type { Clients } from "./clients.ts";
-import { DISK_FAULT_ACTIONS, recreateLostValueFiles } from "./disk-faults.ts";
-import { FaultImpact } from "./exposure.ts";
-import { stopOrKill, type FaultContext, type UndoFault } from "./fault.ts";
+import type { WorkloadClients } from "./clients.ts";
+import { DISK_FAULT_ACTIONS, replaceLostValueFilesWithEmpty } from "./disk-faults.ts";
+import { FaultEffectTracker } from "./exposure.ts";
+import { stopOrKill, type FaultContext, type UndoFaultCallback } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import { interruptStart, OPERATOR_MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
 import type { ClusterSite } from "./site.ts";
@@ -25,7 +25,12 @@ const FREQUENT_FAULTS = [
   "EIO",
   "EACCES",
 ] as const;
-const WEIGHTED_FAULTS = [...DISK_FAULTS, ...OPERATOR_MISTAKES, ...FREQUENT_FAULTS, ...FREQUENT_FAULTS];
+const FAULT_KINDS_REPEATED_BY_WEIGHT = [
+  ...DISK_FAULTS,
+  ...OPERATOR_MISTAKES,
+  ...FREQUENT_FAULTS,
+  ...FREQUENT_FAULTS,
+];
 /** The faults from which a member recovers by a rebuild or a rejoin. */
 const REPAIRABLE_FAULTS = [
   "zeroedBlock",
@@ -45,16 +50,16 @@ const BEST_EFFORT_RECOVERY_WAIT_MS = 10_000;
 const DELAY_BETWEEN_STOPS_OR_STARTS_MS = 2000;
 
 export class FaultRound {
-  readonly faultImpact: FaultImpact;
+  readonly faultImpact: FaultEffectTracker;
   readonly #site: ClusterSite;
-  readonly #clients: Clients;
+  readonly #clients: WorkloadClients;
   readonly #context: FaultContext;
   /** The machine that gets most faults. The first machine is preferred, because its flags may differ from the others'. */
   readonly #victim: SimMachine;
-  readonly #undoActions: UndoFault[] = [];
+  readonly #undoActions: UndoFaultCallback[] = [];
 
-  constructor(site: ClusterSite, clients: Clients) {
-    this.faultImpact = new FaultImpact(site.machines.length);
+  constructor(site: ClusterSite, clients: WorkloadClients) {
+    this.faultImpact = new FaultEffectTracker(site.machines.length);
     this.#site = site;
     this.#clients = clients;
     this.#victim = site.environment.random.pick([site.machines[0], ...site.machines]);
@@ -66,7 +71,7 @@ export class FaultRound {
       volumeCopiesBeforeRound: new Map(
         site.machines.map((machine) => [machine, machine.drive.volume.copy()]),
       ),
-      machinesWithVolumeFault: new Set(),
+      machinesWithWrongVolumeOrClone: new Set(),
     };
   }
 
@@ -85,7 +90,7 @@ export class FaultRound {
     await checkWritableAndNoSecondCluster(this.#context);
     // Sometimes restart all members. Do so rarely if `#victim`, the machine that gets most faults, was rolled back. A
     // rollback combined with this restart is allowed to lose writes, which disables most checks.
-    if (random.chance(this.faultImpact.hasEffect(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
+    if (random.chance(this.faultImpact.machineHasEffect(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopOneByOne();
       for (let left = random.int(0, 3); left > 0; left--) await this.#injectRandomFault();
       while (this.#undoActions.length > 0 && random.chance(0.85)) await this.#undoRandomFault();
@@ -117,7 +122,7 @@ export class FaultRound {
 
   #injectRandomFault(): Promise<void> {
     const { random, settings } = this.#site.environment;
-    const [first = "memberDown", ...others] = WEIGHTED_FAULTS.filter((kind) =>
+    const [first = "memberDown", ...others] = FAULT_KINDS_REPEATED_BY_WEIGHT.filter((kind) =>
       settings.lifecycle?.includes(kind),
     );
     const machine = random.chance(0.75) ? this.#victim : random.pick(this.#site.machines);
@@ -153,7 +158,7 @@ export class FaultRound {
     this.#clients.shouldWrite = true;
     for (const [at, machine] of order.entries()) {
       this.faultImpact.addEffects(machine);
-      machine.isStartBlocked = true;
+      machine.ignoresStartRequests = true;
       await stopOrKill(this.#context, machine);
       if (2 * (at + 1) < this.#site.machines.length)
         await this.#site.sleep(this.#context.random.pick([300, DELAY_BETWEEN_STOPS_OR_STARTS_MS]));
@@ -165,7 +170,7 @@ export class FaultRound {
   /** Starts the members one by one, so that the first majority must recover without the rest. */
   async #startOneByOne(order: readonly SimMachine[]): Promise<void> {
     for (const machine of order) {
-      machine.isStartBlocked = false;
+      machine.ignoresStartRequests = false;
       machine.start();
       await this.#site.sleep(DELAY_BETWEEN_STOPS_OR_STARTS_MS);
     }
@@ -197,9 +202,9 @@ export class FaultRound {
     // Restart the damaged members, because a start finds damage that a running member has not noticed yet.
     const damaged = site.machines.filter(
       (each) =>
-        faultImpact.hasEffect(each, "impaired") ||
-        faultImpact.hasEffect(each, "stateLost") ||
-        faultImpact.hasEffect(each, "values"),
+        faultImpact.machineHasEffect(each, "impaired") ||
+        faultImpact.machineHasEffect(each, "stateLost") ||
+        faultImpact.machineHasEffect(each, "values"),
     );
     for (const machine of damaged) {
       await stopOrKill(this.#context, machine);
@@ -222,10 +227,12 @@ export class FaultRound {
    */
   async #awaitAllServing(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];
-    if (site.ledgerOfWrites.destroyedWrites.size > 0) await recreateLostValueFiles(site);
+    if (site.ledgerOfWrites.writeIdsWithNoIntactCopy.size > 0) await replaceLostValueFilesWithEmpty(site);
     for (const machine of site.machines) {
       const serves = async (): Promise<boolean> =>
-        (await site.isVoting(machine)) && (await clients.verifyAllWrites(machine)) && clients.put(machine);
+        (await site.isEligibleToVote(machine)) &&
+        (await clients.verifyAllWrites(machine)) &&
+        clients.put(machine);
       if (!this.#isClusterAllowedToStayDown)
         await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
       else if (!(await site.pollUntil(serves, BEST_EFFORT_RECOVERY_WAIT_MS))) return false;

@@ -67,7 +67,7 @@ export class ClusterSite {
     this.spareMachine = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});
     const dialer = new SimDialer(this.network, { host: OPERATOR_HOST, clock: this.clock }, null);
-    this.authenticator = new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET);
+    this.authenticator = new Authenticator({ dialer, clusterSecretPath: null }, STUB_CLUSTER_SECRET);
   }
 
   /**
@@ -98,7 +98,10 @@ export class ClusterSite {
       const answer = await this.callEtcdApi(machine, etcdRequest("KV/Range", [1, "any"]));
       const status = await this.statusOf(machine);
       if (typeof answer === "string" || status === null) return false;
-      [this.expectedClusterId, this.#expectedEtcdClusterId] = [status.clusterId, responseClusterId(answer)];
+      [this.expectedClusterId, this.#expectedEtcdClusterId] = [
+        status.clusterId,
+        etcdClusterIdOfResponse(answer),
+      ];
       return true;
     });
   }
@@ -119,7 +122,7 @@ export class ClusterSite {
       machine.flags.initialCluster = members.map(({ address }) => address);
       machine.flags.initialClusterState = "existing";
       machine.start();
-      await this.requireEventually(`${machine.host} votes`, () => this.isVoting(machine));
+      await this.requireEventually(`${machine.host} votes`, () => this.isEligibleToVote(machine));
     }
   }
 
@@ -166,7 +169,7 @@ export class ClusterSite {
    * bootstrapped another cluster.
    */
   isFromExpectedCluster(answer: ProtoFields | string): answer is ProtoFields {
-    return typeof answer !== "string" && responseClusterId(answer) === this.#expectedEtcdClusterId;
+    return typeof answer !== "string" && etcdClusterIdOfResponse(answer) === this.#expectedEtcdClusterId;
   }
 
   async statusOf({ address }: SimMachine): Promise<ServerStatus | null> {
@@ -174,7 +177,7 @@ export class ClusterSite {
     return status instanceof RaftKvError ? null : status;
   }
 
-  async isVoting(machine: SimMachine): Promise<boolean> {
+  async isEligibleToVote(machine: SimMachine): Promise<boolean> {
     const status = await this.statusOf(machine);
     if (status === null || status.clusterId !== this.expectedClusterId || status.abstains) return false;
     return status.members.some(({ id, voter }) => id === status.id && voter);
@@ -217,6 +220,6 @@ export class ClusterSite {
   }
 }
 
-export function responseClusterId(response: ProtoFields): bigint {
-  return response.messages(1)[0]?.bigInteger(1) ?? 0n;
+export function etcdClusterIdOfResponse(response: ProtoFields): bigint {
+  return response.repeatedMessageField(1)[0]?.bigIntegerField(1) ?? 0n;
 }

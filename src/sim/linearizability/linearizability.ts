@@ -17,7 +17,7 @@
 import { completedAt, describeOperation, describeValue, type HistoryOperation } from "./history.ts";
 import { searchLinearization, type DeadEnd } from "./linearization-search.ts";
 import { SearchBudget } from "./pending-accesses.ts";
-import { buildRegister, type RegisterAccess } from "./register-access.ts";
+import { modelKeyHistoryAsRegister, type RegisterAccess } from "./register-access.ts";
 
 export type Verdict =
   | { readonly kind: "linearizable" }
@@ -47,7 +47,7 @@ export function checkLinearizability(
   const { maxSteps = DEFAULT_MAX_STEPS } = options;
   let verdict: Verdict = { kind: "linearizable" };
   for (const [key, ofKey] of Map.groupBy(operations, (operation) => operation.key)) {
-    const result = searchLinearization(buildRegister(ofKey), new SearchBudget(maxSteps));
+    const result = searchLinearization(modelKeyHistoryAsRegister(ofKey), new SearchBudget(maxSteps));
     if (result.kind === "impossible") {
       return { kind: "violation", key, explanation: explainViolation(key, ofKey, result.deadEnd, maxSteps) };
     }
@@ -78,7 +78,7 @@ function explainViolation(
   const { linearized, currentValue, remainingAccesses } = beginning.deadEnd;
   const last = beginning.operations.filter((operation) => completedAt(operation) === beginning.endTime);
   const blocked = remainingAccesses
-    .filter(({ mustLinearize }) => mustLinearize)
+    .filter(({ definitelyTookEffect }) => definitelyTookEffect)
     .toSorted((a, b) => a.latestPossibleEffectTime - b.latestPossibleEffectTime);
   const holds = currentValue === null ? "one that no operation needs" : describeValue(currentValue.value);
   return [
@@ -117,7 +117,7 @@ function shortestViolation(
     const until = completions[middle] ?? Infinity;
     const begun = operations.filter(({ invokedAt }) => invokedAt <= until);
     const beginning = begun.map((operation) => operationAsOf(operation, until));
-    const result = searchLinearization(buildRegister(beginning), new SearchBudget(maxSteps));
+    const result = searchLinearization(modelKeyHistoryAsRegister(beginning), new SearchBudget(maxSteps));
     if (result.kind === "impossible") {
       shortest = { operations: beginning, endTime: until, deadEnd: result.deadEnd };
       high = middle;

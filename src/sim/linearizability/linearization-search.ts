@@ -56,7 +56,7 @@ interface PartialLinearization {
   readonly linearized: readonly RegisterAccess[];
   readonly currentValue: RegisterValue | null;
   /** The number of completed operations that this partial linearization lacks. */
-  readonly mustLinearizeCount: number;
+  readonly completedOpsLeftToLinearize: number;
 }
 
 /**
@@ -79,9 +79,9 @@ function findUnsatisfiableReads({ accesses, initialValue }: Register): readonly 
     if (valueWritten !== null && !firstSetAt.has(valueWritten))
       firstSetAt.set(valueWritten, earliestPossibleEffectTime);
   }
-  return accesses.filter(({ valueRead, latestPossibleEffectTime, mustLinearize }) => {
+  return accesses.filter(({ valueRead, latestPossibleEffectTime, definitelyTookEffect }) => {
     return (
-      mustLinearize &&
+      definitelyTookEffect &&
       valueRead !== null &&
       latestPossibleEffectTime < (firstSetAt.get(valueRead) ?? Infinity)
     );
@@ -99,7 +99,7 @@ class LinearizationSearch {
   #bestPartialLinearization: PartialLinearization = {
     linearized: [],
     currentValue: null,
-    mustLinearizeCount: Infinity,
+    completedOpsLeftToLinearize: Infinity,
   };
 
   constructor({ accesses, initialValue }: Register, budget: SearchBudget) {
@@ -111,7 +111,7 @@ class LinearizationSearch {
   }
 
   run(): SearchResult {
-    while (this.#unlinearizedAccesses.mustLinearizeCount > 0) {
+    while (this.#unlinearizedAccesses.completedOpsLeftToLinearize > 0) {
       if (this.#searchBudget.isExhausted) return { kind: "outOfBudget" };
       if (!this.#tryExtendLinearization() && !this.#backtrack()) return this.#failureResult();
     }
@@ -121,7 +121,7 @@ class LinearizationSearch {
   /** Makes the next move. Returns false if there is none, or if this state was visited before. */
   #tryExtendLinearization(): boolean {
     const currentValue = this.#currentValue;
-    if (currentValue !== null) return this.#tryFirstMove(this.#movesFrom(currentValue));
+    if (currentValue !== null) return this.#tryFirstMove(this.#possibleMovesGivenValue(currentValue));
     const writes = this.#candidateWrites();
     return writes.some((write) => this.#tryLinearizeWriteAndItsReaders(write)) || this.#tryFirstMove(writes);
   }
@@ -141,7 +141,7 @@ class LinearizationSearch {
         triedMoveCount: 1,
       });
     }
-    this.#applyMove(first);
+    this.#applySearchMove(first);
     return true;
   }
 
@@ -157,14 +157,14 @@ class LinearizationSearch {
       choice.triedMoveCount += 1;
       if (choice.triedMoveCount >= choice.moves.length) this.#backtrackPoints.pop();
       if (move !== undefined) {
-        this.#applyMove(move);
+        this.#applySearchMove(move);
         return true;
       }
     }
     return false;
   }
 
-  #applyMove(move: SearchMove): void {
+  #applySearchMove(move: SearchMove): void {
     if (move === "leave") {
       this.#clearValueAndLinearizeUnreadWrites();
     } else {
@@ -176,7 +176,7 @@ class LinearizationSearch {
   /** Sets the register to `value`. Then linearizes the reads that returned `value`, as far as real-time order allows. */
   #setValueAndLinearizeReads(value: RegisterValue | null): void {
     this.#currentValue = value;
-    this.#unlinearizedAccesses.linearizeWhere(
+    this.#unlinearizedAccesses.linearizeEligibleAccessesIf(
       ({ valueRead, valueWritten }) => valueWritten === null && valueRead === value,
     );
   }
@@ -187,9 +187,9 @@ class LinearizationSearch {
    */
   #clearValueAndLinearizeUnreadWrites(): void {
     this.#currentValue = null;
-    this.#unlinearizedAccesses.linearizeWhere(
-      ({ valueRead, valueWritten, mustLinearize }) =>
-        mustLinearize && valueRead === null && valueWritten?.unlinearizedReaderCount === 0,
+    this.#unlinearizedAccesses.linearizeEligibleAccessesIf(
+      ({ valueRead, valueWritten, definitelyTookEffect }) =>
+        definitelyTookEffect && valueRead === null && valueWritten?.unlinearizedReaderCount === 0,
     );
   }
 
@@ -204,11 +204,11 @@ class LinearizationSearch {
    * The move "leave" lets the value be overwritten. It is possible only if no remaining read needs the value, or if a
    * later write can restore the value in time.
    */
-  #movesFrom(currentValue: RegisterValue): readonly SearchMove[] {
+  #possibleMovesGivenValue(currentValue: RegisterValue): readonly SearchMove[] {
     const swaps = this.#candidateCasAccesses(currentValue);
-    if (!this.#unlinearizedAccesses.canRewriteInTimeForReaders(currentValue)) return swaps;
-    const optional = swaps.filter(({ mustLinearize }) => !mustLinearize);
-    return [...swaps.filter(({ mustLinearize }) => mustLinearize), "leave", ...optional];
+    if (!this.#unlinearizedAccesses.canRestoreValueForPendingReads(currentValue)) return swaps;
+    const optional = swaps.filter(({ definitelyTookEffect }) => !definitelyTookEffect);
+    return [...swaps.filter(({ definitelyTookEffect }) => definitelyTookEffect), "leave", ...optional];
   }
 
   /**
@@ -218,7 +218,7 @@ class LinearizationSearch {
   #candidateCasAccesses(currentValue: RegisterValue): readonly RegisterAccess[] {
     if (currentValue.unlinearizedReaderCount === 0) return [];
     const swaps = new Map<RegisterValue, RegisterAccess>();
-    this.#unlinearizedAccesses.linearizeWhere((access) => {
+    this.#unlinearizedAccesses.linearizeEligibleAccessesIf((access) => {
       if (access.valueRead === currentValue) keepEarliestCompleted(swaps, access);
       return false;
     });
@@ -232,7 +232,7 @@ class LinearizationSearch {
   #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
     const urgency = new Map<RegisterValue, number>();
-    this.#unlinearizedAccesses.linearizeWhere((access) => {
+    this.#unlinearizedAccesses.linearizeEligibleAccessesIf((access) => {
       const { valueRead, valueWritten, latestPossibleEffectTime } = access;
       const value = valueRead ?? valueWritten;
       if (value !== null)
@@ -253,29 +253,29 @@ class LinearizationSearch {
    */
   #tryLinearizeWriteAndItsReaders(write: RegisterAccess): boolean {
     const start = this.#unlinearizedAccesses.linearizedCount;
-    this.#applyMove(write);
+    this.#applySearchMove(write);
     while (this.#currentValue !== null && this.#currentValue.unlinearizedReaderCount > 0) {
       const [swap] =
         this.#currentValue.unlinearizedReaderCount === 1
           ? this.#candidateCasAccesses(this.#currentValue)
           : [];
-      if (swap === undefined || !swap.mustLinearize) {
+      if (swap === undefined || !swap.definitelyTookEffect) {
         this.#rewindTo(start, null);
         return false;
       }
-      this.#applyMove(swap);
+      this.#applySearchMove(swap);
     }
     this.#clearValueAndLinearizeUnreadWrites();
     return true;
   }
 
   #noteDeadEnd(): void {
-    const { mustLinearizeCount, linearized } = this.#unlinearizedAccesses;
-    if (mustLinearizeCount < this.#bestPartialLinearization.mustLinearizeCount) {
+    const { completedOpsLeftToLinearize, linearized } = this.#unlinearizedAccesses;
+    if (completedOpsLeftToLinearize < this.#bestPartialLinearization.completedOpsLeftToLinearize) {
       this.#bestPartialLinearization = {
         linearized,
         currentValue: this.#currentValue,
-        mustLinearizeCount,
+        completedOpsLeftToLinearize,
       };
     }
   }

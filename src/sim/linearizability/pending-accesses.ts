@@ -78,9 +78,9 @@ class UnlinearizedAccess {
 
 export class UnlinearizedAccesses {
   readonly #sentinel = new EventListNode(null, null);
-  readonly #linearized: UnlinearizedAccess[] = [];
+  readonly #undoStack: UnlinearizedAccess[] = [];
   readonly #searchBudget: SearchBudget;
-  #mustLinearizeCount = 0;
+  #completedOpsLeftToLinearize = 0;
   /** One bit for each access that certainly took effect, in invocation order. The bit is set once the access is linearized. */
   readonly linearizedKnownOutcomeBits: Uint32Array;
   /** One bit for each access with an unknown outcome. The bit is set once the access is linearized. */
@@ -97,33 +97,33 @@ export class UnlinearizedAccesses {
       adjustReaderAndWriterCounts(access, 1);
       return new UnlinearizedAccess(
         access,
-        access.mustLinearize ? this.#mustLinearizeCount++ : optionalCount++,
+        access.definitelyTookEffect ? this.#completedOpsLeftToLinearize++ : optionalCount++,
       );
     });
     for (const link of eventsInTimeOrder(pending)) link.insertBefore(this.#sentinel);
-    this.linearizedKnownOutcomeBits = new Uint32Array(Math.ceil(this.#mustLinearizeCount / 32));
+    this.linearizedKnownOutcomeBits = new Uint32Array(Math.ceil(this.#completedOpsLeftToLinearize / 32));
     this.linearizedUnknownOutcomeBits = new Uint32Array(Math.ceil(optionalCount / 32));
   }
 
   /** The number of accesses that certainly took effect and are not linearized yet. */
-  get mustLinearizeCount(): number {
-    return this.#mustLinearizeCount;
+  get completedOpsLeftToLinearize(): number {
+    return this.#completedOpsLeftToLinearize;
   }
 
   get linearizedCount(): number {
-    return this.#linearized.length;
+    return this.#undoStack.length;
   }
 
   /** The accesses that are linearized so far, in order. */
   get linearized(): readonly RegisterAccess[] {
-    return this.#linearized.map(({ access }) => access);
+    return this.#undoStack.map(({ access }) => access);
   }
 
   /**
    * Calls `take` with each access that real-time order allows next, in invocation order, and linearizes those for which
    * it returns true.
    */
-  linearizeWhere(take: (access: RegisterAccess) => boolean): void {
+  linearizeEligibleAccessesIf(take: (access: RegisterAccess) => boolean): void {
     let steps = 1;
     for (let link = this.#sentinel.next; link.invocationOf !== null; link = link.next) {
       steps += 1;
@@ -136,8 +136,8 @@ export class UnlinearizedAccesses {
    * Returns whether `value` could be written again in time for the reads that still need it. For that, a remaining
    * write of `value` must be invoked before the first of those reads completes.
    */
-  canRewriteInTimeForReaders(value: RegisterValue): boolean {
-    if (value.mustLinearizeReaderCount === 0) return true;
+  canRestoreValueForPendingReads(value: RegisterValue): boolean {
+    if (value.completedReadersLeftToLinearize === 0) return true;
     if (value.unlinearizedWriterCount === 0) return false;
     let steps = 1;
     let link = this.#sentinel.next;
@@ -154,15 +154,15 @@ export class UnlinearizedAccesses {
 
   /** Appends `access` to the linearization. Real-time order must allow it to come next. */
   linearize(access: RegisterAccess): void {
-    const before = this.#linearized.length;
-    this.linearizeWhere((candidate) => candidate === access);
-    assert(this.#linearized.length === before + 1, "the access may be next");
+    const before = this.#undoStack.length;
+    this.linearizeEligibleAccessesIf((candidate) => candidate === access);
+    assert(this.#undoStack.length === before + 1, "the access may be next");
   }
 
   /** Backtracks, so that only the first `placedCount` accesses remain linearized. */
   rewindTo(placedCount: number): void {
-    while (this.#linearized.length > placedCount) {
-      const last = this.#linearized.pop();
+    while (this.#undoStack.length > placedCount) {
+      const last = this.#undoStack.pop();
       if (last !== undefined) this.#reinsert(last);
     }
   }
@@ -170,20 +170,20 @@ export class UnlinearizedAccesses {
   /**
    * Appends an access to the linearization, and unlinks its nodes.
    *
-   * The completion node must be unlinked first. An unlinked node keeps its `next` pointer, and `linearizeWhere`
+   * The completion node must be unlinked first. An unlinked node keeps its `next` pointer, and `linearizeEligibleAccessesIf`
    * continues at `invocationNode.next`. In the opposite order, that pointer could still lead to the unlinked completion
    * node.
    */
   #linearize(pending: UnlinearizedAccess): void {
-    if (pending.access.mustLinearize) pending.completionNode.remove();
+    if (pending.access.definitelyTookEffect) pending.completionNode.remove();
     pending.invocationNode.remove();
-    this.#linearized.push(pending);
+    this.#undoStack.push(pending);
     this.#adjustUnlinearizedCountsAndBits(pending, -1);
   }
 
   #reinsert(pending: UnlinearizedAccess): void {
     pending.invocationNode.reinsert();
-    if (pending.access.mustLinearize) pending.completionNode.reinsert();
+    if (pending.access.definitelyTookEffect) pending.completionNode.reinsert();
     this.#adjustUnlinearizedCountsAndBits(pending, 1);
   }
 
@@ -192,20 +192,22 @@ export class UnlinearizedAccesses {
     change: 1 | -1,
   ): void {
     adjustReaderAndWriterCounts(access, change);
-    if (access.mustLinearize) this.#mustLinearizeCount += change;
-    const bits = access.mustLinearize ? this.linearizedKnownOutcomeBits : this.linearizedUnknownOutcomeBits;
+    if (access.definitelyTookEffect) this.#completedOpsLeftToLinearize += change;
+    const bits = access.definitelyTookEffect
+      ? this.linearizedKnownOutcomeBits
+      : this.linearizedUnknownOutcomeBits;
     bits[indexInLinearizedBits >>> 5] =
       (bits[indexInLinearizedBits >>> 5] ?? 0) ^ (1 << (indexInLinearizedBits & 31));
   }
 }
 
 function adjustReaderAndWriterCounts(
-  { valueRead, valueWritten, mustLinearize }: RegisterAccess,
+  { valueRead, valueWritten, definitelyTookEffect }: RegisterAccess,
   change: 1 | -1,
 ): void {
   if (valueRead !== null) {
     valueRead.unlinearizedReaderCount += change;
-    if (mustLinearize) valueRead.mustLinearizeReaderCount += change;
+    if (definitelyTookEffect) valueRead.completedReadersLeftToLinearize += change;
   }
   if (valueWritten !== null) valueWritten.unlinearizedWriterCount += change;
 }
@@ -217,7 +219,7 @@ function eventsInTimeOrder(pending: readonly UnlinearizedAccess[]): readonly Eve
     link: invocationNode,
   }));
   for (const { access, completionNode } of pending) {
-    if (access.mustLinearize)
+    if (access.definitelyTookEffect)
       links.push({ at: access.latestPossibleEffectTime, order: 1, link: completionNode });
   }
   return links.toSorted((a, b) => a.at - b.at || a.order - b.order).map(({ link }) => link);

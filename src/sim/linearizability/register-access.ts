@@ -21,7 +21,7 @@ export interface RegisterValue {
   /** The number of accesses that read this value and are not linearized yet. */
   unlinearizedReaderCount: number;
   /** The number of accesses that read this value, certainly took effect, and are not linearized yet. */
-  mustLinearizeReaderCount: number;
+  completedReadersLeftToLinearize: number;
   /** The number of accesses that write this value and are not linearized yet. */
   unlinearizedWriterCount: number;
 }
@@ -33,7 +33,7 @@ export interface RegisterAccess {
   /** The value that the access writes; null if it only reads. Every access reads, writes, or does both. */
   readonly valueWritten: RegisterValue | null;
   /** Whether the access certainly took effect. */
-  readonly mustLinearize: boolean;
+  readonly definitelyTookEffect: boolean;
   /** The access took effect at this time or later. */
   readonly earliestPossibleEffectTime: number;
   /** The latest time at which the access can have taken effect; Infinity if its outcome is unknown. */
@@ -48,7 +48,7 @@ export interface Register {
 }
 
 /** Converts the operations on one key to the reads and writes of a register, which the linearizability search takes as input. */
-export function buildRegister(operations: readonly HistoryOperation[]): Register {
+export function modelKeyHistoryAsRegister(operations: readonly HistoryOperation[]): Register {
   const values = new RegisterValueInterner();
   const initial = values.intern(null);
   const accesses = operations
@@ -75,7 +75,7 @@ class RegisterValueInterner {
       id: this.#lastValueId,
       value,
       unlinearizedReaderCount: 0,
-      mustLinearizeReaderCount: 0,
+      completedReadersLeftToLinearize: 0,
       unlinearizedWriterCount: 0,
     };
   }
@@ -90,7 +90,7 @@ function toRegisterAccess(operation: HistoryOperation, values: RegisterValueInte
     operation,
     earliestPossibleEffectTime: start,
     latestPossibleEffectTime: end,
-    mustLinearize: end !== Infinity,
+    definitelyTookEffect: end !== Infinity,
   };
   if (outcome.kind === "failed" || outcome.kind === "unanswered") return null;
   if (operation.kind === "put")
@@ -118,7 +118,8 @@ function toRegisterAccess(operation: HistoryOperation, values: RegisterValueInte
 function dropUnansweredWritesNeverRead(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
   const needed = new Set(accesses.map(({ valueRead }) => valueRead));
   const left = accesses.filter(
-    ({ mustLinearize, valueWritten }) => mustLinearize || (valueWritten !== null && needed.has(valueWritten)),
+    ({ definitelyTookEffect, valueWritten }) =>
+      definitelyTookEffect || (valueWritten !== null && needed.has(valueWritten)),
   );
   return left.length === accesses.length ? left : dropUnansweredWritesNeverRead(left);
 }

@@ -17,7 +17,7 @@ import {
   compareByKey,
   rangeContains,
   describeKeyValue,
-  type KeyHistory,
+  type KeyspaceHistory,
   type KeyValue,
 } from "./key-history.ts";
 
@@ -51,7 +51,7 @@ export type ModelOutcome =
 
 /** The store before an operation. */
 export interface ModelState {
-  readonly history: KeyHistory;
+  readonly history: KeyspaceHistory;
   readonly revision: Revision;
   readonly compactedRevision: Revision;
   readonly leases: { has(lease: LeaseId): boolean };
@@ -153,7 +153,7 @@ class OperationEvaluator {
   /** Evaluates a comparison. All comparisons, including nested ones, see the state before the outermost transaction. */
   #evaluateComparison({ range, field, relation, operand: given }: TxnComparison): boolean {
     const operand = typeof given === "object" ? byteStringOf(given) : given;
-    const pairs = this.#stateBefore.history.rangeAt(range, this.#stateBefore.revision);
+    const pairs = this.#stateBefore.history.keyValuesInRangeAt(range, this.#stateBefore.revision);
     if (pairs.length === 0 && field === "value") return false;
     return (pairs.length === 0 ? [ABSENT_KEY_VALUE] : pairs).every(({ [field]: found }) => {
       const actual = found < operand ? "less" : found > operand ? "greater" : "equal";
@@ -182,7 +182,7 @@ class OperationEvaluator {
   }
 
   #evaluateDelete({ range, wantsFormer }: DeleteOperation): ModelResponse {
-    const pairs = this.#currentPairs(range);
+    const pairs = this.#currentKeyValuesInRange(range);
     for (const { key } of pairs)
       this.changes.push({ ...ABSENT_KEY_VALUE, key, modRevision: this.#stateBefore.revision + 1 });
     return {
@@ -198,7 +198,10 @@ class OperationEvaluator {
     if (revision > this.#stateBefore.revision) this.errorMessage ??= FUTURE_REVISION_MESSAGE;
     if (revision > 0 && revision < this.#stateBefore.compactedRevision)
       this.errorMessage ??= COMPACTED_MESSAGE;
-    const all = revision > 0 ? this.#stateBefore.history.rangeAt(range, revision) : this.#currentPairs(range);
+    const all =
+      revision > 0
+        ? this.#stateBefore.history.keyValuesInRangeAt(range, revision)
+        : this.#currentKeyValuesInRange(range);
     const chosen = countOnly ? [] : filteredAndSorted(all, operation);
     const page = chosen.slice(0, limit > 0 ? limit : Infinity);
     // With keys_only, etcd answers from its index, which stores no lease ids. Sorting by value forces etcd to read the
@@ -212,8 +215,8 @@ class OperationEvaluator {
   }
 
   /** Returns the key-value pairs in a range, including this transaction's changes so far. */
-  #currentPairs(range: KeyRange): readonly KeyValue[] {
-    const before = this.#stateBefore.history.rangeAt(range, this.#stateBefore.revision);
+  #currentKeyValuesInRange(range: KeyRange): readonly KeyValue[] {
+    const before = this.#stateBefore.history.keyValuesInRangeAt(range, this.#stateBefore.revision);
     const changed = this.changes.filter(({ key }) => rangeContains(range, key));
     const latest = new Map([...before, ...changed].map((pair) => [pair.key, pair]));
     return [...latest.values()].filter(({ version }) => version > 0).toSorted(compareByKey);

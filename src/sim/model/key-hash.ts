@@ -3,13 +3,13 @@ import { crc32 } from "node:zlib";
 import { crc32c } from "../../base/crc/crc32c.ts";
 import { encodeMessage } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import type { KeyHistory, KeyValue } from "./key-history.ts";
+import type { KeyspaceHistory, KeyValue } from "./key-history.ts";
 
 const ALL_KEYS = { start: "", end: null };
 
 /** Returns the hash that is used below cluster version 3: a CRC of the key-value pairs at `revision`. */
-export function legacyHashKv(history: KeyHistory, revision: Revision): number {
-  const texts = history.rangeAt(ALL_KEYS, revision).map((pair) => {
+export function legacyHashKv(history: KeyspaceHistory, revision: Revision): number {
+  const texts = history.keyValuesInRangeAt(ALL_KEYS, revision).map((pair) => {
     const { key, value, lease, version, createRevision, modRevision } = pair;
     return `${key.length} ${value.length} ${lease} ${version} ${createRevision} ${modRevision} ${key}${value}`;
   });
@@ -20,11 +20,11 @@ export function legacyHashKv(history: KeyHistory, revision: Revision): number {
  * Returns etcd's hash of all stored versions up to `revision`. A version at or below the compacted revision counts only
  * if it is still its key's current version at `revision`.
  */
-export function etcdHashKv(history: KeyHistory, revision: Revision, compacted: Revision): number {
-  const present = history.rangeAt(ALL_KEYS, revision);
+export function etcdHashKv(history: KeyspaceHistory, revision: Revision, compacted: Revision): number {
+  const present = history.keyValuesInRangeAt(ALL_KEYS, revision);
   const entries = [
     ...history
-      .rangeAt(ALL_KEYS, compacted)
+      .keyValuesInRangeAt(ALL_KEYS, compacted)
       .filter(({ modRevision }) => modRevision < compacted)
       .toSorted((a, b) => a.modRevision - b.modRevision),
     ...history.changes.filter(({ modRevision }) => modRevision >= compacted && modRevision <= revision),

@@ -39,7 +39,7 @@ export function describeKeyValue(pair: KeyValue | null): string {
   return `${key}@${modRevision}=${value} (created ${createRevision}, version ${version}, lease ${lease})`;
 }
 
-export class KeyHistory {
+export class KeyspaceHistory {
   readonly #changes: ModelChange[] = [];
   readonly #changesByKey = new Map<ByteString, ModelChange[]>();
   #revision: Revision = 1;
@@ -78,7 +78,7 @@ export class KeyHistory {
   }
 
   /** Returns the keys of a range at a revision, in order. */
-  rangeAt(range: KeyRange, revision: Revision): readonly ModelChange[] {
+  keyValuesInRangeAt(range: KeyRange, revision: Revision): readonly ModelChange[] {
     const found: ModelChange[] = [];
     for (const key of this.#changesByKey.keys()) {
       const pair = rangeContains(range, key) ? this.versionAt(key, revision) : null;

@@ -7,14 +7,14 @@ import type {
 } from "../../engine/kv/history/history-types.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { PrefixChild, KeyspaceSize, PrefixSizesQuery } from "../../engine/kv/sizes/size-types.ts";
-import { rangeContains, type KeyHistory, type KeyValue } from "./key-history.ts";
+import { rangeContains, type KeyspaceHistory, type KeyValue } from "./key-history.ts";
 import type { ModelSnapshot, StoreModel } from "./store-model.ts";
 
 type ReadableRevisionBounds = Pick<ModelSnapshot, "revision" | "compactedRevision">;
 
 /** Returns the changes that a history query must yield across all of its pages. */
 export function expectedHistoryChanges(
-  history: KeyHistory,
+  history: KeyspaceHistory,
   query: ChangesQuery,
   { revision, compactedRevision }: ReadableRevisionBounds,
 ): readonly Omit<HistoryChange, "stamp">[] {
@@ -61,7 +61,7 @@ export function authorOfRevision({ appliedEntries }: StoreModel, revision: Revis
  * are compacted.
  */
 export function expectedKeysAndSubPrefixes(
-  history: KeyHistory,
+  history: KeyspaceHistory,
   query: PrefixSizesQuery,
   { revision, compactedRevision }: ReadableRevisionBounds,
   isVisible: (key: string) => boolean,

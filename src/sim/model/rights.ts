@@ -2,7 +2,7 @@
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
-import { rangeContains, rangesOverlap, type KeyHistory } from "./key-history.ts";
+import { rangeContains, rangesOverlap, type KeyspaceHistory } from "./key-history.ts";
 import type { ModelSnapshot } from "./store-model.ts";
 import type { ModelAuthState } from "./users.ts";
 
@@ -29,7 +29,7 @@ export type ModelPermission =
 
 export function expectedAuthVerdict(
   { authState, revision }: ModelSnapshot,
-  history: KeyHistory,
+  history: KeyspaceHistory,
   login: ModelTokenCredentials | null,
   rights: readonly ModelPermission[],
 ): AuthVerdict {
@@ -48,7 +48,7 @@ export function expectedAuthVerdict(
         return permittedRanges(authState, user, "read").some((range) => rangesOverlap(range, right.range));
       case "lease":
         return history
-          .rangeAt({ start: "", end: null }, revision)
+          .keyValuesInRangeAt({ start: "", end: null }, revision)
           .filter(({ lease }) => lease !== 0n && lease === (right.lease ?? lease))
           .every(({ key }) => has(permissionForKey(right.access, key)));
       default:

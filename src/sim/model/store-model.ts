@@ -18,7 +18,7 @@ import {
   type ModelOutcome,
   type ModelState,
 } from "./evaluation.ts";
-import { KeyHistory } from "./key-history.ts";
+import { KeyspaceHistory } from "./key-history.ts";
 import { applyModelAuthChange, type ModelAuthState } from "./users.ts";
 import type { UsageLimit, LimitSubject } from "../../engine/kv/limits.ts";
 
@@ -61,7 +61,7 @@ export interface AppliedCommandWithState extends ModelSnapshot {
 }
 
 export class StoreModel implements ModelState {
-  readonly history = new KeyHistory();
+  readonly history = new KeyspaceHistory();
   readonly leases = new Map<LeaseId, ModelLease>();
   /** The members that have the alarm NOSPACE. */
   readonly noSpaceAlarmMembers = new Set<string>();

@@ -17,7 +17,7 @@ export interface ModelAuthState {
 
 export const USER_NOT_FOUND = "user name not found";
 export const ROLE_NOT_FOUND = "role name not found";
-const ROOT_REQUIRED_MESSAGE = "invalid auth management";
+const INVALID_AUTH_MANAGEMENT_MESSAGE = "invalid auth management";
 
 /** Applies a change of users or roles to `state`. Returns etcd's error message, or null on success. */
 export function applyModelAuthChange(state: ModelAuthState, change: AuthChange): string | null {
@@ -45,7 +45,7 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
       passwords.set(change.user, change.passwordHash);
       return held === undefined ? USER_NOT_FOUND : null;
     case "deleteUser":
-      if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
+      if (isEnabled && concernsRoot) return INVALID_AUTH_MANAGEMENT_MESSAGE;
       passwords.delete(change.user);
       return rolesByUser.delete(change.user) ? null : USER_NOT_FOUND;
     case "grantRole":
@@ -54,7 +54,7 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
       held.add(change.role);
       return null;
     case "revokeRole":
-      if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
+      if (isEnabled && concernsRoot) return INVALID_AUTH_MANAGEMENT_MESSAGE;
       if (held === undefined) return USER_NOT_FOUND;
       return held.delete(change.role) ? null : "role is not granted to the user";
     case "addRole":
@@ -62,7 +62,7 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
       permissionsByRole.set(change.role, new Map());
       return null;
     case "deleteRole":
-      if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
+      if (isEnabled && concernsRoot) return INVALID_AUTH_MANAGEMENT_MESSAGE;
       if (!permissionsByRole.delete(change.role)) return ROLE_NOT_FOUND;
       for (const ofUser of rolesByUser.values()) ofUser.delete(change.role);
       return null;

@@ -9,7 +9,7 @@ const STALE_DNS_DURATION_MS = 5000;
 export interface NetworkFaultContext {
   readonly site: ClusterSite;
   /** The members that stay intact, and can reach each other. */
-  readonly majority: readonly [SimMachine, ...SimMachine[]];
+  readonly healthyMajority: readonly [SimMachine, ...SimMachine[]];
   /** Whether a machine has changed its address in this round. */
   hasAnyMachineChangedAddress: boolean;
 }
@@ -23,7 +23,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
 
   deadAddressBeside(context) {
     const { simDns } = context.site.network;
-    for (const { host } of pickFromMajority(context))
+    for (const { host } of pickSomeHealthyMachines(context))
       simDns.dnsOverrides.set(host, [
         unusedIp(context),
         ...(simDns.dnsOverrides.get(host) ?? [simDns.ipOf(host)]),
@@ -32,7 +32,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
 
   /** Moves one member to a new IP address. DNS stays stale, so the member itself must tell the others. */
   async oneMoved(context) {
-    const machine = context.site.environment.random.pick(context.majority);
+    const machine = context.site.environment.random.pick(context.healthyMajority);
     if (!context.hasAnyMachineChangedAddress)
       await changeAddresses(context, new Map([[machine, unusedIp(context)]]));
   },
@@ -59,7 +59,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   /** Moves a member to a new IP address, and starts another cluster at its old address. */
   async addressReused(context) {
     const { spareMachine, network, environment } = context.site;
-    const machine = environment.random.pick(context.majority);
+    const machine = environment.random.pick(context.healthyMajority);
     if (context.hasAnyMachineChangedAddress) return;
     const moves = new Map([
       [spareMachine, network.simDns.ipOf(machine.host)],
@@ -76,22 +76,22 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   },
 
   connectionsForgotten(context) {
-    for (const { host } of pickFromMajority(context)) context.site.network.blackholeConnections(host);
+    for (const { host } of pickSomeHealthyMachines(context)) context.site.network.blackholeConnections(host);
   },
 
   connectionsReset(context) {
-    const hosts = new Set(pickFromMajority(context).map(({ host }) => host));
+    const hosts = new Set(pickSomeHealthyMachines(context).map(({ host }) => host));
     for (const port of context.site.network.ports.values())
       if (hosts.has(port.host)) for (const reset of port.onCloseCallbacks) reset();
   },
 
-  rebooted: (context) => reboot(context, pickFromMajority(context)),
+  rebooted: (context) => reboot(context, pickSomeHealthyMachines(context)),
 };
 
-/** Picks one, two or all of the machines in `majority`, which are the members that stay intact and connected. */
-function pickFromMajority({ site, majority }: NetworkFaultContext): readonly SimMachine[] {
+/** Picks one, two or all of the machines in `healthyMajority`, which are the members that stay intact and connected. */
+function pickSomeHealthyMachines({ site, healthyMajority }: NetworkFaultContext): readonly SimMachine[] {
   const { random } = site.environment;
-  return random.shuffle(majority).slice(0, random.pick([1, 2, majority.length]));
+  return random.shuffle(healthyMajority).slice(0, random.pick([1, 2, healthyMajority.length]));
 }
 
 function unusedIp({ site }: NetworkFaultContext): string {
@@ -104,7 +104,7 @@ function unusedIp({ site }: NetworkFaultContext): string {
  */
 function breakDns(context: NetworkFaultContext, fault: DnsFault): void {
   if (context.hasAnyMachineChangedAddress && fault !== "slow") return;
-  for (const { host } of pickFromMajority(context))
+  for (const { host } of pickSomeHealthyMachines(context))
     context.site.network.simDns.dnsFaultByHost.set(host, fault);
 }
 
@@ -123,7 +123,7 @@ async function changeAddresses(
   if (environment.random.chance(0.7))
     await reboot(
       context,
-      context.majority.filter((machine) => ips.has(machine)),
+      context.healthyMajority.filter((machine) => ips.has(machine)),
     );
 }
 
@@ -134,14 +134,14 @@ async function restoreDns({ site }: NetworkFaultContext): Promise<void> {
 }
 
 /** Cuts a machine's power without closing its connections, so peers get no reset. */
-export function cutPowerSilently(site: ClusterSite, machine: SimMachine): void {
+export function cutPowerWithoutTcpReset(site: ClusterSite, machine: SimMachine): void {
   site.network.blackholeConnections(machine.host);
   machine.losePower();
 }
 
 async function reboot({ site }: NetworkFaultContext, machines: readonly SimMachine[]): Promise<void> {
   const { random } = site.environment;
-  for (const machine of machines) cutPowerSilently(site, machine);
+  for (const machine of machines) cutPowerWithoutTcpReset(site, machine);
   for (const machine of random.shuffle(machines)) {
     await site.sleep(random.pick([10, 300, 2000]));
     machine.start();

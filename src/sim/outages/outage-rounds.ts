@@ -5,11 +5,15 @@
  */
 import { check } from "../checks/violation.ts";
 import type { NetworkFault } from "../faults/fault-kinds.ts";
-import type { Clients } from "../lifecycle/clients.ts";
+import type { WorkloadClients } from "../lifecycle/clients.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
-import { NETWORK_FAULT_ACTIONS, cutPowerSilently, type NetworkFaultContext } from "./network-faults.ts";
+import {
+  NETWORK_FAULT_ACTIONS,
+  cutPowerWithoutTcpReset,
+  type NetworkFaultContext,
+} from "./network-faults.ts";
 
 /** The deadline for serving again: enough for a connect timeout, a slow DNS lookup, and a few elections. */
 const AVAILABILITY_TIMEOUT_MS = 10_000;
@@ -21,7 +25,7 @@ type NetworkFaultList = readonly [NetworkFault, ...NetworkFault[]];
 /** Injects network faults, checks that the majority serves, and heals. Rejects with Violation. */
 export async function runOutageRound(
   site: ClusterSite,
-  clients: Clients,
+  clients: WorkloadClients,
   kinds: NetworkFaultList,
 ): Promise<void> {
   const { random, faultCounter, recordTraceEvent } = site.environment;
@@ -36,7 +40,7 @@ export async function runOutageRound(
   const [first = site.machines[0], ...others] = candidates.slice(minority.length);
   const context: NetworkFaultContext = {
     site,
-    majority: [first, ...others],
+    healthyMajority: [first, ...others],
     hasAnyMachineChangedAddress: false,
   };
   const events = Array.from({ length: random.int(1, 3) }, () => async (): Promise<void> => {
@@ -69,7 +73,7 @@ async function machinesWithLeaderFirst(site: ClusterSite): Promise<readonly SimM
  */
 async function checkBlackholedConnections(
   site: ClusterSite,
-  clients: Clients,
+  clients: WorkloadClients,
   follower: SimMachine,
 ): Promise<void> {
   site.traceOperatorAction(`a firewall forgets the connections of ${follower.host}`);
@@ -87,25 +91,28 @@ function takeMemberDown(site: ClusterSite, machine: SimMachine): void {
   faultCounter.increment(kind);
   if (kind === "memberDown") return machine.kill();
   site.isolatedHosts.add(machine.host);
-  if (kind === "powerCut") cutPowerSilently(site, machine);
+  if (kind === "powerCut") cutPowerWithoutTcpReset(site, machine);
 }
 
-async function checkMajorityServes({ site, majority }: NetworkFaultContext, clients: Clients): Promise<void> {
+async function checkMajorityServes(
+  { site, healthyMajority }: NetworkFaultContext,
+  clients: WorkloadClients,
+): Promise<void> {
   const serving = await Promise.all(
-    majority.map((each) => site.pollUntil(() => clients.put(each), AVAILABILITY_TIMEOUT_MS)),
+    healthyMajority.map((each) => site.pollUntil(() => clients.put(each), AVAILABILITY_TIMEOUT_MS)),
   );
-  for (const { host, lastExitError } of [...majority, site.spareMachine])
+  for (const { host, lastExitError } of [...healthyMajority, site.spareMachine])
     check(
       "A majority serves",
       lastExitError === "",
       () => `${host} has exited with intact files: ${lastExitError}`,
     );
   check("A majority serves", !serving.includes(false), () => {
-    return `${majority[serving.indexOf(false)]?.host} accepts no write for ${AVAILABILITY_TIMEOUT_MS / 1000} s`;
+    return `${healthyMajority[serving.indexOf(false)]?.host} accepts no write for ${AVAILABILITY_TIMEOUT_MS / 1000} s`;
   });
 }
 
-async function heal(site: ClusterSite, clients: Clients): Promise<void> {
+async function heal(site: ClusterSite, clients: WorkloadClients): Promise<void> {
   site.traceOperatorAction("ends all faults");
   site.network.simDns.dnsOverrides.clear();
   site.network.simDns.dnsFaultByHost.clear();

@@ -22,7 +22,7 @@ const VIRTUAL_MS_PER_REAL_SECOND = 2 * MESSAGE_LATENCY_MS;
  * Records a cluster's states and messages for playback. Scripted scenarios and the playground's interactive cluster
  * both use it.
  */
-export class ClusterRecorder extends PlaybackRecorder {
+export class ScenarioClusterRecorder extends PlaybackRecorder {
   protected readonly cluster: ScenarioCluster;
   readonly #recordedMessages = new WeakMap<Message, RecordedMessage>();
 
@@ -38,7 +38,9 @@ export class ClusterRecorder extends PlaybackRecorder {
     for (const server of cluster.runningServers) {
       const state = toRecordedState(server.status);
       const timer =
-        state.role === "leader" ? null : cluster.ticksUntilTimeout(server.id) / ELECTION_TIMEOUT_MAX_TICKS;
+        state.role === "leader"
+          ? null
+          : cluster.ticksUntilElectionTimeout(server.id) / ELECTION_TIMEOUT_MAX_TICKS;
       this.recordServerState({ ...state, timer }, (index) => server.entryAt(index));
     }
     for (const { status, disk } of cluster.crashedServers) {

@@ -6,7 +6,7 @@ import {
   ScenarioCluster,
 } from "../scenario/scenario-cluster.ts";
 import { commandText } from "../scenario/text-command.ts";
-import { ClusterRecorder, MESSAGE_LATENCY_MS } from "./cluster-recorder.ts";
+import { ScenarioClusterRecorder, MESSAGE_LATENCY_MS } from "./cluster-recorder.ts";
 import type { Recording, RecordedServerState } from "./recording.ts";
 
 const SERVER_COUNT = 5;
@@ -21,7 +21,7 @@ export class InteractiveCluster {
   readonly recording: Recording;
   readonly #random: Random;
   readonly #cluster: ScenarioCluster;
-  readonly #recorder: ClusterRecorder;
+  readonly #recorder: ScenarioClusterRecorder;
 
   constructor(seed: number) {
     this.#random = new Random(seed);
@@ -33,7 +33,7 @@ export class InteractiveCluster {
       options,
       initialServerStates: [],
     });
-    this.#recorder = new ClusterRecorder(this.#cluster);
+    this.#recorder = new ScenarioClusterRecorder(this.#cluster);
     this.recording = this.#recorder.recording;
     this.#recorder.recordEvent("Five servers start as followers, each with a random election timeout.");
   }
@@ -109,7 +109,7 @@ export class InteractiveCluster {
   /** Lets the election timer of a server run out now. */
   fireElectionTimeout(id: MemberId): void {
     if (!this.#cluster.isUp(id) || this.#cluster.server(id).status.role === "leader") return;
-    this.#cluster.tick(id, this.#cluster.ticksUntilTimeout(id));
+    this.#cluster.tick(id, this.#cluster.ticksUntilElectionTimeout(id));
     this.#recordChanges();
   }
 

@@ -51,13 +51,13 @@ export class Player {
 
   /** Jumps to the end of the recording, without pausing playback. */
   jumpToEnd(): void {
-    this.finishStep();
+    this.skipToEndOfStepAnimation();
     this.#playheadMs = this.recording.end;
   }
 
   /** Plays until the next recorded event or message arrival, and pauses there. */
-  step(): void {
-    this.finishStep();
+  stepToNextEvent(): void {
+    this.skipToEndOfStepAnimation();
     const { recording } = this;
     if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#interactiveCluster?.runToNextPausePoint();
     const until = recording.stops.find((at) => at > this.#playheadMs) ?? recording.end;
@@ -67,7 +67,7 @@ export class Player {
     };
   }
 
-  finishStep(): void {
+  skipToEndOfStepAnimation(): void {
     if (this.#activePlayback !== null && !this.isPlayingContinuously) this.seek(this.#activePlayback.until);
   }
 

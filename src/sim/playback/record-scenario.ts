@@ -3,7 +3,7 @@ import { requireDefined } from "../../base/assert.ts";
 import type { Message } from "../scenario/cluster.ts";
 import type { ScenarioCluster, ScenarioObserver } from "../scenario/scenario-cluster.ts";
 import { runScenarioLines, type Scenario } from "../scenario/scenario.ts";
-import { ClusterRecorder, MESSAGE_LATENCY_MS } from "./cluster-recorder.ts";
+import { ScenarioClusterRecorder, MESSAGE_LATENCY_MS } from "./cluster-recorder.ts";
 import type { Recording } from "./recording.ts";
 
 const COMMAND_DISPLAY_MS = 16;
@@ -50,7 +50,7 @@ export function recordScenario(scenario: Scenario): ScenarioRecording {
   return { recording: requireDefined(recorder, "a scenario has commands").recording, script };
 }
 
-class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
+class ScenarioRecorder extends ScenarioClusterRecorder implements ScenarioObserver {
   beforeCommand(): void {
     this.#advanceTime(COMMAND_DISPLAY_MS);
   }

@@ -16,7 +16,7 @@ import type { SimulationRecording } from "./recording.ts";
 
 const VIRTUAL_MS_PER_REAL_SECOND = 20;
 /** The flight time to display for a message without a known latency, because it was dropped at once or delayed by a partition. */
-const FALLBACK_LATENCY_US = 2000;
+const LATENCY_SHOWN_IF_UNKNOWN_US = 2000;
 const MAX_ENTRY_CHARACTERS = 40;
 
 const NOTABLE_EVENT_SOURCES = /^(?:server|network|operator|phase)/;
@@ -53,7 +53,7 @@ function recordClusterState(
     const state = toRecordedState(node.status());
     recorder.recordServerState(
       isPaused ? { ...state, remark: "paused" } : state,
-      checks.nodeViewWithEvictedEntries(node).entryAt,
+      checks.nodeViewIncludingEvictedEntries(node).entryAt,
     );
   }
   recorder.recordCutLinks((from, to) => network.isLinkUp(from, to));
@@ -72,7 +72,7 @@ function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
     return;
   }
   const [from = 0, to = 0] = subject.split(" -> ").map(Number);
-  const flightUs = latencyUs || FALLBACK_LATENCY_US;
+  const flightUs = latencyUs || LATENCY_SHOWN_IF_UNKNOWN_US;
   // The trace logs most messages when they arrive, so subtract the latency to get the send time. A randomly dropped
   // message is logged when it is sent.
   const sentUs = what === "is lost" ? atUs : atUs - flightUs;

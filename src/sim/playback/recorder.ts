@@ -13,7 +13,7 @@ import {
   type Timestamped,
 } from "./recording.ts";
 
-type StateWithoutLog = Omit<RecordedServerState, "lastEntry">;
+type ServerStateWithoutLog = Omit<RecordedServerState, "lastEntry">;
 type CommandFormatter = (payload: Payload & { readonly kind: "command" }) => string;
 
 /**
@@ -39,7 +39,7 @@ export class PlaybackRecorder {
     this.#formatCommand = commandText;
   }
 
-  recordServerState(state: StateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
+  recordServerState(state: ServerStateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
     this.#recordState({ ...state, lastEntry: this.#recordNewLogEntries(state, entryAt) });
   }
 
@@ -99,7 +99,7 @@ export class PlaybackRecorder {
    * `recording.entries`, which points to the last entry of the server's log.
    */
   #recordNewLogEntries(
-    { id, baseIndex, lastIndex }: StateWithoutLog,
+    { id, baseIndex, lastIndex }: ServerStateWithoutLog,
     entryAt: (index: LogIndex) => Entry,
   ): number | null {
     const { entries } = this.recording;
@@ -136,7 +136,7 @@ export const DOWN_SERVER_STATE = {
   remark: null,
 } as const;
 
-export function toRecordedState(status: RaftStatus): StateWithoutLog {
+export function toRecordedState(status: RaftStatus): ServerStateWithoutLog {
   const { id, role, votedFor, leaderId, durableIndex, commitIndex } = status;
   return {
     id,

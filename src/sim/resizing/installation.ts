@@ -12,7 +12,7 @@ import { StatefulSet } from "./stateful-set.ts";
 const MAX_FAULT_DURATION_MS = 6000;
 const RESIZE_TIMEOUT_MS = 60_000;
 /**
- * `crashSoon` crashes a pod within this many operations that change or sync files. A bootstrap or a forced recovery
+ * `crashAtRandomUpcomingWrite` crashes a pod within this many operations that change or sync files. A bootstrap or a forced recovery
  * takes about as many, so the crash can hit any part of one.
  */
 const MAX_FILE_OPS_BEFORE_CRASH = 90;
@@ -37,7 +37,7 @@ export class StatefulSetInstallation {
    * Returns true with the given probability, provided that the settings enable this kind of fault. A chosen fault is
    * also traced and counted.
    */
-  decideAndRecordFault(kind: ResizingFault, probability: number): boolean {
+  decideWhetherToInjectFault(kind: ResizingFault, probability: number): boolean {
     const { settings, random, faultCounter } = this.site.environment;
     if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
     this.site.traceOperatorAction(kind);
@@ -46,7 +46,7 @@ export class StatefulSetInstallation {
   }
 
   /** Cuts the pod's power at a random upcoming file operation, or at the next update of the cluster record in Kubernetes. */
-  crashSoon(pod: SimMachine): void {
+  crashAtRandomUpcomingWrite(pod: SimMachine): void {
     const { random, timeline } = this.site.environment;
     const { platform } = this.statefulSet;
     const crash = (): void => {
@@ -69,12 +69,12 @@ export class StatefulSetInstallation {
     if (random.chance(0.3)) return;
     const pod = statefulSet.randomPod();
     await site.sleep(random.intSkewedToMin(0, 3000));
-    statefulSet.platform.isDown = this.decideAndRecordFault("platformDown", 0.3);
-    if (this.decideAndRecordFault("podCrashed", 0.3)) this.crashSoon(pod);
-    if (this.decideAndRecordFault("lookupsFail", 0.3))
+    statefulSet.platform.isDown = this.decideWhetherToInjectFault("platformDown", 0.3);
+    if (this.decideWhetherToInjectFault("podCrashed", 0.3)) this.crashAtRandomUpcomingWrite(pod);
+    if (this.decideWhetherToInjectFault("lookupsFail", 0.3))
       for (const { host } of random.subset(site.machines, 0.7))
         simDns.dnsFaultByHost.set(host, random.pick(["silent", "slow", "unknown"]));
-    if (this.decideAndRecordFault("nameMisleads", 0.3))
+    if (this.decideWhetherToInjectFault("nameMisleads", 0.3))
       simDns.dnsOverrides.set(pod.host, [random.pick(site.machines).host]);
     await site.sleep(random.int(500, MAX_FAULT_DURATION_MS));
     statefulSet.platform.isDown = false;

@@ -6,12 +6,12 @@ import { requireDefined } from "../../base/assert.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { sendBackupWhenRequested } from "../../server/lifecycle/steps/restore-transfer.ts";
 import { check } from "../checks/violation.ts";
-import { FSYNC_WAIT_MS, takeBackup } from "../lifecycle/disasters.ts";
+import { TIME_FOR_FSYNC_TO_FINISH_MS, takeBackup } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import type { StatefulSetInstallation } from "./installation.ts";
 
-const RECOVER_SETTING_PATTERN = /recover=([^\s"']+)/;
+const RECOVERY_ORDER_IN_LOG_PATTERN = /recover=([^\s"']+)/;
 const REPLICAS_PATTERN = /--replicas=(\d+)/;
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
 export const CALL_DRAIN_WAIT_MS = 2500;
@@ -35,7 +35,7 @@ export async function scaleBelowQuorum(installation: StatefulSetInstallation): P
   const size = Number(await awaitPatternInPodLogs(installation, REPLICAS_PATTERN));
   check(
     "One cluster",
-    !statefulSet.logLines.some((line) => RECOVER_SETTING_PATTERN.test(line)),
+    !statefulSet.logLines.some((line) => RECOVERY_ORDER_IN_LOG_PATTERN.test(line)),
     () => "a pod advises a needless order",
   );
   await statefulSet.scale(size);
@@ -45,7 +45,7 @@ export async function scaleBelowQuorum(installation: StatefulSetInstallation): P
  * Grows a cluster from one member to three. Then isolates the two new members, and rolls pod 0 back to the files that
  * it had as the only member. The cluster must recover without an operator.
  */
-export async function restoreSingleMemberCopy(installation: StatefulSetInstallation): Promise<void> {
+export async function rollBackFirstPodToBeforeScaleUp(installation: StatefulSetInstallation): Promise<void> {
   const { site, statefulSet } = installation;
   const [first] = site.machines;
   await statefulSet.delete(first);
@@ -65,20 +65,20 @@ export async function loseMajority(installation: StatefulSetInstallation): Promi
   const pods = random.shuffle(statefulSet.pods);
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
-  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWriteIds];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.verifyAllWrites(pod));
-  await site.sleep(FSYNC_WAIT_MS);
-  if (installation.decideAndRecordFault("orderOutdated", 0.3))
+  await site.sleep(TIME_FOR_FSYNC_TO_FINISH_MS);
+  if (installation.decideWhetherToInjectFault("orderOutdated", 0.3))
     await issueOutdatedRecoveryOrder(installation, lost);
   // Sometimes one lost pod never starts, as if its Kubernetes node were gone. The recovery would wait for that pod's
   // answer, so the recovery order (`recover=…`) must list the pod as lost.
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
-  for (const pod of stuck) pod.isStartBlocked = true;
+  for (const pod of stuck) pod.ignoresStartRequests = true;
   await loseVolumes(installation, lost, kept);
   await applySuggestedRecovery(installation, survivors, (order) => order);
   for (const pod of stuck) {
-    pod.isStartBlocked = false;
+    pod.ignoresStartRequests = false;
     statefulSet.replaceVolume(pod, requireDefined(installation.lostVolumes.get(pod), "its volume was taken"));
     installation.lostVolumes.delete(pod);
   }
@@ -88,19 +88,19 @@ export async function loseAllVolumes(installation: StatefulSetInstallation): Pro
   const { site, statefulSet } = installation;
   const { random, fail } = site.environment;
   const [first] = site.machines;
-  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWriteIds];
   const backup = random.chance(0.7) ? await takeBackup(site, first).catch(nullIfRaftKvError) : null;
-  if (installation.decideAndRecordFault("orderOutdated", 0.3))
+  if (installation.decideWhetherToInjectFault("orderOutdated", 0.3))
     await issueOutdatedRecoveryOrder(installation, statefulSet.pods);
   await loseVolumes(installation, statefulSet.pods, backup === null ? [] : kept);
   await applySuggestedRecovery(installation, [first], (order) => {
-    if (backup === null) return recoveryOrderWithoutRestore(order);
+    if (backup === null) return withRestoreReplacedByEmpty(order);
     const sender = {
       order,
       receiverAddress: first.address,
       dialer: site.authenticator.privilegedDialer,
       log: SILENT_LOG,
-      newTransferId: () => String(random.int(0, 2 ** 30)),
+      generateTransferId: () => String(random.int(0, 2 ** 30)),
       async *readBackup() {
         yield backup;
       },
@@ -110,7 +110,7 @@ export async function loseAllVolumes(installation: StatefulSetInstallation): Pro
   });
 }
 
-function recoveryOrderWithoutRestore(order: string): string {
+function withRestoreReplacedByEmpty(order: string): string {
   return order.replace(":restore", ":empty");
 }
 
@@ -125,8 +125,8 @@ async function issueOutdatedRecoveryOrder(
 ): Promise<void> {
   const { site, statefulSet } = installation;
   const volumes = new Map(pods.map((pod) => [pod, statefulSet.replaceVolume(pod, new Volume())]));
-  const order = recoveryOrderWithoutRestore(
-    await awaitPatternInPodLogs(installation, RECOVER_SETTING_PATTERN),
+  const order = withRestoreReplacedByEmpty(
+    await awaitPatternInPodLogs(installation, RECOVERY_ORDER_IN_LOG_PATTERN),
   );
   for (const [pod, volume] of volumes) statefulSet.replaceVolume(pod, volume);
   await installation.awaitDesiredSize();
@@ -143,7 +143,7 @@ async function loseVolumes(
   const { site, statefulSet, lostVolumes } = installation;
   for (const pod of pods) lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.ledgerOfWrites.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWriteIds = kept;
   statefulSet.logLines = [];
 }
 
@@ -160,11 +160,13 @@ async function applySuggestedRecovery(
   const { platform } = statefulSet;
   const former = platform.clusterRecord?.clusterId;
   await site.requireEventually("an order has replaced the cluster", async () => {
-    platform.recoveryOrder = prepare(await awaitPatternInPodLogs(installation, RECOVER_SETTING_PATTERN));
+    platform.recoveryOrder = prepare(
+      await awaitPatternInPodLogs(installation, RECOVERY_ORDER_IN_LOG_PATTERN),
+    );
     site.traceOperatorAction(`orders ${platform.recoveryOrder}`);
     clients.expectsNewCluster = true;
-    if (installation.decideAndRecordFault("founderCrashed", 0.4))
-      for (const pod of bootstrapPods) installation.crashSoon(pod);
+    if (installation.decideWhetherToInjectFault("founderCrashed", 0.4))
+      for (const pod of bootstrapPods) installation.crashAtRandomUpcomingWrite(pod);
     await installation.injectTransientFault();
     return site.pollUntil(() => platform.clusterRecord?.clusterId !== former, RECOVERY_WAIT_MS);
   });

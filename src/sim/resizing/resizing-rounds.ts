@@ -12,7 +12,7 @@ import type { ClusterSite } from "../lifecycle/site.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
 import { StatefulSetInstallation } from "./installation.ts";
-import { loseAllVolumes, loseMajority, restoreSingleMemberCopy, scaleBelowQuorum } from "./losses.ts";
+import { loseAllVolumes, loseMajority, rollBackFirstPodToBeforeScaleUp, scaleBelowQuorum } from "./losses.ts";
 import { check } from "../checks/violation.ts";
 import { loseMajorityWithoutPlatform } from "./without-platform.ts";
 
@@ -107,7 +107,7 @@ const EVENTS_NEEDING_THREE_PODS: ReadonlySet<ResizingEvent> = new Set([
   "majorityLost",
 ]);
 
-const EVENTS_NOT_NEEDING_PLATFORM: readonly ResizingEvent[] = [
+const EVENTS_POSSIBLE_WITHOUT_PLATFORM: readonly ResizingEvent[] = [
   "rolledOut",
   "podSilent",
   "volumeDeleted",
@@ -126,11 +126,13 @@ export async function runResizingRounds(
   if (!hasPlatform) faultCounter.increment("withoutPlatform");
   const installation = new StatefulSetInstallation(site, outcomes, hasPlatform);
   const { statefulSet } = installation;
-  const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_NOT_NEEDING_PLATFORM).filter((kind) =>
+  const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_POSSIBLE_WITHOUT_PLATFORM).filter((kind) =>
     settings.lifecycle?.includes(kind),
   );
-  if (installation.decideAndRecordFault("answersLost", 0.5)) statefulSet.platform.responseLossChance = 0.2;
-  if (installation.decideAndRecordFault("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
+  if (installation.decideWhetherToInjectFault("answersLost", 0.5))
+    statefulSet.platform.responseLossChance = 0.2;
+  if (installation.decideWhetherToInjectFault("founderCrashed", 0.6))
+    installation.crashAtRandomUpcomingWrite(site.machines[0]);
   await statefulSet.scale(
     Math.min(site.machines.length, hasPlatform ? random.pick([1, 1, 2, 3, 3, 5]) : random.pick([3, 5])),
   );
@@ -140,7 +142,9 @@ export async function runResizingRounds(
     const usual = hasPlatform ? "resized" : "majorityLost";
     const [kind = usual] = random.chance(0.3) && kinds.includes(usual) ? [] : random.shuffle(kinds);
     if (EVENTS_NEEDING_THREE_PODS.has(kind) && statefulSet.pods.length < 3) {
-      await (kind === "volumeReturned" ? restoreSingleMemberCopy(installation) : statefulSet.scale(3));
+      await (kind === "volumeReturned"
+        ? rollBackFirstPodToBeforeScaleUp(installation)
+        : statefulSet.scale(3));
       await installation.awaitDesiredSize();
     }
     recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: kind });

@@ -4,9 +4,9 @@
  */
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
-import { valueOfWrite } from "../lifecycle/ledger.ts";
+import { valueForWriteId } from "../lifecycle/ledger.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import { responseClusterId, type ClusterSite } from "../lifecycle/site.ts";
+import { etcdClusterIdOfResponse, type ClusterSite } from "../lifecycle/site.ts";
 import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 
 const MAX_THINK_TIME_MS = 800;
@@ -41,11 +41,11 @@ export class StatefulSetClients {
   /** Puts a new key, and resolves to whether the put was acknowledged. */
   async put(pod: SimMachine): Promise<boolean> {
     const write = (this.#writeCount += 1);
-    const put = etcdRequest("KV/Put", [1, `key${write}`], [2, valueOfWrite(write)]);
+    const put = etcdRequest("KV/Put", [1, `key${write}`], [2, valueForWriteId(write)]);
     const answer = await this.#site.callEtcdApi(pod, put, this.#site.authenticator.dialer);
     this.#outcomeCounts[typeof answer === "string" ? "unknown" : "done"] += 1;
     if (typeof answer === "string") return false;
-    const cluster = responseClusterId(answer);
+    const cluster = etcdClusterIdOfResponse(answer);
     if (this.expectsNewCluster && !this.#seenClusterIds.includes(cluster)) {
       this.#seenClusterIds.push(cluster);
       this.expectsNewCluster = false;
@@ -54,18 +54,18 @@ export class StatefulSetClients {
       const which = this.#seenClusterIds.includes(cluster) ? "was replaced" : "nobody has ordered";
       return `${pod.host} acknowledges a write in a cluster that ${which}`;
     });
-    this.#site.ledgerOfWrites.acknowledgedWrites.push(write);
+    this.#site.ledgerOfWrites.acknowledgedWriteIds.push(write);
     return true;
   }
 
   /** Reads all keys from the pod, and checks that no acknowledged write is missing. Resolves to false if the read fails. */
   async verifyAllWrites(pod: SimMachine): Promise<boolean> {
-    const expected = [...this.#site.ledgerOfWrites.acknowledgedWrites];
+    const expected = [...this.#site.ledgerOfWrites.acknowledgedWriteIds];
     const answer = await this.#site.callEtcdApi(pod, etcdRequest("KV/Range", [1, "key"], [2, "kez"]));
     this.#outcomeCounts[typeof answer === "string" ? "failed" : "done"] += 1;
     if (typeof answer === "string") return false;
-    const found = new Set(answer.messages(2).map((pair) => parseKeyValueFields(pair).value));
-    const missing = expected.filter((write) => !found.has(valueOfWrite(write)));
+    const found = new Set(answer.repeatedMessageField(2).map((pair) => parseKeyValueFields(pair).value));
+    const missing = expected.filter((write) => !found.has(valueForWriteId(write)));
     check("Linearizable reads", missing.length === 0, () => {
       return `a read at ${pod.host} lacks the acknowledged writes ${missing.join(", ")}`;
     });

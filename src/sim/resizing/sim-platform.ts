@@ -28,9 +28,10 @@ export class SimPlatform {
       read: () =>
         this.#call(clock, () => {
           const { desiredMemberCount, clusterRecord, recoveryOrder } = this;
-          return { desiredMemberCount, clusterRecord: clusterRecord, recoveryOrderText: recoveryOrder };
+          return { desiredMemberCount, clusterRecord, recoveryOrderText: recoveryOrder };
         }),
-      compareAndSwapRecord: (former, next) => this.#call(clock, () => this.#compareAndSwap(former, next)),
+      compareAndSwapClusterRecord: (former, next) =>
+        this.#call(clock, () => this.#compareAndSwap(former, next)),
     };
   }
 

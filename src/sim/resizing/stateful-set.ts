@@ -1,6 +1,6 @@
 /** Runs simulated machines as the pods of a StatefulSet. As in Kubernetes, volumes survive a scale-down. */
 import { requireDefined } from "../../base/assert.ts";
-import type { PeerList, NamedPeer } from "../../server/lifecycle/model/platform.ts";
+import type { PeerAddressSource, NamedPeer } from "../../server/lifecycle/model/platform.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
@@ -17,7 +17,7 @@ const BOOTSTRAP_MEMBER_COUNT = 3;
  */
 const MAX_EXITS_PER_POD = 3;
 
-const PEERS: PeerList = {
+const PEERS: PeerAddressSource = {
   initialMembers: async () => Array.from({ length: BOOTSTRAP_MEMBER_COUNT }, (_, ordinal) => peerAt(ordinal)),
   at: peerAt,
   ordinalOf(address) {

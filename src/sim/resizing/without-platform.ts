@@ -2,7 +2,7 @@
  * Simulates the loss of a majority with --auto-join outside Kubernetes. The members' logs suggest a --replace-cluster
  * flag, and the operator restarts members with that flag.
  */
-import { FSYNC_WAIT_MS } from "../lifecycle/disasters.ts";
+import { TIME_FOR_FSYNC_TO_FINISH_MS } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import type { StatefulSetInstallation } from "./installation.ts";
@@ -24,23 +24,23 @@ export async function loseMajorityWithoutPlatform(installation: StatefulSetInsta
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
   const down = random.subset(lost, random.pick([0, 0.5, 1]));
-  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWriteIds];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.verifyAllWrites(pod));
-  await site.sleep(FSYNC_WAIT_MS);
+  await site.sleep(TIME_FOR_FSYNC_TO_FINISH_MS);
   for (const pod of lost) {
-    pod.isStartBlocked = down.includes(pod);
-    if (pod.isStartBlocked) pod.kill();
+    pod.ignoresStartRequests = down.includes(pod);
+    if (pod.ignoresStartRequests) pod.kill();
     else installation.lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   }
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.ledgerOfWrites.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWriteIds = kept;
   statefulSet.logLines = [];
   const order = await restartWithReplaceClusterFlag(installation, survivors);
   for (const { host } of down.length > 0 ? survivors : []) site.isolatedHosts.add(host);
   for (const pod of down) {
     statefulSet.recoveryOrderByPod.set(pod, order);
-    pod.isStartBlocked = false;
+    pod.ignoresStartRequests = false;
     pod.start();
   }
   await site.sleep(down.length > 0 ? PARTITION_DURATION_MS : 0);
@@ -68,7 +68,7 @@ async function restartWithReplaceClusterFlag(
   clients.expectsNewCluster = true;
   await site.requireEventually("an order has replaced the cluster", async () => {
     order = await awaitPatternInPodLogs(installation, REPLACE_FLAG_PATTERN);
-    if (installation.decideAndRecordFault("orderForSome", 0.5)) {
+    if (installation.decideWhetherToInjectFault("orderForSome", 0.5)) {
       await give(random.subset(statefulSet.pods, 0.5));
       if (await site.pollUntil(serves, random.int(0, RECOVERY_WAIT_MS))) return true;
     }

@@ -23,7 +23,7 @@ import { type ServerSpec, ManualServer } from "./manual-server.ts";
 import { Random } from "../../base/random.ts";
 import { SafetyChecker } from "./safety-checker.ts";
 
-interface Call {
+interface RaftRpc {
   readonly from: MemberId;
   readonly to: MemberId;
   readonly request: Request;
@@ -33,7 +33,7 @@ interface Call {
 
 /** A message in flight: a request, or, if `reply` is set, the reply to it. */
 export interface Message {
-  readonly call: Call;
+  readonly call: RaftRpc;
   readonly from: MemberId;
   readonly to: MemberId;
   readonly reply: Reply | null;
@@ -56,7 +56,7 @@ export class ManualCluster {
   readonly #crashedIds = new Set<MemberId>();
   readonly #cutLinks = new Set<string>();
   /** The requests that each server has received and not answered yet. */
-  readonly #unansweredCalls: Map<RpcId, Call>[];
+  readonly #unansweredCalls: Map<RpcId, RaftRpc>[];
   readonly #options: Partial<RaftOptions>;
 
   constructor({ size, seed = 1, options = {}, servers = [] }: ClusterSpec) {
@@ -109,7 +109,7 @@ export class ManualCluster {
     return result;
   }
 
-  #unansweredCallsReceivedBy(id: MemberId): Map<RpcId, Call> {
+  #unansweredCallsReceivedBy(id: MemberId): Map<RpcId, RaftRpc> {
     return requireDefined(this.#unansweredCalls[id], `server ${id}`);
   }
 
@@ -160,7 +160,7 @@ export class ManualCluster {
     this.inFlightMessages.push({ ...message, call: { ...message.call, isSettled: true } });
   }
 
-  protected reportCallLost(call: Call): void {
+  protected reportCallLost(call: RaftRpc): void {
     if (call.isSettled) return;
     call.isSettled = true;
     this.runOnServer(call.from, (server) => server.reportRequestLost(call.to, call.request));
@@ -186,7 +186,7 @@ export class ManualCluster {
   /** Starts a read that must see everything that any server has applied so far. See ManualServer.read. */
   startLinearizableRead(id: MemberId): ReadId | null {
     const floor = this.safetyChecker.committedEntries.length;
-    return this.runOnServer(id, (server) => server.read(floor));
+    return this.runOnServer(id, (server) => server.startLinearizableRead(floor));
   }
 
   persist(id: MemberId, count?: number): void {

@@ -10,7 +10,7 @@ import type { Random } from "../../base/random.ts";
 type WriteBatch = PendingDiskWrites & { readonly sequence: number };
 
 /** A server's disk in a scenario. Batches of writes become durable in order, and only when `flush` is called. */
-export class ManualDisk {
+export class ManuallyFlushedDisk {
   hardState: HardState;
   /** The index and term of the log entry just before `entries[0]`. */
   positionBeforeFirstEntry: LogPosition;

@@ -23,7 +23,7 @@ import { LOG_ORIGIN, type LogPosition } from "../../engine/raft/snapshot-positio
 import type { LeaderTransferStartResult } from "../../engine/raft/transfer.ts";
 import { textCommand } from "./text-command.ts";
 import type { Random } from "../../base/random.ts";
-import { ManualDisk } from "./manual-disk.ts";
+import { ManuallyFlushedDisk } from "./manual-disk.ts";
 
 /**
  * A server's initial state. By default it is server 0 of the voters {0, 1, 2}, with an empty log and no vote. Its term
@@ -61,7 +61,7 @@ function defaultOptions(id: MemberId): RaftOptions {
 
 export class ManualServer {
   readonly id: MemberId;
-  readonly disk: ManualDisk;
+  readonly disk: ManuallyFlushedDisk;
   /** The sent requests that `drainOutbox` has not returned yet, oldest first. */
   outbox: OutgoingRequest[] = [];
   readonly sentReplies = new Map<RpcId, Reply>();
@@ -75,7 +75,7 @@ export class ManualServer {
 
   readonly #options: RaftOptions;
   #raft: Raft;
-  #unansweredRequests = new Map<RpcId, Request>();
+  #unansweredIncomingRequests = new Map<RpcId, Request>();
   #nextRpcId = 1;
   /** Maps each pending read to the lowest read index that would not be stale. */
   #minReadIndexByReadId = new Map<ReadId, LogIndex>();
@@ -88,7 +88,12 @@ export class ManualServer {
     const currentTerm = spec.term ?? log.at(-1)?.term ?? base.term;
     const hardState = spec.hardState ?? { currentTerm, votedFor, abstainsUntil: null };
     const configuration = spec.configuration ?? initialConfiguration(voters);
-    this.disk = new ManualDisk({ hardState, log: { base, entries: log }, snapshot: base, configuration });
+    this.disk = new ManuallyFlushedDisk({
+      hardState,
+      log: { base, entries: log },
+      snapshot: base,
+      configuration,
+    });
     this.appliedIndex = base.index;
     this.#raft = this.#newRaftFromDisk();
   }
@@ -141,7 +146,7 @@ export class ManualServer {
   passIncomingRequestToCore(raft: Raft, request: Request): RpcId {
     const rpc = this.#nextRpcId;
     this.#nextRpcId += 1;
-    this.#unansweredRequests.set(rpc, request);
+    this.#unansweredIncomingRequests.set(rpc, request);
     if (request.kind === "installSnapshot") {
       this.disk.receivedSnapshotConfigs.set(request.snapshot.index, request.configuration);
     }
@@ -172,7 +177,7 @@ export class ManualServer {
    * Starts a linearizable read, whose read index must be at least `floor`. Returns the read's key in `finishedReadIndices`, or
    * null if the server is not the leader.
    */
-  read(floor: LogIndex = this.status.commitIndex): ReadId | null {
+  startLinearizableRead(floor: LogIndex = this.status.commitIndex): ReadId | null {
     const read = this.#nextReadId;
     this.#nextReadId += 1;
     return this.runTurn((raft) => {
@@ -227,7 +232,7 @@ export class ManualServer {
     this.outbox = [];
     this.committedEntries = [];
     this.appliedIndex = this.disk.snapshot.index;
-    this.#unansweredRequests = new Map();
+    this.#unansweredIncomingRequests = new Map();
     this.#minReadIndexByReadId = new Map();
     this.#raft = this.#newRaftFromDisk();
   }
@@ -284,10 +289,10 @@ export class ManualServer {
 
   #checkOutgoingReply({ rpcId, reply }: OutgoingReply): void {
     const request = requireDefined(
-      this.#unansweredRequests.get(rpcId),
+      this.#unansweredIncomingRequests.get(rpcId),
       `a reply to the unknown rpc ${rpcId}`,
     );
-    this.#unansweredRequests.delete(rpcId);
+    this.#unansweredIncomingRequests.delete(rpcId);
     if (request.kind === "requestVote" && request.preVote) return;
     // With a full disk, a server may send refusals in a term that is not durable, because a refusal promises nothing.
     const termIsDurable =

@@ -76,7 +76,7 @@ export class SafetyChecker {
     const seen = `${status.firstLogIndex} ${status.lastLogIndex} ${server.termAt(status.lastLogIndex)}`;
     if (this.#checkedLogFingerprints.get(server.id) === seen) return;
     this.#checkedLogFingerprints.set(server.id, seen);
-    this.#checkOneVoterPerChange(server);
+    this.#checkVotersChangeOneAtATime(server);
     const node = {
       status: () => status,
       entryAt: server.entryAt.bind(server),
@@ -134,7 +134,7 @@ export class SafetyChecker {
   }
 
   /** Consecutive configurations differ by at most one voter (dissertation §4.1). */
-  #checkOneVoterPerChange({ id, log }: ManualServer): void {
+  #checkVotersChangeOneAtATime({ id, log }: ManualServer): void {
     let before: readonly MemberId[] | null = null;
     for (const { index, payload } of log) {
       if (payload.kind !== "configuration") continue;

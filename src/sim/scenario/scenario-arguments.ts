@@ -24,12 +24,12 @@ export class ScenarioArguments {
   }
 
   /** Consumes the next positional argument. Returns null if none is left. */
-  takeOptional(): string | null {
+  takeOptionalPositional(): string | null {
     return this.#positionalArguments.shift() ?? null;
   }
 
-  takeRequired(what: string): string {
-    return this.takeOptional() ?? fail(`expected ${what}`);
+  takeRequiredPositional(what: string): string {
+    return this.takeOptionalPositional() ?? fail(`expected ${what}`);
   }
 
   takeRest(): readonly string[] {

@@ -9,7 +9,7 @@ import type { ServerSpec, ManualServer } from "./manual-server.ts";
 import { messageText, replyText } from "./scenario-text.ts";
 
 /** The sender id of requests that the scenario script injects. No server has this id. */
-const SCRIPT_SENDER_ID: MemberId = -1;
+const SENDER_ID_OF_INJECTED_REQUESTS: MemberId = -1;
 
 /** A follower that received a request from its leader less than this many ticks ago denies pre-votes. */
 export const ELECTION_TIMEOUT_MIN_TICKS = 10;
@@ -73,7 +73,7 @@ class ElectionTimers {
   }
 
   /** Adds a timer for the server that is created next. */
-  addTimerForNextServer(timeout: number): void {
+  addTimerForNewServer(timeout: number): void {
     assertValidElectionTimeout(timeout);
     this.#configuredTimeoutTicks.push(timeout);
     this.#elapsedTicks.push(0);
@@ -118,7 +118,7 @@ export class ScenarioCluster extends ManualCluster {
   isTracing = false;
   observer: ScenarioObserver | null = null;
   /** The current tick within `run`, counted from 1. It is null when `run` is not executing. */
-  #tickWithinRunCommand: number | null = null;
+  #currentTickOfRunCommand: number | null = null;
 
   constructor({ serverCount, electionTimeoutTicks, options, initialServerStates }: ScenarioSpec) {
     const clocks = new ElectionTimers(electionTimeoutTicks);
@@ -144,7 +144,7 @@ export class ScenarioCluster extends ManualCluster {
 
   addEventLine(line: string): void {
     this.#eventLines.push(
-      this.#tickWithinRunCommand === null ? line : `tick ${this.#tickWithinRunCommand}: ${line}`,
+      this.#currentTickOfRunCommand === null ? line : `tick ${this.#currentTickOfRunCommand}: ${line}`,
     );
   }
 
@@ -193,22 +193,22 @@ export class ScenarioCluster extends ManualCluster {
       this.addEventLine(`${id} continues to lead: ${event.to} did not take over`);
     } else if (event.kind === "becameFollower" && wasLeader) {
       this.addEventLine(`${id} steps down: ${STEP_DOWN_TEXTS[event.reason]}`);
-    } else if (event.kind === "becameLeader" && this.#tickWithinRunCommand !== null) {
+    } else if (event.kind === "becameLeader" && this.#currentTickOfRunCommand !== null) {
       this.addEventLine(`${id} leads term ${event.term}`);
     }
   }
 
   #logSentMessages(sent: readonly Message[]): void {
     for (const message of sent) {
-      if (message.to === SCRIPT_SENDER_ID && message.reply !== null) {
+      if (message.to === SENDER_ID_OF_INJECTED_REQUESTS && message.reply !== null) {
         this.addEventLine(`${message.from} replies: ${replyText(message.reply)}`);
       } else if (this.isTracing) this.addEventLine(`${message.from}->${message.to} ${messageText(message)}`);
     }
-    this.inFlightMessages = this.inFlightMessages.filter(({ to }) => to !== SCRIPT_SENDER_ID);
+    this.inFlightMessages = this.inFlightMessages.filter(({ to }) => to !== SENDER_ID_OF_INJECTED_REQUESTS);
   }
 
   override join(id: MemberId, leader: ManualServer): void {
-    if (id === this.servers.length) this.#electionTimers.addTimerForNextServer(DEFAULT_ELECTION_TICKS);
+    if (id === this.servers.length) this.#electionTimers.addTimerForNewServer(DEFAULT_ELECTION_TICKS);
     super.join(id, leader);
   }
 
@@ -217,7 +217,7 @@ export class ScenarioCluster extends ManualCluster {
   }
 
   /** Returns the ticks until the election timer of a server runs out. */
-  ticksUntilTimeout(id: MemberId): number {
+  ticksUntilElectionTimeout(id: MemberId): number {
     return this.#electionTimers.remainingTicks(id);
   }
 
@@ -244,14 +244,14 @@ export class ScenarioCluster extends ManualCluster {
   /** Advances the time of all servers, and delivers everything within each tick. */
   run(ticks: number): void {
     for (
-      this.#tickWithinRunCommand = 1;
-      this.#tickWithinRunCommand <= ticks;
-      this.#tickWithinRunCommand += 1
+      this.#currentTickOfRunCommand = 1;
+      this.#currentTickOfRunCommand <= ticks;
+      this.#currentTickOfRunCommand += 1
     ) {
       for (const { id } of this.runningServers) this.tick(id);
       this.deliverAllAmong(this.servers.map((server) => server.id));
     }
-    this.#tickWithinRunCommand = null;
+    this.#currentTickOfRunCommand = null;
   }
 
   /** Delivers messages between these servers until none are left. Other messages stay in flight. */
@@ -298,9 +298,9 @@ export class ScenarioCluster extends ManualCluster {
   /** Delivers a request from the scenario script to server `id`. The reply is added to the scenario's output. */
   sendScriptedRequest(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
-    const call = { from: SCRIPT_SENDER_ID, to: id, request, isSettled: false };
+    const call = { from: SENDER_ID_OF_INJECTED_REQUESTS, to: id, request, isSettled: false };
     this.#callsInjectedByScript.push(call);
-    this.deliver({ call, from: SCRIPT_SENDER_ID, to: id, reply: null });
+    this.deliver({ call, from: SENDER_ID_OF_INJECTED_REQUESTS, to: id, reply: null });
   }
 
   pauseDisk(id: MemberId): void {

@@ -21,7 +21,7 @@ import {
 } from "./scenario-arguments.ts";
 import { DEFAULT_ELECTION_TICKS, ScenarioCluster, type ScenarioSpec } from "./scenario-cluster.ts";
 import {
-  formatLinePerDistinctText,
+  mergeIdenticalServerLines,
   type LogRow,
   formatLogTable,
   messageText,
@@ -63,18 +63,18 @@ export class ScenarioCommands {
     const changed = new Map(
       [...statusTextsByServer(cluster)].filter(([id, text]) => before.get(id) !== text),
     );
-    return [...cluster.takeEventLines(), ...formatLinePerDistinctText(changed), ...shown];
+    return [...cluster.takeEventLines(), ...mergeIdenticalServerLines(changed), ...shown];
   }
 
   #runSetupCommand(name: string, args: ScenarioArguments): void {
     if (this.#cluster !== null) fail("cluster and given must come before all other commands");
     if (name === "cluster") this.#parseClusterSpec(args);
-    else this.#parseInitialStates(args);
+    else this.#setInitialStatesFromArguments(args);
     args.rejectUnused();
   }
 
   #parseClusterSpec(args: ScenarioArguments): void {
-    const size = parseScenarioNumber(args.takeRequired("the number of servers"));
+    const size = parseScenarioNumber(args.takeRequiredPositional("the number of servers"));
     const timeouts = args.takeNamed("timeouts");
     const limits = {
       maxBatchEntries: args.takeNamed("batch"),
@@ -96,11 +96,11 @@ export class ScenarioCommands {
     };
   }
 
-  #parseInitialStates(args: ScenarioArguments): void {
+  #setInitialStatesFromArguments(args: ScenarioArguments): void {
     const [log, term, vote] = [args.takeNamed("log"), args.takeNamed("term"), args.takeNamed("vote")];
     const snapshot = args.takeNamed("snapshot");
     const base = snapshot === null ? LOG_ORIGIN : parseSnapshotPosition(snapshot);
-    for (const id of parseServerIds(args.takeRequired("the ids"))) {
+    for (const id of parseServerIds(args.takeRequiredPositional("the ids"))) {
       this.#initialStates[id] = {
         base,
         ...(log === null ? {} : { log: parseEntriesAfter(base.index, log) }),
@@ -125,21 +125,24 @@ type CommandHandler = (cluster: ScenarioCluster, args: ScenarioArguments) => rea
 
 const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   tick(cluster, args) {
-    const ids = parseIdsOrAll(cluster, args.takeRequired("the ids"));
-    const ticks = parseScenarioNumber(args.takeOptional() ?? "1");
+    const ids = parseIdsOrAll(cluster, args.takeRequiredPositional("the ids"));
+    const ticks = parseScenarioNumber(args.takeOptionalPositional() ?? "1");
     for (let i = 0; i < ticks; i += 1) for (const id of ids) if (cluster.isUp(id)) cluster.tick(id);
   },
   run(cluster, args) {
-    cluster.run(parseScenarioNumber(args.takeRequired("the ticks")));
+    cluster.run(parseScenarioNumber(args.takeRequiredPositional("the ticks")));
   },
   elect(cluster, args) {
     const id = takeServerId(args);
-    if (args.takeOptional() === "by")
-      cluster.campaign(id, parseServerIds(args.takeRequired("the ids of the voters")));
+    if (args.takeOptionalPositional() === "by")
+      cluster.campaign(id, parseServerIds(args.takeRequiredPositional("the ids of the voters")));
     else cluster.campaign(id, allIdsExcept(cluster, [id]));
   },
   timeout(cluster, args) {
-    cluster.setElectionTimeout(takeServerId(args), parseScenarioNumber(args.takeRequired("the ticks")));
+    cluster.setElectionTimeout(
+      takeServerId(args),
+      parseScenarioNumber(args.takeRequiredPositional("the ticks")),
+    );
   },
   propose(cluster, args) {
     const id = takeServerId(args);
@@ -186,11 +189,11 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
     for (const message of selectedMessages(cluster, args)) cluster.duplicateIfRequest(message);
   },
   settle(cluster, args) {
-    const ids = args.takeOptional();
+    const ids = args.takeOptionalPositional();
     cluster.deliverAllAmong(ids === null ? allIds(cluster) : parseServerIds(ids));
   },
   cut(cluster, args) {
-    const text = args.takeRequired("the link");
+    const text = args.takeRequiredPositional("the link");
     const [left, right] = text.split("|");
     if (left !== undefined && right !== undefined) {
       cluster.cutLinks(parseServerIds(left), parseServerIds(right));
@@ -208,22 +211,23 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
     cluster.sendScriptedRequest(id, parseRequest(args, cluster.server(id).status.configuration));
   },
   "pause-disk"(cluster, args) {
-    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.pauseDisk(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequiredPositional("the ids"))) cluster.pauseDisk(id);
   },
   "resume-disk"(cluster, args) {
-    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.resumeDisk(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequiredPositional("the ids"))) cluster.resumeDisk(id);
   },
   persist(cluster, args) {
     const id = takeServerId(args);
     if (cluster.server(id).disk.pendingBatchCount === 0) fail(`server ${id} has no pending writes`);
-    cluster.persist(id, parseScenarioNumber(args.takeOptional() ?? "1"));
+    cluster.persist(id, parseScenarioNumber(args.takeOptionalPositional() ?? "1"));
   },
   crash(cluster, args) {
     const keep = parseScenarioNumber(args.takeNamed("keep") ?? "0");
-    for (const id of parseServerIds(args.takeRequired("the ids"))) cluster.crashAfterPartialFlush(id, keep);
+    for (const id of parseServerIds(args.takeRequiredPositional("the ids")))
+      cluster.crashAfterPartialFlush(id, keep);
   },
   "leader-gone"(cluster, args) {
-    for (const id of parseServerIds(args.takeRequired("the ids"))) {
+    for (const id of parseServerIds(args.takeRequiredPositional("the ids"))) {
       const { leaderId, currentTerm } = cluster.server(id).status;
       const gone = leaderId ?? fail(`server ${id} knows no leader`);
       cluster.runOnServer(id, (server) => server.runTurn((raft) => raft.handleLeaderGone(gone, currentTerm)));
@@ -237,33 +241,34 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
     return done ? [] : [`${id} already has a snapshot at ${snapshotIndex} or later`];
   },
   "fill-disk"(cluster, args) {
-    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.fillDisk(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequiredPositional("the ids"))) cluster.fillDisk(id);
   },
   "free-space"(cluster, args) {
-    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.recoverFromFullDisk(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequiredPositional("the ids")))
+      cluster.recoverFromFullDisk(id);
   },
   "replace-disk"(cluster, args) {
     const id = takeServerId(args);
     return [`${id} has an empty disk${abstentionText(cluster.replaceDisk(id))}`];
   },
   restart(cluster, args) {
-    for (const id of parseServerIds(args.takeRequired("the ids"))) cluster.restart(id);
+    for (const id of parseServerIds(args.takeRequiredPositional("the ids"))) cluster.restart(id);
   },
   trace(cluster, args) {
-    cluster.isTracing = args.takeRequired("on or off") === "on";
+    cluster.isTracing = args.takeRequiredPositional("on or off") === "on";
   },
   status(cluster, args) {
-    const ids = parseIdsOrAll(cluster, args.takeOptional() ?? "all");
-    return formatLinePerDistinctText(
+    const ids = parseIdsOrAll(cluster, args.takeOptionalPositional() ?? "all");
+    return mergeIdenticalServerLines(
       new Map([...statusTextsByServer(cluster)].filter(([id]) => ids.includes(id))),
     );
   },
   log(cluster, args) {
-    const ids = parseIdsOrAll(cluster, args.takeOptional() ?? "all");
+    const ids = parseIdsOrAll(cluster, args.takeOptionalPositional() ?? "all");
     return formatLogTable(ids.map((id) => logRow(cluster, id)));
   },
   disk(cluster, args) {
-    return parseIdsOrAll(cluster, args.takeOptional() ?? "all").map((id) => {
+    return parseIdsOrAll(cluster, args.takeOptionalPositional() ?? "all").map((id) => {
       const { hardState, positionBeforeFirstEntry, lastIndex, snapshot, pendingBatchCount } =
         cluster.server(id).disk;
       const vote = hardState.votedFor === null ? "no vote" : `vote ${hardState.votedFor}`;
@@ -328,7 +333,7 @@ function parseMembershipChange(args: ScenarioArguments): ConfigurationChange {
 }
 
 function takeServerId(args: ScenarioArguments): MemberId {
-  return parseScenarioNumber(args.takeRequired("the id"));
+  return parseScenarioNumber(args.takeRequiredPositional("the id"));
 }
 
 function allIds(cluster: ScenarioCluster): readonly MemberId[] {
@@ -363,7 +368,7 @@ function selectedMessages(cluster: ScenarioCluster, args: ScenarioArguments): re
 }
 
 function parseRequest(args: ScenarioArguments, configuration: Configuration): Request {
-  const kind = args.takeRequired("vote, pre-vote, append, snapshot or timeout-now");
+  const kind = args.takeRequiredPositional("vote, pre-vote, append, snapshot or timeout-now");
   const from = parseScenarioNumber(args.takeNamed("from") ?? fail("expected from="));
   const term = parseScenarioNumber(args.takeNamed("term") ?? fail("expected term="));
   if (kind === "append") {

@@ -66,7 +66,7 @@ export function replyText(reply: Reply): string {
     case "appendEntriesReply": {
       const disk = reply.diskFull ? ", disk full" : "";
       if (reply.success) return `append accepted, term ${reply.term}${disk}`;
-      return `append refused, term ${reply.term}${appendConflictText(reply.conflict)}${disk}`;
+      return `append refused, term ${reply.term}${logConflictText(reply.conflict)}${disk}`;
     }
     case "installSnapshotReply":
       return `snapshot ${reply.success ? "accepted" : "refused"}, term ${reply.term}`;
@@ -77,7 +77,7 @@ export function replyText(reply: Reply): string {
   }
 }
 
-function appendConflictText(conflict: Conflict | null): string {
+function logConflictText(conflict: Conflict | null): string {
   if (conflict === null) return "";
   const { index, term } = conflict;
   return term === 0 ? `, log ends at ${index - 1}` : `, term ${term} begins at ${index}`;
@@ -110,7 +110,7 @@ function roleText({ role, leaderId }: RaftStatus): string {
 }
 
 /** Returns one line per distinct text, prefixed with the ids of the servers that share it, as in `0 2: text`. */
-export function formatLinePerDistinctText(texts: ReadonlyMap<MemberId, string>): readonly string[] {
+export function mergeIdenticalServerLines(texts: ReadonlyMap<MemberId, string>): readonly string[] {
   const groups = Map.groupBy(texts, ([, text]) => text);
   return Array.from(groups, ([text, members]) => `${members.map(([id]) => id).join(" ")}: ${text}`);
 }

@@ -5,7 +5,7 @@ import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
 import { SourceRateLimiter } from "../../standby/rpc/budget.ts";
 import type { ClusterLinkOptions } from "../../standby/rpc/link.ts";
-import type { FollowDependencies } from "../../standby/dependencies.ts";
+import type { StandbySyncDependencies } from "../../standby/dependencies.ts";
 import { createMemoryScratchFile } from "../backup/sim-archive.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { SimProcess } from "../world/process.ts";
@@ -15,7 +15,7 @@ import { STUB_CLUSTER_SECRET } from "../world/rpc/system.ts";
 export const STANDBY_AGENT_HOST = "follow";
 const PORT_PROBE_TIMEOUT_MS = 1000;
 
-export type FollowCommandFunction = (parts: FollowDependencies) => Promise<unknown>;
+export type FollowCommandFunction = (parts: StandbySyncDependencies) => Promise<unknown>;
 
 export class FollowCommandProcess {
   hasEnded = false;
@@ -25,7 +25,7 @@ export class FollowCommandProcess {
   constructor(source: ClusterSite, standby: ClusterSite, name: string, command: FollowCommandFunction) {
     const { timeline, fail } = source.environment;
     this.#simProcess = new SimProcess(timeline, 1, () => {});
-    const parts = createFollowDependencies(source, standby, name, this.#simProcess);
+    const parts = createStandbySyncDependencies(source, standby, name, this.#simProcess);
     parts.log.info("starts");
     command(parts)
       .then(
@@ -42,19 +42,19 @@ export class FollowCommandProcess {
   }
 }
 
-function createFollowDependencies(
+function createStandbySyncDependencies(
   source: ClusterSite,
   standby: ClusterSite,
   subject: string,
   clock: SimProcess,
-): FollowDependencies {
+): StandbySyncDependencies {
   const { network } = source;
   const { random, recordTraceEvent } = source.environment;
   const dialer = new SimDialer(network, { host: STANDBY_AGENT_HOST, clock }, null);
   const sideOf = (name: ClusterLinkOptions["name"], { machines }: ClusterSite): ClusterLinkOptions => ({
     name,
     addresses: random.shuffle(machines).map(({ address }) => address),
-    dialer: new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
+    dialer: new Authenticator({ dialer, clusterSecretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
     loadAccounts: async () => [],
   });
   const log = (what: string, detail?: LogFields): void => recordTraceEvent({ subject, what, detail });
@@ -69,16 +69,16 @@ function createFollowDependencies(
     clock,
     log: { debug: () => {}, info: log, warn: log, error: log },
     retryTimeoutMs: 5000,
-    compareEveryMs: random.pick([1000, 5000]),
+    keyspaceComparisonIntervalMs: random.pick([1000, 5000]),
     maxWriteBytes: random.pick([60, 200, 600]),
     createScratchFile: () => createMemoryScratchFile("memory"),
     probePort: async (address) => {
       const isCut = network.isCut(STANDBY_AGENT_HOST, address.split(":")[0] ?? "");
       const state = network.ports.has(address) ? "open" : "refused";
-      await pause(clock, isCut ? PORT_PROBE_TIMEOUT_MS : network.latencyUs() / 1000);
+      await pause(clock, isCut ? PORT_PROBE_TIMEOUT_MS : network.randomLatencyUs() / 1000);
       return isCut ? "unknown" : state;
     },
-    newAgentId: () => random.int(1, 2 ** 31),
+    generateAgentId: () => random.int(1, 2 ** 31),
     generateAuthTokenKey: () => String(random.int(1, 2 ** 31)).padStart(43, "s"),
   };
 }

@@ -32,7 +32,7 @@ export const wipeSource: WriteLossFault = async (source, write) => {
 export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): Promise<void> {
   const { source, workload, checker } = pair;
   const { random } = source.environment;
-  await pair.stopReloadThenAwaitCatchUp();
+  await pair.stopReloadingAgentsAndAwaitCatchUp();
   await loss(source, async () => {
     await workload.sendRandomWrites();
     // The random writes use two leases, so up to two lost revisions may be lease expiries. Both leases can expire again
@@ -42,7 +42,7 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
     await pair.waitForStandbyCatchUp();
     if (random.chance(0.7)) await pair.stopOrKillAgents();
     checker.acknowledgedWrites = [];
-    checker.keysOnlyOnStandby = workload.permanentKeys.splice(0);
+    checker.keysOnlyOnStandby = workload.keysThatMustSurvive.splice(0);
   });
   if (checker.keysOnlyOnStandby.length === 0) return;
   for (const machine of source.machines) machine.start();

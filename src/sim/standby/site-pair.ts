@@ -19,7 +19,7 @@ export class SourceAndStandby {
   /** Whether the source has lost writes since the standby last caught up. */
   hasDiverged = false;
   #hasAgentWithReloadFlag = false;
-  readonly #startedFollowProcesses: FollowCommandProcess[] = [];
+  readonly #followCommandProcesses: FollowCommandProcess[] = [];
   readonly #agents: StandbyAgent[] = [];
 
   constructor(source: ClusterSite, outcomes: OutcomeCounts) {
@@ -36,7 +36,7 @@ export class SourceAndStandby {
 
   startAgent(reloads: boolean = false, allowance: Partial<SourceLoadLimits> = {}): void {
     this.#hasAgentWithReloadFlag ||= reloads;
-    const process = this.startCommand(`agent${this.#startedFollowProcesses.length}`, async (parts) => {
+    const process = this.startCommand(`agent${this.#followCommandProcesses.length}`, async (parts) => {
       if (reloads) await reloadStandbyFromSource(parts);
       const budget = new SourceRateLimiter(parts.clock, {
         ...parts.source.budget.sourceLoadLimits,
@@ -51,7 +51,7 @@ export class SourceAndStandby {
       this.#agents.push(agent);
       await agent.run();
     });
-    this.#startedFollowProcesses.push(process);
+    this.#followCommandProcesses.push(process);
   }
 
   async stopOrKillAgents(): Promise<void> {
@@ -65,16 +65,16 @@ export class SourceAndStandby {
     this.#hasAgentWithReloadFlag = false;
     this.#agents.length = 0;
     this.source.traceOperatorAction("kills the agents");
-    for (const process of this.#startedFollowProcesses.splice(0)) process.kill();
+    for (const process of this.#followCommandProcesses.splice(0)) process.kill();
   }
 
   /** Starts an agent if none runs, as a service manager does. */
   ensureAgentRunning(allowance?: Partial<SourceLoadLimits>): void {
-    if (this.#startedFollowProcesses.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
+    if (this.#followCommandProcesses.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
   }
 
   /** Stops any agent that was started with --reload, then waits until the standby has caught up. */
-  async stopReloadThenAwaitCatchUp(): Promise<void> {
+  async stopReloadingAgentsAndAwaitCatchUp(): Promise<void> {
     if (this.#hasAgentWithReloadFlag) await this.stopOrKillAgents();
     await this.waitForStandbyCatchUp();
   }

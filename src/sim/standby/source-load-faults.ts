@@ -22,7 +22,7 @@ const ALARM_ENUM_VALUES = { activate: 1, deactivate: 2, noSpace: 1 } as const;
  */
 export async function letStandbyFallFarBehind(pair: SourceAndStandby): Promise<void> {
   const { workload, checker } = pair;
-  await pair.stopReloadThenAwaitCatchUp();
+  await pair.stopReloadingAgentsAndAwaitCatchUp();
   await pair.stopOrKillAgents();
   const { snapshotLoadCount, standbyRevision } = checker;
   await workload.writeUntilRevision(standbyRevision + INJECTED_LAG_REVISIONS);
@@ -38,9 +38,9 @@ export async function letStandbyFallFarBehind(pair: SourceAndStandby): Promise<v
 }
 
 /** Kills each agent when it requests a snapshot, as an out-of-memory kill would. The requests must stay rate-limited. */
-export async function crashLoopAgent(pair: SourceAndStandby): Promise<void> {
+export async function killAgentAtEachSnapshotRequest(pair: SourceAndStandby): Promise<void> {
   const { source, workload, checker, sourceTrafficChecker } = pair;
-  await pair.stopReloadThenAwaitCatchUp();
+  await pair.stopReloadingAgentsAndAwaitCatchUp();
   await pair.stopOrKillAgents();
   await workload.writeUntilRevision(checker.standbyRevision + 2);
   await workload.compact();
@@ -63,7 +63,7 @@ export async function crashLoopAgent(pair: SourceAndStandby): Promise<void> {
 
 export async function simulateStandbyOutOfSpace(pair: SourceAndStandby): Promise<void> {
   const { source, workload, sourceTrafficChecker } = pair;
-  await pair.stopReloadThenAwaitCatchUp();
+  await pair.stopReloadingAgentsAndAwaitCatchUp();
   await pair.stopOrKillAgents();
   await changeNoSpaceAlarm(pair, ALARM_ENUM_VALUES.activate);
   await workload.sendRandomWrites();

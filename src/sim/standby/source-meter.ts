@@ -10,7 +10,7 @@ import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
-const MAX_SNAPSHOT_BURST = 4;
+const MAX_SNAPSHOT_REQUESTS_PER_BURST = 4;
 const MIN_AVERAGE_SNAPSHOT_INTERVAL_MS = 5000;
 /**
  * The assumed size of a revision, for estimating a new watch's backlog. A watch that starts 10 revisions behind the
@@ -34,7 +34,7 @@ export class SourceTrafficChecker {
   /** The latest Watch call of each `raftkv follow` process. Each process has its own clock object, which serves as the key. */
   readonly #lastWatchByProcess = new WeakMap<object, ArrivedCall>();
   /** For each connection, the source member's revision when the connection's first call arrived. */
-  readonly #revisionAtFirstCall = new WeakMap<object, number>();
+  readonly #initialRevisionByConnection = new WeakMap<object, number>();
 
   constructor(source: ClusterSite, witness: StandbyChecker) {
     this.#source = source;
@@ -44,7 +44,7 @@ export class SourceTrafficChecker {
       if (machine === undefined) return;
       this.callCount += 1;
       const present = witness.stateMachines.get(machine)?.revision ?? 0;
-      const revision = this.#revisionAtFirstCall.getOrInsert(arrived.connection, present);
+      const revision = this.#initialRevisionByConnection.getOrInsert(arrived.connection, present);
       try {
         if (arrived.path === RPC.Watch.Watch.path) this.#checkWatch(arrived, revision);
         if (arrived.path === RPC.Maintenance.Snapshot.path) this.#checkSnapshotRate(arrived);
@@ -56,13 +56,13 @@ export class SourceTrafficChecker {
 
   #checkWatch(arrived: ArrivedCall, revision: number): void {
     const { caller, callState, message } = arrived;
-    const [request] = new ProtoFields(message).messages(WATCH_FIELD_NUMBERS.create);
+    const [request] = new ProtoFields(message).repeatedMessageField(WATCH_FIELD_NUMBERS.create);
     check(
       "Source is spared",
-      request?.integer(WATCH_FIELD_NUMBERS.fragment) === 0,
+      request?.integerField(WATCH_FIELD_NUMBERS.fragment) === 0,
       () => "a watch asks for fragments",
     );
-    const behind = revision - (request?.integer(WATCH_FIELD_NUMBERS.startRevision) ?? 0);
+    const behind = revision - (request?.integerField(WATCH_FIELD_NUMBERS.startRevision) ?? 0);
     const isNear =
       behind * MIN_WATCH_BYTES_PER_REVISION <= (this.backlogLimitBytesByAgent.get(caller.clock) ?? Infinity);
     check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
@@ -77,7 +77,8 @@ export class SourceTrafficChecker {
     const nowMs = this.#source.clock.nowMs();
     const total = this.snapshotRequestTimesMs.push(nowMs);
     for (const [at, timeMs] of this.snapshotRequestTimesMs.entries()) {
-      const allowed = MAX_SNAPSHOT_BURST + Math.ceil((nowMs - timeMs) / MIN_AVERAGE_SNAPSHOT_INTERVAL_MS);
+      const allowed =
+        MAX_SNAPSHOT_REQUESTS_PER_BURST + Math.ceil((nowMs - timeMs) / MIN_AVERAGE_SNAPSHOT_INTERVAL_MS);
       check("Source is spared", total - at <= allowed, () => {
         return `the agents ask for ${total - at} snapshots in ${Math.round(nowMs - timeMs)} ms`;
       });

@@ -4,7 +4,7 @@
  */
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
-import { FALLBACK_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { STANDBY_ASSUMED_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
 import { codecOfNativeMessage } from "../../net/wire/definition.ts";
@@ -55,8 +55,8 @@ export class StandbyChecker {
    * highest auth revision at which the source had those users. For example, keys that first appeared at auth revision 8
    * must not be served with users that were last valid at 7.
    */
-  readonly #minAuthRevisionBySerializedKeys = new Map<string, number>();
-  readonly #maxAuthRevisionBySerializedUsers = new Map<string, number>();
+  readonly #minAuthRevisionByKeyspaceDump = new Map<string, number>();
+  readonly #maxAuthRevisionByDumpOfUsers = new Map<string, number>();
   /** The highest revision that the source has ever had, including rolled-back ones. */
   #highestSourceRevision = 0;
   /** The standby's state hash at each sampled log index. All standby members must compute the same hash. */
@@ -96,7 +96,7 @@ export class StandbyChecker {
     applied: (state: KvStateMachine, host: string) => void,
   ): void {
     for (const machine of machines) {
-      machine.systemOverrides = {
+      machine.serverDependencyOverrides = {
         createEngine: (parts) => {
           const state = new KvStateMachine(undefined, environment.settings.store);
           const record = state.addToLineage.bind(state);
@@ -118,13 +118,13 @@ export class StandbyChecker {
   #recordSourceState(state: KvStateMachine): void {
     const [keys, users, { revision }] = [serializeKeys(state), serializeUsers(state), state.auth];
     this.#seenSourceKeyStates.add(keys);
-    this.#minAuthRevisionBySerializedKeys.set(
+    this.#minAuthRevisionByKeyspaceDump.set(
       keys,
-      Math.min(revision, this.#minAuthRevisionBySerializedKeys.get(keys) ?? Infinity),
+      Math.min(revision, this.#minAuthRevisionByKeyspaceDump.get(keys) ?? Infinity),
     );
-    this.#maxAuthRevisionBySerializedUsers.set(
+    this.#maxAuthRevisionByDumpOfUsers.set(
       users,
-      Math.max(revision, this.#maxAuthRevisionBySerializedUsers.get(users) ?? 0),
+      Math.max(revision, this.#maxAuthRevisionByDumpOfUsers.get(users) ?? 0),
     );
     for (const { id, ttlSeconds } of state.store.leases.all())
       this.#seenSourceLeases.add(`${id}:${ttlSeconds}`);
@@ -174,15 +174,15 @@ export class StandbyChecker {
     if (state.revision === this.standbyRevision && this.storedNotes?.awaitsUsers !== true) return;
     const users = serializeUsers(state);
     const isCurrent =
-      (this.#maxAuthRevisionBySerializedUsers.get(users) ?? 0) >=
-      (this.#minAuthRevisionBySerializedKeys.get(serializeKeys(state)) ?? 0);
+      (this.#maxAuthRevisionByDumpOfUsers.get(users) ?? 0) >=
+      (this.#minAuthRevisionByKeyspaceDump.get(serializeKeys(state)) ?? 0);
     check("Rights", isCurrent, () => `the standby serves revision ${state.revision} with the older ${users}`);
   }
 
   #checkLeases({ store }: KvStateMachine): void {
     const ttls = new Map(Array.from(store.leases.all(), ({ id, ttlSeconds }) => [id, ttlSeconds]));
     for (const [id, ttl] of ttls) {
-      const isTrue = ttl === FALLBACK_LEASE_TTL_SECONDS || this.#seenSourceLeases.has(`${id}:${ttl}`);
+      const isTrue = ttl === STANDBY_ASSUMED_LEASE_TTL_SECONDS || this.#seenSourceLeases.has(`${id}:${ttl}`);
       check("Leases", isTrue, () => `lease ${id} never had a TTL of ${ttl} s at the source`);
     }
     if (this.isStandbyOpenForWrites) this.leasesAtTakeover = { atMs: this.#standby.clock.nowMs(), ttls };

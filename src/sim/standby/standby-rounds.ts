@@ -11,7 +11,11 @@ import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import type { Random } from "../../base/random.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
-import { letStandbyFallFarBehind, simulateStandbyOutOfSpace, crashLoopAgent } from "./source-load-faults.ts";
+import {
+  letStandbyFallFarBehind,
+  simulateStandbyOutOfSpace,
+  killAgentAtEachSnapshotRequest,
+} from "./source-load-faults.ts";
 import { wipeSource, loseWrites, rollBackSourceClusterDisks } from "./lost-writes.ts";
 import { SourceAndStandby } from "./site-pair.ts";
 import { TakeoverScenarios } from "./takeovers.ts";
@@ -56,11 +60,11 @@ export class StandbyFaultRounds {
 
   /** One function per kind of fault. Each injects the fault and ends it before resolving. */
   readonly #faultInjectors: Readonly<Record<StandbyReplicationFault, () => Promise<void>>> = {
-    followerKilled: () => this.#injectDuringWrites(() => this.#clusters.stopOrKillAgents()),
-    secondFollower: () => this.#injectDuringWrites(() => this.#clusters.startAgent()),
+    followerKilled: () => this.#injectFaultDuringWrites(() => this.#clusters.stopOrKillAgents()),
+    secondFollower: () => this.#injectFaultDuringWrites(() => this.#clusters.startAgent()),
     sideCrashed: async () => {
       const machines = this.#pickMachines(this.#pickSourceOrStandby());
-      await this.#injectDuringWrites(() => {
+      await this.#injectFaultDuringWrites(() => {
         for (const machine of machines) machine[this.#random.pick(["kill", "losePower"] as const)]();
       });
       for (const machine of machines) machine.start();
@@ -70,16 +74,18 @@ export class StandbyFaultRounds {
       const hosts = this.#random.chance(0.2)
         ? [STANDBY_AGENT_HOST]
         : this.#pickMachines(this.#pickSourceOrStandby()).map(({ host }) => host);
-      await this.#injectDuringWrites(() => hosts.forEach((host) => isolatedHosts.add(host)));
+      await this.#injectFaultDuringWrites(() => hosts.forEach((host) => isolatedHosts.add(host)));
       isolatedHosts.clear();
     },
     standbyDiskFull: async () => {
       const disks = this.#pickMachines(this.#clusters.standby).map(({ drive }) => drive.disk);
-      await this.#injectDuringWrites(() => disks.forEach((disk) => (disk.capacityBytes = disk.usedBytes)));
+      await this.#injectFaultDuringWrites(() =>
+        disks.forEach((disk) => (disk.capacityBytes = disk.usedBytes)),
+      );
       for (const disk of disks) disk.capacityBytes = Infinity;
     },
     loadDisturbed: async () => {
-      await this.#reloadStandbyUntil((machine) => this.#hasPartialSnapshotLoad(machine));
+      await this.#startSnapshotReloadAndWaitUntil((machine) => this.#hasPartialSnapshotLoad(machine));
       await this.#faultInjectors[
         this.#random.pick(["followerKilled", "sideCrashed", "sideCutOff", "standbyDiskFull"] as const)
       ]();
@@ -87,7 +93,7 @@ export class StandbyFaultRounds {
     rejoinDuringLoad: async () => {
       const { standby } = this.#clusters;
       if (standby.machines.length === 1) return;
-      await this.#reloadStandbyUntil((machine) => this.#hasPartialSnapshotLoad(machine));
+      await this.#startSnapshotReloadAndWaitUntil((machine) => this.#hasPartialSnapshotLoad(machine));
       // Take snapshots while the reload is in progress. The rejoining member then receives the partly copied data in a
       // snapshot, instead of through the log.
       await Promise.all(
@@ -101,12 +107,12 @@ export class StandbyFaultRounds {
       machine.flags.initialClusterState = "rejoin";
       machine.flags.initialCluster = standby.machines.map(({ address }) => address);
       machine.start();
-      await standby.requireEventually(`${machine.host} votes again`, () => standby.isVoting(machine));
+      await standby.requireEventually(`${machine.host} votes again`, () => standby.isEligibleToVote(machine));
     },
     stagedPartDamaged: async () => {
       // Skip a single-member standby, which has no second copy to repair from.
       if (this.#clusters.standby.machines.length === 1) return;
-      await this.#reloadStandbyUntil((machine) => this.#tryDamageFirstStagedChunk(machine));
+      await this.#startSnapshotReloadAndWaitUntil((machine) => this.#tryDamageFirstStagedChunk(machine));
       await this.#clusters.waitForStandbyCatchUp();
     },
     compactionMissed: async () => {
@@ -115,14 +121,14 @@ export class StandbyFaultRounds {
       await this.#clusters.workload.compact();
     },
     farBehind: () => letStandbyFallFarBehind(this.#clusters),
-    followerLoops: () => crashLoopAgent(this.#clusters),
+    followerLoops: () => killAgentAtEachSnapshotRequest(this.#clusters),
     standbyFull: () => simulateStandbyOutOfSpace(this.#clusters),
     sourceRestored: () => loseWrites(this.#clusters, restoreSiteFromBackup),
     sourceRolledBack: () => loseWrites(this.#clusters, rollBackSourceClusterDisks),
     sourceEmptied: () => loseWrites(this.#clusters, wipeSource),
   };
 
-  async #injectDuringWrites(strike: () => Promise<void> | void): Promise<void> {
+  async #injectFaultDuringWrites(strike: () => Promise<void> | void): Promise<void> {
     const { source, workload } = this.#clusters;
     await Promise.all([
       workload.sendRandomWrites(),
@@ -132,7 +138,7 @@ export class StandbyFaultRounds {
   }
 
   /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
-  async #reloadStandbyUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
+  async #startSnapshotReloadAndWaitUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
     const { standby, checker } = this.#clusters;
     await this.#clusters.stopOrKillAgents();
     this.#clusters.startAgent(true);

@@ -14,7 +14,7 @@ import { check } from "../checks/violation.ts";
 import type { TakeoverFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
-import { trueTimeMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
 import {
   STANDBY_AGENT_HOST,
   type FollowCommandFunction,
@@ -24,7 +24,7 @@ import type { SourceAndStandby } from "./site-pair.ts";
 
 /** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
 const RECOVERABLE_FAULT_CHANCE = 0.75;
-const DETECT_LIFTED_FENCE_TIMEOUT_MS = 10_000;
+const MAX_TIME_TO_NOTICE_UNFENCING_MS = 10_000;
 /** The possible delays before a process supervisor restarts the source's members. */
 const SOURCE_RESTART_DELAYS_MS = [1000, 1000, 5000, 25_000] as const;
 const PARTITION_DURATION_MS = 4000;
@@ -43,7 +43,7 @@ export class TakeoverScenarios {
    * Whether the operator confirms that the source has stopped for good. Otherwise the takeover waits to see whether the
    * source restarts.
    */
-  #operatorConfirmsStop = true;
+  #operatorConfirmsSourceStopped = true;
   /** The text of the last plan that --source-is-lost printed. It states which writes are kept. */
   #lostSourcePlanText = "";
 
@@ -67,20 +67,24 @@ export class TakeoverScenarios {
     await workload.grantLongLivedLease();
     workload.mayChangeUsers = false;
     await this.#falselyDeclareSourceLost();
-    if (this.#decideAndRecordFault("takeoverAborted", RECOVERABLE_FAULT_CHANCE)) await this.#abortTakeover();
-    if (this.#decideAndRecordFault("stoppedTooEarly", RECOVERABLE_FAULT_CHANCE))
+    if (this.#decideWhetherToInjectFault("takeoverAborted", RECOVERABLE_FAULT_CHANCE))
+      await this.#abortTakeover();
+    if (this.#decideWhetherToInjectFault("stoppedTooEarly", RECOVERABLE_FAULT_CHANCE))
       await this.#stopSourceBeforeFence();
-    if (this.#decideAndRecordFault("changedBehindFence", RECOVERABLE_FAULT_CHANCE))
-      await this.#changeSourceWhileFenced();
-    if (this.#decideAndRecordFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) await this.#liftFence();
-    if (this.#decideAndRecordFault("fenceOutOfSight", 0.2)) await this.#liftFenceWhileAgentIsCutOff();
-    await (this.#decideAndRecordFault("sourceLost", 0.3)
+    if (this.#decideWhetherToInjectFault("changedBehindFence", RECOVERABLE_FAULT_CHANCE))
+      await this.#addLeaseAndUserAroundFencing();
+    if (this.#decideWhetherToInjectFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) await this.#liftFence();
+    if (this.#decideWhetherToInjectFault("fenceOutOfSight", 0.2)) await this.#liftFenceWhileAgentIsCutOff();
+    await (this.#decideWhetherToInjectFault("sourceLost", 0.3)
       ? this.#loseSourceAndTakeOver()
       : this.#completeTakeover());
     await workload.checkAfterTakeover();
     await workload.checkLeaseTtlsWereReset();
     this.#takeoverProcess?.kill();
-    if (!checker.isDataLossAccepted && this.#decideAndRecordFault("sourceReturned", RECOVERABLE_FAULT_CHANCE))
+    if (
+      !checker.isDataLossAccepted &&
+      this.#decideWhetherToInjectFault("sourceReturned", RECOVERABLE_FAULT_CHANCE)
+    )
       await this.#restartSourceAfterTakeover();
   }
 
@@ -98,7 +102,7 @@ export class TakeoverScenarios {
     const { source, workload, checker } = this.#clusters;
     await this.#beginTakeover();
     if (source.environment.random.chance(0.6)) {
-      await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
+      await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
       // Stop the agents before the abort. The abort must reset the takeover state in the standby, but a running agent
       // would reset it too, and so hide a faulty abort.
       await this.#clusters.stopOrKillAgents();
@@ -136,12 +140,12 @@ export class TakeoverScenarios {
    * Changes the source in two ways that create no revision: grants a lease just before the fence is raised, and adds a
    * user while the source is fenced.
    */
-  async #changeSourceWhileFenced(): Promise<void> {
+  async #addLeaseAndUserAroundFencing(): Promise<void> {
     const { workload, checker } = this.#clusters;
     await workload.grantKeylessLease();
-    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
+    await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
     await workload.addUser();
-    await this.#runTakeoverUntil(
+    await this.#keepTakeoverRunningUntil(
       "the standby has the new user",
       () => checker.isStandbyInSync && this.#mayStopSource,
     );
@@ -161,13 +165,13 @@ export class TakeoverScenarios {
         false,
       ),
     );
-    const liftedMs = trueTimeMs(source.environment.timeline);
+    const liftedMs = wallTimeWithoutDriftMs(source.environment.timeline);
     // `sealedMs` is the time at which the standby last matched the fenced source. Once the fence is lifted, the old
     // value must not remain. It must either be reset to 0, or be replaced by a later time if the takeover has fenced
     // the source again.
     const isNoticed = (): boolean =>
       checker.storedNotes?.sealedMs === 0 || (checker.storedNotes?.sealedMs ?? 0) > liftedMs;
-    check("Takeover is safe", await source.pollUntil(isNoticed, DETECT_LIFTED_FENCE_TIMEOUT_MS), () => {
+    check("Takeover is safe", await source.pollUntil(isNoticed, MAX_TIME_TO_NOTICE_UNFENCING_MS), () => {
       return "the standby stays sealed without a fence";
     });
     await workload.sendRandomWrites();
@@ -180,7 +184,7 @@ export class TakeoverScenarios {
    */
   async #liftFenceWhileAgentIsCutOff(): Promise<void> {
     const { source, standby, workload } = this.#clusters;
-    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
+    await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
     source.network.unreachableHostsBySender.set(
       STANDBY_AGENT_HOST,
       source.machines.map(({ host }) => host),
@@ -209,7 +213,7 @@ export class TakeoverScenarios {
    */
   async #restartSource(): Promise<void> {
     const { source, workload, checker } = this.#clusters;
-    this.#operatorConfirmsStop = false;
+    this.#operatorConfirmsSourceStopped = false;
     for (const machine of source.machines) machine.kill();
     await source.sleep(source.environment.random.pick(SOURCE_RESTART_DELAYS_MS));
     await this.#startSource();
@@ -219,7 +223,7 @@ export class TakeoverScenarios {
       !checker.isStandbyOpenForWrites,
       () => "a restart of the source counts as its stop",
     );
-    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
+    await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
   }
 
   async #startSource(): Promise<void> {
@@ -252,11 +256,11 @@ export class TakeoverScenarios {
     const { source, standby, checker } = this.#clusters;
     const { random } = source.environment;
     await this.#beginTakeover();
-    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
-    if (this.#decideAndRecordFault("sourceRestarted")) await this.#restartSource();
+    await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
+    if (this.#decideWhetherToInjectFault("sourceRestarted")) await this.#restartSource();
     // The operator may wrongly confirm that the source has stopped, while one of its members is only partitioned away.
-    this.#operatorConfirmsStop = random.chance(0.9);
-    const hidden = this.#decideAndRecordFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
+    this.#operatorConfirmsSourceStopped = random.chance(0.9);
+    const hidden = this.#decideWhetherToInjectFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
       ? random.pick(source.machines)
       : null;
     if (hidden !== null) source.isolatedHosts.add(hidden.host);
@@ -264,38 +268,38 @@ export class TakeoverScenarios {
       await (random.chance(0.5) ? machine.stop() : machine.kill());
       await source.sleep(random.intSkewedToMin(1, 500));
     }
-    if (this.#decideAndRecordFault("takeoverKilled")) this.#takeoverProcess?.kill();
+    if (this.#decideWhetherToInjectFault("takeoverKilled")) this.#takeoverProcess?.kill();
     if (random.chance(0.3)) {
       const machine = random.pick(standby.machines);
       machine.losePower();
       machine.start();
     }
     const endMs = source.clock.nowMs() + (hidden === null ? 0 : 6000);
-    await this.#runTakeoverUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
+    await this.#keepTakeoverRunningUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.isolatedHosts.clear();
     // Two takeover attempts are needed if a source member was partitioned away (`hidden`) and the operator does not
     // confirm the stop. The first attempt refuses to proceed. Each attempt waits a long time to see whether the source
     // restarts, so give each its own timeout.
     const first = this.#takeoverProcess;
-    if (hidden !== null && !this.#operatorConfirmsStop)
-      await this.#runTakeoverUntil(
+    if (hidden !== null && !this.#operatorConfirmsSourceStopped)
+      await this.#keepTakeoverRunningUntil(
         "the takeover ends",
         () => checker.isStandbyOpenForWrites || this.#takeoverProcess !== first,
       );
-    await this.#runTakeoverUntil("the standby opens", () => checker.isStandbyOpenForWrites);
+    await this.#keepTakeoverRunningUntil("the standby opens", () => checker.isStandbyOpenForWrites);
   }
 
   async #loseSourceAndTakeOver(): Promise<void> {
     const { source, checker, workload } = this.#clusters;
     this.#takeoverProcess?.kill();
     await this.#clusters.waitForStandbyCatchUp();
-    const kept = [...workload.permanentKeys];
+    const kept = [...workload.keysThatMustSurvive];
     const { random } = source.environment;
     if (random.chance(0.5)) await this.#clusters.stopOrKillAgents();
     await workload.sendRandomWrites();
     for (const machine of source.machines) machine.losePower();
-    [checker.isDataLossAccepted, workload.permanentKeys] = [true, kept];
+    [checker.isDataLossAccepted, workload.keysThatMustSurvive] = [true, kept];
     if (random.chance(0.5)) this.#clusters.ensureAgentRunning();
     await this.#retryUntilSuccess("takeover", this.#takeOverFromLostSource);
     const [, revision = "", time = ""] =
@@ -318,10 +322,10 @@ export class TakeoverScenarios {
       .then(() => workload.sendRandomWrites())
       .catch(fail);
     await source.sleep(random.int(0, 2000));
-    if (this.#decideAndRecordFault("takeoverKilled")) this.#takeoverProcess?.kill();
+    if (this.#decideWhetherToInjectFault("takeoverKilled")) this.#takeoverProcess?.kill();
   }
 
-  #runTakeoverUntil(what: string, holds: () => boolean): Promise<void> {
+  #keepTakeoverRunningUntil(what: string, holds: () => boolean): Promise<void> {
     return this.#clusters.standby.requireEventually(what, () => {
       this.#ensureTakeoverRunning();
       return holds();
@@ -349,7 +353,7 @@ export class TakeoverScenarios {
     const { source } = this.#clusters;
     const isDown = ({ host, address }: SimMachine): boolean =>
       source.isolatedHosts.has(host) || !source.network.ports.has(address);
-    return source.pollUntil(() => this.#operatorConfirmsStop && source.machines.every(isDown));
+    return source.pollUntil(() => this.#operatorConfirmsSourceStopped && source.machines.every(isDown));
   }
 
   /** Runs a command once, and resolves to whether it has succeeded. */
@@ -367,7 +371,7 @@ export class TakeoverScenarios {
     });
   }
 
-  #decideAndRecordFault(kind: TakeoverFault, probability: number = 0.4): boolean {
+  #decideWhetherToInjectFault(kind: TakeoverFault, probability: number = 0.4): boolean {
     const { source } = this.#clusters;
     const { random, settings, faultCounter } = source.environment;
     if (!settings.lifecycle?.includes(kind) || !random.chance(probability)) return false;

@@ -17,20 +17,20 @@ import {
   parseLeaseTtl,
   type SimEtcdRequest,
 } from "../world/clients/etcd-messages.ts";
-import { trueTimeMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
 const PROTO_FIELDS_SELECTING_ALL_KEYS: readonly Field[] = [
   [1, "\0"],
   [2, "\0"],
 ];
-const SERIALIZABLE_READ_FIELD: Field = [7, 1];
+const PROTO_FIELD_SETTING_SERIALIZABLE: Field = [7, 1];
 /** The id of a lease whose TTL outlasts the run. */
 const LONG_LIVED_LEASE_ID = 99n;
 
 export class StandbyWorkload {
   /** The keys whose writes the source has acknowledged, and which the workload never deletes. */
-  permanentKeys: string[] = [];
+  keysThatMustSurvive: string[] = [];
   /** Whether the workload adds and deletes users. This is off during a takeover, when operators are told not to change users. */
   mayChangeUsers = true;
   readonly #source: ClusterSite;
@@ -63,7 +63,7 @@ export class StandbyWorkload {
   async putPermanentKey(): Promise<boolean> {
     const key = `kept${(this.#lastUniqueSuffix += 1)}`;
     const isDone = await this.#writeToSource(etcdRequest("KV/Put", [1, key], [2, key]));
-    if (isDone) this.permanentKeys.push(key);
+    if (isDone) this.keysThatMustSurvive.push(key);
     return isDone;
   }
 
@@ -128,7 +128,7 @@ export class StandbyWorkload {
           etcdRequest("Lease/LeaseTimeToLive", [1, id]),
         );
         if (typeof answer === "string") return false;
-        const left = Number(BigInt.asIntN(64, answer.bigInteger(3)));
+        const left = Number(BigInt.asIntN(64, answer.bigIntegerField(3)));
         const passed = ((1 + site.environment.settings.clockDrift) * (site.clock.nowMs() - atMs)) / 1000;
         // Allow one extra second, because the remaining TTL is rounded down, and is -1 for an expired lease.
         check("Leases", left + 1 >= ttl - passed, () => {
@@ -160,12 +160,17 @@ export class StandbyWorkload {
       ]);
       const read = await site.callEtcdApi(
         machine,
-        etcdRequest("KV/Range", ...PROTO_FIELDS_SELECTING_ALL_KEYS, [4, past], SERIALIZABLE_READ_FIELD),
+        etcdRequest(
+          "KV/Range",
+          ...PROTO_FIELDS_SELECTING_ALL_KEYS,
+          [4, past],
+          PROTO_FIELD_SETTING_SERIALIZABLE,
+        ),
       );
       if (witness.isStandbyOpenForWrites) return;
       if (typeof read !== "string") {
         const versions = read
-          .messages(2)
+          .repeatedMessageField(2)
           .map(parseKeyValueFields)
           .map((pair) => Object.assign(pair, { valueChecksum: crc32(pair.value) }));
         witness.checkServedKeys(machine.host, past || parseResponseHeader(read).revision, versions);
@@ -181,7 +186,7 @@ export class StandbyWorkload {
     }
   }
 
-  /** Checks that every member of the former standby accepts writes, and has all of `permanentKeys`. */
+  /** Checks that every member of the former standby accepts writes, and has all of `keysThatMustSurvive`. */
   async checkAfterTakeover(): Promise<void> {
     const site = this.#standby;
     for (const machine of site.machines) {
@@ -192,8 +197,8 @@ export class StandbyWorkload {
           etcdRequest("KV/Range", ...PROTO_FIELDS_SELECTING_ALL_KEYS),
         );
         if (typeof put === "string" || typeof read === "string") return false;
-        const values = new Set(read.messages(2).map((pair) => parseKeyValueFields(pair).value));
-        const lost = this.permanentKeys.filter((key) => !values.has(key));
+        const values = new Set(read.repeatedMessageField(2).map((pair) => parseKeyValueFields(pair).value));
+        const lost = this.keysThatMustSurvive.filter((key) => !values.has(key));
         check("Takeover is safe", lost.length === 0, () => `${machine.host} lacks ${lost.join(", ")}`);
         return true;
       });
@@ -208,7 +213,7 @@ export class StandbyWorkload {
     if (!isDone) return false;
     this.#lastAcknowledgedRevision = parseResponseHeader(answer).revision;
     this.#checker.acknowledgedWrites.push({
-      timeMs: trueTimeMs(site.environment.timeline),
+      timeMs: wallTimeWithoutDriftMs(site.environment.timeline),
       revision: this.#lastAcknowledgedRevision,
     });
     return true;

@@ -2,7 +2,7 @@ import { initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { InvariantCheckers } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { firstClusterVersionOption } from "../settings.ts";
+import { initialClusterVersionOption } from "../settings.ts";
 import { SimNetwork } from "./network.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
 import { serverIdFromHost } from "./file-recovery.ts";
@@ -29,7 +29,7 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
     initialConfiguration: members,
     maxCallsInRetryWindow: retryWindow,
     leaseClockSpeedup: leaseSpeed,
-    ...firstClusterVersionOption(settings),
+    ...initialClusterVersionOption(settings),
   });
   const history = { ...settings.history };
   const space = { quotaBytes: null, maxIndexBytes: null };

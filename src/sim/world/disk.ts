@@ -60,7 +60,7 @@ export class SimDisk {
   mount(clock: SimProcess): FileSystem {
     const delayed = <T>(operation: () => Promise<T>): Promise<T> =>
       new Promise((resolve, reject) => {
-        clock.scheduleInput(this.#latencyUs(), () => void operation().then(resolve, reject));
+        clock.scheduleIoCallback(this.#latencyUs(), () => void operation().then(resolve, reject));
       });
     this.openFileCount = 0;
     const onOpen = (): (() => void) => {
@@ -84,7 +84,7 @@ export class SimDisk {
 
   /** Whether any file that the server needs for recovery has unsynced changes. */
   get isDirty(): boolean {
-    return this.#disk.isDirty(isNeededForRecovery);
+    return this.#disk.hasUnsyncedFileMatching(isNeededForRecovery);
   }
 
   /** A copy of the file system that contains only the synced data. */
@@ -114,7 +114,7 @@ export class SimDisk {
   }
 
   /** Uses up any space that has been freed since `limitFreeSpaceTo`, as another program on the machine might. */
-  consumeFreedSpace(): void {
+  shrinkCapacityToUsedBytes(): void {
     this.#disk.capacityBytes = Math.min(this.#disk.capacityBytes, this.#disk.usedBytes);
   }
 

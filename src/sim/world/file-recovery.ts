@@ -5,7 +5,7 @@
  */
 import { collectServerHealth } from "../../api/http/member-health.ts";
 import { Members } from "../../api/members.ts";
-import { serverStatus, type KeyValueServiceContext } from "../../api/native/key-value-service.ts";
+import { serverStatus, type NativeKeyValueServiceContext } from "../../api/native/key-value-service.ts";
 import { createReadFileRpcHandler } from "../../api/peer/member-files.ts";
 import { peerHandlers } from "../../api/peer/peer-service.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
@@ -63,7 +63,7 @@ export class FileRecovery {
 
   /** Opens the RPC port through which this server helps other servers to join, rebuild or rejoin. */
   serveRecoveryRpcs(clock: SimProcess, { node, machine, capacity }: Engine, identity: ServerIdentity): void {
-    const { addresses, authenticator, fs, files, system } = this.#createRecoveryContext(clock);
+    const { addresses, authenticator, fs, filePaths, system } = this.#createRecoveryContext(clock);
     const context = {
       node,
       identity,
@@ -75,9 +75,9 @@ export class FileRecovery {
       usage: () => null,
       vitals: () => null,
       uptimeAndPeerStats: () => ({ roundTrips: [] }),
-      readFile: createReadFileRpcHandler(fs, files, CLUSTER_ID),
+      readFile: createReadFileRpcHandler(fs, filePaths, CLUSTER_ID),
       checkPeer: () => ({}),
-    } as unknown as KeyValueServiceContext;
+    } as unknown as NativeKeyValueServiceContext;
     const port = new RpcServer({
       transport: system.newGrpcServer,
       queue: system.newFairScheduler(),
@@ -93,8 +93,8 @@ export class FileRecovery {
   /** Creates the files of a joining server. Resolves to whether that succeeded. */
   joinCluster(): Promise<boolean> {
     return this.#runRecoveryProcess((server) => {
-      const { contactAddresses, stop } = server.process.options;
-      return join(server, contactAddresses, stop);
+      const { peerAddressesFromFlags, stop } = server.memberComponents.options;
+      return join(server, peerAddressesFromFlags, stop);
     });
   }
 
@@ -104,16 +104,16 @@ export class FileRecovery {
    */
   repair(): Promise<boolean> {
     return this.#runRecoveryProcess(async (server) => {
-      const { fs, files, id } = server;
-      if (isMarkedAsEarlierIncarnation(fs, files)) return replaceFilesOfEarlierIncarnation(server);
+      const { fs, filePaths, id } = server;
+      if (isMarkedAsEarlierIncarnation(fs, filePaths)) return replaceFilesOfEarlierIncarnation(server);
       const needsOperator = await rebuildIfDamaged(server).then(
-        () => !fs.exists(files.stateFile),
+        () => !fs.exists(filePaths.stateFile),
         (error: unknown) => {
           if (error instanceof RaftKvError && error.code !== "diskFull") return true;
           throw error;
         },
       );
-      if (!needsOperator) return unmarkDamaged(fs, files);
+      if (!needsOperator) return unmarkDamaged(fs, filePaths);
       await eraseServer(fs, STATE_DIRECTORY, id);
       const members = this.#checks.configurationTracker.committedConfiguration.filter(({ voter }) => voter);
       return rejoin(server, { clusterId: CLUSTER_ID, members });
@@ -166,7 +166,7 @@ export class FileRecovery {
       id,
       stateDirectory,
       peerAddressOverrides: via,
-      contactAddresses: via.filter((each) => each.id !== id).map(({ address }) => address),
+      peerAddressesFromFlags: via.filter((each) => each.id !== id).map(({ address }) => address),
       stop: new AbortController().signal,
     };
     const started = createMemberComponents(options);
@@ -174,10 +174,10 @@ export class FileRecovery {
       ...started,
       ...options.peerListenOptions,
       fs,
-      files: serverPaths(stateDirectory, id),
+      filePaths: serverPaths(stateDirectory, id),
       id,
       stateDirectory,
-      process: started,
+      memberComponents: started,
     };
   }
 }

@@ -49,7 +49,7 @@ export class SimIdleConnections {
       to,
       closeAfterDelay: (end, delayUs) => {
         this.#openConnections.delete(held);
-        process.scheduleInput(delayUs, () => {
+        process.scheduleIoCallback(delayUs, () => {
           if (!isCancelled) onEnd(end);
         });
       },

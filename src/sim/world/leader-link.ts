@@ -5,8 +5,8 @@ import type {
   ForwardRequest,
   ForwardReply,
   LeaderLink,
-  AskLeaderRequest,
-  LeaderReply,
+  LeaderOnlyRequest,
+  ReplyToLeaderOnlyRequest,
   NoReplyCause,
 } from "../../routing/leader-link.ts";
 import type { SimEnvironment } from "../environment.ts";
@@ -14,7 +14,7 @@ import type { SimNetwork } from "./network.ts";
 import type { SimProcess } from "./process.ts";
 
 /** The timeout of a forwarded request. It is far below the real one, because this network does not retransmit as TCP does. */
-export const LEADER_LINK_TIMEOUT_MS = 500;
+export const FORWARD_TO_LEADER_TIMEOUT_MS = 500;
 
 type LeaderLinkDependencies = Pick<SimEnvironment, "recordTraceEvent" | "fail"> & {
   readonly network: SimNetwork;
@@ -52,20 +52,24 @@ export class SimLeaderLink implements LeaderLink {
 
   askLeader(
     to: MemberId,
-    request: AskLeaderRequest,
-    settle: (reply: LeaderReply | NoReplyCause) => void,
+    request: LeaderOnlyRequest,
+    settle: (reply: ReplyToLeaderOnlyRequest | NoReplyCause) => void,
   ): void {
     this.#trace("asks the leader", { to, topic: request.topic });
-    this.#call(to, settle, (forwardHandler, reply: (reply: LeaderReply, mayRepeat: boolean) => void) => {
-      forwardHandler
-        .handleAskLeader(request)
-        .then((answer) => reply(answer, answer.refusal === null), this.#dependencies.fail);
-    });
+    this.#call(
+      to,
+      settle,
+      (forwardHandler, reply: (reply: ReplyToLeaderOnlyRequest, mayRepeat: boolean) => void) => {
+        forwardHandler
+          .handleAskLeader(request)
+          .then((answer) => reply(answer, answer.refusal === null), this.#dependencies.fail);
+      },
+    );
   }
 
   close(): void {}
 
-  #call<R extends ForwardReply | LeaderReply>(
+  #call<R extends ForwardReply | ReplyToLeaderOnlyRequest>(
     to: MemberId,
     settle: (reply: R | NoReplyCause) => void,
     deliver: DeliverToLeader<R>,
@@ -79,14 +83,14 @@ export class SimLeaderLink implements LeaderLink {
       this.#trace("hears from the leader", { to, reply: typeof reply === "string" ? reply : reply.refusal });
       settle(reply);
     };
-    const timeout = this.#process.setTimer(LEADER_LINK_TIMEOUT_MS, () => settleOnce("lost"));
+    const timeout = this.#process.setTimer(FORWARD_TO_LEADER_TIMEOUT_MS, () => settleOnce("lost"));
     if (!network.acceptsCalls(to)) return;
     const sendBack = (reply: R | NoReplyCause): void => {
-      network.send(to, this.#ownId, null, () => this.#process.scheduleInput(0, () => settleOnce(reply)));
+      network.send(to, this.#ownId, null, () => this.#process.scheduleIoCallback(0, () => settleOnce(reply)));
     };
     const atHandler = (reply: Parameters<DeliverToLeader<R>>[1]): boolean => {
       const endpoint = network.endpointOf(to);
-      endpoint?.process.scheduleInput(0, () =>
+      endpoint?.process.scheduleIoCallback(0, () =>
         deliver(requireDefined(endpoint.forwardHandler, "a server has a handler for forwarded calls"), reply),
       );
       return endpoint !== null;

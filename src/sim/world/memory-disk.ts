@@ -180,7 +180,7 @@ export class MemoryDirectory {
   }
 
   /** Returns whether any file selected by `isNeeded` has unsynced contents or an unsynced directory entry. */
-  isDirty(isNeeded: (name: string) => boolean): boolean {
+  hasUnsyncedFileMatching(isNeeded: (name: string) => boolean): boolean {
     for (const name of this.#unsyncedNames) {
       const node = this.#currentChildren.get(name);
       if (node !== undefined && node !== this.#durableChildren.get(name) && isNeeded(name)) return true;
@@ -188,7 +188,8 @@ export class MemoryDirectory {
     let isDirty = false;
     // Use forEach, which unlike for…of allocates nothing per file. This method runs after every write.
     this.#currentChildren.forEach((node, name) => {
-      isDirty ||= (node.kind === "file" ? node.isDirty : node.isDirty(isNeeded)) && isNeeded(name);
+      isDirty ||=
+        (node.kind === "file" ? node.isDirty : node.hasUnsyncedFileMatching(isNeeded)) && isNeeded(name);
     });
     return isDirty;
   }

@@ -97,8 +97,8 @@ export class MemoryDisk {
   }
 
   /** Returns whether any file selected by `isNeeded` has unsynced changes. */
-  isDirty(isNeeded: (name: string) => boolean): boolean {
-    return this.#root.isDirty(isNeeded);
+  hasUnsyncedFileMatching(isNeeded: (name: string) => boolean): boolean {
+    return this.#root.hasUnsyncedFileMatching(isNeeded);
   }
 
   /** Returns a copy of this disk that contains only the synced data. */

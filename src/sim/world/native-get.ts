@@ -1,4 +1,4 @@
-import { getValue, type KeyValueServiceContext } from "../../api/native/key-value-service.ts";
+import { getValue, type NativeKeyValueServiceContext } from "../../api/native/key-value-service.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -10,7 +10,7 @@ import { type ServedMethod, serveUnary } from "../../api/calls/pipeline.ts";
  * errors inside the reply. The handler throws those errors as gRPC errors, which the simulated clients expect.
  */
 export function createNativeGetHandler(
-  parts: Pick<KeyValueServiceContext, "node" | "authorizer" | "clock">,
+  parts: Pick<NativeKeyValueServiceContext, "node" | "authorizer" | "clock">,
   queue: FairScheduler,
 ): ServedMethod {
   const context = { ...parts, limits: defaultConfig().limits, isEncrypted: false, getValueLength: () => 0 };

@@ -43,9 +43,9 @@ export class SimNetwork {
   /** The servers that accept no incoming connections. Their outgoing calls still work. */
   readonly #serversWithBlockedPort = new Set<MemberId>();
   /** The servers whose non-empty AppendEntries are dropped. This simulates a network path that loses large packets. */
-  readonly #sendersWithEntriesDropped = new Set<MemberId>();
+  readonly #serversUnableToSendEntries = new Set<MemberId>();
   /** The throttled servers, with the bytes per second at which they can send entries to each peer. */
-  readonly #bytesPerSecondBySender = new Map<MemberId, number>();
+  readonly #maxBytesPerSecondBySender = new Map<MemberId, number>();
   /** The time until which each throttled link is busy, by "from>to". */
   readonly #busyUntilUsByLink = new Map<string, number>();
   /** The name of each link in the trace, by sender and receiver. */
@@ -101,12 +101,12 @@ export class SimNetwork {
 
   /** Drops every non-empty AppendEntries that server `id` sends, until `heal` is called. */
   dropNonEmptyAppendsSentBy(id: MemberId): void {
-    this.#sendersWithEntriesDropped.add(id);
+    this.#serversUnableToSendEntries.add(id);
   }
 
   /** Throttles the entries that server `id` sends, until `heal`. Other messages overtake them, as with the real transport. */
   throttle(id: MemberId, bytesPerSecond: number): void {
-    this.#bytesPerSecondBySender.set(id, bytesPerSecond);
+    this.#maxBytesPerSecondBySender.set(id, bytesPerSecond);
   }
 
   /** Whether a throttled link is still carrying entries. */
@@ -120,8 +120,8 @@ export class SimNetwork {
     const held = this.#delayedDeliveries;
     this.#cutLinks = new Set();
     this.#serversWithBlockedPort.clear();
-    this.#sendersWithEntriesDropped.clear();
-    this.#bytesPerSecondBySender.clear();
+    this.#serversUnableToSendEntries.clear();
+    this.#maxBytesPerSecondBySender.clear();
     this.#busyUntilUsByLink.clear();
     this.#delayedDeliveries = [];
     this.idleConnections.heal();
@@ -146,12 +146,12 @@ export class SimNetwork {
       connectToDetectPeerExit: (to, onEnd) => this.idleConnections.open(from, process, to, onEnd),
       send: (to, request, settle) => {
         const peer = findMemberById(peers, to);
-        if (peer === null || !hasValidAddress(peer)) return process.scheduleInput(0, () => settle(null));
-        const transferUs = this.#reserveBandwidth(from, to, request);
+        if (peer === null || !hasValidAddress(peer)) return process.scheduleIoCallback(0, () => settle(null));
+        const transferUs = this.#reserveBandwidthAndGetDelayUs(from, to, request);
         // Start the request's timeout only after its last byte is sent, because the real transport times out only on a
         // lack of progress.
         if (transferUs === 0) this.#call(from, process, to, request, settle);
-        else process.scheduleInput(transferUs, () => this.#call(from, process, to, request, settle));
+        else process.scheduleIoCallback(transferUs, () => this.#call(from, process, to, request, settle));
       },
       sinceProgressMs: (to) => {
         const untilUs = this.#busyUntilUsByLink.get(`${from}>${to}`);
@@ -168,8 +168,8 @@ export class SimNetwork {
    * Queues a request on a throttled link, and returns the microseconds until it has been transmitted. Returns 0 if the
    * link is not throttled or the request has no entries.
    */
-  #reserveBandwidth(from: MemberId, to: MemberId, request: PeerRequest): number {
-    const bytesPerSecond = this.#bytesPerSecondBySender.get(from);
+  #reserveBandwidthAndGetDelayUs(from: MemberId, to: MemberId, request: PeerRequest): number {
+    const bytesPerSecond = this.#maxBytesPerSecondBySender.get(from);
     if (bytesPerSecond === undefined || request.kind !== "appendEntries" || request.entries.length === 0)
       return 0;
     const { nowUs } = this.#environment.timeline;
@@ -195,9 +195,9 @@ export class SimNetwork {
       timeout.cancel();
       settle(reply);
     };
-    const timeout = process.setTimer(timeoutMs(request), () => settleOnce(null));
+    const timeout = process.setTimer(peerRequestTimeoutMs(request), () => settleOnce(null));
     const hasEntries = request.kind === "appendEntries" && request.entries.length > 0;
-    if (!this.acceptsCalls(to) || (hasEntries && this.#sendersWithEntriesDropped.has(from))) {
+    if (!this.acceptsCalls(to) || (hasEntries && this.#serversUnableToSendEntries.has(from))) {
       this.#trace(from, to, request, "is lost");
       return;
     }
@@ -205,12 +205,12 @@ export class SimNetwork {
       const endpoint = this.endpointOf(to);
       if (endpoint === null) {
         // No process listens there, so the machine refuses the connection.
-        this.send(to, from, null, () => process.scheduleInput(0, () => settleOnce(null)));
+        this.send(to, from, null, () => process.scheduleIoCallback(0, () => settleOnce(null)));
         return;
       }
-      endpoint.process.scheduleInput(0, () =>
+      endpoint.process.scheduleIoCallback(0, () =>
         endpoint.handleRequest(request, (reply) =>
-          this.send(to, from, reply, () => process.scheduleInput(0, () => settleOnce(reply))),
+          this.send(to, from, reply, () => process.scheduleIoCallback(0, () => settleOnce(reply))),
         ),
       );
     });
@@ -291,16 +291,16 @@ export class SimNetwork {
 }
 
 /** Returns the address of a server that is added after the bootstrap. Bootstrap members have an empty address. */
-export function addressOfAddedServer(id: MemberId): string {
+export function addressOfNonBootstrapMember(id: MemberId): string {
   return `spare-${id}:9001`;
 }
 
 /** Returns whether the member can be reached at its configured address in the simulated network. */
 function hasValidAddress({ id, address }: Member): boolean {
-  return address === "" || address === addressOfAddedServer(id);
+  return address === "" || address === addressOfNonBootstrapMember(id);
 }
 
-function timeoutMs(request: PeerRequest): number {
+function peerRequestTimeoutMs(request: PeerRequest): number {
   switch (request.kind) {
     case "timeoutNow":
       return TIMEOUT_NOW_TIMEOUT_MS;

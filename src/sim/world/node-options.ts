@@ -14,11 +14,11 @@ import { NEVER_US, type SimulationSettings } from "../settings.ts";
 const SNAPSHOT_BYTES_PER_SECOND = 1_000_000;
 
 /** The size limit of an AppendEntries. It is low on purpose, so that some single values exceed it. */
-const MAX_BATCH_BYTES = 10_000;
+const MAX_APPEND_ENTRIES_BYTES = 10_000;
 
 const TICK_MS = 50;
 
-const MIN_TWO_STEP_UPGRADE_TIME_US = 5_000_000;
+const MIN_TIME_FOR_TWO_UPGRADES_US = 5_000_000;
 
 /**
  * The lowest `routerId` that a member uses when it assigns retry ids to writes. Lower values are reserved for simulated
@@ -58,7 +58,7 @@ export function nodeOptions(
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
     : upgradeAtUs;
   // A slow upgrade goes through an intermediate release, so the cluster version can rise twice.
-  const isSlow = upgradeAtUs >= MIN_TWO_STEP_UPGRADE_TIME_US && upgradeAtUs < NEVER_US;
+  const isSlow = upgradeAtUs >= MIN_TIME_FOR_TWO_UPGRADES_US && upgradeAtUs < NEVER_US;
   const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
   // In some runs, give members 0, 3 and 6 a longer election timeout. `maxInflight === 1` serves only to select a third
   // of the runs.
@@ -72,7 +72,7 @@ export function nodeOptions(
       electionTimeoutMaxTicks: 6,
       heartbeatTicks: 2,
       maxBatchEntries,
-      maxBatchBytes: MAX_BATCH_BYTES,
+      maxBatchBytes: MAX_APPEND_ENTRIES_BYTES,
       maxInflight,
       pipelinesOnlyFullBatches: pipelinesOnlyFullBatches(settings),
       maxEntriesPerApplyBatch: maxBatchEntries,

@@ -67,7 +67,7 @@ export class PeerRequestHandler {
     const isEnding = this.#server.isStopping || this.#server.node !== node;
     if (!isEnding && !isKeptOut) checks.checkTermAdopted(termToAdoptFromRequest(request), after);
     const hasVoted =
-      checks.timeoutChecker.recordIfResetsElectionTimer(request, after) && request.kind === "requestVote";
+      checks.timeoutChecker.recordElectionTimerResetIfAny(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#onVoted();
     void this.#checkAndSendReply(request, answered, reply);
   }

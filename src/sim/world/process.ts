@@ -67,11 +67,11 @@ export class SimProcess implements Clock {
   }
 
   defer(action: () => void): void {
-    this.scheduleInput(this.#remainingBlockedUs + EVENT_LOOP_TURN_US + this.extraTurnDelayUs(), action);
+    this.scheduleIoCallback(this.#remainingBlockedUs + EVENT_LOOP_TURN_US + this.extraTurnDelayUs(), action);
   }
 
   /** Runs `action` in this process after `delayUs`, as an I/O event such as an incoming message or a completed disk operation. */
-  scheduleInput(delayUs: number, action: () => void): void {
+  scheduleIoCallback(delayUs: number, action: () => void): void {
     this.#timeline.schedule(delayUs, () => this.#runOrQueue(action, this.#queuedInput));
   }
 
@@ -85,7 +85,7 @@ export class SimProcess implements Clock {
     this.#queuedTimers = [];
     this.#queuedInput = [];
     // Schedule each action as a separate event, so that the invariant checks run between actions.
-    for (const action of queued) this.scheduleInput(0, action);
+    for (const action of queued) this.scheduleIoCallback(0, action);
   }
 
   kill(): void {

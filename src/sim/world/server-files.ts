@@ -2,7 +2,7 @@
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
-import { firstClusterVersionOption, type SimulationSettings } from "../settings.ts";
+import { initialClusterVersionOption, type SimulationSettings } from "../settings.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
 export const CLUSTER_ID = "simulated";
@@ -12,7 +12,7 @@ export function simulatedIdentity(
   settings: SimulationSettings,
   members: Configuration,
 ): ServerIdentity {
-  return { clusterId: CLUSTER_ID, serverId, members, ...firstClusterVersionOption(settings) };
+  return { clusterId: CLUSTER_ID, serverId, members, ...initialClusterVersionOption(settings) };
 }
 
 /** Summarises the recovered state for the trace. */

@@ -60,10 +60,10 @@ const RESTART_DELAY_US = 500_000;
 
 export interface ServerHooks {
   /** Called after each action that runs in the server's process. */
-  readonly onActionRanInServer: (server: SimServer) => void;
+  readonly afterEachEventLoopCallback: (server: SimServer) => void;
   /** Called where a crash is most likely to expose a bug, such as just after a vote or during a file operation. */
   readonly onCrashPoint: (server: SimServer, point: CrashPoint) => void;
-  readonly onStartRefused: (server: SimServer) => void;
+  readonly onServerRefusedToStart: (server: SimServer) => void;
   /** Called when the server starts with new files in place of lost or damaged ones. */
   readonly onFilesReplaced: (server: SimServer) => void;
   /** Called when a server with new files has caught up with the log, and takes part in elections again. */
@@ -233,7 +233,7 @@ export class SimServer implements PeerEndpoint {
   start(): void {
     if (this.#state.kind !== "down") return;
     const process = new SimProcess(this.#dependencies.timeline, this.#clockRate, () => {
-      this.#dependencies.onActionRanInServer(this);
+      this.#dependencies.afterEachEventLoopCallback(this);
       this.#monotonicStateChecker.checkAfterEvent(this.node);
     });
     this.#state = { kind: "starting", process };
@@ -260,7 +260,7 @@ export class SimServer implements PeerEndpoint {
     const { checks, network, settings } = this.#dependencies;
     this.#trace("recovered", describeRecovered(recovered));
     if (this.#wasRepairAttempted && checks.recordAndClassifyRepair(this.id, recovered) === "rejoined")
-      process.scheduleInput(0, () => this.#dependencies.onFilesReplaced(this));
+      process.scheduleIoCallback(0, () => this.#dependencies.onFilesReplaced(this));
     this.#isCatchingUp ||= recovered.hardState.abstainsUntil !== null;
     this.#wasRepairAttempted = false;
     checks.onServerStarted(this.id, recovered, this.isDamaged);
@@ -278,7 +278,7 @@ export class SimServer implements PeerEndpoint {
       storage: wrapStorageWithChecks(storage, {
         id: this.id,
         checks,
-        node: () => checks.nodeViewWithEvictedEntries(engine.node),
+        node: () => checks.nodeViewIncludingEvictedEntries(engine.node),
         faultCounter: this.#dependencies.faultCounter,
         filePaths: serverPaths(STATE_DIRECTORY, this.id),
         filesAfterPowerLoss: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
@@ -347,7 +347,7 @@ export class SimServer implements PeerEndpoint {
       this.#trace("refuses to start with damaged files", { error: String(error) });
       this.kill();
       this.#state = { kind: "refused" };
-      this.#dependencies.onStartRefused(this);
+      this.#dependencies.onServerRefusedToStart(this);
     } else {
       this.#dependencies.fail(
         new Violation("Recovery", `server ${this.id} refuses to start: ${String(error)}`),
@@ -391,7 +391,7 @@ export class SimServer implements PeerEndpoint {
     // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
     mark(this.disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };
-    this.#dependencies.onStartRefused(this);
+    this.#dependencies.onServerRefusedToStart(this);
   }
 
   #restartLater(): void {

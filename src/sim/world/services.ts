@@ -5,7 +5,7 @@ import { RateGate } from "../../api/limits/rate-gate.ts";
 import { MemberRateLimiter } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
 import { AuthGuard } from "../../auth/guard.ts";
-import { PLAIN_AUTHENTICATOR } from "../../auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../auth/identity.ts";
 import { PasswordService, type PasswordHasher } from "../../auth/passwords.ts";
 import { createUserAuthView, Authorizer } from "../../auth/rights.ts";
 import { Tokens } from "../../auth/tokens.ts";
@@ -14,13 +14,13 @@ import { createLogger } from "../../base/observability/logger.ts";
 import type { Random } from "../../base/random.ts";
 import { MemberAddressBook } from "../../net/member-addresses.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
-import type { Method } from "../../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation } from "../../net/grpc/server/server-call.ts";
 import { FairScheduler, type EventLoopClock } from "../../net/grpc/server/turn-queue.ts";
 import type { Routing } from "../../routing/routing.ts";
 import type { Engine } from "../../server/engine.ts";
-import { installResendCheck } from "../checks/waiting-writes.ts";
+import { installCheckThatLostWritesAreResent } from "../checks/waiting-writes.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { LEADER_LINK_TIMEOUT_MS } from "./leader-link.ts";
+import { FORWARD_TO_LEADER_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
 import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
 import { createNativeGetHandler } from "./native-get.ts";
@@ -78,7 +78,7 @@ class ClockWithSimulatedCpuCost implements EventLoopClock {
   }
 
   defer(action: () => void): void {
-    this.#clock.scheduleInput(
+    this.#clock.scheduleIoCallback(
       this.fixedTurnDurationUs ?? this.#random.intSkewedToMin(1, MAX_TURN_DELAY_US),
       action,
     );
@@ -98,7 +98,7 @@ export interface SimServices {
   /** The task queue's clock, exposed so that a fault can slow reads down. Unused if `settings.rangeClients` is 0. */
   readonly cpuTimeClock: Pick<ClockWithSimulatedCpuCost, "fixedTurnDurationUs">;
   /** The gRPC methods, by path. */
-  readonly methods: ReadonlyMap<string, Method>;
+  readonly methods: ReadonlyMap<string, GrpcMethodImplementation>;
 }
 
 export function startServices(
@@ -109,10 +109,10 @@ export function startServices(
   const { node, machine, routing } = engine;
   const { id } = node.status();
   clock.extraTurnDelayUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
-  installResendCheck(routing.writeRouting, {
+  installCheckThatLostWritesAreResent(routing.writeRouting, {
     serverId: id,
     clock,
-    linkTimeoutMs: LEADER_LINK_TIMEOUT_MS,
+    forwardToLeaderTimeoutMs: FORWARD_TO_LEADER_TIMEOUT_MS,
     fail,
   });
   const busyClock = new ClockWithSimulatedCpuCost(clock, random);
@@ -127,7 +127,7 @@ export function startServices(
   const authority = createUserAuthView(machine, (token) => tokens.userForToken(token));
   const guard = new AuthGuard({
     isEncrypted: false,
-    authenticator: PLAIN_AUTHENTICATOR,
+    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     getAuthState: () => authority,
   });
   const authorizer = new Authorizer(guard, node, machine, machine);
@@ -137,14 +137,14 @@ export function startServices(
   const etcd = new EtcdServices({
     ...engine,
     tokens,
-    passwords: new PasswordService(clock, "simulated", undefined, PLAINTEXT_PASSWORD_HASHER),
+    passwordService: new PasswordService(clock, "simulated", undefined, PLAINTEXT_PASSWORD_HASHER),
     waitUntilUsersSavedToDisk: () => Promise.resolve(),
     checkPeersCanAuthenticate: () => Promise.resolve(),
     clock,
     log,
     audit: new ClientActionAuditor(journal, clock),
     members: new Members(node, machine, DEFAULT_ADDRESSES, {}, { clusterId: "simulated" }),
-    authenticator: PLAIN_AUTHENTICATOR,
+    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     authorizer,
     queue,
     watchSliceBytes: random.pick(WATCH_RESPONSE_BYTES_CHOICES),
@@ -172,7 +172,9 @@ export function startServices(
     authorizer,
     clock,
   });
-  const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.wrap(path, method, queue)]));
+  const methods = new Map(
+    etcd.methods.map(([path, method]) => [path, gate.wrapWithRateLimits(path, method, queue)]),
+  );
   methods.set(...createNativeGetHandler({ node, authorizer, clock }, queue));
   return { routing, cpuTimeClock: busyClock, methods };
 }

@@ -1,7 +1,7 @@
 import type { AlgorithmThresholds } from "../../engine/kv/store/tuning.ts";
 
 /** Thresholds so low that the few keys of a simulated store exercise the code paths for large data. */
-export const SMALL_STORE_THRESHOLDS: AlgorithmThresholds = {
+export const LOWERED_ALGORITHM_THRESHOLDS: AlgorithmThresholds = {
   skipPointerSpacing: 2,
   minSkipPointers: 1,
   hintHashedBytes: 1,

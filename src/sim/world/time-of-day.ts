@@ -6,7 +6,7 @@ const CLOCK_JUMP_INTERVAL_MS = 700;
 const CLOCK_OFFSETS_MS = [0, 900, -900, 30_000, 0];
 const FAR_FUTURE_OFFSET_MS = 1e12;
 const CLUSTER_CLOCK_JUMP_INTERVAL_MS = 1100;
-const RIGHT_AND_WRONG_START_TIMES_MS = WALL_TIMES_AFTER_CLOCK_JUMP_MS.flatMap((wrongMs) => [
+const BASE_TIMES_OF_JUMPING_CLOCK_MS = WALL_TIMES_AFTER_CLOCK_JUMP_MS.flatMap((wrongMs) => [
   START_WALL_TIME_MS,
   START_WALL_TIME_MS,
   wrongMs,
@@ -24,8 +24,8 @@ export function serverTimeOfDayMs(id: MemberId, clock: Clock, isDrifting: boolea
   const phase = Math.floor(nowMs / CLOCK_JUMP_INTERVAL_MS) + id;
   if (id === 0 && voters >= 3 && phase % 3 > 0) return START_WALL_TIME_MS + FAR_FUTURE_OFFSET_MS;
   const originMs =
-    RIGHT_AND_WRONG_START_TIMES_MS[
-      Math.floor(nowMs / CLUSTER_CLOCK_JUMP_INTERVAL_MS) % RIGHT_AND_WRONG_START_TIMES_MS.length
+    BASE_TIMES_OF_JUMPING_CLOCK_MS[
+      Math.floor(nowMs / CLUSTER_CLOCK_JUMP_INTERVAL_MS) % BASE_TIMES_OF_JUMPING_CLOCK_MS.length
     ] ?? START_WALL_TIME_MS;
   return originMs + nowMs + (CLOCK_OFFSETS_MS[phase % CLOCK_OFFSETS_MS.length] ?? 0);
 }

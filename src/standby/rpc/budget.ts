@@ -25,7 +25,7 @@ const SNAPSHOT_BUDGET_BYTES_PER_MS = 1024;
  * The maximum burst of snapshot downloads, depending on whether the snapshot is needed to copy users or keys. Both
  * kinds count against the same rate limit. The burst for users is smaller, so that one download remains for keys.
  */
-const MAX_BURST_SNAPSHOTS_BY_PURPOSE = { users: 3, keys: 4 } as const;
+const MAX_DOWNLOADS_IN_BURST_BY_PURPOSE = { users: 3, keys: 4 } as const;
 /**
  * A snapshot download is wasted if the agent does not finish copying its data to the standby. Each wasted download in a
  * row multiplies the rate-limit cost of the next download by this factor.
@@ -36,7 +36,7 @@ const RECONNECT_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
 /** The fraction of a RaftKV source's rate limits that the agent may use. */
 const AGENT_SHARE_OF_SOURCE_RATE_LIMIT = 0.1;
 
-export type SnapshotPurpose = keyof typeof MAX_BURST_SNAPSHOTS_BY_PURPOSE;
+export type SnapshotPurpose = keyof typeof MAX_DOWNLOADS_IN_BURST_BY_PURPOSE;
 
 export interface EtcdRangeBounds {
   readonly key: Buffer;
@@ -150,8 +150,8 @@ export class SourceRateLimiter {
   }
 
   /** Returns how long the agent must wait before it may download a snapshot of this size. */
-  waitBeforeNextSnapshotMs(bytes: number, use: SnapshotPurpose): number {
-    const credit = this.#downloadsSinceLastUsefulOne > 1 ? 0 : MAX_BURST_SNAPSHOTS_BY_PURPOSE[use] - 1;
+  timeUntilSnapshotAllowedMs(bytes: number, use: SnapshotPurpose): number {
+    const credit = this.#downloadsSinceLastUsefulOne > 1 ? 0 : MAX_DOWNLOADS_IN_BURST_BY_PURPOSE[use] - 1;
     return this.throttlesAllCalls
       ? this.#rateLimitDebtMs("snapshotsMs") - credit * this.#debtForSnapshotMs(bytes, 0)
       : 0;
@@ -167,7 +167,7 @@ export class SourceRateLimiter {
   }
 
   /** Refunds the cost of the bytes that the source did not send, after a download has failed. */
-  refundUnsentBytes(bytes: number, receivedBytes: number): void {
+  refundBytesNotDownloaded(bytes: number, receivedBytes: number): void {
     const unused = this.#downloadsSinceLastUsefulOne - 1;
     if (this.throttlesAllCalls)
       this.#addRateLimitDebt(

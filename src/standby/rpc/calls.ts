@@ -3,9 +3,9 @@ import { RaftKvError } from "../../base/errors.ts";
 import { hasErrorName } from "../../client-core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { responseRevision, typedRpc, RPCS } from "../../client-core/rpcs.ts";
-import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
+import { BULK_DATA_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
-export type RpcTarget = Pick<ClusterLink, "call">;
+export type UnaryRpcClient = Pick<ClusterLink, "call">;
 
 export const STATUS_RPC = typedRpc("etcdserverpb.Maintenance", "Status");
 
@@ -21,13 +21,13 @@ const RATE_EXEMPT_KEY = Buffer.from("raftkv-follow/health");
  * Resolves to the current revision by a linearizable read. Afterwards, the member has applied every acknowledged
  * change, including those of leases, users, members and alarms.
  */
-export async function latestRevision(source: RpcTarget): Promise<Revision> {
+export async function fetchLatestRevision(source: UnaryRpcClient): Promise<Revision> {
   return responseRevision(await source.call(RPCS.range, { key: RATE_EXEMPT_KEY, count_only: true }));
 }
 
-export async function countKeysAtRevision(cluster: RpcTarget, revision: Revision): Promise<number> {
+export async function countKeysAtRevision(cluster: UnaryRpcClient, revision: Revision): Promise<number> {
   const request = { ...ALL_KEYS_REQUEST, revision, count_only: true, serializable: true };
-  return Number((await cluster.call(RPCS.range, request, LONG_CALL_TIMEOUT_MS)).count);
+  return Number((await cluster.call(RPCS.range, request, BULK_DATA_CALL_TIMEOUT_MS)).count);
 }
 
 /**

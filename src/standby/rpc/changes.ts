@@ -6,12 +6,12 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 import { encodeCopiedKeyVersion } from "../../engine/kv/standby/items.ts";
 import {
   EVENT_FIELDS,
-  HEADER_FIELD,
+  RESPONSE_HEADER_FIELD,
   KEY_VALUE_FIELDS,
   RESPONSE_HEADER_FIELDS,
   WATCH_RESPONSE_FIELDS,
 } from "../../engine/kv/txn/etcd-fields.ts";
-import { findProtoField, protoIdField, protoIntegerField } from "../../etcd-files/items.ts";
+import { findProtoField, readProtoFieldAsId, protoIntegerField } from "../../etcd-files/items.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST, STATUS_RPC, parseEtcdVersion } from "./calls.ts";
 import type { ClusterLink } from "./link.ts";
@@ -22,7 +22,7 @@ export interface RevisionChanges {
   readonly items: Buffer[];
 }
 
-export function revisionByteLength({ items }: RevisionChanges): number {
+export function byteLengthOfChanges({ items }: RevisionChanges): number {
   return items.reduce((sum, { length }) => sum + length, 0);
 }
 
@@ -71,8 +71,8 @@ export async function* changesAfter(
 
 /** Returns the revision in the header. Throws if the response ends the watch. */
 function watchResponseRevision(link: ClusterLink, response: Buffer): Revision {
-  const header = findProtoField(response, bytesTag(HEADER_FIELD))?.readBytes() ?? Buffer.alloc(0);
-  link.requireSameCluster(BigInt(`0x${protoIdField(header, RESPONSE_HEADER_FIELDS.cluster_id)}`));
+  const header = findProtoField(response, bytesTag(RESPONSE_HEADER_FIELD))?.readBytes() ?? Buffer.alloc(0);
+  link.requireSameCluster(BigInt(`0x${readProtoFieldAsId(header, RESPONSE_HEADER_FIELDS.cluster_id)}`));
   if (protoIntegerField(response, WATCH_RESPONSE_FIELDS.canceled) === 0)
     return protoIntegerField(header, RESPONSE_HEADER_FIELDS.revision);
   const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(response);

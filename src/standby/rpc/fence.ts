@@ -6,7 +6,7 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
 import { hasErrorName } from "../../client-core/classify.ts";
 import { typedRpc, RPCS } from "../../client-core/rpcs.ts";
-import { latestRevision, STATUS_RPC, type RpcTarget } from "./calls.ts";
+import { fetchLatestRevision, STATUS_RPC, type UnaryRpcClient } from "./calls.ts";
 
 const ALARM_RPC = typedRpc("etcdserverpb.Maintenance", "Alarm");
 /** The ASCII bytes "RAFT". In the upper half of an alarm's member id, they mark the alarm as a fence. */
@@ -24,13 +24,13 @@ export function fenceAlarmMemberId(standbyId: string): bigint {
   return (FENCE_ID_PREFIX << 32n) | BigInt(crc32(standbyId));
 }
 
-export function isFenceAlarmId(memberId: bigint): boolean {
+export function isMemberIdOfFenceAlarm(memberId: bigint): boolean {
   return memberId >> 32n === FENCE_ID_PREFIX;
 }
 
 /** Resolves to the member ids of the CORRUPT alarms. It parses Status, because etcd writes each Alarm call to its log. */
-export async function corruptAlarmMemberIds(source: RpcTarget): Promise<readonly bigint[]> {
-  await latestRevision(source);
+export async function fetchMemberIdsOfCorruptAlarms(source: UnaryRpcClient): Promise<readonly bigint[]> {
+  await fetchLatestRevision(source);
   const { errors } = await source.call(STATUS_RPC, {});
   return errors
     .filter((text) => text.includes("CORRUPT"))
@@ -41,17 +41,17 @@ export async function corruptAlarmMemberIds(source: RpcTarget): Promise<readonly
  * Resolves to whether this standby's fence is raised. The fence is a CORRUPT alarm for a made-up member id, which is
  * passed as `fence`. Rejects with RaftKvError if the source has a CORRUPT alarm for any other id.
  */
-export async function isFenceAlarmRaised(source: RpcTarget, fence: bigint): Promise<boolean> {
-  const alarms = await corruptAlarmMemberIds(source);
+export async function isFenceAlarmRaised(source: UnaryRpcClient, fence: bigint): Promise<boolean> {
+  const alarms = await fetchMemberIdsOfCorruptAlarms(source);
   const other = alarms.find((id) => id !== fence);
   if (other === undefined) return alarms.length > 0;
-  const why = isFenceAlarmId(other)
+  const why = isMemberIdOfFenceAlarm(other)
     ? "is fenced for another standby, or for a move in place"
     : "has the alarm CORRUPT, so its data may be wrong";
   throw new RaftKvError("failedPrecondition", `the source ${why}`);
 }
 
-export async function setFence(source: RpcTarget, memberID: bigint, isRaised: boolean): Promise<void> {
+export async function setFence(source: UnaryRpcClient, memberID: bigint, isRaised: boolean): Promise<void> {
   await source.call(ALARM_RPC, { action: isRaised ? "ACTIVATE" : "DEACTIVATE", memberID, alarm: "CORRUPT" });
 }
 
@@ -59,7 +59,7 @@ export async function setFence(source: RpcTarget, memberID: bigint, isRaised: bo
  * Resolves to whether the fence is in effect. It tries a harmless write: revoking lease 0, which never exists. Listing
  * the alarms is not enough: up to etcd 3.5, raising or clearing NOSPACE disables the fence but leaves its alarm listed.
  */
-export async function refusesWrites(source: RpcTarget): Promise<boolean> {
+export async function probeWhetherWritesAreFenced(source: UnaryRpcClient): Promise<boolean> {
   const answer = await source.call(RPCS.revoke, { ID: 0 }).catch((error: unknown) => error);
   if (hasErrorName(answer, "corrupt")) return true;
   if (hasErrorName(answer, "leaseNotFound")) return false;

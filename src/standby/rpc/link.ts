@@ -5,9 +5,9 @@
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import { callWithLoginRetry, SingleAttemptTransport } from "../../client-core/direct.ts";
-import { Login, type Account } from "../../client-core/login.ts";
+import { LoginManager, type Account } from "../../client-core/login.ts";
 import {
-  classify,
+  classifyErrorStatus,
   findErrorStatus,
   errorStatusOf,
   isPermissionDenied,
@@ -20,9 +20,9 @@ import { RPCS } from "../../client-core/rpcs.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { SourceRateLimiter, EtcdRangeBounds } from "./budget.ts";
 
-export const LINK_CALL_TIMEOUT_MS = 3000;
+export const DEFAULT_MEMBER_CALL_TIMEOUT_MS = 3000;
 /** The timeout for slow calls: those that transfer data, and those that count all keys. */
-export const LONG_CALL_TIMEOUT_MS = 30_000;
+export const BULK_DATA_CALL_TIMEOUT_MS = 30_000;
 export const MAX_LINK_MESSAGE_BYTES = 32 * 1024 * 1024;
 const STREAM_WINDOW_BYTES = 4 * 1024 * 1024;
 const IDLE_CONNECTION_TIMEOUT_MS = 5000;
@@ -79,7 +79,7 @@ class ClusterCallError extends RaftKvError {
   constructor({ name }: ClusterLinkOptions, address: string, status: GrpcError) {
     const code = isPermissionDenied(status)
       ? "permissionDenied"
-      : (ERROR_CODE_BY_CLASS[classify(errorStatusOf(status)).code] ?? "failedPrecondition");
+      : (ERROR_CODE_BY_CLASS[classifyErrorStatus(errorStatusOf(status)).code] ?? "failedPrecondition");
     const advice = code === "permissionDenied" ? `: ${LOGIN_HINTS[name]}` : "";
     const why = status.message
       .replace(/^etcdserver: /, "")
@@ -111,12 +111,12 @@ export class ClusterLink implements Disposable {
    * False if some member cannot be reached, or runs an older minor version of etcd than the member at `address`. Null
    * until first checked.
    */
-  noMemberRunsOlderMinorVersion: boolean | null = null;
+  allMembersRunAtLeastThisMinorVersion: boolean | null = null;
   readonly rateLimiter: SourceRateLimiter | null;
   readonly #connectionOptions: ClusterLinkOptions;
   readonly #throttleConditionVariable: ConditionVariable;
   readonly #transport: SingleAttemptTransport;
-  readonly #login: Login;
+  readonly #login: LoginManager;
   #connectionsOpenedSoFar = 0;
 
   constructor(cluster: ClusterLinkOptions, address: string) {
@@ -124,7 +124,7 @@ export class ClusterLink implements Disposable {
     this.address = address;
     this.rateLimiter = cluster.budget ?? null;
     this.#throttleConditionVariable = new ConditionVariable(cluster.dialer.network.clock);
-    this.#login = new Login(cluster.loadAccounts, cluster.dialer.network.clock);
+    this.#login = new LoginManager(cluster.loadAccounts, cluster.dialer.network.clock);
     const client = cluster.dialer.newClient(address, {
       maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
       streamWindowBytes: STREAM_WINDOW_BYTES,
@@ -148,12 +148,12 @@ export class ClusterLink implements Disposable {
   call<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: NoInfer<Request>,
-    timeoutMs: number = LINK_CALL_TIMEOUT_MS,
+    timeoutMs: number = DEFAULT_MEMBER_CALL_TIMEOUT_MS,
   ): Promise<Response> {
     return callWithLoginRetry(
       () => this.callWithoutLoginRetry(rpc, request, timeoutMs),
       this.#login,
-      (account) => this.callWithoutLoginRetry(RPCS.authenticate, account, 2 * LINK_CALL_TIMEOUT_MS),
+      (account) => this.callWithoutLoginRetry(RPCS.authenticate, account, 2 * DEFAULT_MEMBER_CALL_TIMEOUT_MS),
     );
   }
 
@@ -165,7 +165,11 @@ export class ClusterLink implements Disposable {
     request: EtcdRangeBounds & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {
     await this.#waitForRateLimit(this.rateLimiter?.waitBeforeNextReadMs);
-    const { kvs } = await this.call(RPCS.range, { ...request, serializable: true }, LONG_CALL_TIMEOUT_MS);
+    const { kvs } = await this.call(
+      RPCS.range,
+      { ...request, serializable: true },
+      BULK_DATA_CALL_TIMEOUT_MS,
+    );
     this.rateLimiter?.chargeRead(
       request,
       kvs.reduce((sum, each) => sum + keyReadCostBytes(each), 0),
@@ -190,7 +194,7 @@ export class ClusterLink implements Disposable {
     request: NoInfer<Request>,
   ): AsyncGenerator<Buffer, void> {
     await this.#waitForRateLimit(this.rateLimiter?.chargeCallAndGetWaitMs(false));
-    for await (const message of this.#transport.stream(rpc, request, this.#authMetadataFor(rpc.path))) {
+    for await (const message of this.#transport.openStream(rpc, request, this.#authMetadataFor(rpc.path))) {
       this.#throwIfReconnected();
       yield message;
     }
@@ -221,7 +225,7 @@ export class ClusterLink implements Disposable {
   async callWithoutLoginRetry<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: Request,
-    timeoutMs: number = LINK_CALL_TIMEOUT_MS,
+    timeoutMs: number = DEFAULT_MEMBER_CALL_TIMEOUT_MS,
   ): Promise<Response> {
     await this.#waitForRateLimit(this.rateLimiter?.chargeCallAndGetWaitMs(this.#addsLogEntry(rpc, request)));
     const response = await this.#transport.send(rpc, request, {

@@ -3,8 +3,8 @@
  * estimate of how many bytes were written between them.
  */
 import type { SourcePosition } from "../../net/wire/wire.ts";
-import { latestRevision, STATUS_RPC } from "./calls.ts";
-import { LINK_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
+import { fetchLatestRevision, STATUS_RPC } from "./calls.ts";
+import { DEFAULT_MEMBER_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
 /** The minimum size assumed for a revision when estimating how many bytes a watch must catch up on. */
 const MIN_ASSUMED_REVISION_BYTES = 1024;
@@ -20,8 +20,8 @@ const BACKLOG_ESTIMATE_SAFETY_FACTOR = 4;
  */
 export async function readSourcePosition(source: ClusterLink): Promise<SourcePosition> {
   return {
-    ...(await fetchConnectedMemberPosition(source, LINK_CALL_TIMEOUT_MS)),
-    revision: await latestRevision(source),
+    ...(await fetchConnectedMemberPosition(source, DEFAULT_MEMBER_CALL_TIMEOUT_MS)),
+    revision: await fetchLatestRevision(source),
   };
 }
 

@@ -5,7 +5,7 @@
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { SourcePosition } from "../../net/wire/wire.ts";
-import { revisionByteLength, type RevisionChanges } from "./changes.ts";
+import { byteLengthOfChanges, type RevisionChanges } from "./changes.ts";
 import { estimateBacklogBytes } from "./position.ts";
 
 /**
@@ -26,8 +26,8 @@ export class WatchLagMonitor {
   meanRevisionBytes = 0;
   readonly #clock: Clock;
   readonly #maxBacklogBytes: number;
-  #minExpectedRevision: Revision = 0;
-  #assumeProcessSuspendedAtMs = Infinity;
+  #revisionWatchMustHaveReached: Revision = 0;
+  #timerOverdueAtMs = Infinity;
 
   constructor(clock: Clock, maxBacklogBytes: number) {
     this.#clock = clock;
@@ -44,13 +44,15 @@ export class WatchLagMonitor {
       former ??= now;
       const added = Math.max(1, now.revision - former.revision);
       const bytesEach = estimateBacklogBytes(former, now, added, this.meanRevisionBytes) / added;
-      const due = Math.max(this.#minExpectedRevision, now.revision - this.#maxBacklogBytes / bytesEach);
-      if (this.#wasProcessSuspended()) this.#minExpectedRevision = due;
-      this.#assumeProcessSuspendedAtMs =
-        this.#clock.nowMs() + WATCH_CATCH_UP_TIMEOUT_MS + MAX_TIMER_LATENESS_MS;
+      const due = Math.max(
+        this.#revisionWatchMustHaveReached,
+        now.revision - this.#maxBacklogBytes / bytesEach,
+      );
+      if (this.#wasProcessSuspended()) this.#revisionWatchMustHaveReached = due;
+      this.#timerOverdueAtMs = this.#clock.nowMs() + WATCH_CATCH_UP_TIMEOUT_MS + MAX_TIMER_LATENESS_MS;
       await pause(WATCH_CATCH_UP_TIMEOUT_MS);
-      this.#minExpectedRevision = due;
-      if (!this.#wasProcessSuspended()) this.#assumeProcessSuspendedAtMs = Infinity;
+      this.#revisionWatchMustHaveReached = due;
+      if (!this.#wasProcessSuspended()) this.#timerOverdueAtMs = Infinity;
       former = now;
     }
   }
@@ -58,14 +60,14 @@ export class WatchLagMonitor {
   /** Counts a revision that has arrived. Returns why the watch must end; null if it may go on. */
   recordRevisionAndGetStopReason(changes: RevisionChanges): string | null {
     this.meanRevisionBytes +=
-      (revisionByteLength(changes) - this.meanRevisionBytes) / MOVING_AVERAGE_WINDOW_REVISIONS;
+      (byteLengthOfChanges(changes) - this.meanRevisionBytes) / MOVING_AVERAGE_WINDOW_REVISIONS;
     if (this.#wasProcessSuspended()) return "its watch was not read while this process stood still";
-    return changes.revision < this.#minExpectedRevision
+    return changes.revision < this.#revisionWatchMustHaveReached
       ? "it writes faster than its changes arrive here"
       : null;
   }
 
   #wasProcessSuspended(): boolean {
-    return this.#clock.nowMs() > this.#assumeProcessSuspendedAtMs;
+    return this.#clock.nowMs() > this.#timerOverdueAtMs;
   }
 }

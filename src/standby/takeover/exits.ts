@@ -5,21 +5,21 @@
 import { hasStaleUsers } from "../../auth/stale-users.ts";
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
-import { FALLBACK_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { STANDBY_ASSUMED_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { pause } from "../../base/clock.ts";
 import { standbyPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
-import { StandbyWriter, type FollowContext } from "../claim.ts";
+import { StandbyWriter, type StandbySyncContext } from "../claim.ts";
 import { readStandbyNotes } from "../notes.ts";
-import { corruptAlarmMemberIds, fenceAlarmMemberId, setFence } from "../rpc/fence.ts";
-import { IDENTIFY_TIMEOUT_MS, identifyServerAt } from "../members.ts";
-import type { FollowDependencies } from "../dependencies.ts";
+import { fetchMemberIdsOfCorruptAlarms, fenceAlarmMemberId, setFence } from "../rpc/fence.ts";
+import { IDENTIFY_SERVER_TIMEOUT_MS, identifyServerAt } from "../members.ts";
+import type { StandbySyncDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { connectSource, requireClusterIsRecordedSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { returnToFollowing, fenceDisablesPermissionChecks } from "../users.ts";
+import { abandonUnfinishedTakeover, couldFenceDisablePermissionChecks } from "../users.ts";
 import {
   NOT_COPIED_NOTICE,
-  planAfterCompletedTakeover,
+  noOpPlanForCompletedTakeover,
   UNSAFE_FENCE_WARNING,
   type TakeoverPlan,
 } from "./plan.ts";
@@ -33,7 +33,7 @@ const LOST_SOURCE_REVISION_BUMP = 1_000_000_000;
 const AGENT_REPORT_WAIT_MS = 1500;
 
 /** Lifts the fence, and resolves to a message for the operator. Rejects with RaftKvError. */
-export async function abortTakeover(parts: FollowDependencies, standby: StandbyClient): Promise<string> {
+export async function abortTakeover(parts: StandbySyncDependencies, standby: StandbyClient): Promise<string> {
   const state = await standby.fetchStandbyStateOrFail().catch((error: unknown) => {
     const { code, message } = raftKvErrorOrRethrow(error);
     throw new RaftKvError(
@@ -48,7 +48,7 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
   using source = await connectSource(sourceAccessOptions(parts, state, true), parts.clock);
   await requireClusterIsRecordedSource(parts, source, state, "elsewhere");
   const fence = fenceAlarmMemberId(standby.clusterId);
-  const alarms = await corruptAlarmMemberIds(source);
+  const alarms = await fetchMemberIdsOfCorruptAlarms(source);
   const isFull = (await source.call(STATUS_RPC, {})).errors.some((text) => text.includes("NOSPACE"));
   let warning = "";
   if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
@@ -58,7 +58,7 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     // the source again.
     await writer.saveNotes({}, { kind: "changed" });
     await setFence(source, fence, false);
-    await returnToFollowing({ dependencies: parts, source, writer });
+    await abandonUnfinishedTakeover({ dependencies: parts, source, writer });
     warning = await warningIfFenceDisablesAuth({ dependencies: parts, source, writer });
     await writer.saveNotesAndReleaseWriteAccess({ source: { members: [] } });
   }
@@ -72,9 +72,9 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     : `The fence is lifted: the source takes writes again.${warning}`;
 }
 
-async function warningIfFenceDisablesAuth(context: FollowContext): Promise<string> {
+async function warningIfFenceDisablesAuth(context: StandbySyncContext): Promise<string> {
   const { writer } = context;
-  if (!(await fenceDisablesPermissionChecks(context, writer.standby))) return "";
+  if (!(await couldFenceDisablePermissionChecks(context, writer.standby))) return "";
   return writer.notes.users.isCopyingDisabled
     ? ` ${UNSAFE_FENCE_WARNING} That may have happened: check its users, roles and passwords now. The standby keeps its own until "raftkv follow run --reload".`
     : ` ${UNSAFE_FENCE_WARNING} None has changed.`;
@@ -82,11 +82,11 @@ async function warningIfFenceDisablesAuth(context: FollowContext): Promise<strin
 
 /** Plans a takeover with --source-is-lost. Rejects with RaftKvError if there is any sign that the source still runs. */
 export async function planTakeoverOfLostSource(
-  parts: FollowDependencies,
+  parts: StandbySyncDependencies,
   standby: StandbyClient,
 ): Promise<TakeoverPlan> {
   const before = await standby.fetchStandbyStateOrFail();
-  if (before.isOpen) return planAfterCompletedTakeover(parts, before);
+  if (before.isOpen) return noOpPlanForCompletedTakeover(parts, before);
   if (before.loads === 0)
     throw standbyPreconditionError("the standby has no data: it has not finished loading its first snapshot");
   const { addresses: source, advertisedAddresses } = readStandbyNotes(before).source;
@@ -124,7 +124,7 @@ export async function planTakeoverOfLostSource(
     `The standby has revision ${state.revision}, with every write up to ${isoTimeText(upToDateAsOfMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&
       `The revisions ${state.revision + 1} to ${sourceRevision} are known to be missing.`,
-    `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${FALLBACK_LEASE_TTL_SECONDS} s.`,
+    `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${STANDBY_ASSUMED_LEASE_TTL_SECONDS} s.`,
     hasStaleUsers(state.notes) &&
       'The users and roles may be older than the keys. Once the standby opens, users that the source has deleted and rights that it has revoked work again. "raftkv check" warns until you have checked them.',
     mismatchRevision > 0 && `The standby differed from the source at revision ${mismatchRevision}.`,
@@ -151,7 +151,7 @@ export async function planTakeoverOfLostSource(
 
 /** Resolves to the addresses at which a server other than the standby responds, even if with an error. */
 export async function respondingAddresses(
-  { source }: FollowDependencies,
+  { source }: StandbySyncDependencies,
   standby: StandbyClient,
   addresses: readonly string[],
 ): Promise<readonly string[]> {
@@ -167,11 +167,11 @@ export async function respondingAddresses(
  * client lacks a certificate.
  */
 async function addressesThatHangUp(
-  { source, clock, probePort }: FollowDependencies,
+  { source, clock, probePort }: StandbySyncDependencies,
   addresses: readonly string[],
 ): Promise<readonly string[]> {
   const rejections = addresses.map(async (address) => {
-    const endMs = clock.nowMs() + 0.9 * IDENTIFY_TIMEOUT_MS;
+    const endMs = clock.nowMs() + 0.9 * IDENTIFY_SERVER_TIMEOUT_MS;
     const hasFailed = (await identifyServerAt(source, address, "callWithoutLoginRetry")) === null;
     return hasFailed && clock.nowMs() < endMs && (await probePort(address)) === "open" ? [address] : [];
   });

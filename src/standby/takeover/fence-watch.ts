@@ -5,9 +5,9 @@
 import type { ConditionVariable } from "../../backup/agent/condition.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { corruptAlarmMemberIds } from "../rpc/fence.ts";
+import { fetchMemberIdsOfCorruptAlarms } from "../rpc/fence.ts";
 import { readStandbyNotes } from "../notes.ts";
-import type { FollowDependencies } from "../dependencies.ts";
+import type { StandbySyncDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
 import { connectSource, sourceAccessOptions } from "../source.ts";
 
@@ -26,7 +26,7 @@ export class FencePoller {
    * Polls the source's fence whenever the phase is "sealed", in which a takeover has finished copying and waits for the
    * source to stop. Resolves after `until.end()` is called.
    */
-  async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
+  async run(parts: StandbySyncDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
     for (; !until.isClosed(); await until.pause(FENCE_POLL_MS))
       if (this.standbyState && this.#shouldPollFence())
         await this.#pollFence(parts, this.standbyState, fence, until).catch(nullIfRaftKvError);
@@ -37,7 +37,7 @@ export class FencePoller {
   }
 
   async #pollFence(
-    parts: FollowDependencies,
+    parts: StandbySyncDependencies,
     state: StandbyState,
     fence: bigint,
     until: ConditionVariable,
@@ -46,7 +46,7 @@ export class FencePoller {
     for (; this.#shouldPollFence() && !until.isClosed(); await until.pause(FENCE_POLL_MS)) {
       if (
         source.clusterId !== readStandbyNotes(state).source.clusterId ||
-        (await corruptAlarmMemberIds(source)).includes(fence)
+        (await fetchMemberIdsOfCorruptAlarms(source)).includes(fence)
       )
         continue;
       parts.log.warn("the fence is lifted, so the takeover has ended: do not stop the source");

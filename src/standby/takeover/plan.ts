@@ -6,22 +6,26 @@ import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { latestRevision, standbyPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
-import { StandbyWriter, type ReadOnlyFollowContext } from "../claim.ts";
+import { fetchLatestRevision, standbyPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
+import { StandbyWriter, type ReadOnlyStandbySyncContext } from "../claim.ts";
 import { readStandbyNotes } from "../notes.ts";
-import { corruptAlarmMemberIds, fenceAlarmMemberId, isFenceAlarmRaised } from "../rpc/fence.ts";
+import { fetchMemberIdsOfCorruptAlarms, fenceAlarmMemberId, isFenceAlarmRaised } from "../rpc/fence.ts";
 import type { ClusterLink } from "../rpc/link.ts";
 import { advertisedMembers } from "../members.ts";
-import type { FollowDependencies } from "../dependencies.ts";
+import type { StandbySyncDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
 import {
   connectSource,
   requireClusterIsRecordedSource,
-  fetchWarningIfFormerSourceRuns,
+  probeFormerSourceAndGetWarning,
   sourceAccessOptions,
 } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { fenceDisablesPermissionChecks, USERS_NOT_COPIED_MESSAGE, hasUncopiedUserChanges } from "../users.ts";
+import {
+  couldFenceDisablePermissionChecks,
+  USERS_NOT_COPIED_MESSAGE,
+  hasUncopiedUserChanges,
+} from "../users.ts";
 import {
   MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS,
   probeSourceMembers,
@@ -55,17 +59,17 @@ export interface TakeoverPlan {
 }
 
 export interface TakeoverContext {
-  readonly dependencies: FollowDependencies;
+  readonly dependencies: StandbySyncDependencies;
   readonly standby: StandbyClient;
   readonly shutdownCheck: SourceShutdownCheck;
 }
 
 /** Returns an empty plan for a standby that has already taken over. Rejects with RaftKvError if the source runs again. */
-export async function planAfterCompletedTakeover(
-  parts: FollowDependencies,
+export async function noOpPlanForCompletedTakeover(
+  parts: StandbySyncDependencies,
   state: StandbyState,
 ): Promise<TakeoverPlan> {
-  const problem = await fetchWarningIfFormerSourceRuns(parts.source, state);
+  const problem = await probeFormerSourceAndGetWarning(parts.source, state);
   if (problem !== null) throw standbyPreconditionError(`the standby has already taken over, but ${problem}`);
   return { confirmationLines: [], run: async () => "The standby has already taken over." };
 }
@@ -102,8 +106,8 @@ async function describePlanForReachableSource(
   await requireClusterIsRecordedSource(dependencies, source, state);
   const fence = fenceAlarmMemberId(standby.clusterId);
   const [isFenced, revision] = [
-    (await corruptAlarmMemberIds(source)).includes(fence),
-    await latestRevision(source),
+    (await fetchMemberIdsOfCorruptAlarms(source)).includes(fence),
+    await fetchLatestRevision(source),
   ];
   // If the fence was lifted or the source has changed, mark the standby's copy as incomplete now. The operator might
   // stop the source before the next takeover attempt. That attempt could not ask the source, and would trust the
@@ -138,7 +142,7 @@ async function describePlanForReachableSource(
     members.every(({ clientAddresses }) => clientAddresses.length === 0) &&
       'No member answers at its own address. If SOURCE is a load balancer, the fence will fail its health check: then only "raftkv follow fence MEMBER --abort" lifts it, on a machine that reaches a member.',
     NOT_COPIED_NOTICE,
-    (await fenceDisablesPermissionChecks({ dependencies, source }, standby)) &&
+    (await couldFenceDisablePermissionChecks({ dependencies, source }, standby)) &&
       `${UNSAFE_FENCE_WARNING} No such change is copied, but after --abort the source keeps it.`,
   ];
   return lines.filter((line) => line !== false);
@@ -194,13 +198,13 @@ async function waitForStandbyRevision(
  * Resolves to whether the source's revision or users differ from the standby's copy, or the source has new members.
  * Users and members can change even while the source is fenced.
  */
-export async function sourceHasUncopiedChanges(seen: ReadOnlyFollowContext): Promise<boolean> {
+export async function sourceHasUncopiedChanges(seen: ReadOnlyStandbySyncContext): Promise<boolean> {
   const { source, writer } = seen;
-  if ((await latestRevision(source)) !== writer.state.revision) return true;
+  if ((await fetchLatestRevision(source)) !== writer.state.revision) return true;
   return (await hasUncopiedUserChanges(seen)) || sourceHasNewMember(seen);
 }
 
-export async function sourceHasNewMember({ source, writer }: ReadOnlyFollowContext): Promise<boolean> {
+export async function sourceHasNewMember({ source, writer }: ReadOnlyStandbySyncContext): Promise<boolean> {
   return (await advertisedMembers(source)).some(
     ({ id }) => !writer.notes.source.members.some((each) => each.id === id),
   );

@@ -12,7 +12,7 @@ import type { PortState } from "../../net/dialing/port-probe.ts";
 import type { SourceMember } from "../../net/wire/wire.ts";
 import type { ClusterLink } from "../rpc/link.ts";
 import { advertisedMembers, identifyServerAt } from "../members.ts";
-import type { FollowDependencies } from "../dependencies.ts";
+import type { StandbySyncDependencies } from "../dependencies.ts";
 
 /**
  * How long a stopping member may still serve its existing connections, including a safety margin. etcd first stops
@@ -28,14 +28,14 @@ export const MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS = 30_000;
  * If a stopped member comes back after a time T, every member must then stay down for at least this multiple of T to
  * count as stopped. The factor exceeds 2 because the kubelet doubles its restart delay each time.
  */
-const OBSERVED_RESTART_DELAY_MULTIPLIER = 3;
+const REQUIRED_TO_OBSERVED_DOWNTIME_RATIO = 3;
 
 /**
  * Resolves to the source's members, each with the addresses that are reachable from this machine. Only such addresses
  * can later show that a member has stopped. The result also includes the members and addresses in `earlier`.
  */
 export async function probeSourceMembers(
-  parts: FollowDependencies,
+  parts: StandbySyncDependencies,
   source: ClusterLink,
   earlier: readonly SourceMember[],
 ): Promise<readonly SourceMember[]> {
@@ -56,7 +56,7 @@ export async function probeSourceMembers(
 }
 
 async function withReachableAddresses(
-  { source, probePort }: FollowDependencies,
+  { source, probePort }: StandbySyncDependencies,
   member: SourceMember,
 ): Promise<SourceMember> {
   const [answers, ports] = await Promise.all([
@@ -79,7 +79,7 @@ function addressesToProbe(member: SourceMember, all: readonly SourceMember[]): r
   return [...new Set([...member.clientAddresses, ...peers])];
 }
 
-export const NOT_STOPPED_TEXTS = {
+export const MEMBER_NOT_STOPPED_TEXTS = {
   runs: "still accepts connections",
   draining: "may still serve open streams",
   unseen: "cannot be reached, so it needs --stopped",
@@ -87,29 +87,29 @@ export const NOT_STOPPED_TEXTS = {
 } as const;
 
 /** Why a member does not count as stopped yet, or null if it does. */
-export type NotStoppedReason = keyof typeof NOT_STOPPED_TEXTS | null;
+export type MemberNotStoppedReason = keyof typeof MEMBER_NOT_STOPPED_TEXTS | null;
 
 export class SourceShutdownCheck {
   /** Prints a message for the operator. */
   printProgress: (line: string) => void = () => {};
-  readonly #dependencies: FollowDependencies;
+  readonly #dependencies: StandbySyncDependencies;
   readonly #membersDeclaredStopped: readonly string[];
   /** The time since which each member has been down, by member id. */
   readonly #downSinceMsByMember = new Map<string, number>();
   /** The ids of the members that were seen running after the operator's last confirmation. */
   readonly #memberIdsSeenRunning = new Set<string>();
-  #isConfirmedByOperator = false;
+  #hasOperatorConfirmedShutdown = false;
   #requiredDowntimeMs = MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS;
 
   /** `declaredStopped`: the names or ids of the members that the operator knows to be stopped. */
-  constructor(parts: FollowDependencies, declaredStopped: readonly string[]) {
+  constructor(parts: StandbySyncDependencies, declaredStopped: readonly string[]) {
     this.#dependencies = parts;
     this.#membersDeclaredStopped = declaredStopped;
   }
 
   /** Records the operator's confirmation that the members that are down now will stay down. */
   recordOperatorConfirmation(): void {
-    this.#isConfirmedByOperator = true;
+    this.#hasOperatorConfirmedShutdown = true;
     this.#memberIdsSeenRunning.clear();
   }
 
@@ -138,7 +138,7 @@ export class SourceShutdownCheck {
     });
   }
 
-  notStoppedReasons(members: readonly SourceMember[]): Promise<readonly NotStoppedReason[]> {
+  notStoppedReasons(members: readonly SourceMember[]): Promise<readonly MemberNotStoppedReason[]> {
     return Promise.all(
       members.map((member) => this.#notStoppedReason(member, addressesToProbe(member, members))),
     );
@@ -148,10 +148,14 @@ export class SourceShutdownCheck {
     return this.#membersDeclaredStopped.includes(id) || this.#membersDeclaredStopped.includes(name);
   }
 
-  async #notStoppedReason(member: SourceMember, addresses: readonly string[]): Promise<NotStoppedReason> {
+  async #notStoppedReason(
+    member: SourceMember,
+    addresses: readonly string[],
+  ): Promise<MemberNotStoppedReason> {
     const { clock, probePort } = this.#dependencies;
     const ports = await Promise.all(addresses.map((address) => this.#probeMemberPort(member, address)));
-    if (ports.includes("open")) return this.#recordOpenPort(member, ports.includes("refused"));
+    if (ports.includes("open"))
+      return this.#recordOpenPortAndClassifyMember(member, ports.includes("refused"));
     // A member whose ports neither accept nor refuse connections counts as down only if --stopped names it.
     if (!areAllPortsClosed(ports) && !this.#isDeclaredStopped(member)) {
       this.#downSinceMsByMember.delete(member.id);
@@ -159,7 +163,7 @@ export class SourceShutdownCheck {
     }
     const closedMs = clock.nowMs() - this.#downSinceMsByMember.getOrInsert(member.id, clock.nowMs());
     if (
-      !(this.#isConfirmedByOperator || this.#isDeclaredStopped(member)) ||
+      !(this.#hasOperatorConfirmedShutdown || this.#isDeclaredStopped(member)) ||
       this.#memberIdsSeenRunning.has(member.id)
     )
       return closedMs < this.#requiredDowntimeMs ? "recent" : null;
@@ -168,14 +172,17 @@ export class SourceShutdownCheck {
     return hasEnded || closedMs >= SHUTDOWN_DRAIN_MS ? null : "draining";
   }
 
-  #recordOpenPort({ id, name }: SourceMember, isPartlyClosed: boolean): NotStoppedReason {
+  #recordOpenPortAndClassifyMember(
+    { id, name }: SourceMember,
+    isPartlyClosed: boolean,
+  ): MemberNotStoppedReason {
     const closedSinceMs = this.#downSinceMsByMember.get(id);
     if (closedSinceMs === undefined && isPartlyClosed) return "draining";
     if (closedSinceMs !== undefined) {
       const downMs = this.#dependencies.clock.nowMs() - closedSinceMs;
       this.#requiredDowntimeMs = Math.max(
         this.#requiredDowntimeMs,
-        OBSERVED_RESTART_DELAY_MULTIPLIER * downMs,
+        REQUIRED_TO_OBSERVED_DOWNTIME_RATIO * downMs,
       );
       this.printProgress(
         `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,

@@ -12,7 +12,7 @@ import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { raftKvErrorOrRethrow, RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { countKeysAtRevision, latestRevision, standbyPreconditionError } from "../rpc/calls.ts";
+import { countKeysAtRevision, fetchLatestRevision, standbyPreconditionError } from "../rpc/calls.ts";
 import { StandbyWriter } from "../claim.ts";
 import { KeyspaceComparison } from "../comparison.ts";
 import { compareHistories } from "../continuation.ts";
@@ -20,20 +20,20 @@ import {
   fenceAlarmMemberId,
   isFenceAlarmRaised,
   setFence,
-  refusesWrites,
+  probeWhetherWritesAreFenced,
   FENCE_INEFFECTIVE_MESSAGE,
 } from "../rpc/fence.ts";
 import { reconcileLeases, fetchSourceLeases } from "../leases.ts";
 import { isTransientFailure, type ClusterLink } from "../rpc/link.ts";
-import type { FollowDependencies } from "../dependencies.ts";
+import type { StandbySyncDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
-import { FollowSession } from "../session.ts";
+import { StandbySyncSession } from "../session.ts";
 import { connectSource, requireClusterIsRecordedSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compareAllKeys } from "../maintenance.ts";
 import {
   forceRecheckOfUsers,
-  returnToFollowing,
+  abandonUnfinishedTakeover,
   USERS_NOT_COPIED_MESSAGE,
   hasUncopiedUserChanges,
 } from "../users.ts";
@@ -44,13 +44,13 @@ import {
   sourceHasUncopiedChanges,
   sourceHasNewMember,
   checkAndDescribeTakeover,
-  planAfterCompletedTakeover,
+  noOpPlanForCompletedTakeover,
   TAKEOVER_POLL_INTERVAL_MS,
   requireConsistentStandby,
   type TakeoverPlan,
 } from "./plan.ts";
 import {
-  NOT_STOPPED_TEXTS,
+  MEMBER_NOT_STOPPED_TEXTS,
   MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS,
   SourceShutdownCheck,
   probeSourceMembers,
@@ -71,10 +71,10 @@ const MAX_TIME_WITH_FENCE_UNVERIFIED_MS = 15_000;
 type ConfirmationPrompt = Parameters<TakeoverPlan["run"]>[1];
 
 export class Takeover implements Disposable {
-  readonly #dependencies: FollowDependencies;
+  readonly #dependencies: StandbySyncDependencies;
   readonly #standbyClient: StandbyClient;
   readonly #shutdownCheck: SourceShutdownCheck;
-  readonly #interruptConditionVariable: ConditionVariable;
+  readonly #cancellationConditionVariable: ConditionVariable;
   #source: ClusterLink | null = null;
   #printProgress: (line: string) => void = () => {};
   /** Whether this command has raised the fence, or seen it at the source. */
@@ -85,18 +85,18 @@ export class Takeover implements Disposable {
   #timeWithFenceUnverifiedMs = 0;
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
-  constructor(parts: FollowDependencies, standby: StandbyClient, stopped: readonly string[]) {
+  constructor(parts: StandbySyncDependencies, standby: StandbyClient, stopped: readonly string[]) {
     this.#dependencies = parts;
     this.#standbyClient = standby;
     this.#shutdownCheck = new SourceShutdownCheck(parts, stopped);
-    this.#interruptConditionVariable = new ConditionVariable(parts.clock);
+    this.#cancellationConditionVariable = new ConditionVariable(parts.clock);
   }
 
   /** Resolves to the plan for the operator to confirm. Rejects with RaftKvError if the standby must not take over. */
   async plan(): Promise<TakeoverPlan> {
     const [parts, standby] = [this.#dependencies, this.#standbyClient];
     const state = await standby.fetchStandbyStateOrFail();
-    if (state.isOpen) return planAfterCompletedTakeover(parts, state);
+    if (state.isOpen) return noOpPlanForCompletedTakeover(parts, state);
     const { lines, hasSource } = await checkAndDescribeTakeover(
       { dependencies: parts, standby, shutdownCheck: this.#shutdownCheck },
       state,
@@ -105,7 +105,7 @@ export class Takeover implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#interruptConditionVariable.close();
+    this.#cancellationConditionVariable.close();
     this.#source?.[Symbol.dispose]();
   }
 
@@ -113,7 +113,7 @@ export class Takeover implements Disposable {
     this.#printProgress = this.#shutdownCheck.printProgress = tell;
     if (!hasSource) await this.#pause(AGENT_REPORT_WAIT_MS);
     const state = await this.#standbyClient.fetchStandbyStateOrFail();
-    if (state.isOpen) return (await planAfterCompletedTakeover(this.#dependencies, state)).run(tell);
+    if (state.isOpen) return (await noOpPlanForCompletedTakeover(this.#dependencies, state)).run(tell);
     requireConsistentStandby(state);
     if (!hasSource && phaseOf(state).name !== "sealed")
       throw standbyPreconditionError(
@@ -137,12 +137,12 @@ export class Takeover implements Disposable {
         { kind: "opened", isSourceLost: false },
       );
     } catch (error) {
-      await this.#releaseAndThrowUnlessTakeoverDone(writer, raftKvErrorOrRethrow(error));
+      await this.#releaseWriterAndThrowUnlessTakenOver(writer, raftKvErrorOrRethrow(error));
     }
     return `The standby has taken over at revision ${writer.state.revision}. Never start the source again.`;
   }
 
-  async #releaseAndThrowUnlessTakeoverDone(
+  async #releaseWriterAndThrowUnlessTakenOver(
     writer: StandbyWriter,
     { code, message }: RaftKvError,
   ): Promise<void> {
@@ -179,10 +179,10 @@ export class Takeover implements Disposable {
         using source = (this.#source = await connectSource(
           sourceAccessOptions(parts, writer.state),
           clock,
-          this.#interruptConditionVariable,
+          this.#cancellationConditionVariable,
         ));
         await this.#requireSameHistory(source, writer);
-        const running = new FollowSession({ dependencies: parts, source, writer }).run(
+        const running = new StandbySyncSession({ dependencies: parts, source, writer }).run(
           async () => {},
           (session) => this.#fenceSourceAndKeepCopying(session),
         );
@@ -196,7 +196,7 @@ export class Takeover implements Disposable {
 
   async #requireSameHistory(source: ClusterLink, writer: StandbyWriter): Promise<void> {
     await requireClusterIsRecordedSource(this.#dependencies, source, writer.state);
-    if ((await latestRevision(source)) !== writer.state.revision) await this.#markCopyIncomplete(writer);
+    if ((await fetchLatestRevision(source)) !== writer.state.revision) await this.#markCopyIncomplete(writer);
     if (writer.phase.name === "sealed" && this.#hasSeenSourceFenced) return;
     const verdict = await compareHistories(source, writer);
     if (verdict === "continued") return writer.applyPhaseEvent({ kind: "continued" });
@@ -206,7 +206,7 @@ export class Takeover implements Disposable {
     );
   }
 
-  async #fenceSourceAndKeepCopying(session: FollowSession): Promise<never> {
+  async #fenceSourceAndKeepCopying(session: StandbySyncSession): Promise<never> {
     const { source, writer } = session;
     const fence = fenceAlarmMemberId(this.#standbyClient.clusterId);
     for (let isFirst = !this.#hasSeenSourceFenced; ; isFirst = false) {
@@ -217,7 +217,7 @@ export class Takeover implements Disposable {
         continue;
       }
       this.#hasSeenSourceFenced = true;
-      if (!(await refusesWrites(source))) {
+      if (!(await probeWhetherWritesAreFenced(source))) {
         await this.#markCopyIncomplete(writer);
         throw standbyPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
       }
@@ -233,9 +233,9 @@ export class Takeover implements Disposable {
   }
 
   /** Fences the source. All slow work is done first, because clients cannot write once the source is fenced. */
-  async #fenceSource(session: FollowSession, fence: bigint): Promise<void> {
+  async #fenceSource(session: StandbySyncSession, fence: bigint): Promise<void> {
     const { dependencies, source, writer } = session;
-    await returnToFollowing(session);
+    await abandonUnfinishedTakeover(session);
     if (this.#hasSeenSourceFenced)
       throw standbyPreconditionError(
         "somebody has lifted the fence, so the takeover has ended: do not stop the source",
@@ -257,7 +257,7 @@ export class Takeover implements Disposable {
     this.#printProgress("The source is fenced.");
   }
 
-  async #copyRemainingData(session: FollowSession, fence: bigint): Promise<void> {
+  async #copyRemainingData(session: StandbySyncSession, fence: bigint): Promise<void> {
     const { dependencies, source, writer } = session;
     writer.applyPhaseEvent({ kind: "fencing" });
     const revision = await session.refreshSourceRevision();
@@ -313,7 +313,7 @@ export class Takeover implements Disposable {
       if (2 * mayServe.length > members.length)
         this.#timeWithFenceUnverifiedMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
       let texts = doubts.flatMap((doubt, at) =>
-        doubt === null ? [] : `${members[at]?.name} ${NOT_STOPPED_TEXTS[doubt]}`,
+        doubt === null ? [] : `${members[at]?.name} ${MEMBER_NOT_STOPPED_TEXTS[doubt]}`,
       );
       if (texts.length === 0)
         texts = (await respondingAddresses(this.#dependencies, this.#standbyClient, source.addresses)).map(
@@ -340,8 +340,8 @@ export class Takeover implements Disposable {
   }
 
   async #pause(ms: number = TAKEOVER_POLL_INTERVAL_MS): Promise<void> {
-    await this.#interruptConditionVariable.pause(ms);
-    if (this.#interruptConditionVariable.isClosed())
+    await this.#cancellationConditionVariable.pause(ms);
+    if (this.#cancellationConditionVariable.isClosed())
       throw new RaftKvError("unavailable", "the takeover was interrupted");
   }
 }

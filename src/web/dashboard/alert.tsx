@@ -23,6 +23,6 @@ export function Alert({ error }: AlertProps) {
  * Shows the error of a background read. Shows nothing during an outage, when every read fails and the many errors would
  * distract from the outage notice.
  */
-export function BackgroundErrorAlert({ error }: AlertProps) {
+export function ErrorAlertHiddenDuringOutage({ error }: AlertProps) {
   return useContext(OutageReasonContext) === null ? <Alert error={error} /> : null;
 }

@@ -72,7 +72,7 @@ export async function sendWriteRequest<Answer>(path: string, request: object): P
 }
 
 /** Calls one of the frontend's cluster management methods. Rejects if the reply has an error. */
-export async function manageCluster<
+export async function callClusterManagementRpc<
   M extends "NewCluster" | "StartServer" | "StopServer" | "TransferLeadership",
 >(method: M, request: ServiceRpcs["FrontEnd"][M]["request"]): Promise<void> {
   const { error } = await call<WireReply>(`raftkv/${method}`, request);

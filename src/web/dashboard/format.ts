@@ -81,6 +81,6 @@ export function displayText(bytes: ByteString): string {
 }
 
 /** Returns about the first 160 bytes of a value for display, without splitting a UTF-8 character. */
-export function preview(value: ByteString): string {
+export function truncateValueForDisplay(value: ByteString): string {
   return displayText(/^.{0,160}[\x80-\xbf]{0,3}/s.exec(value)?.[0] ?? "");
 }

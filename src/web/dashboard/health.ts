@@ -1,5 +1,5 @@
 import { type Problem } from "../../health/problems.ts";
-import { votersAboveQuorum } from "../../health/advice.ts";
+import { countVotersAboveQuorum } from "../../health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { memberName } from "../../health/naming.ts";
@@ -15,7 +15,7 @@ export function clusterHealthBadge(
   members: readonly MemberStatus[],
   [worst]: readonly Problem[],
 ): readonly [StatusColour, label: string, detail: string] {
-  const [spare, leaderId] = [votersAboveQuorum(members), leaderOf({ members })];
+  const [spare, leaderId] = [countVotersAboveQuorum(members), leaderOf({ members })];
   const tolerance =
     spare > 0
       ? `The cluster survives the loss of ${spare} ${spare === 1 ? "member" : "members"}`

@@ -19,7 +19,7 @@ import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 const VIEWS = ["Keys", "Load"] as const;
 
 const STATUS_POLL_MS = 2000;
-const RIGHTS_POLL_MS = 15_000;
+const PERMISSIONS_POLL_INTERVAL_MS = 15_000;
 const STATUS_TIMEOUT_MS = 10_000;
 
 /** After the user has changed the cluster, the page polls fast enough to show an election. */
@@ -38,7 +38,7 @@ function Dashboard() {
     value: rights,
     error: rightsError,
     refresh: refreshRights,
-  } = usePolling(fetchRights, RIGHTS_POLL_MS);
+  } = usePolling(fetchRights, PERMISSIONS_POLL_INTERVAL_MS);
   useEffect(() => {
     document.title = `${view} · RaftKV`;
   }, [view]);

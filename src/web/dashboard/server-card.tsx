@@ -1,9 +1,9 @@
 import { formatSize } from "../../base/config/amounts.ts";
-import { canVote, votersAboveQuorum } from "../../health/advice.ts";
+import { canVote, countVotersAboveQuorum } from "../../health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
-import { manageCluster } from "./api.ts";
+import { callClusterManagementRpc } from "./api.ts";
 import { formatCount, formatDuration } from "./format.ts";
 import type { StatusColour } from "./health.ts";
 import { useAction } from "./hooks.ts";
@@ -105,9 +105,9 @@ function MemberControls({ status, member, onClusterChanged }: ServerProps) {
   const { isRunning, error, run } = useAction();
   const leaderId = leaderOf(status);
 
-  const start = (): Promise<void> => manageCluster("StartServer", { arg: id });
+  const start = (): Promise<void> => callClusterManagementRpc("StartServer", { arg: id });
   const stop = async (kill: boolean): Promise<void> => {
-    const isNeeded = canVote(member) && votersAboveQuorum(status.members) === 0;
+    const isNeeded = canVote(member) && countVotersAboveQuorum(status.members) === 0;
     if (
       isNeeded &&
       !confirm(
@@ -115,7 +115,7 @@ function MemberControls({ status, member, onClusterChanged }: ServerProps) {
       )
     )
       return;
-    await manageCluster("StopServer", { id, kill });
+    await callClusterManagementRpc("StopServer", { id, kill });
   };
 
   const button = (label: string, title: string, work: () => Promise<void>, style = "") => (
@@ -147,7 +147,7 @@ function MemberControls({ status, member, onClusterChanged }: ServerProps) {
           leaderId !== null &&
           leaderId !== id &&
           button("Make leader", "Transfer leadership to this member.", () =>
-            manageCluster("TransferLeadership", { to: id }),
+            callClusterManagementRpc("TransferLeadership", { to: id }),
           )}
       </div>
       <Alert error={error} />

@@ -40,7 +40,11 @@ export function PlaygroundLayout({
           <p class="summary" role="status">
             {describeClusterState(frame)}
           </p>
-          <Diagram frame={frame} serverSlotCount={player.recording.servers.length} actions={actions} />
+          <Diagram
+            frame={frame}
+            serverCountIncludingLateJoiners={player.recording.servers.length}
+            actions={actions}
+          />
           <MessageLegend />
           <PlayerControls playback={playback} position={playbackPositionLabel} />
         </section>

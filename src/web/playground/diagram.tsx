@@ -29,7 +29,7 @@ export interface DiagramActions {
 interface DiagramProps {
   readonly frame: PlaybackFrame;
   /** The number of positions on the circle: one per server, including servers that join later. */
-  readonly serverSlotCount: number;
+  readonly serverCountIncludingLateJoiners: number;
   readonly actions: DiagramActions | undefined;
 }
 
@@ -40,9 +40,9 @@ interface Point {
 
 export function Diagram(props: DiagramProps) {
   const { servers } = props.frame;
-  const half = serverRingRadius(props.serverSlotCount) + MARGIN;
-  const points = Array.from({ length: props.serverSlotCount }, (_, id) =>
-    serverPosition(id, props.serverSlotCount),
+  const half = serverRingRadius(props.serverCountIncludingLateJoiners) + MARGIN;
+  const points = Array.from({ length: props.serverCountIncludingLateJoiners }, (_, id) =>
+    serverPosition(id, props.serverCountIncludingLateJoiners),
   );
   const lowest = Math.max(0, ...points.map(({ y }) => y));
   return (
@@ -97,7 +97,7 @@ function linkGeometry(from: MemberId, to: MemberId, serverSlotCount: number) {
 
 function NetworkLink({
   frame,
-  serverSlotCount,
+  serverCountIncludingLateJoiners,
   actions,
   a,
   b,
@@ -105,7 +105,7 @@ function NetworkLink({
   const [from, to] = isLinkCut(frame, a, b) ? [a, b] : [b, a];
   const works = !isLinkCut(frame, from, to);
   const isOneWay = !works && !isLinkCut(frame, to, from);
-  const { length, transform } = linkGeometry(from, to, serverSlotCount);
+  const { length, transform } = linkGeometry(from, to, serverCountIncludingLateJoiners);
   const name = isOneWay ? `The link from S${from} to S${to}` : `The link between S${a} and S${b}`;
   // Links need no keyboard focus: keyboard users cut them in the panel of the selected server.
   return (
@@ -133,12 +133,12 @@ function NetworkLink({
 
 function Server({
   frame,
-  serverSlotCount,
+  serverCountIncludingLateJoiners,
   actions,
   server,
 }: DiagramProps & { readonly server: RecordedServerState }) {
   const { id, role, term, timer } = server;
-  const { x, y } = serverPosition(id, serverSlotCount);
+  const { x, y } = serverPosition(id, serverCountIncludingLateJoiners);
   const detail = server.remark ?? voteText(server, frame);
   const isAbove = y < -1;
   const button = actions && {
@@ -201,14 +201,14 @@ function voteText(
   return role === "follower" && leaderId === null && votedFor !== null ? `voted for S${votedFor}` : null;
 }
 
-function MessagesInFlight({ frame, serverSlotCount }: DiagramProps) {
+function MessagesInFlight({ frame, serverCountIncludingLateJoiners }: DiagramProps) {
   const together = Map.groupBy(
     frame.messages.slice(0, MAX_DRAWN_MESSAGES),
     ({ from, to, sentAt }) => `${from} ${to} ${sentAt}`,
   );
   const draw = (message: RecordedMessage, nth: number) => {
     const { from, to, sentAt, endsAt, isLost, text } = message;
-    const { length, degrees, transform } = linkGeometry(from, to, serverSlotCount);
+    const { length, degrees, transform } = linkGeometry(from, to, serverCountIncludingLateJoiners);
     const share = ((frame.atMs - sentAt) / (endsAt - sentAt)) * (isLost ? 0.5 : 1);
     const place = `translate(${MESSAGE_DISTANCE_FROM_SERVER + share * (length - 2 * MESSAGE_DISTANCE_FROM_SERVER)} ${MESSAGE_OFFSET_FROM_LINK * (1 + 1.5 * Math.min(nth, 3))})`;
     return (

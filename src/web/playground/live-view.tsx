@@ -30,7 +30,7 @@ function startInteractiveCluster(seed: number) {
   return { seed, live, player };
 }
 
-export function LiveView() {
+export function InteractiveClusterView() {
   const [{ seed, live, player }, setRun] = useState(() => startInteractiveCluster(FIRST_SEED));
   const [selected, onSelect] = useState(0);
   const playback = usePlayback(player);

@@ -22,7 +22,7 @@ export function PlayerControls({
   const { start, end } = player.recording;
   const toggle = (): void =>
     updateAndRedraw(() => (player.isPlayingContinuously ? player.seek(player.playheadMs) : player.play()));
-  const step = (): void => updateAndRedraw(() => player.step());
+  const step = (): void => updateAndRedraw(() => player.stepToNextEvent());
   const back = (): void => updateAndRedraw(() => player.stepBack());
   useLayoutEffect(() => {
     const onKey = (event: KeyboardEvent): void => {

@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 import { parseScenario } from "../../sim/scenario/scenario.ts";
 import { Header } from "../shared/header.tsx";
 import { Guide } from "./guide.tsx";
-import { LiveView } from "./live-view.tsx";
+import { InteractiveClusterView } from "./live-view.tsx";
 import { scenarioFiles } from "./scenario-files.ts" with { type: "macro" };
 import { ScenarioView } from "./scenario-view.tsx";
 import { SimulationView } from "./simulation-view.tsx";
@@ -54,7 +54,7 @@ export function Playground() {
             </select>
           </label>
         </div>
-        {view === "live" && <LiveView />}
+        {view === "live" && <InteractiveClusterView />}
         {view === "simulation" && <SimulationView />}
         {scenario !== undefined && <ScenarioView key={view} scenario={scenario} />}
         <Guide />

@@ -22,7 +22,7 @@ export function usePlayback(player: Player): Playback {
   const [, redraw] = useState({});
   const update = (change: () => void): void => {
     change();
-    if (REDUCED_MOTION_QUERY.matches) player.finishStep();
+    if (REDUCED_MOTION_QUERY.matches) player.skipToEndOfStepAnimation();
     redraw({});
   };
   useLayoutEffect(() => {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { anonymousCall } from "../call-context.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
-import { PLAIN_AUTHENTICATOR, cachedIdentityOf } from "../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR, cachedIdentityOf } from "../../../src/auth/identity.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
 import { withDeadlineLeavingTimeToReply } from "../../../src/api/native/native-write.ts";
@@ -66,7 +66,7 @@ test("a call of the original API notes its times and its user where the log read
   const call = { ...anonymousCall(), header: (name: string) => (name === "token" ? "t" : null) };
   const copy = withDeadlineLeavingTimeToReply(call, 1000);
   copy.record.raftWaitBeganAtMs = 5;
-  PLAIN_AUTHENTICATOR.identify(copy, () => "alice");
+  NO_CREDENTIALS_AUTHENTICATOR.identify(copy, () => "alice");
   expect([call.record.raftWaitBeganAtMs, cachedIdentityOf(call)]).toEqual([
     5,
     { kind: "user", name: "alice" },

@@ -18,7 +18,7 @@ async function checkedBy(isApplying: boolean, isEnabled: boolean): Promise<strin
     machine: { isApplying },
     authorizer: { isAuthEnabled: isEnabled },
     access: {
-      registerLeaderHandler: () => {},
+      registerHandlerToRunOnLeader: () => {},
       waitForRestartCatchUp: async () => {},
       prepareSerializableRead: refuse("local"),
       prepareLinearizableRead: refuse("whole"),

@@ -91,7 +91,7 @@ test.each([
 ] as const)("with 2 ms for each value, no step of %s takes 40 ms", (_, count, value, sortBy) => {
   const store = new RevisionStore();
   for (let n = 0; n < count; n += 1) store.writer.put(`k${n}`, value, NO_LEASE);
-  store.writer.commit();
+  store.writer.commitTransaction();
   const { segments } = store;
   let [nowMs, stepMs, longestMs] = [0, 0, 0];
   segments.tuning = { ...segments.tuning, nowMs: () => nowMs };
@@ -126,7 +126,7 @@ test("I4: a range ends when its client gives up", async () => {
   const store = new RevisionStore();
   for (let n = 0; n < 3000; n += 1) {
     store.writer.put(`k${n}`, "", NO_LEASE);
-    store.writer.commit();
+    store.writer.commitTransaction();
   }
   const call = {
     isOver: false,

@@ -8,7 +8,7 @@ import { createWatchMethod } from "../../../src/api/etcd/watch/watch-service.ts"
 import type { EtcdContext } from "../../../src/api/etcd/context.ts";
 import { jsonGateway } from "../../../src/api/http/json-gateway.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
-import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
@@ -76,7 +76,7 @@ async function startMember(): Promise<FakeCluster> {
     authorizer: EVERY_RIGHT,
     hasLeader: () => true,
     access: {
-      registerLeaderHandler: () => {},
+      registerHandlerToRunOnLeader: () => {},
       waitForRestartCatchUp: async () => {},
       prepareLinearizableRead: async () => {},
       writeAndRespond: async (
@@ -107,7 +107,7 @@ async function startMember(): Promise<FakeCluster> {
 }
 
 async function startFrontend({ cluster }: FakeCluster): Promise<string> {
-  const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
+  const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
   current.set(cluster);
   cleanup.defer(() => void current.set(null));
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1_000_000 };

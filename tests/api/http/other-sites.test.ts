@@ -62,7 +62,7 @@ test.each([
         header,
         body: Buffer.alloc(0),
         connection,
-        exchange: connection,
+        responseEvents: connection,
         chargeMemory() {},
       });
       expect([response.status, response.headers.get("access-control-allow-origin")]).toEqual([

@@ -63,7 +63,7 @@ test("C8: after a doubt, the refusal of an old leader is an unknown outcome", as
 
 test("an old leader gets a question as the call of its client", async () => {
   const { cluster, routing, writer } = await start();
-  const answer = routing.askLeaderRouting.askLeader("/path", Buffer.from("body"), {
+  const answer = routing.leaderOnlyRequestRouting.askLeader("/path", Buffer.from("body"), {
     ...writer,
     changesState: true,
   });

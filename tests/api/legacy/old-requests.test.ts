@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { etcdRequestOf } from "../../../src/api/legacy/old-requests.ts";
+import { encodeCommandAsEtcdRequest } from "../../../src/api/legacy/old-requests.ts";
 import type { Command, CommandContent } from "../../../src/engine/kv/commands/command.ts";
 import { etcdSchema, resolveSchemaMethod } from "../../../src/net/wire/etcd-schema.ts";
 
@@ -33,7 +33,7 @@ test.each<[string, CommandContent, object]>([
   ],
 ])("a command becomes a request for %s", (name, content, expected) => {
   const [path, request = Buffer.alloc(0)] =
-    etcdRequestOf({ ...content, request: null, routed: null } as Command) ?? [];
+    encodeCommandAsEtcdRequest({ ...content, request: null, routed: null } as Command) ?? [];
   const [service, method = ""] = name.split("/");
   const type = resolveSchemaMethod(etcdSchema(), `etcdserverpb.${service}`, method).resolvedRequestType;
   expect(path).toBe(`/etcdserverpb.${name}`);

@@ -10,7 +10,7 @@ import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { UsageLimit } from "../../../src/engine/kv/limits.ts";
 import type { TxnComparison, KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import { ForwardHandler } from "../../../src/routing/forward-handler.ts";
-import { type LeaderLink, QUOTA_UNDECIDED_RETRY_LATER } from "../../../src/routing/leader-link.ts";
+import { type LeaderLink, QUOTA_ERROR_MEANING_RETRY_LATER } from "../../../src/routing/leader-link.ts";
 import { WriteRouting } from "../../../src/routing/write-routing.ts";
 import { ledByServer0 } from "../../engine/node/node-cluster.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
@@ -39,7 +39,7 @@ async function limited(...limits: readonly (Partial<UsageLimit> & Pick<UsageLimi
     const tally = new LimitViolationTracker(() => machine.clusterInfo.limits, createLogger("test"), clock);
     const forwardHandler = new ForwardHandler(node);
     forwardHandler.quotaGate = new QuotaGate({ node, machine, usage, limitViolationTracker: tally });
-    node.addObserver({ afterTurn: () => usage.runScanStep() && node.wake() });
+    node.addObserver({ afterTurn: () => usage.advancePrefixUsageScan() && node.wake() });
     const parts = {
       node,
       clock,
@@ -241,7 +241,7 @@ test("Q2: a put gets no credit for a key that a running deletion has already tak
   });
   expect(gate.hasAnyQuota).toBe(true);
   const command = { ...put("a/1", "1234567890"), request: null, routed: null };
-  expect(gate.reserveQuotaOrRefuse(encodeCommand(command))).toBe(QUOTA_UNDECIDED_RETRY_LATER);
+  expect(gate.reserveQuotaOrRefuse(encodeCommand(command))).toBe(QUOTA_ERROR_MEANING_RETRY_LATER);
 });
 
 test("Q2: a put does not take back what a running deletion has freed for another write", async () => {
@@ -258,7 +258,7 @@ test("Q2: a put does not take back what a running deletion has freed for another
     });
     expect(gate.hasAnyQuota).toBe(true);
     expect(gate.reserveQuotaOrRefuse(encodedPut("a/2"))).toBeFunction();
-    expect(gate.reserveQuotaOrRefuse(encodedPut("a/1"))).toBe(QUOTA_UNDECIDED_RETRY_LATER);
+    expect(gate.reserveQuotaOrRefuse(encodedPut("a/1"))).toBe(QUOTA_ERROR_MEANING_RETRY_LATER);
   }
 });
 
@@ -273,7 +273,7 @@ test("Q2: an overwrite waits for the entries of earlier terms, but not for every
   const busy = new QuotaGate({ node, machine: applying, usage, limitViolationTracker: tally });
   expect(behind.hasAnyQuota && busy.hasAnyQuota).toBe(true);
   expect(busy.reserveQuotaOrRefuse(encodedPut("a/1"))).toBeFunction();
-  expect(behind.reserveQuotaOrRefuse(encodedPut("a/1"))).toBe(QUOTA_UNDECIDED_RETRY_LATER);
+  expect(behind.reserveQuotaOrRefuse(encodedPut("a/1"))).toBe(QUOTA_ERROR_MEANING_RETRY_LATER);
 });
 
 test("V1: no member routes a command that needs a higher cluster version", async () => {

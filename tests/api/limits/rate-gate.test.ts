@@ -11,7 +11,7 @@ import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
-import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 import { LimitViolationTracker } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
@@ -52,7 +52,7 @@ async function gated() {
     clock,
   });
   const server = new RpcServer({ gate });
-  const method = unary((_, call) => call.reply(Buffer.from("served")), server.queue);
+  const method = createUnaryMethod((_, call) => call.reply(Buffer.from("served")), server.queue);
   server.addMethods(METHODS.keys().map((path) => [path, method]));
   const connection = createMemorySocketPair({});
   server.serve(connection.server);

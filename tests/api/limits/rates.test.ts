@@ -1,15 +1,15 @@
 /** Three members share their rates in virtual time. */
 import { expect, test } from "bun:test";
-import type { ChargedAccess } from "../../../src/api/limits/request-cost.ts";
+import type { RateLimitedOperation } from "../../../src/api/limits/request-cost.ts";
 import { MemberRateLimiter } from "../../../src/api/limits/rates.ts";
 import { prefixKeyRange, singleKeyRange } from "../../../src/engine/kv/key-range.ts";
 import type { UsageLimit } from "../../../src/engine/kv/limits.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
-const PUT: ChargedAccess = { isWrite: true, range: singleKeyRange("/a/k"), keyValueBytesIfKnown: 100 };
-const DELETE: ChargedAccess = { isWrite: true, range: prefixKeyRange("/a/"), keyValueBytesIfKnown: 3 };
-const SWEEP: ChargedAccess = { ...DELETE };
-const LIST: ChargedAccess = { isWrite: false, range: prefixKeyRange("/"), keyValueBytesIfKnown: null };
+const PUT: RateLimitedOperation = { isWrite: true, range: singleKeyRange("/a/k"), keyValueBytesIfKnown: 100 };
+const DELETE: RateLimitedOperation = { isWrite: true, range: prefixKeyRange("/a/"), keyValueBytesIfKnown: 3 };
+const SWEEP: RateLimitedOperation = { ...DELETE };
+const LIST: RateLimitedOperation = { isWrite: false, range: prefixKeyRange("/"), keyValueBytesIfKnown: null };
 
 function clusterWith(numbers: Partial<UsageLimit>) {
   const clock = new VirtualClock();
@@ -33,7 +33,7 @@ function clusterWith(numbers: Partial<UsageLimit>) {
     const limit: UsageLimit = { scope: "prefix", name: "/a/", isDryRun: false, ...changed };
     for (const member of members) member.setLimits(changed === null ? [] : [limit]);
   };
-  const call = (id: number, access: ChargedAccess, onPassed: () => void, user = "") => {
+  const call = (id: number, access: RateLimitedOperation, onPassed: () => void, user = "") => {
     const reservation =
       members[id]?.createReservation(
         { accessesByTxnBranch: [[access]], priority: access === DELETE ? 1 : access === SWEEP ? 2 : 0 },
@@ -42,7 +42,7 @@ function clusterWith(numbers: Partial<UsageLimit>) {
     if (reservation?.acquireOrEnqueue(onPassed) !== false) onPassed();
     return reservation;
   };
-  const repeat = (id: number, access: ChargedAccess, answerBytes: number): void => {
+  const repeat = (id: number, access: RateLimitedOperation, answerBytes: number): void => {
     const reservation = call(id, access, () =>
       clock.setTimer(3, () => {
         reservation?.chargeResponseBytes(answerBytes);
@@ -52,7 +52,7 @@ function clusterWith(numbers: Partial<UsageLimit>) {
       }),
     );
   };
-  const flood = (ids: readonly number[], access: ChargedAccess, answerBytes = 0): void => {
+  const flood = (ids: readonly number[], access: RateLimitedOperation, answerBytes = 0): void => {
     for (const id of ids) for (let client = 0; client < 10; client++) repeat(id, access, answerBytes);
   };
   const servedIn = async (ms: number): Promise<number> => {

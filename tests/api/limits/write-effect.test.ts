@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import {
   effectIfAppliedNow,
   netQuotaUsageChange,
-  effectOfAllBranches,
+  writeEffectOfAllTxnBranches,
 } from "../../../src/api/limits/write-effect.ts";
 import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
@@ -29,7 +29,7 @@ test.each([
       failure: [put("a/2", "x".repeat(50))],
     };
     const command = { kind: "operation", operation, request: null, routed: null } as const;
-    const effect = effectIfAppliedNow(machine.store, command, effectOfAllBranches(command));
+    const effect = effectIfAppliedNow(machine.store, command, writeEffectOfAllTxnBranches(command));
     expect(netQuotaUsageChange(machine.store, "a/", effect).bytes).toBe(bytes);
   },
 );

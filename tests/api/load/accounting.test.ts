@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { LoadAccounting } from "../../../src/api/load/accounting.ts";
 import { FinishedCallPublisher } from "../../../src/api/load/finished-calls.ts";
-import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 
 function member() {
-  const calls = new FinishedCallPublisher({ authenticator: PLAIN_AUTHENTICATOR });
+  const calls = new FinishedCallPublisher({ authenticator: NO_CREDENTIALS_AUTHENTICATOR });
   const time = { nowMs: 1_000_000, endSecond: (): void => {} };
   let draws = 0;
   const accounting = new LoadAccounting({

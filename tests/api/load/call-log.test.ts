@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { createCallLogger } from "../../../src/api/load/call-log.ts";
 import type { FinishedCall } from "../../../src/api/load/finished-calls.ts";
-import { trackSending } from "../../../src/api/load/long-answers.ts";
+import { trackSendCompletion } from "../../../src/api/load/long-answers.ts";
 import { humanLine, jsonLine, type LogFields } from "../../../src/base/observability/log-line.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
@@ -19,7 +19,7 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     ...parts,
   } as unknown as ServerCall;
   if ("isDelayed" in parts) call.record.rateLimitedPeriod = { beganMs: 1010, endedMs: null };
-  const answer = "isLong" in parts ? trackSending(call, { byteLength: 1, chunks: [] }) : null;
+  const answer = "isLong" in parts ? trackSendCompletion(call, { byteLength: 1, chunks: [] }) : null;
   const finished: FinishedCall = {
     kind: "call",
     methodPath: path,

@@ -1,6 +1,6 @@
 /** Prometheus sees no increase in the first sample of a series, so a counter must exist before its first failure. */
 import { expect, test } from "bun:test";
-import { collectHealthProbeMetrics, probeHandlersByPath } from "../../../src/api/http/probes.ts";
+import { collectHealthProbeMetrics, healthEndpointHandlersByPath } from "../../../src/api/http/probes.ts";
 import { CallMetrics } from "../../../src/api/metrics/call-metrics.ts";
 import { collectProcessMetrics, type Metric } from "../../../src/base/observability/metrics.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
@@ -58,7 +58,7 @@ test("an error in a reply is a failed call, but a redirection, a caller's mistak
 });
 
 test("a health check has a counter of errors before it has run", () => {
-  probeHandlersByPath({ problems: () => [] });
+  healthEndpointHandlersByPath({ problems: () => [] });
   expect(
     valuesOf(collectHealthProbeMetrics(), "etcd_server_healthchecks_total", {
       name: "write",

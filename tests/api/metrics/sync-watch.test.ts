@@ -7,7 +7,7 @@ test("one slow fsync is logged, and several make the disk slow until it recovers
   const lines: unknown[] = [];
   let nowMs = 0;
   const watch = new FsyncMonitor({ warn: (_, fields) => void lines.push(fields) }, { nowMs: () => nowMs });
-  const meter = watch.wrapMeter(`/data/${FILE}`, { recordAppend() {}, recordSync() {} });
+  const meter = watch.addFsyncMonitoringToMeter(`/data/${FILE}`, { recordAppend() {}, recordSync() {} });
   const after = (count: number, durationMs: number): number | null => {
     for (let done = 0; done < count; done++) meter.recordSync(durationMs);
     return watch.longestRecentFsyncMsIfDiskSlow;

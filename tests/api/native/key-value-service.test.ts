@@ -1,5 +1,8 @@
 import { expect, test } from "bun:test";
-import { keyValueService, type KeyValueServiceContext } from "../../../src/api/native/key-value-service.ts";
+import {
+  keyValueService,
+  type NativeKeyValueServiceContext,
+} from "../../../src/api/native/key-value-service.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
@@ -15,7 +18,7 @@ test("I4: the answer to a Get does not keep the buffer of its request", async ()
     authorizer: { check() {} },
     limits: { maxKeyBytes: 1 },
   };
-  const service = keyValueService(context as unknown as KeyValueServiceContext);
+  const service = keyValueService(context as unknown as NativeKeyValueServiceContext);
   const request = Buffer.from("k, and megabytes of unknown fields");
   const { key } = await service.Get({ arg: request.subarray(0, 1), consistency: "LOCAL" }, anonymousCall());
   request.fill(0);
@@ -29,7 +32,7 @@ test("I4: a large value is read from the store only when its client has room", a
   const getValueLength = (): number => ((asked += 1), value.length);
   const context = { node: { get }, getValueLength, authorizer: { check() {} }, limits: { maxKeyBytes: 1 } };
   const server = new RpcServer();
-  server.addService("KeyValueStore", keyValueService(context as unknown as KeyValueServiceContext));
+  server.addService("KeyValueStore", keyValueService(context as unknown as NativeKeyValueServiceContext));
   const port = await freePorts(1);
   await server.listen(["127.0.0.1"], port);
   const client = new GrpcClient(`127.0.0.1:${port}`, {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
+import { OpenSnapshotCache } from "../../../src/api/native/open-snapshots.ts";
 import { corruptFileError } from "../../../src/engine/storage/refusal.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import type { SnapshotSource } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
@@ -26,8 +26,8 @@ class FakeSource implements SnapshotSource {
 
 const clock = new VirtualClock();
 
-function open(...sources: readonly FakeSource[]): OpenSnapshots {
-  const snapshots = new OpenSnapshots(clock);
+function open(...sources: readonly FakeSource[]): OpenSnapshotCache {
+  const snapshots = new OpenSnapshotCache(clock);
   for (const source of sources) snapshots.add(source);
   return snapshots;
 }

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
+import { OpenSnapshotCache } from "../../../src/api/native/open-snapshots.ts";
 import { snapshotHandlers } from "../../../src/api/native/snapshot-service.ts";
 import type { SnapshotReply, MessageToSend } from "../../../src/net/wire/wire.ts";
 import { EVERY_RIGHT } from "../every-right.ts";
@@ -21,7 +21,7 @@ async function service(): Promise<Service> {
   const cluster = new NodeCluster(3);
   await cluster.clock.advance(ELECTION_MS);
   await fill(cluster, 0, 50);
-  const open = [0, 1, 2].map(() => new OpenSnapshots(cluster.clock));
+  const open = [0, 1, 2].map(() => new OpenSnapshotCache(cluster.clock));
   const handlers: Service["handlers"] = (id) => {
     const snapshots = open[id];
     if (snapshots === undefined) throw new TypeError(`no server ${id}`);

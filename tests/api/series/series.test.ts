@@ -7,7 +7,7 @@ import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { CallMetrics } from "../../../src/api/metrics/call-metrics.ts";
 import { SERIES_RETENTION_MS, FULL_RESOLUTION_RETENTION_MS } from "../../../src/api/series/points.ts";
 import { TimeSeriesRecorder } from "../../../src/api/series/series-recorder.ts";
-import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { Histogram } from "../../../src/base/observability/metrics.ts";
 import { MINUTE_MS } from "../../../src/base/time.ts";
@@ -30,7 +30,7 @@ const settled = (): Promise<void> => new Promise((resolve) => void setImmediate(
 async function member(disk: MemoryDisk, startMs = START_MS) {
   const [clock, time, warnings] = [new VirtualClock(), { startMs }, [] as string[]];
   const timeOfDay = (): number => time.startMs + clock.nowMs();
-  const calls = new FinishedCallPublisher({ authenticator: PLAIN_AUTHENTICATOR });
+  const calls = new FinishedCallPublisher({ authenticator: NO_CREDENTIALS_AUTHENTICATOR });
   const metrics = Object.assign(new CallMetrics(undefined, () => clock.nowMs()), {
     finishedCallListener: calls,
   });
@@ -166,7 +166,7 @@ test("records of another format and a full disk are warnings", async () => {
   await pass(70_000);
   expect(seconds(HOUR_MS)).toEqual([0, 60]);
   expect(warnings).toEqual(["some minutes of the series are lost", "the series are not saved"]);
-  expect(series.perMinuteStatsStore.fileWarning).not.toBe("");
+  expect(series.perMinuteStatsStore.warningAboutFileError).not.toBe("");
 });
 
 function noise(seed: string, encoding: "binary" | "base64"): string {

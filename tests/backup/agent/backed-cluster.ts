@@ -1,7 +1,7 @@
 /** Members with real storage on disks in memory, their service Backup, and agents, all in virtual time. */
 import { tmpdir } from "node:os";
 import { backupService } from "../../../src/api/backup/backup-service.ts";
-import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
+import { OpenSnapshotCache } from "../../../src/api/native/open-snapshots.ts";
 import type { CallContext } from "../../../src/api/rpc-server.ts";
 import { BackupAgent } from "../../../src/backup/agent/agent.ts";
 import type { SourceMember } from "../../../src/backup/agent/sources.ts";
@@ -27,7 +27,7 @@ import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { findDamageByTestRestore } from "../../../src/backup/archive/test-restore.ts";
-import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
+import type { BackupAgentDependencies } from "../../../src/backup/agent/agent-parts.ts";
 
 export const IDS = [0, 1, 2] as const;
 const CALL = { remainingMs: null } as CallContext;
@@ -165,7 +165,7 @@ export class BackedCluster {
       clock,
       identity: recovered.identity,
       members: { list: () => [] },
-      snapshots: new OpenSnapshots(clock),
+      snapshots: new OpenSnapshotCache(clock),
       authorizer: { check: () => {}, authorOf: () => "" },
       audit: { recordDownload() {} },
       broadcastBackupProgress: (report) =>
@@ -179,7 +179,7 @@ export class BackedCluster {
     node.start();
   }
 
-  startAgent(minLogBytes = 1e9, keepMs = 1e9, parts: Partial<AgentParts> = {}): RunningAgent {
+  startAgent(minLogBytes = 1e9, keepMs = 1e9, parts: Partial<BackupAgentDependencies> = {}): RunningAgent {
     const clock = new Process(this.clock);
     const logAt = (level: string) => (message: string) => void this.lines.push(`${level}: ${message}`);
     const log = { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };

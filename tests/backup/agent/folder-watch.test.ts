@@ -20,7 +20,7 @@ async function watching() {
   await store.put(BASE, Buffer.from("base"));
   const watch = new ArchiveFolderMonitor(store);
   const findsHarm = async (): Promise<boolean> =>
-    watch.hasAlteredOrUnreadableObject((await readArchivedHistory(store, "a")).objects);
+    watch.checkForAlteredOrUnreadableObjects((await readArchivedHistory(store, "a")).objects);
   expect(await findsHarm()).toBe(false);
   return { store, watch, findsHarm };
 }
@@ -87,7 +87,7 @@ test("K6: an empty object of another agent is harm, also among more new objects 
   const cluster = new SampleCluster(store);
   const watch = new ArchiveFolderMonitor(new EnvelopeStore(raw));
   const findsHarm = async () =>
-    watch.hasAlteredOrUnreadableObject((await readArchivedHistory(store, "one")).objects);
+    watch.checkForAlteredOrUnreadableObjects((await readArchivedHistory(store, "one")).objects);
   const upload = (index: number) => cluster.write(put("k", "v")).log(index);
   expect(await findsHarm()).toBe(false);
   await upload(1);

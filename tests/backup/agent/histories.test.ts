@@ -9,7 +9,7 @@ import {
   writeStateHash,
 } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import { ArchiveEncryptionKey, MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
+import { ArchiveKeyring, MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { archiveWarnings } from "../../../src/health/archives.ts";
@@ -55,7 +55,7 @@ async function restored(
   point: RestoreTargetPoint | null = null,
 ) {
   await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, id, point);
-  return state.replay.machine.get("k0");
+  return state.replay.stateMachine.get("k0");
 }
 
 const problemsOf = (cluster: BackedCluster) =>
@@ -282,7 +282,7 @@ longTest.each(["cut short", "overwritten with another key"])(
     const store = new EnvelopeStore(cluster.store, null, Infinity);
     const rival = new EnvelopeStore(
       cluster.store,
-      await ArchiveEncryptionKey.parse("key", await generateIdentity()),
+      await ArchiveKeyring.parse("key", await generateIdentity()),
     );
     cluster.startAgent(undefined, undefined, { store });
     await cluster.untilArchived();
@@ -296,7 +296,7 @@ longTest.each(["cut short", "overwritten with another key"])(
     expect(problemsOf(cluster)).toEqual(harm === "cut short" ? [] : ["archive backupFailing"]);
     await cluster.until(() => problemsOf(cluster).length === 0);
     await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, null, null);
-    expect(state.replay.machine.get("k0")).toBe(cluster.member().machine.get("k0"));
+    expect(state.replay.stateMachine.get("k0")).toBe(cluster.member().machine.get("k0"));
   },
 );
 
@@ -345,8 +345,7 @@ longTest("a full archive without a usable base still removes what has expired", 
 
 test("an object tells whether the keys have changed since it was written", async () => {
   const [raw, a, b] = [new FaultyObjectStore(), await generateIdentity(), await generateIdentity()];
-  const storeOf = async (keys: string) =>
-    new EnvelopeStore(raw, await ArchiveEncryptionKey.parse("key", keys));
+  const storeOf = async (keys: string) => new EnvelopeStore(raw, await ArchiveKeyring.parse("key", keys));
   await (await storeOf(a)).put("x", Buffer.from("x"));
   expect(
     await Promise.all([a, b, `${a}\n${b}`].map(async (keys) => (await storeOf(keys)).hasOtherKeys("x"))),

@@ -20,7 +20,7 @@ function uploading() {
   queue.clearAndRestartAt(1);
   void queue.keepUploading(store, { clusterId: "a" }, new FailureLog(time.clock, time.log, "write"));
   const add = (entry: Entry, revision = entry.index): void =>
-    queue.add({ entries: [entry], revisionAfterLastEntry: revision, timeAfterLastEntryMs: secondMs(50) });
+    queue.add({ entries: [entry], revisionAsOfLastEntry: revision, timestampAsOfLastEntryMs: secondMs(50) });
   return { time, store, condition, queue, add };
 }
 
@@ -34,7 +34,7 @@ test("uploads begin one interval apart", async () => {
   expect(queue).toMatchObject({
     isUploading: true,
     nextUploadIndex: 1,
-    writesUploadedThroughIndex: 0,
+    userWritesUploadedThroughIndex: 0,
     nextIndexToRead: 4,
   });
   await time.pass(440);
@@ -43,7 +43,7 @@ test("uploads begin one interval apart", async () => {
   expect(store.summary()).toBe("log 1-1, log 2-3");
   expect(queue).toMatchObject({
     isUploading: false,
-    writesUploadedThroughIndex: 3,
+    userWritesUploadedThroughIndex: 3,
     uploadedBytes: 3 * entryByteLength(writeAt(1)),
   });
 });
@@ -52,14 +52,14 @@ test("entries that are no writes wait for a flush, or until they take 2 MiB", as
   const { time, store, queue, add } = uploading();
   add(noopAt(1));
   await time.pass(1000);
-  expect([store.summary(), queue.writesUploadedThroughIndex]).toEqual(["", 1]);
+  expect([store.summary(), queue.userWritesUploadedThroughIndex]).toEqual(["", 1]);
   queue.requestUploadThrough(1);
   await time.pass(1);
   expect(store.summary()).toBe("log 1-1");
   queue.add({
     entries: Array.from({ length: 11_000 }, (_, at) => noopAt(at + 2)),
-    revisionAfterLastEntry: 1,
-    timeAfterLastEntryMs: 0,
+    revisionAsOfLastEntry: 1,
+    timestampAsOfLastEntryMs: 0,
   });
   await time.pass(500);
   expect(store.summary()).toBe("log 1-1, log 2-11001");
@@ -139,7 +139,7 @@ test("a drain uploads at once, but not for a base that never came", async () => 
     log: time.log,
     volumeCheckIntervalMs: 1000,
     volumeHasBase: async () => true,
-    clusterHasQueuedEntries: async () => true,
+    clusterHasAppliedQueuedEntries: async () => true,
   };
   add(writeAt(1));
   await time.pass(1);
@@ -156,7 +156,7 @@ test("a drain uploads at once, but not for a base that never came", async () => 
 
 test.each([
   ["volumeHasBase", "log 1-1"],
-  ["clusterHasQueuedEntries", ""],
+  ["clusterHasAppliedQueuedEntries", ""],
 ] as const)(
   "K6: a drain without its volume says so once, and keeps the writes until %s",
   async (remedy, stored) => {
@@ -165,7 +165,7 @@ test.each([
       log: time.log,
       volumeCheckIntervalMs: 1000,
       volumeHasBase: async () => false,
-      clusterHasQueuedEntries: async () => false,
+      clusterHasAppliedQueuedEntries: async () => false,
     };
     queue.awaitsVolumeRemount = true;
     add(writeAt(1));

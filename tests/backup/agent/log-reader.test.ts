@@ -167,7 +167,7 @@ test.each([
 ])("K5: nothing is read from members with %s", async (_, entries, isCurrent, successor) => {
   const { time, all, reader, queue } = reading();
   await time.pass(10);
-  expect(await time.outcomeOf(reader.clusterHasQueuedEntries(), 10)).toBe(true);
+  expect(await time.outcomeOf(reader.clusterHasAppliedQueuedEntries(), 10)).toBe(true);
   for (const member of all) Object.assign(member, { entries, reply: { isCurrent } });
   await time.pass(200);
   expect(reader).toMatchObject({
@@ -175,7 +175,7 @@ test.each([
     hasChecksumMismatch: false,
     lineage: { appliedIndex: 3 },
   });
-  expect([queue.nextIndexToRead, await time.outcomeOf(reader.clusterHasQueuedEntries(), 10)]).toEqual([
+  expect([queue.nextIndexToRead, await time.outcomeOf(reader.clusterHasAppliedQueuedEntries(), 10)]).toEqual([
     4,
     false,
   ]);
@@ -187,7 +187,7 @@ test("K5: the running checksum refutes other entries between two waypoints", asy
   first.entries.splice(2, 1, writeAt(3, "other"), writeAt(4));
   await time.pass(100);
   expect(reader).toMatchObject({ successorClusterId: "a", hasChecksumMismatch: true });
-  expect([queue.nextIndexToRead, await time.outcomeOf(reader.clusterHasQueuedEntries(), 10)]).toEqual([
+  expect([queue.nextIndexToRead, await time.outcomeOf(reader.clusterHasAppliedQueuedEntries(), 10)]).toEqual([
     4,
     false,
   ]);

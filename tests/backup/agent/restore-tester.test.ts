@@ -31,9 +31,9 @@ function proving(durationMs: number) {
 
 test("K6: an intact archive is proven periodically", async () => {
   const { time, prover, proofs, bases } = proving(1000);
-  expect(prover).toMatchObject({ hasResult: false, archiveFault: "is not proven yet" });
+  expect(prover).toMatchObject({ hasResult: false, archiveProblemText: "is not proven yet" });
   await time.pass(130_000);
-  expect(prover).toMatchObject({ hasResult: true, archiveFault: null });
+  expect(prover).toMatchObject({ hasResult: true, archiveProblemText: null });
   expect([proofs, bases, time.linesWith("is proven").length]).toEqual([[0, 61, 122], [], 3]);
 });
 
@@ -44,11 +44,11 @@ test.each([
   const { time, prover, proofs } = proving(1000);
   await time.pass(2000);
   prover[cause]();
-  expect(prover.archiveFault).toEqual(
+  expect(prover.archiveProblemText).toEqual(
     cause === "invalidateLastTest" ? expect.stringContaining("lost or altered") : null,
   );
   await time.pass(30_000);
-  expect([proofs, prover.archiveFault]).toEqual([[0, second], null]);
+  expect([proofs, prover.archiveProblemText]).toEqual([[0, second], null]);
 });
 
 test("K6: a proof does not cover a suspicion from after its start", async () => {
@@ -77,7 +77,11 @@ test("K6: a proof that cannot be made brings no base, and does not delay the one
   const { time, prover, verdict, bases } = proving(1);
   verdict.mockImplementation(() => Promise.reject(new RaftKvError("diskFull", "no space")));
   await time.pass(2000);
-  expect([prover.archiveFault, prover.hasResult, bases]).toEqual(["could not be proven: no space", true, []]);
+  expect([prover.archiveProblemText, prover.hasResult, bases]).toEqual([
+    "could not be proven: no space",
+    true,
+    [],
+  ]);
   verdict.mockResolvedValue("it is cut");
   await time.pass(1500);
   expect(bases).toEqual([3]);
@@ -88,9 +92,9 @@ test("K7: a proof that hangs is overdue half an hour after its period and the re
   await time.pass(2000);
   verdict.mockReturnValue(new Promise(() => {}));
   await time.pass(1_867_000);
-  expect(prover.archiveFault).toBeNull();
+  expect(prover.archiveProblemText).toBeNull();
   await time.pass(2000);
-  expect(prover.archiveFault).toBe("is overdue for a proof");
+  expect(prover.archiveProblemText).toBe("is overdue for a proof");
 });
 
 test("a proof that fails because the agent ends is not logged", async () => {

@@ -1,4 +1,4 @@
-import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
+import type { BackupAgentDependencies } from "../../../src/backup/agent/agent-parts.ts";
 import { BackupAgent } from "../../../src/backup/agent/agent.ts";
 import { parseObjectName } from "../../../src/backup/archive/layout.ts";
 import { ArchiveVolumeChangedError } from "../../../src/backup/objects/object-store.ts";
@@ -70,7 +70,10 @@ export class ScriptedBackup extends VirtualTime {
   }
 
   /** Starts an agent that lists the archive every two seconds. */
-  start(parts: Partial<AgentParts> = {}): { readonly agent: BackupAgent; readonly running: Promise<void> } {
+  start(parts: Partial<BackupAgentDependencies> = {}): {
+    readonly agent: BackupAgent;
+    readonly running: Promise<void>;
+  } {
     const { store, clock, log } = this;
     const agent = new BackupAgent({
       store,
@@ -105,7 +108,7 @@ export class ScriptedBackup extends VirtualTime {
 }
 
 /** Resolves when an agent has stored and proven a base at entry 3, and has uploaded the entries 4 and 5. */
-export async function runningBackup(parts: Partial<AgentParts> = {}) {
+export async function runningBackup(parts: Partial<BackupAgentDependencies> = {}) {
   const backup = new ScriptedBackup();
   const started = backup.start(parts);
   await backup.pass(300);

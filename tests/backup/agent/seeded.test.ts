@@ -88,6 +88,6 @@ longTest.each(Array.from({ length: SEEDS }, (_, seed) => seed))("seed %d", async
   for (let attempt = 0; attempt < 10; attempt++) {
     const revision = covered[random.int(0, covered.length - 1)] ?? 0;
     await using restored = await openArchivedState(reading, null, { kind: "revision", revision });
-    expect([revision, keysOf(restored.replay.machine)]).toEqual([revision, states.get(revision) ?? ""]);
+    expect([revision, keysOf(restored.replay.stateMachine)]).toEqual([revision, states.get(revision) ?? ""]);
   }
 });

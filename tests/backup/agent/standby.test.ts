@@ -10,7 +10,7 @@ import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { isHistoryOfCluster } from "../../../src/cli/commands/keys/undo-source.ts";
 import { encodeCopiedKeyVersion } from "../../../src/engine/kv/standby/items.ts";
-import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
+import { EMPTY_STANDBY_UPDATE, type StandbyUpdate } from "../../../src/engine/kv/standby/standby-step.ts";
 import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { longTest } from "../../long-test.ts";
@@ -35,11 +35,11 @@ const puts = (history: string, ...revisions: number[]) => ({
   ),
 });
 
-async function step(cluster: BackedCluster, fields: Partial<StandbyStep>) {
+async function step(cluster: BackedCluster, fields: Partial<StandbyUpdate>) {
   const sequence = (cluster.member().machine.clusterInfo.standby?.sequence ?? 0) + 1;
   cluster.propose({
     kind: "standby",
-    step: { ...EMPTY_STANDBY_STEP, agent: 7, sequence, ...fields },
+    step: { ...EMPTY_STANDBY_UPDATE, agent: 7, sequence, ...fields },
     request: null,
     routed: null,
   });
@@ -68,7 +68,7 @@ const open = ({ store }: BackedCluster, revision: number | null, id: string | nu
 
 async function restored(...args: Parameters<typeof open>) {
   await using state = await open(...args);
-  return state.replay.machine.get("k");
+  return state.replay.stateMachine.get("k");
 }
 
 const historyOf = async (cluster: BackedCluster) =>
@@ -106,7 +106,7 @@ test.each([
 ])("K5: the state of revision %d shares all but %d of its entries", async (revision, cut) => {
   const { cluster } = await archivedStandby();
   await using state = await open(cluster, revision);
-  const { appliedIndex, lineage } = state.replay.machine;
+  const { appliedIndex, lineage } = state.replay.stateMachine;
   expect(lastCommonIndex(await cluster.catalogue(), { appliedIndex, waypoints: lineage.samples })).toBe(
     appliedIndex - cut,
   );
@@ -188,11 +188,11 @@ test("a standby with staged parts is restored as an ordinary cluster", async () 
   await step(cluster, { action: "stage", ...puts("b", 2) });
   await cluster.untilArchived();
   await using archived = await open(cluster, null);
-  const { header } = archived.replay;
-  const { state } = archived.replay.machine;
+  const { snapshotHeader } = archived.replay;
+  const { state } = archived.replay.stateMachine;
   expect(state.store.staged.count).toBe(1);
   const { store, clusterInfo } = restoredInitialState(
-    { info: header, state },
+    { info: snapshotHeader, state },
     { clusterId: "d", members: [] },
   ).snapshot.state;
   expect([store.revision, store.staged.count, clusterInfo.standby]).toEqual([5, 0, null]);

@@ -24,7 +24,7 @@ async function restored(
   const { replay, warnings } = state;
   return {
     ...replay.appliedPosition,
-    digest: stateDigest(replay.machine.state),
+    digest: stateDigest(replay.stateMachine.state),
     clusterId: replay.base.clusterId,
     warnings,
   };
@@ -83,9 +83,10 @@ test("the values of the log do not stay in memory", async () => {
   await cluster.write(put("first", "")).base();
   for (let n = 2; n < 14; n++) await cluster.write(put(`k${n}`, `${n}-`.repeat(40_000 + n))).log(n);
   await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, null, null);
-  const spools = state.replay.machine.store.segments.all().map(({ values }) => values);
+  const spools = state.replay.stateMachine.store.segments.all().map(({ values }) => values);
   expect(spools.reduce((sum, { size, writtenBytes }) => sum + size - writtenBytes, 0)).toBeLessThan(400_000);
-  for (let n = 2; n < 14; n++) expect(state.replay.machine.get(`k${n}`)).toBe(`${n}-`.repeat(40_000 + n));
+  for (let n = 2; n < 14; n++)
+    expect(state.replay.stateMachine.get(`k${n}`)).toBe(`${n}-`.repeat(40_000 + n));
 });
 
 test.each(["missing", "truncated", "altered"])(

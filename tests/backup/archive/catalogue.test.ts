@@ -33,10 +33,10 @@ import {
 } from "../../../src/backup/archive/layout.ts";
 import {
   hasClockJumps,
-  mayHaveBeenRunningAt,
+  clusterMayHaveBeenRunningAt,
   timesForLogObjectName,
-  logDurationSinceBaseMs,
-  objectTimestamps,
+  timeCoveredSinceNewestBaseMs,
+  entryTimestampsFromObjectNames,
 } from "../../../src/backup/archive/times.ts";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { NEVER_MATCHING_LINEAGE_CHECKSUM } from "../../../src/engine/kv/state/lineage.ts";
@@ -133,11 +133,11 @@ test("a span has only later logs, and ends with the last known revision and time
     { baseBytes: 10, logBytes: 20 },
     60,
   ]);
-  expect(logDurationSinceBaseMs(spanOf(baseName(5), logName(5, 9, { firstTimeMs: 1 })))).toBe(4000);
-  expect(logDurationSinceBaseMs(span)).toBe(19_000);
-  expect(logDurationSinceBaseMs(spanOf(baseName(5), logName(2, 9), logName(10, 12)))).toBe(7000);
+  expect(timeCoveredSinceNewestBaseMs(spanOf(baseName(5), logName(5, 9, { firstTimeMs: 1 })))).toBe(4000);
+  expect(timeCoveredSinceNewestBaseMs(span)).toBe(19_000);
+  expect(timeCoveredSinceNewestBaseMs(spanOf(baseName(5), logName(2, 9), logName(10, 12)))).toBe(7000);
   expect(
-    logDurationSinceBaseMs(spanOf(baseName(5), logName(6, 9, { firstTimeMs: 1 }), logName(10, 12))),
+    timeCoveredSinceNewestBaseMs(spanOf(baseName(5), logName(6, 9, { firstTimeMs: 1 }), logName(10, 12))),
   ).toBe(3000);
 });
 
@@ -241,14 +241,10 @@ test("H7: names show a step back of the clocks", () => {
     baseName(31, { timeMs: secondMs(32) }),
     hashName(40),
   );
-  expect(objectTimestamps(steady.objects)).toEqual([30, 31, 32, 40].map(secondMs));
-  expect([29, 30, 35, 40, 41].map((at) => mayHaveBeenRunningAt(steady, secondMs(at), secondMs(99)))).toEqual([
-    false,
-    true,
-    true,
-    true,
-    false,
-  ]);
+  expect(entryTimestampsFromObjectNames(steady.objects)).toEqual([30, 31, 32, 40].map(secondMs));
+  expect(
+    [29, 30, 35, 40, 41].map((at) => clusterMayHaveBeenRunningAt(steady, secondMs(at), secondMs(99))),
+  ).toEqual([false, true, true, true, false]);
   expect([hasClockJumps(steady, secondMs(99)), hasClockJumps(steady, secondMs(1))]).toEqual([false, true]);
   expect(hasClockJumps(historyOf(logName(3, 4, { firstTimeMs: 1 })), Infinity)).toBe(true);
   const jumped = historyOf(baseName(30), baseName(31, { timeMs: secondMs(5) }));

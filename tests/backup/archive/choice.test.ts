@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts";
 import {
-  candidateHistories,
+  historiesThatMayContainPoint,
   chooseHistoryToRestore,
   type RestoreTargetPoint,
 } from "../../../src/backup/archive/choice.ts";
@@ -67,7 +67,7 @@ test.each<[string, ParsedObjectName[], RestoreTargetPoint | null, string]>([
     names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
   );
   expect(
-    candidateHistories(histories, point, ms(99))
+    historiesThatMayContainPoint(histories, point, ms(99))
       .map(({ clusterId }) => clusterId)
       .toSorted()
       .join(),

@@ -3,7 +3,7 @@ import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { markDamagedFromLogDivergence } from "../../../src/backup/archive/forks.ts";
+import { markObjectsPastForkAsDamaged } from "../../../src/backup/archive/forks.ts";
 import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { memoryArchive, puts, tracedCluster } from "./sample-archive.ts";
 
@@ -32,7 +32,7 @@ test.each([
   async (waypoint, isProven) => {
     const [history] = buildArchiveCatalogue([log(3, 1), log(9, waypoint)]);
     expect(
-      await markDamagedFromLogDivergence(
+      await markObjectsPastForkAsDamaged(
         new FaultyObjectStore(),
         requireDefined(history, "a history"),
         new Map(),
@@ -57,7 +57,7 @@ test.each([
   const history = await readArchivedHistory(store, "one");
   const damaged = new Map<string, string>();
   raw.callLog.length = 0;
-  expect(await markDamagedFromLogDivergence(store, history, damaged)).toBe(voided.length === 0);
+  expect(await markObjectsPastForkAsDamaged(store, history, damaged)).toBe(voided.length === 0);
   expect(history.objects.filter(({ name }) => damaged.has(name))).toMatchObject(
     voided.map((end) => ({ index: end })),
   );
@@ -72,5 +72,5 @@ test("K5: a base before a later waypoint of the same log is no fork", async () =
   const history = await readArchivedHistory(store, "one");
   for (const each of history.objects)
     if (each.kind === "log") Object.assign(each.trace ?? {}, { waypoint: 7 });
-  expect(await markDamagedFromLogDivergence(store, history, new Map())).toBe(true);
+  expect(await markObjectsPastForkAsDamaged(store, history, new Map())).toBe(true);
 });

@@ -20,20 +20,20 @@ test("O1: an archive of format 1 gives the hashes that its cluster had", async (
   expect(await verifyArchivedHistory(reading, cluster)).toMatchObject({
     problems: [],
     lastRestoredState: last,
-    lastPositionVerifiedByHash: { index: 14 },
+    lastPositionWithMatchingHash: { index: 14 },
   });
 });
 
 test("O1: an archive of format 1 gives keys, leases, users and stamps at a time", async () => {
   await using state = await openArchivedState(reading, null, { kind: "time", timeMs: 1_798_288_912_500 });
-  const { machine } = state.replay;
-  expect(entriesOf(machine)).toEqual([
+  const { stateMachine } = state.replay;
+  expect(entriesOf(stateMachine)).toEqual([
     ["greeting", "hello again"],
     ["session", "open"],
   ]);
-  expect(Array.from(machine.store.leases.all(), ({ ttlSeconds, keys }) => [ttlSeconds, [...keys]])).toEqual([
-    [600, ["session"]],
-  ]);
-  expect([...machine.auth.users.keys()]).toEqual(["alice"]);
-  expect(machine.store.stamps.at(4)?.timeMs).toBe(1_798_288_912_033);
+  expect(
+    Array.from(stateMachine.store.leases.all(), ({ ttlSeconds, keys }) => [ttlSeconds, [...keys]]),
+  ).toEqual([[600, ["session"]]]);
+  expect([...stateMachine.auth.users.keys()]).toEqual(["alice"]);
+  expect(stateMachine.store.stamps.at(4)?.timeMs).toBe(1_798_288_912_033);
 });

@@ -29,14 +29,17 @@ test("a replay follows terms, members and compactions, hides those from a histor
     await ArchiveReplay.open({ ...reading, onProgress }, requireDefined(bases[0], "a base"), new Map()),
     "it is intact",
   );
-  expect(replay.header).toMatchObject({ position: { index: 1, term: 1 }, configuration: [{ id: 0 }] });
+  expect(replay.snapshotHeader).toMatchObject({
+    position: { index: 1, term: 1 },
+    configuration: [{ id: 0 }],
+  });
   await replay.replayUpTo(logs, { kind: "entry", index: 2 }, new Map());
   expect([2, 3, 4].map((revision) => replay.isRevisionOfLastEntry(revision))).toEqual([false, true, false]);
   await replay.replayUpTo(logs, { kind: "entry", index: 3 }, new Map());
   expect(replay.undoCompactionsAndGetStore().compactedRevision).toBe(replay.baseCompactedRevision);
   expect(await replay.replayUpTo(logs, { kind: "entry", index: 5 }, new Map())).toBe(false);
-  expect(replay.header).toMatchObject({ position: { index: 4, term: 5 }, configuration });
-  expect(replay.machine.state.store.compactedRevision).toBe(3);
+  expect(replay.snapshotHeader).toMatchObject({ position: { index: 4, term: 5 }, configuration });
+  expect(replay.stateMachine.state.store.compactedRevision).toBe(3);
   expect([...new Set(onProgress.mock.calls.flat())]).toEqual([
     "reading the base of revision 2: 0 MiB",
     "applying the log: revision 3",
@@ -107,5 +110,5 @@ test.each([
     close: async () => {},
   });
   expect(() => file.append(Buffer.of(1))).toThrow("a temporary file in d");
-  await expect(file.startSyncAndPrepareRename()("to")).rejects.toMatchObject({ code });
+  await expect(file.startSyncAndGetRenameFunction()("to")).rejects.toMatchObject({ code });
 });

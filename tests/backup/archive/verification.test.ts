@@ -31,7 +31,7 @@ test("K6: a verification reads every object, and compares each later base and ha
   expect(await verify(store)).toMatchObject({
     problems: [],
     hashVerifiedStateCount: 4,
-    lastPositionVerifiedByHash: { index: 11 },
+    lastPositionWithMatchingHash: { index: 11 },
     lastRestoredState: { index: 12, keys: 12 },
   });
   const reads = raw.callLog.filter((call) => call.startsWith("get"));

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { ObjectAges } from "../../../src/backup/maintenance/ages.ts";
+import { RetentionChecker } from "../../../src/backup/maintenance/ages.ts";
 import { baseName, historyOf, secondMs } from "../archive/sample-names.ts";
 
 /** Returns the seconds of the objects that are old in the last round. A round is the time of day, and the seconds since the start. The period is 100 s. */
@@ -8,7 +8,7 @@ function oldOf(seconds: readonly number[], rounds: readonly (readonly number[])[
     ...seconds.map((second, at) => baseName(at + 1, { timeMs: secondMs(second), revision: second })),
   );
   let round: readonly number[] = [];
-  const ages = new ObjectAges(
+  const ages = new RetentionChecker(
     { wallMs: () => secondMs(round[0] ?? 0), monotonicMs: () => 1e6 + 1000 * (round[1] ?? 0) },
     100_000,
   );

@@ -2,11 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { Decrypter, Encrypter, generateX25519Identity, identityToRecipient } from "age-encryption";
 import { ChunkReader } from "../../../src/backup/objects/chunk-reader.ts";
-import {
-  ArchiveEncryptionKey,
-  decryptStream,
-  encryptStream,
-} from "../../../src/backup/objects/encryption.ts";
+import { ArchiveKeyring, decryptStream, encryptStream } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { contentToBuffer } from "../../../src/backup/objects/object-store.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
@@ -17,15 +13,15 @@ const MIB = 1024 * 1024;
 const [SECRET, OTHER_SECRET] = [await generateX25519Identity(), await generateX25519Identity()];
 const PUBLIC = await identityToRecipient(SECRET);
 const KEY_FILE = `# created: 2026-01-01T00:00:00Z\n# public key: ${PUBLIC}\n${SECRET}\n`;
-const KEY = await ArchiveEncryptionKey.parse("key.txt", KEY_FILE);
+const KEY = await ArchiveKeyring.parse("key.txt", KEY_FILE);
 
-async function stored(key: ArchiveEncryptionKey | null, content: Uint8Array, name = "a/b"): Promise<Buffer> {
+async function stored(key: ArchiveKeyring | null, content: Uint8Array, name = "a/b"): Promise<Buffer> {
   const store = new FaultyObjectStore();
   await new EnvelopeStore(store, key).put(name, chunksOf(content, 300_000));
   return contentToBuffer(store.get(name));
 }
 
-async function opened(key: ArchiveEncryptionKey | null, bytes: Uint8Array): Promise<Buffer> {
+async function opened(key: ArchiveKeyring | null, bytes: Uint8Array): Promise<Buffer> {
   const store = new FaultyObjectStore(bytes.length);
   await store.put("a/b", bytes);
   return contentToBuffer(new EnvelopeStore(store, key).get("a/b"));
@@ -115,9 +111,9 @@ test("a missing key and a wrong key are named, and a file with an old and a new 
   await expect(opened(null, bytes)).rejects.toThrow(
     "fake/a/b is encrypted: give its key with --archive-key FILE",
   );
-  const wrong = await ArchiveEncryptionKey.parse("other.txt", OTHER_SECRET);
+  const wrong = await ArchiveKeyring.parse("other.txt", OTHER_SECRET);
   await expect(opened(wrong, bytes)).rejects.toThrow("the key in other.txt does not open fake/a/b");
-  const both = await ArchiveEncryptionKey.parse("both.txt", `${OTHER_SECRET}\n${SECRET}`);
+  const both = await ArchiveKeyring.parse("both.txt", `${OTHER_SECRET}\n${SECRET}`);
   for (const each of [
     bytes,
     await stored(wrong, Buffer.from("content")),
@@ -135,18 +131,18 @@ test.each([
 ])("a key file with %s is read", async (_, bytes) => {
   await using directory = await temporaryDirectory();
   await Bun.write(`${directory.path}/key`, bytes);
-  const key = await ArchiveEncryptionKey.read(`${directory.path}/key`);
+  const key = await ArchiveKeyring.read(`${directory.path}/key`);
   expect((await opened(key, await stored(KEY, Buffer.from("content")))).toString()).toBe("content");
 });
 
 test("a wrong key file is refused, and no error or printed value shows a key", async () => {
   const refusals = [
-    [() => ArchiveEncryptionKey.parse("k", ""), "has no secret key"],
-    [() => ArchiveEncryptionKey.parse("k", PUBLIC), "has no secret key"],
-    [() => ArchiveEncryptionKey.parse("k", `#\n${SECRET.slice(0, -1)}`), "no valid age key in line 2"],
-    [() => ArchiveEncryptionKey.parse("k", "-----BEGIN AGE ENCRYPTED FILE-----"), "is itself encrypted"],
-    [() => ArchiveEncryptionKey.read(SECRET), "not the key itself"],
-    [() => ArchiveEncryptionKey.read("/no/such/key"), "cannot read the key file /no/such/key"],
+    [() => ArchiveKeyring.parse("k", ""), "has no secret key"],
+    [() => ArchiveKeyring.parse("k", PUBLIC), "has no secret key"],
+    [() => ArchiveKeyring.parse("k", `#\n${SECRET.slice(0, -1)}`), "no valid age key in line 2"],
+    [() => ArchiveKeyring.parse("k", "-----BEGIN AGE ENCRYPTED FILE-----"), "is itself encrypted"],
+    [() => ArchiveKeyring.read(SECRET), "not the key itself"],
+    [() => ArchiveKeyring.read("/no/such/key"), "cannot read the key file /no/such/key"],
   ] as const;
   for (const [read, reason] of refusals) {
     const printed = await read().catch(({ message, cause }) => `${message} ${cause}`);

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import * as fc from "fast-check";
 import { SpillFile } from "../../../src/backup/batch-file.ts";
-import type { UndoStep } from "../../../src/backup/undo/undo-step.ts";
+import type { UndoWrite } from "../../../src/backup/undo/undo-step.ts";
 import { UndoOperation, type UndoGoal } from "../../../src/backup/undo/undo.ts";
 import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { ModelCluster, type Write } from "./model-cluster.ts";
@@ -14,7 +14,7 @@ async function undone(
   goal: Omit<UndoGoal, "range">,
   meanwhile: (stop: AbortController) => void = () => {},
 ): Promise<UndoOperation> {
-  await using file = await SpillFile.create<UndoStep>(tmpdir());
+  await using file = await SpillFile.create<UndoWrite>(tmpdir());
   const stop = new AbortController();
   const { etcd, past } = model;
   const context = {

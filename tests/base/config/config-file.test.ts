@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
 import { parseIniText } from "../../../src/base/config/ini-file.ts";
-import { SETTINGS } from "../../../src/base/config/settings.ts";
+import { CONFIG_INI_SCHEMA } from "../../../src/base/config/settings.ts";
 
 test("config.ini explains every setting and shows its default", async () => {
   const text = await Bun.file(join(import.meta.dir, "../../../config.ini")).text();
   const shown = parseIniText(text.replaceAll(/^;/gm, ""), "config.ini");
-  const known = Object.entries(SETTINGS).flatMap(([section, keys]) =>
+  const known = Object.entries(CONFIG_INI_SCHEMA).flatMap(([section, keys]) =>
     Object.entries(keys).map(([key, { default: value }]) => ({ section, key, value })),
   );
   expect(shown).toEqual(known);

@@ -49,7 +49,7 @@ describe("a valid file", () => {
       baseAddress: "localhost",
       stateDirectory: "Memory",
       logLevel: "warn",
-      tls: { isOptional: true, clientAuth: false, allowsInsecureRemoteAccess: true },
+      tls: { allowsPlaintext: true, frontendRequiresClientCert: false, allowsInsecureRemoteAccess: true },
       raft: { tickMs: 25, heartbeatMs: 100 },
     });
   });
@@ -144,8 +144,8 @@ describe("a valid file", () => {
       tls: {
         clientPortFiles: { cert: "a.crt", key: "a.key", ca: "/ca a.crt" },
         peerFiles: { cert: "b.crt", key: "b.key", ca: "b-ca.crt" },
-        clientAuth: false,
-        isOptional: true,
+        frontendRequiresClientCert: false,
+        allowsPlaintext: true,
         allowsInsecureRemoteAccess: false,
         allowsWeakCertificates: true,
       },
@@ -165,8 +165,8 @@ describe("a valid file", () => {
     expect(tls).toEqual({
       clientPortFiles: files,
       peerFiles: files,
-      clientAuth: true,
-      isOptional: false,
+      frontendRequiresClientCert: true,
+      allowsPlaintext: false,
       allowsInsecureRemoteAccess: false,
       allowsWeakCertificates: false,
     });

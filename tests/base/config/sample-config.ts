@@ -30,8 +30,8 @@ export const DEFAULTS: Config = {
   tls: {
     clientPortFiles: null,
     peerFiles: null,
-    clientAuth: true,
-    isOptional: false,
+    frontendRequiresClientCert: true,
+    allowsPlaintext: false,
     allowsInsecureRemoteAccess: false,
     allowsWeakCertificates: false,
   },

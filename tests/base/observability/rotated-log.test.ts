@@ -7,7 +7,7 @@ import { openLogOutputs } from "../../../src/cli/etcd/log-outputs.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 
 const SMALL: RotationPolicy = {
-  maxBytes: 4,
+  maxBytesPerFile: 4,
   maxAgeMs: Infinity,
   maxRotatedFiles: Infinity,
   usesLocalTimeInNames: false,

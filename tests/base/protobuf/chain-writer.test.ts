@@ -26,7 +26,7 @@ test("a message with linked fields has the bytes of a copied one, in whatever pa
       write(linking, fieldLengths);
       expect(linking.toBuffer(5).subarray(5).equals(expected)).toBe(true);
       write(linking, fieldLengths);
-      const chain = linking.toChain();
+      const chain = linking.finishWithoutCopyingLongFields();
       // The next message must not change the chain.
       write(linking, [200, 200]);
       for (const _ of ["first", "again"]) {
@@ -42,7 +42,7 @@ test("a message with linked fields has the bytes of a copied one, in whatever pa
 test("only a message with a long field becomes a chain", () => {
   const writer = new ZeroCopyMessageWriter();
   write(writer, [1023]);
-  expect(writer.toChain()).toBeInstanceOf(Buffer);
+  expect(writer.finishWithoutCopyingLongFields()).toBeInstanceOf(Buffer);
   write(writer, [1024]);
-  expect(writer.toChain()).toBeInstanceOf(ByteChain);
+  expect(writer.finishWithoutCopyingLongFields()).toBeInstanceOf(ByteChain);
 });

@@ -52,7 +52,7 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
 
 function startCountedMembers({ machines, network }: ClusterSite): Counts {
   const counts: Counts = { turns: 0, chores: 0, timers: 0, messages: 0, fsyncs: 0, "file writes": 0 };
-  network.onMessage = (caller) => {
+  network.onRequestOrResponse = (caller) => {
     if (machines.some(({ host }) => host === caller)) counts.messages += 1;
   };
   for (const machine of machines) {
@@ -63,7 +63,7 @@ function startCountedMembers({ machines, network }: ClusterSite): Counts {
       if (/^(?:append\.)?sync/.test(name)) counts.fsyncs += 1;
       if (/^(?:writeFile|append\.(?:append|pad|overwrite))/.test(name)) counts["file writes"] += 1;
     };
-    machine.systemOverrides = {
+    machine.serverDependencyOverrides = {
       createEngine: (parts) => {
         const engine = createEngine(parts);
         engine.node.addObserver({
@@ -111,7 +111,7 @@ async function runLoads(site: ClusterSite, measure: Measure): Promise<void> {
   const handOver = async (): Promise<void> => {
     const waiting = lock();
     await site.sleep(SETTLE_MS);
-    await call(etcdRequest("v3lockpb.Lock/Unlock", [1, held.bytes(2)]));
+    await call(etcdRequest("v3lockpb.Lock/Unlock", [1, held.byteStringField(2)]));
     held = await waiting;
   };
   await measure("lock handover", LONE_CALLS, alone(handOver));
@@ -128,7 +128,7 @@ async function runLoads(site: ClusterSite, measure: Measure): Promise<void> {
 
 async function followerOf(site: ClusterSite): Promise<SimMachine> {
   const status = await succeed(site, site.machines[0], etcdRequest("Maintenance/Status"));
-  const firstLeads = status.bigInteger(4) === status.messages(1)[0]?.bigInteger(2);
+  const firstLeads = status.bigIntegerField(4) === status.repeatedMessageField(1)[0]?.bigIntegerField(2);
   return requireDefined(site.machines[firstLeads ? 1 : 0], "a site has three machines");
 }
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { apiOptionsFromFlags } from "../../../src/cli/etcd/client-limits.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
-import { creationMethodFromEtcdFlags } from "../../../src/cli/etcd/initial-cluster.ts";
+import { memberCreationMethodFromEtcdFlags } from "../../../src/cli/etcd/initial-cluster.ts";
 import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../../src/cli/etcd/log-outputs.ts";
 import { raftTimingFromFlags } from "../../../src/cli/etcd/timing.ts";
 import {
@@ -148,7 +148,7 @@ function locate(listed: string, advertised: string): Promise<unknown> {
     `--initial-cluster=a=http://${listed}`,
     `--initial-advertise-peer-urls=http://${advertised}`,
   ];
-  return creationMethodFromEtcdFlags(readFlags(args, {}).flags, new AbortController().signal);
+  return memberCreationMethodFromEtcdFlags(readFlags(args, {}).flags, new AbortController().signal);
 }
 
 test("a host name in --initial-cluster stands for its address", async () => {

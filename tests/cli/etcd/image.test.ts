@@ -18,7 +18,7 @@ async function settingsOf(words: string): Promise<ParsedEtcdSettings> {
   const volumes = parts("volume:").map(([, path = ""]) => join(root, path));
   const variables = all.filter((word) => /^[A-Z]/.test(word)).map((word) => word.split("="));
   const args = all.filter((word) => word.startsWith("-"));
-  const settings = readEtcdSettings(args, Object.fromEntries(variables), { root, volumes });
+  const settings = readEtcdSettings(args, Object.fromEntries(variables), { rootDirectory: root, volumes });
   return {
     ...settings,
     flags: { ...settings.flags, "data-dir": settings.flags["data-dir"]?.replace(root, "~") ?? null },

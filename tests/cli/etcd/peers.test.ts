@@ -4,7 +4,7 @@ import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { recoveryOrderFromFlags } from "../../../src/cli/etcd/peers/joining-flags.ts";
 import type { LocalMachine } from "../../../src/cli/etcd/peers/machine.ts";
 import { discoverOwnNameAndUrls, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-identity.ts";
-import { systemWithClusterSecret } from "../../../src/cli/etcd/secrets.ts";
+import { osInterfaceUsingClusterSecret } from "../../../src/cli/etcd/secrets.ts";
 import { parseRecoveryOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { SystemNameResolver } from "../../../src/net/dialing/system-names.ts";
 import { NameServer } from "../../harness/name-server.ts";
@@ -145,7 +145,7 @@ test("SRV records give all members the same names and order, and a failed lookup
   using server = await NameServer.start({ records });
   const files = {
     hosts: [],
-    search: ["test"],
+    searchDomains: ["test"],
     ndots: 5,
     usesMoreThanHostsFileAndDns: false,
     servers: [server.address],
@@ -168,8 +168,8 @@ test("members that join across machines need a peer CA or a secret", async () =>
     placeOf(`${LIST}kv-4=http://localhost:1`),
     placeOf(`${PATTERN} --peer-trusted-ca-file=ca`),
   ]);
-  expect(() => systemWithClusterSecret(plain, {})).toThrow("ETCD_CLUSTER_SECRET");
-  expect(() => systemWithClusterSecret(plain, { ETCD_CLUSTER_SECRET: "short" })).toThrow("at least 32");
-  expect(() => systemWithClusterSecret(plain, { ETCD_CLUSTER_SECRET: "s".repeat(32) })).not.toThrow();
-  for (const place of [local, verified]) expect(() => systemWithClusterSecret(place, {})).not.toThrow();
+  expect(() => osInterfaceUsingClusterSecret(plain, {})).toThrow("ETCD_CLUSTER_SECRET");
+  expect(() => osInterfaceUsingClusterSecret(plain, { ETCD_CLUSTER_SECRET: "short" })).toThrow("at least 32");
+  expect(() => osInterfaceUsingClusterSecret(plain, { ETCD_CLUSTER_SECRET: "s".repeat(32) })).not.toThrow();
+  for (const place of [local, verified]) expect(() => osInterfaceUsingClusterSecret(place, {})).not.toThrow();
 });

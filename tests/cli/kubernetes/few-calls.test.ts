@@ -34,7 +34,7 @@ longTest("idle polls make no calls, and see changes of both objects", async () =
   await untilQuiet(api, platform);
   scale(api, 5);
   await waitFor("the size is seen", async () => (await platform.read(IDLE)).desiredMemberCount === 5);
-  await platform.compareAndSwapRecord(null, { clusterId: "a", replaced: [] });
+  await platform.compareAndSwapClusterRecord(null, { clusterId: "a", replaced: [] });
   expect((await platform.read(IDLE)).clusterRecord?.clusterId).toBe("a");
   await untilQuiet(api, platform);
   api.objects.delete("configmaps/kv-cluster");

@@ -1,5 +1,5 @@
 /** An API server with one namespace, and the files of a service account for it. */
-import type { ApiAccess, ApiObject } from "../../../src/cli/kubernetes/api.ts";
+import type { KubernetesConnectionSettings, ApiObject } from "../../../src/cli/kubernetes/api.ts";
 import { createCa, createCertificate } from "../../../src/cli/shared/certificates.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 
@@ -43,7 +43,7 @@ class WatchedObjects extends Map<string, ApiObject> {
 }
 
 export interface MockApi extends AsyncDisposable {
-  readonly access: ApiAccess;
+  readonly access: KubernetesConnectionSettings;
   /** By "RESOURCE/NAME". */
   readonly objects: WatchedObjects;
   token: string;

@@ -1,16 +1,20 @@
 import { expect } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { isPeerCertificate } from "../../../src/auth/identity.ts";
-import { KubernetesApi, type ApiAccess, type ApiObject } from "../../../src/cli/kubernetes/api.ts";
+import {
+  KubernetesApi,
+  type KubernetesConnectionSettings,
+  type ApiObject,
+} from "../../../src/cli/kubernetes/api.ts";
 import { createSecrets } from "../../../src/cli/kubernetes/secrets.ts";
 import { longTest } from "../../long-test.ts";
 import { mockApi } from "./mock-api.ts";
 
-const run = (access: ApiAccess): Promise<void> =>
+const run = (access: KubernetesConnectionSettings): Promise<void> =>
   createSecrets(new KubernetesApi(access), {
     secretNamePrefix: "kv",
     certificateHosts: ["*.kv-headless.storage.svc"],
-    wantsPassword: true,
+    wantsRootPassword: true,
   });
 
 function expectComplete(objects: ReadonlyMap<string, ApiObject>): void {

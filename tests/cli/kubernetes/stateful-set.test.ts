@@ -1,6 +1,6 @@
 import { $ } from "bun";
 import { expect, test } from "bun:test";
-import { inClusterApiAccess } from "../../../src/cli/kubernetes/api.ts";
+import { inClusterConnectionSettings } from "../../../src/cli/kubernetes/api.ts";
 import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
 import { createCa } from "../../../src/cli/shared/certificates.ts";
 import { longTest } from "../../long-test.ts";
@@ -39,19 +39,19 @@ longTest("only a swap from the present record succeeds", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
   expect([
-    await platform.compareAndSwapRecord(null, FIRST),
-    await platform.compareAndSwapRecord(null, FIRST),
+    await platform.compareAndSwapClusterRecord(null, FIRST),
+    await platform.compareAndSwapClusterRecord(null, FIRST),
   ]).toEqual([true, false]);
   const { clusterRecord } = await platform.read();
   expect(clusterRecord).toEqual({ ...FIRST, version: "1" });
   const next = { clusterId: "c", replaced: ["a", "b"], refused: "c:empty", grownAt: 7 };
   expect([
-    await platform.compareAndSwapRecord(clusterRecord, next),
-    await platform.compareAndSwapRecord(clusterRecord, FIRST),
+    await platform.compareAndSwapClusterRecord(clusterRecord, next),
+    await platform.compareAndSwapClusterRecord(clusterRecord, FIRST),
   ]).toEqual([true, false]);
   expect((await platform.read()).clusterRecord).toEqual({ ...next, version: "2" });
   api.objects.delete("configmaps/kv-cluster");
-  expect(await platform.compareAndSwapRecord({ ...next, version: "2" }, FIRST)).toBeFalse();
+  expect(await platform.compareAndSwapClusterRecord({ ...next, version: "2" }, FIRST)).toBeFalse();
 });
 
 test.each<readonly [string, () => Response]>([
@@ -75,7 +75,9 @@ test.each<readonly [string, () => Response | Promise<Response>]>([
   await using api = await mockApi();
   api.deliver = deliver;
   const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 100 });
-  await expect(platform.compareAndSwapRecord(null, FIRST)).rejects.toMatchObject(unavailable("timed out"));
+  await expect(platform.compareAndSwapClusterRecord(null, FIRST)).rejects.toMatchObject(
+    unavailable("timed out"),
+  );
 });
 
 test("a replaced token is used at once", async () => {
@@ -116,9 +118,9 @@ longTest("the variables of a proxy are ignored", async () => {
 });
 
 test("the address of the API server has no default", () => {
-  expect(() => inClusterApiAccess({})).toThrow("must run in a pod");
+  expect(() => inClusterConnectionSettings({})).toThrow("must run in a pod");
   expect(
-    inClusterApiAccess({ KUBERNETES_SERVICE_HOST: "::1", KUBERNETES_SERVICE_PORT: "443" }),
+    inClusterConnectionSettings({ KUBERNETES_SERVICE_HOST: "::1", KUBERNETES_SERVICE_PORT: "443" }),
   ).toMatchObject({
     host: "::1",
     port: 443,

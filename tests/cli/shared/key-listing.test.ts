@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
 import { keyTableLines } from "../../../src/cli/shared/key-listing.ts";
 import type { EtcdClient } from "../../../src/cli-client/etcd-client.ts";
-import type { HistoryCalls } from "../../../src/cli-client/history.ts";
+import type { ChangeHistoryApi } from "../../../src/cli-client/history.ts";
 
 /** Returns a cluster whose keys come one on each page, and that changes after each page. `revisions` gets those that are asked for. */
 function clusterOf(keys: readonly string[], revisions: number[]): ClusterHistorySource {
@@ -14,7 +14,7 @@ function clusterOf(keys: readonly string[], revisions: number[]): ClusterHistory
       more: next !== undefined,
     };
   };
-  return new ClusterHistorySource({ call } as unknown as EtcdClient, {} as HistoryCalls);
+  return new ClusterHistorySource({ call } as unknown as EtcdClient, {} as ChangeHistoryApi);
 }
 
 const ALL = { range: { start: "", end: null }, revision: null };

@@ -1,6 +1,6 @@
 /** Members, leadership and hashes. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import type { PeerRequest } from "../../../src/engine/node/peer-message.ts";
 import { PeerTransport } from "../../../src/net/peer-transport.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -158,8 +158,8 @@ onlyRaftKv.test("a server at the address of two members answers only for itself"
     60_000,
     // As an earlier release, which does not ask who answers before it sends.
     Object.assign(
-      PLAIN_AUTHENTICATOR.dialer.withCredentials(() => []),
-      { withExpectedMember: () => PLAIN_AUTHENTICATOR.privilegedDialer },
+      NO_CREDENTIALS_AUTHENTICATOR.dialer.withCredentials(() => []),
+      { withExpectedMember: () => NO_CREDENTIALS_AUTHENTICATOR.privilegedDialer },
     ),
   );
   transport.setPeers([0, 1].map((id) => ({ id, address: "", voter: true })));

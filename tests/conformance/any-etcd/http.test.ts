@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { httpService } from "../../../src/api/http/http-service.ts";
-import { probeHandlersByPath, type HealthSource } from "../../../src/api/http/probes.ts";
+import { healthEndpointHandlersByPath, type HealthSource } from "../../../src/api/http/probes.ts";
 import { serverProblems } from "../../../src/health/problems.ts";
 import { serverStatus } from "../../cli/fake-server.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -149,7 +149,7 @@ test("probes list their checks, leave some out, and run single ones", async () =
 });
 
 const answerTo = async (source: Partial<HealthSource>, path: string, query = ""): Promise<unknown> => {
-  const response = await probeHandlersByPath({ problems: () => [], ...source }).get(path)?.(
+  const response = await healthEndpointHandlersByPath({ problems: () => [], ...source }).get(path)?.(
     new URLSearchParams(query),
   );
   return [response?.status, await response?.text()];
@@ -256,7 +256,7 @@ test("P11: a server whose disk hangs is alive, but neither healthy nor ready", a
     header: () => null,
     body: bytes(""),
     connection,
-    exchange: connection,
+    responseEvents: connection,
     chargeMemory() {},
   };
   const targets = ["/health", "/readyz", "/livez", "/health?serializable=true"];
@@ -281,7 +281,7 @@ test("properties that every object has are not paths", async () => {
       header: () => null,
       body,
       connection,
-      exchange,
+      responseEvents: exchange,
       chargeMemory() {},
     };
     expect([target, (await handle(request)).status]).toEqual([target, 404]);
@@ -324,7 +324,7 @@ test("requests for metrics that arrive together are answered in separate turns o
     header: () => null,
     body: bytes(""),
     connection,
-    exchange: connection,
+    responseEvents: connection,
     chargeMemory() {},
   };
   await Promise.all([handle(request), handle(request)]);

@@ -6,7 +6,7 @@ import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { GrpcServer } from "../../../src/net/grpc/server/server.ts";
-import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 import { jsonGateway } from "../../../src/api/http/json-gateway.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { serverOptions } from "../../net/grpc/serving.ts";
@@ -158,7 +158,7 @@ longTest("requests that arrive together do not delay everything else until all a
   let turns = 0;
   const timer = setInterval(() => (turns += 1), 0);
   await Promise.all(
-    Array.from({ length: 300 }, () => handle({ ...request, exchange: connection, chargeMemory() {} })),
+    Array.from({ length: 300 }, () => handle({ ...request, responseEvents: connection, chargeMemory() {} })),
   );
   clearInterval(timer);
   expect(turns).toBeGreaterThan(5);
@@ -331,7 +331,7 @@ onlyRaftKv.test("a website that somebody visits cannot call this machine", async
 
 test("a response counts as held by its client until it is encoded", async () => {
   const response = encodeMessage([[2, encodeMessage([[5, "x".repeat(10_000)]])]]);
-  const range = unary((_, each) => {
+  const range = createUnaryMethod((_, each) => {
     each.send(frameMessage(response));
     each.end();
   });
@@ -340,6 +340,11 @@ test("a response counts as held by its client until it is encoded", async () => 
   const { server: connection } = createMemorySocketPair({});
   const request = { method: "POST", target: "/v3/kv/range", header: () => null, body: Buffer.alloc(0) };
   const held: number[] = [];
-  await handle({ ...request, connection, exchange: connection, chargeMemory: (bytes) => held.push(bytes) });
+  await handle({
+    ...request,
+    connection,
+    responseEvents: connection,
+    chargeMemory: (bytes) => held.push(bytes),
+  });
   expect([held[0], held.reduce((sum, bytes) => sum + bytes)]).toEqual([frameMessage(response).length, 0]);
 });

@@ -2,12 +2,12 @@ import { expect } from "bun:test";
 import type { Command, RetryIds } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { KvState } from "../../../src/engine/kv/state/kv-state.ts";
-import type { DuplicateStatus, RetrySessions } from "../../../src/engine/kv/retries/sessions.ts";
+import type { DuplicateCheckResult, RetrySessions } from "../../../src/engine/kv/retries/sessions.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { scan } from "./scan.ts";
 
 /** Decides on a call, and remembers it if it is new. */
-export function admit(sessions: RetrySessions, index: number, call: RetryIds): DuplicateStatus {
+export function admit(sessions: RetrySessions, index: number, call: RetryIds): DuplicateCheckResult {
   const admission = sessions.checkForDuplicate(call);
   if (admission === "new") sessions.remember(index, call, null);
   return admission;

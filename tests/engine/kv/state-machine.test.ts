@@ -96,11 +96,11 @@ describe("the same log", () => {
         for (const [i, command] of log.entries()) {
           const { routed } = command;
           const isNew = routed === null || window.sessions.checkForDuplicate(routed) === "new";
-          if (isNew) window.isDuplicateElseRecord(i + 1, command);
+          if (isNew) window.detectDuplicateOrRememberWrite(i + 1, command);
           if (isNew && routed !== null) window.sessions.remember(i + 1, routed, null);
           double.apply(i + 1, command);
         }
-        const requests = [...window.frozenCopy().requests].map(([name, { logIndex }]) => ({
+        const requests = [...window.frozenCopy().lastWriteByRequestId].map(([name, { logIndex }]) => ({
           name,
           index: logIndex,
         }));

@@ -61,14 +61,14 @@ export function outcomeIn(store: RevisionStore, transaction: TxnOperation): Tran
 }
 
 export function changesFrom({ history, revision }: RevisionStore, first: number): readonly KeyVersion[] {
-  return [...history.between(first, revision)];
+  return [...history.versionsInRevisionRange(first, revision)];
 }
 
 export function changesIn(store: RevisionStore, range: KeyRange, since: number): readonly KeyVersion[] {
-  const changes = [...store.changeNumbersInKeyRange(range, since, paceOf(store))].filter(
+  const changes = [...store.findChangesInKeyRange(range, since, paceOf(store))].filter(
     (change) => change !== null,
   );
-  return changes.map((change) => store.version(store.history.versionIdOf(change)));
+  return changes.map((change) => store.keyVersionById(store.history.versionIdOf(change)));
 }
 
 /** Frees and collects all that can be. */

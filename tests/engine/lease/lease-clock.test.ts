@@ -64,7 +64,7 @@ test("W5: a lease lives as long as it is renewed", async () => {
   leader.grant(7n, 2);
   for (let i = 0; i < 5; i += 1) {
     await leader.clock.advance(1500);
-    expect(leader.leases.renew(7n)).toBe(2);
+    expect(leader.leases.renewAndGetTtlSeconds(7n)).toBe(2);
   }
   await leader.clock.advance(3000);
   expect(leader.leaseCount).toBe(0);
@@ -75,7 +75,7 @@ test("W6: a lease that has ended cannot be renewed, and its revocation is propos
   leader.grant(7n, 2);
   leader.losesCommands = true;
   await leader.clock.advance(3000);
-  expect(leader.leases.renew(7n)).toBe(0);
+  expect(leader.leases.renewAndGetTtlSeconds(7n)).toBe(0);
   expect(leader.leaseCount).toBe(1);
   leader.losesCommands = false;
   await leader.clock.advance(1000);
@@ -137,7 +137,7 @@ test("W5: a stalled process reads the renewals in its sockets before it ends lea
   await leader.clock.advance(600);
   leader.clock.stall(5000);
   await leader.clock.advance(0);
-  expect(leader.leases.renew(7n)).toBe(2);
+  expect(leader.leases.renewAndGetTtlSeconds(7n)).toBe(2);
   await leader.clock.advance(1500);
   expect([7n, 8n].map((id) => leader.machine.store.leases.has(id))).toEqual([true, false]);
 });
@@ -170,12 +170,16 @@ test("I3: leases that end together are revoked without a pause, and leave room f
 test("W6: a lease ends exactly after its time, and a missing one has no time", async () => {
   const leader = new Leader();
   for (const id of [7n, 8n]) leader.grant(id, 2);
-  leader.leases.renew(7n);
+  leader.leases.renewAndGetTtlSeconds(7n);
   await leader.clock.advance(100);
-  leader.leases.renew(8n);
+  leader.leases.renewAndGetTtlSeconds(8n);
   expect([7n, 8n, 9n].map((id) => leader.leases.remainingSeconds(id))).toEqual([1, 2, 0]);
   await leader.clock.advance(2000);
-  expect([leader.leaseCount, leader.leases.renew(7n), leader.leases.renew(8n)]).toEqual([1, 0, 0]);
+  expect([
+    leader.leaseCount,
+    leader.leases.renewAndGetTtlSeconds(7n),
+    leader.leases.renewAndGetTtlSeconds(8n),
+  ]).toEqual([1, 0, 0]);
 });
 
 test("W5: a new leader counts from the beginning even before its first check", async () => {
@@ -206,7 +210,7 @@ test("W6: each of many leases ends at its own time, whatever was renewed or revo
   await leader.clock.advance(1000);
   for (const id of ids) {
     if (id % 3 === 0) leader.put({ kind: "revokeLease", lease: BigInt(id), ...NO_IDS });
-    if (id % 3 === 1) leader.leases.renew(BigInt(id));
+    if (id % 3 === 1) leader.leases.renewAndGetTtlSeconds(BigInt(id));
   }
   await leader.clock.advance(5200);
   // Times began at the first check, after half a second, or at the renewal.
@@ -217,14 +221,14 @@ test("W6: each of many leases ends at its own time, whatever was renewed or revo
 test("only a renewal that succeeds is counted", () => {
   const leader = new Leader();
   leader.grant(7n, 2);
-  expect([leader.leases.renew(7n), leader.leases.renew(8n)]).toEqual([2, 0]);
-  expect(leader.leases.counts.renewed).toBe(1);
+  expect([leader.leases.renewAndGetTtlSeconds(7n), leader.leases.renewAndGetTtlSeconds(8n)]).toEqual([2, 0]);
+  expect(leader.leases.renewalAndExpiryCounts.renewed).toBe(1);
 });
 
 test("W5: a server that no longer leads does not promise that a renewal will be honoured", async () => {
   const leader = new Leader();
   leader.grant(7n, 2);
-  leader.leases.renew(7n);
+  leader.leases.renewAndGetTtlSeconds(7n);
   expect(leader.leases.clearSavedTtl(7n)).toBeNull();
   leader.role = "follower";
   expect(await leader.leases.clearSavedTtl(7n)).toBe(false);

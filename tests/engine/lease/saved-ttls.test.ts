@@ -60,7 +60,7 @@ class Leader {
   }
 
   async renew(id: bigint): Promise<boolean> {
-    return this.leases.renew(id) > 0 && ((await this.leases.clearSavedTtl(id)) ?? true);
+    return this.leases.renewAndGetTtlSeconds(id) > 0 && ((await this.leases.clearSavedTtl(id)) ?? true);
   }
 }
 

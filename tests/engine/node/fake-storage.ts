@@ -15,7 +15,7 @@ import type {
   Storage,
 } from "../../../src/engine/storage/storage.ts";
 import type { VirtualClock } from "./virtual-clock.ts";
-import type { FrozenSegment } from "../../../src/engine/kv/store/frozen-store.ts";
+import type { PointInTimeSegment } from "../../../src/engine/kv/store/frozen-store.ts";
 import { SegmentLoader } from "../../../src/engine/kv/store/segment-loader.ts";
 import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
 import type { BackingFileReader } from "../../../src/engine/kv/store/spool.ts";
@@ -91,7 +91,7 @@ export class FakeStorage implements Storage {
   /** The values stay in memory. */
   async writeBufferedSegmentData(segments: SegmentSet): Promise<void> {
     segments.takeClosableSegments();
-    segments.claimSegmentsToFlush();
+    segments.takeSegmentsToFlush();
   }
 
   lookUpCopyOfDamagedValue(): "none" {
@@ -276,7 +276,7 @@ function load({ info, bytes }: SnapshotFile): SnapshotContent {
   for (const [at, segmentInfo] of segmentList?.segments.entries() ?? []) {
     const [keys, values] = requireDefined(encoded[at], "a segment");
     const segmentLoader = new SegmentLoader(state.store, segmentInfo, segmentList?.oldestChangeRevision ?? 0);
-    segmentLoader.loadRecordsAndCountBytes(Buffer.from(keys ?? "", "base64"));
+    segmentLoader.consumeKeysFileBytes(Buffer.from(keys ?? "", "base64"));
     segmentLoader.segment.keys.file = fileOf(keys);
     segmentLoader.segment.values.file = fileOf(values);
   }
@@ -292,7 +292,7 @@ function load({ info, bytes }: SnapshotFile): SnapshotContent {
   };
 }
 
-function encodeSegment({ segment, info }: FrozenSegment): readonly string[] {
+function encodeSegment({ segment, info }: PointInTimeSegment): readonly string[] {
   return SEGMENT_PARTS.map((part) => {
     const bytes = Buffer.alloc(info[part].size);
     segment[part].readInto(bytes, 0, bytes.length, 0);

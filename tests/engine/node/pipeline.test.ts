@@ -1,12 +1,12 @@
 import { expect, mock, test } from "bun:test";
-import { MAX_PIPELINED_MESSAGES, AppendPacer } from "../../../src/engine/node/pipeline.ts";
+import { MAX_PIPELINED_MESSAGES, PeerRequestPacer } from "../../../src/engine/node/pipeline.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
 /** Returns a pipeline whose last reply has just come. */
 async function after(roundTripMs: number) {
   const clock = new VirtualClock();
   const wake = mock();
-  const pipeline = new AppendPacer(clock, wake);
+  const pipeline = new PeerRequestPacer(clock, wake);
   const ended = pipeline.startTrackingMessage();
   await clock.advance(roundTripMs);
   ended(true);
@@ -52,7 +52,7 @@ test.each([
   "after replies within %d ms to %d full batches in a row, the link is wide: %p",
   async (replyMs, count, isWide) => {
     const clock = new VirtualClock();
-    const pipeline = new AppendPacer(clock, mock(), 1, 1000);
+    const pipeline = new PeerRequestPacer(clock, mock(), 1, 1000);
     for (let n = 0; n < count; n++) {
       const ended = pipeline.startTrackingMessage(1000);
       await clock.advance(replyMs);

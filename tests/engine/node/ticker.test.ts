@@ -113,7 +113,7 @@ test("ticks that are slept through are counted later, are no stall, and none is 
   expect(ticks).toBe(0);
   await clock.advance(1 + 95);
   expect(ticks).toBe(15);
-  ticker.runSkippedTicks();
+  ticker.runTicksSkippedWhileIdle();
   ticker.reschedule();
   expect(ticks).toBe(24);
   await clock.advance(120);

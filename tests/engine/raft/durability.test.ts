@@ -17,7 +17,7 @@ import {
   voteReply,
 } from "./raft-values.ts";
 import { Random } from "../../../src/base/random.ts";
-import { ManualDisk } from "../../../src/sim/scenario/manual-disk.ts";
+import { ManuallyFlushedDisk } from "../../../src/sim/scenario/manual-disk.ts";
 
 describe("append replies", () => {
   test("R9, Raft §5.3: each AppendEntries is acknowledged once its entries are durable", () => {
@@ -174,7 +174,7 @@ describe("durability compared with a simple model", () => {
     fc.assert(
       fc.property(fc.array(anyStep, { maxLength: 40 }), (steps) => {
         const durability = new DurabilityTracker(0);
-        const disk = new ManualDisk({
+        const disk = new ManuallyFlushedDisk({
           hardState: hardState(0),
           log: { base: LOG_ORIGIN, entries: [] },
           snapshot: LOG_ORIGIN,
@@ -231,7 +231,7 @@ test.each<[string, (durability: DurabilityTracker) => void]>([
 ])("a group with %s has more than new entries, so its write cannot wait", (_, add) => {
   const durability = new DurabilityTracker(1);
   durability.queueAppend(entriesOf(1, 1, 1));
-  expect(durability.firstPendingAppendIndex).toBe(2);
+  expect(durability.firstIndexIfOnlyAppendPending).toBe(2);
   add(durability);
-  expect(durability.firstPendingAppendIndex).toBeNull();
+  expect(durability.firstIndexIfOnlyAppendPending).toBeNull();
 });

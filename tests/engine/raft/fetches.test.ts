@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { entriesByteLength } from "../../../src/engine/raft/entry.ts";
-import type { LogFetch } from "../../../src/engine/raft/batch.ts";
+import type { LogFetchFromDisk } from "../../../src/engine/raft/batch.ts";
 import { termsOf } from "../../../src/engine/raft/persistent-state.ts";
 import { Raft } from "../../../src/engine/raft/raft.ts";
 import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
@@ -37,7 +37,7 @@ function returnWith(leader: TestServer, lastIndex: number): void {
     leader.receive(2, request, refused(2, [lastIndex + 1, 0]));
 }
 
-function fetchesOf(server: TestServer): readonly LogFetch[] {
+function fetchesOf(server: TestServer): readonly LogFetchFromDisk[] {
   return server.batches.flatMap(({ logFetches }) => logFetches);
 }
 

@@ -81,12 +81,14 @@ describe("the log", () => {
         for (let index = 1; index <= terms.length + 1; index += 1) {
           expect(log.termAt(index)).toBe(index < base ? null : whole.termAt(index));
           const term = whole.termAt(index) ?? 0;
-          expect(log.matches({ index, term })).toBe(whole.matches({ index, term }));
-          expect(log.matches({ index, term: term + 1 })).toBe(index < base);
+          expect(log.matchesOrIsCompacted({ index, term })).toBe(whole.matchesOrIsCompacted({ index, term }));
+          expect(log.matchesOrIsCompacted({ index, term: term + 1 })).toBe(index < base);
           if (index > base) expect(log.slice(index, 3, Infinity)).toEqual(whole.slice(index, 3, Infinity));
         }
         for (let term = 0; term <= 9; term += 1) {
-          expect(log.firstIndexOfTerm(term)).toBe(Math.max(base + 1, whole.firstIndexOfTerm(term)));
+          expect(log.firstIndexWithTermAtLeast(term)).toBe(
+            Math.max(base + 1, whole.firstIndexWithTermAtLeast(term)),
+          );
         }
       }),
     );
@@ -122,7 +124,7 @@ describe("the log", () => {
       fc.property(anyTerms, fc.integer({ min: 0, max: 10 }), (terms, term) => {
         const position = terms.findIndex((other) => other >= term);
         const expected = position < 0 ? terms.length + 1 : position + 1;
-        expect(logFrom(logOf(...terms)).firstIndexOfTerm(term)).toBe(expected);
+        expect(logFrom(logOf(...terms)).firstIndexWithTermAtLeast(term)).toBe(expected);
       }),
     );
   });

@@ -30,7 +30,7 @@ function askedIn(sent: readonly OutgoingRequest[]): readonly MemberId[] {
 describe("linearizable reads", () => {
   test("L1, dissertation §6.4: a read waits until a majority has answered a heartbeat that was sent after it", () => {
     const leader = new TestServer(fiveVoters).lead();
-    const read = leader.read() ?? 0;
+    const read = leader.startLinearizableRead() ?? 0;
     const round = leader.drainOutbox();
     expect(appendsIn(round).map(({ entries }) => entries.length)).toEqual([0, 0]);
     answer(leader, round, 1);
@@ -59,9 +59,9 @@ describe("linearizable reads", () => {
 
   test("L1: a deposed leader confirms no read, even if replies arrive later", () => {
     const leader = new TestServer(fiveVoters).lead();
-    const first = leader.read() ?? 0;
+    const first = leader.startLinearizableRead() ?? 0;
     const round = leader.drainOutbox();
-    const second = leader.read() ?? 0;
+    const second = leader.startLinearizableRead() ?? 0;
     leader.ask(appendEntries(2, [0, 0]));
     expect([leader.finishedReadIndices.get(first), leader.finishedReadIndices.get(second)]).toEqual([
       null,
@@ -73,14 +73,14 @@ describe("linearizable reads", () => {
 
   test("L1: a reply with a higher term confirms no read and makes the leader step down", () => {
     const leader = new TestServer().lead();
-    const read = leader.read() ?? 0;
+    const read = leader.startLinearizableRead() ?? 0;
     for (const { to, request } of leader.drainOutbox().slice(0, 1)) leader.receive(to, request, refused(2));
     expect(leader.finishedReadIndices.get(read)).toBeNull();
   });
 
   test("L1: a refusal in the same term confirms a read like a success", () => {
     const leader = new TestServer().lead();
-    const read = leader.read() ?? 0;
+    const read = leader.startLinearizableRead() ?? 0;
     for (const { to, request } of leader.drainOutbox().slice(0, 1))
       leader.receive(to, request, refusedForSpace(1));
     expect(leader.finishedReadIndices.get(read)).toBe(1);
@@ -88,7 +88,7 @@ describe("linearizable reads", () => {
 
   test("L2: a new leader's read waits for its no-op, and so sees everything committed before", () => {
     const leader = new TestServer({ log: [], term: 1 }).elect();
-    const read = leader.read() ?? 0;
+    const read = leader.startLinearizableRead() ?? 0;
     answer(leader, leader.drainOutbox(), 1);
     expect(leader.finishedReadIndices.get(read) ?? null).not.toBeNull();
     expect(leader.finishedReadIndices.get(read)).toBe(leader.status.noopIndex);
@@ -96,10 +96,10 @@ describe("linearizable reads", () => {
 
   test("L3: replies to requests from before a read do not confirm it; the next round serves all waiting reads", () => {
     const leader = new TestServer().lead();
-    const first = leader.read() ?? 0;
+    const first = leader.startLinearizableRead() ?? 0;
     const round = leader.drainOutbox();
-    const second = leader.read() ?? 0;
-    const third = leader.read() ?? 0;
+    const second = leader.startLinearizableRead() ?? 0;
+    const third = leader.startLinearizableRead() ?? 0;
     expect(leader.drainOutbox()).toEqual([]);
     answer(leader, round, 1);
     expect([...leader.finishedReadIndices.keys()]).toEqual([first]);
@@ -113,8 +113,8 @@ describe("linearizable reads", () => {
 
   test("L3: after a lost round, the next heartbeat confirms all waiting reads", () => {
     const leader = new TestServer().lead();
-    leader.read();
-    leader.read();
+    leader.startLinearizableRead();
+    leader.startLinearizableRead();
     for (const { to, request } of leader.drainOutbox()) leader.reportRequestLost(to, request);
     leader.tick(3);
     answer(leader, leader.drainOutbox(), 2);
@@ -123,7 +123,7 @@ describe("linearizable reads", () => {
 
   test("I4: a round asks only as many voters as a majority needs, and the next round skips those that did not reply", () => {
     const leader = new TestServer(fiveVoters).lead();
-    const first = leader.read() ?? 0;
+    const first = leader.startLinearizableRead() ?? 0;
     expect(askedIn(leader.drainOutbox())).toEqual([1, 2]);
     // Server 1 does not reply. The next heartbeat asks all voters.
     leader.tick(2);
@@ -133,26 +133,26 @@ describe("linearizable reads", () => {
     expect(askedIn(round)).toEqual([1, 2, 3, 4]);
     answer(leader, round, 3, 4);
     expect([...leader.finishedReadIndices.keys()]).toEqual([first]);
-    leader.read();
+    leader.startLinearizableRead();
     expect(askedIn(leader.drainOutbox())).toEqual([3, 4]);
   });
 
   test("I4: the next round asks the voters that replied first to the last one", () => {
     const leader = new TestServer().lead();
-    leader.read();
+    leader.startLinearizableRead();
     expect(askedIn(leader.drainOutbox())).toEqual([1]);
     leader.tick(3);
     const heartbeats = leader.drainOutbox().slice(-2);
     answer(leader, heartbeats, 2);
     answer(leader, heartbeats, 1);
-    leader.read();
+    leader.startLinearizableRead();
     const next = leader.drainOutbox();
     expect(askedIn(next)).toEqual([2]);
     answer(leader, next, 2);
     // Another late reply does not make server 1 any quicker.
     leader.tick();
     answer(leader, heartbeats, 1);
-    leader.read();
+    leader.startLinearizableRead();
     expect(askedIn(leader.drainOutbox())).toEqual([2]);
   });
 
@@ -161,14 +161,14 @@ describe("linearizable reads", () => {
     leader.tick(3);
     const heartbeats = leader.drainOutbox();
     for (const voter of [2, 1, 2]) answer(leader, heartbeats, voter);
-    leader.read();
+    leader.startLinearizableRead();
     expect(askedIn(leader.drainOutbox())).toEqual([2]);
   });
 
   test("I4: a voter that has not replied to heartbeats is not asked", () => {
     const leader = new TestServer().lead();
     answerHeartbeats(leader, 4, 2);
-    leader.read();
+    leader.startLinearizableRead();
     expect(askedIn(leader.drainOutbox())).toEqual([2]);
   });
 
@@ -176,7 +176,7 @@ describe("linearizable reads", () => {
     const leader = new TestServer().elect();
     answer(leader, leader.drainOutbox(), 2);
     leader.drainOutbox();
-    leader.read();
+    leader.startLinearizableRead();
     expect(askedIn(leader.drainOutbox())).toEqual([2]);
   });
 
@@ -195,7 +195,7 @@ describe("linearizable reads", () => {
   test("L1: a leader that is the only voter confirms reads by itself", () => {
     const leader = new TestServer({ voters: [0] }).elect();
     leader.persist();
-    const read = leader.read() ?? 0;
+    const read = leader.startLinearizableRead() ?? 0;
     expect(leader.finishedReadIndices.get(read)).toBe(1);
   });
 
@@ -203,7 +203,7 @@ describe("linearizable reads", () => {
     const leader = new TestServer({ configuration: members([0, 2, 3], [1]) }).lead();
     leader.changeMembership({ kind: "remove", id: 0 });
     leader.drainOutbox();
-    const read = leader.read() ?? 0;
+    const read = leader.startLinearizableRead() ?? 0;
     const round = leader.drainOutbox();
     expect(askedIn(round)).toEqual([2, 3]);
     answer(leader, round, 2);
@@ -217,7 +217,7 @@ describe("linearizable reads", () => {
     leader.propose("a");
     leader.persist();
     for (const { to, request } of leader.drainOutbox()) leader.reportRequestLost(to, request);
-    const read = leader.read() ?? 0;
+    const read = leader.startLinearizableRead() ?? 0;
     answer(leader, leader.drainOutbox(), 1);
     expect(leader.finishedReadIndices.get(read)).toBe(1);
   });

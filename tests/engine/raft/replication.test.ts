@@ -4,7 +4,7 @@ import type { MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { PADDED_COMMAND_BYTES, textCommand } from "../../../src/sim/scenario/text-command.ts";
 import { accepted, appendEntries, appendsIn, entriesOf, logOf, refused, shapeOf } from "./raft-values.ts";
-import { DEFAULT_LINK_STATE } from "../../../src/engine/raft/links.ts";
+import { NO_PACING_HINTS } from "../../../src/engine/raft/links.ts";
 import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
@@ -82,7 +82,7 @@ describe("a follower that lags behind", () => {
     const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
     leader.runTurn((raft) => {
       for (let n = 0; n < 6; n++) raft.propose(textCommand("key", 800));
-      const { requests } = raft.takeBatch({ ...DEFAULT_LINK_STATE, highBandwidthFollowers: [1] });
+      const { requests } = raft.takeBatch({ ...NO_PACING_HINTS, highBandwidthFollowers: [1] });
       expect(appendsIn(requests, 1).map(shapeOf)).toEqual(["1+4", "5+2"]);
       expect(appendsIn(requests, 2).map(shapeOf).slice(0, 2)).toEqual(["1+1", "2+1"]);
     });

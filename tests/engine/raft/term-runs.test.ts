@@ -25,7 +25,7 @@ test("runs answer as a list of all terms does", () => {
         const known = [...terms, null].map((term, at) => (at < base ? null : term));
         expect(known.map((_, at) => runs.termAt(at))).toEqual(known);
         const first = terms.findIndex((term, at) => at > base && term >= n);
-        expect(runs.firstIndexOfTerm(n)).toBe(first === -1 ? terms.length : first);
+        expect(runs.firstIndexWithTermAtLeast(n)).toBe(first === -1 ? terms.length : first);
       }
     }),
   );

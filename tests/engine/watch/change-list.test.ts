@@ -8,7 +8,7 @@ function changesAt(revisions: readonly number[], compactedRevision = 0): ChangeL
   const store = new RevisionStore();
   for (let revision = 2; revision <= 6; revision++) {
     store.writer.put("a", `v${revision}`, NO_LEASE);
-    store.writer.commit();
+    store.writer.commitTransaction();
   }
   const list = new ChangeList(store, compactedRevision);
   for (const revision of revisions) list.add(store.history.firstChangeSince(revision));
@@ -28,7 +28,7 @@ test("a list has the changes that were added, and can be cut at any revision", (
 test("a change of the compacted revision has no former version, even before that is freed", () => {
   const list = changesAt([4, 5], 4);
   const formers = Array.from(list, (change) => list.previousVersionId(change));
-  expect(formers.map((id) => id && list.store.version(id).value)).toEqual([null, "v4"]);
+  expect(formers.map((id) => id && list.store.keyVersionById(id).value)).toEqual([null, "v4"]);
 });
 
 test("lists are equal if they have the same changes, and show the same former versions", () => {

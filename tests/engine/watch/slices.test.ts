@@ -69,7 +69,7 @@ class Fixture {
       sendToClient: (changes) => {
         const formers = [...changes].filter((change) => {
           const id = changes.previousVersionId(change);
-          return id !== null && changes.store.version(id).value === "v";
+          return id !== null && changes.store.keyVersionById(id).value === "v";
         });
         this.got.push(`${changes.length} with ${formers.length}`);
       },

@@ -22,7 +22,11 @@ const ENTRY = JSON.stringify({ time: "t", level: "info", logger: "server.0", mes
 async function endOf(output: string): Promise<string> {
   const script = `process.stderr.write(${JSON.stringify(output)}); process.exit(1);`;
   const command = [process.execPath, "-e", script];
-  const server = launchServer({ command, stateDirectory, logger: createLogger("test") }, 0, []);
+  const server = launchServer(
+    { raftkvCommand: command, stateDirectory, logger: createLogger("test") },
+    0,
+    [],
+  );
   await waitFor("its end", () => server.hasEnded);
   const error: unknown = await server.checkRunning().catch((reason: unknown) => reason);
   return String(error);

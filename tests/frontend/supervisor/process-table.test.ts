@@ -56,7 +56,7 @@ test("F5: processes with a similar command line are not found and get no signal"
   await waitFor("the server", async () => (await table.listRunningServers()).length > 0);
   expect(await table.listRunningServers()).toEqual([{ pid: proof.pid, id: 1 }]);
   for (const { pid } of strangers) {
-    expect(await table.signal({ pid, id: 0 }, "SIGKILL")).toBe(false);
+    expect(await table.sendSignal({ pid, id: 0 }, "SIGKILL")).toBe(false);
     // While it starts, a process has no command line.
     await waitFor("its command line", () => table.hasFullyExited({ pid, id: 0 }));
   }
@@ -66,10 +66,10 @@ test("F5: processes with a similar command line are not found and get no signal"
 test("F5: another process with a reused pid gets no signal", async () => {
   const child = start("raftserver1", ...serverArguments(0));
   await waitFor("the server", async () => (await table.listRunningServers()).length > 0);
-  expect(await table.signal({ pid: child.pid, id: 4 }, "SIGKILL")).toBe(false);
-  expect(await table.signal({ pid: child.pid, id: 0 }, "SIGKILL")).toBe(true);
+  expect(await table.sendSignal({ pid: child.pid, id: 4 }, "SIGKILL")).toBe(false);
+  expect(await table.sendSignal({ pid: child.pid, id: 0 }, "SIGKILL")).toBe(true);
   await child.exited;
-  expect(await table.signal({ pid: child.pid, id: 0 }, "SIGKILL")).toBe(false);
+  expect(await table.sendSignal({ pid: child.pid, id: 0 }, "SIGKILL")).toBe(false);
 });
 
 test("F3: a zombie does not count as running", () => {
@@ -80,7 +80,7 @@ test("F3: a zombie does not count as running", () => {
     "",
   ].join("\n");
   const command = "raftserver2 --mode server --id 1 --state-dir /a b/c ";
-  expect(parsePs(output)).toEqual([{ pid: 1234, command }]);
+  expect(parsePs(output)).toEqual([{ pid: 1234, commandLine: command }]);
 });
 
 test("the process of server i is called raftserver<i + 1>", () => {

@@ -1,7 +1,7 @@
 import { mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import type { Cluster } from "../../../src/leader-proxy/cluster.ts";
 import { deadlineIn, type Deadline } from "../../../src/base/deadline.ts";
 import { parseConfig, type Config } from "../../../src/base/config/config.ts";
@@ -59,7 +59,7 @@ active = 0,1,2
 `,
       "config.ini",
     );
-    this.#current = new CurrentCluster(PLAIN_AUTHENTICATOR, {
+    this.#current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR, {
       onMembers: (cluster) => this.#supervisor?.recordMembers(cluster),
     });
     this.membership = new MembershipProxy(this.#current);
@@ -90,10 +90,10 @@ active = 0,1,2
     await this.#supervisor?.releaseLock();
     this.#current.set(null);
     this.#supervisor = new Supervisor({
-      authenticator: PLAIN_AUTHENTICATOR,
+      authenticator: NO_CREDENTIALS_AUTHENTICATOR,
       config: this.#config,
       fs,
-      command: FAKE_COMMAND,
+      raftkvCommand: FAKE_COMMAND,
       logger: createLogger("test"),
       onClusterChanged: (cluster) => {
         this.states.push(cluster);

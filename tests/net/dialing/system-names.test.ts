@@ -16,7 +16,7 @@ const POD = "m0.raftkv.ns.svc.cluster.local";
 const start = () => NameServer.start({ records: new Map([[POD, ["127.0.0.2", "127.0.0.3"]]]) });
 
 function namesAt(servers: readonly NameServer[], files: Partial<ResolverConfig> = {}): SystemNameResolver {
-  const usual = { hosts: [], search: [], ndots: 1, usesMoreThanHostsFileAndDns: false };
+  const usual = { hosts: [], searchDomains: [], ndots: 1, usesMoreThanHostsFileAndDns: false };
   return new SystemNameResolver(() => ({
     ...usual,
     servers: servers.map(({ address }) => address),
@@ -45,12 +45,12 @@ test("N1: the files in /etc are read as the C library reads them", () => {
       { address: "::1", names: ["six"] },
     ],
     servers: ["10.0.0.53"],
-    search: ["a", "b"],
+    searchDomains: ["a", "b"],
     ndots: 5,
     usesMoreThanHostsFileAndDns: true,
   });
   expect(filesOf(texts, { LOCALDOMAIN: "c", RES_OPTIONS: "ndots:2" })).toMatchObject({
-    search: ["c"],
+    searchDomains: ["c"],
     ndots: 2,
   });
   expect(filesOf({})).toMatchObject({
@@ -73,7 +73,7 @@ test("N1: the hosts file comes first, and search domains are tried in order", as
   using server = await start();
   server.records.set("six.test", ["::1"]);
   const hosts = [{ address: "127.0.0.9", names: ["listed"] }];
-  const names = namesAt([server], { hosts, search: ["other", "ns.svc.cluster.local"], ndots: 5 });
+  const names = namesAt([server], { hosts, searchDomains: ["other", "ns.svc.cluster.local"], ndots: 5 });
   expect([await names.lookUp("Listed."), await names.lookUp("127.1")]).toEqual([
     ["127.0.0.9"],
     ["127.0.0.1"],

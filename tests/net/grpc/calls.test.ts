@@ -5,9 +5,9 @@ import type { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { ClientStream } from "../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
-import { streamingMethod } from "../../../src/net/grpc/server/streaming-method.ts";
+import { createStreamingMethod } from "../../../src/net/grpc/server/streaming-method.ts";
 import { FairScheduler } from "../../../src/net/grpc/server/turn-queue.ts";
-import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "./serving.ts";
@@ -43,7 +43,7 @@ test("a unary call returns the answer, whatever its size", async () => {
 test("a borrowed request stays as it is until its call has ended, and then its buffer is used again", async () => {
   const path = "/test.Service/Hold";
   const held: { readonly buffer: ArrayBufferLike; readonly answer: () => void }[] = [];
-  const hold = unary((request, served) => {
+  const hold = createUnaryMethod((request, served) => {
     held.push({ buffer: request.buffer, answer: () => served.reply(Buffer.from(request)) });
   });
   const { port } = await startServer({
@@ -88,12 +88,12 @@ test("messages stream in both directions", async () => {
 
 test("a client streams many messages, a server answers with one, and the reverse", async () => {
   const { port } = await startServer({
-    "/test.Service/Sum": streamingMethod(async (stream) => {
+    "/test.Service/Sum": createStreamingMethod(async (stream) => {
       let sum = 0;
       for await (const message of stream) sum += Number(message);
       await stream.send(text(String(sum)));
     }),
-    "/test.Service/Count": streamingMethod(async (stream) => {
+    "/test.Service/Count": createStreamingMethod(async (stream) => {
       const [last] = await collect(stream);
       for (let i = 1; i <= Number(last); i++) await stream.send(text(String(i)));
     }),
@@ -114,7 +114,7 @@ test("a client streams many messages, a server answers with one, and the reverse
 
 test("metadata travels both ways, also binary", async () => {
   const { port } = await startServer({
-    "/test.Service/Metadata": unary((_, call) => {
+    "/test.Service/Metadata": createUnaryMethod((_, call) => {
       call.sendHeaders([["initial", String(call.metadata.find(([name]) => name === "text")?.[1])]]);
       call.send(text(""));
       call.end(call.metadata.filter(([name]) => name.endsWith("-bin")));
@@ -141,17 +141,17 @@ test("metadata travels both ways, also binary", async () => {
   });
   answered.call.send(text(""), true);
   await collect(answered);
-  expect(answered.call.metadata).toEqual([["initial", "value with spaces"]]);
+  expect(answered.call.responseMetadata).toEqual([["initial", "value with spaces"]]);
   expect(answered.call.trailers).toEqual([["some-bin", Buffer.from([0, 255, 10, 13])]]);
 });
 
 test("a failed call has the status, the message and the trailers of the error", async () => {
   const message = "50 % of the größte 🐢\nfailed";
   const { port } = await startServer({
-    "/test.Service/Fail": unary(() => {
+    "/test.Service/Fail": createUnaryMethod(() => {
       throw new GrpcError(STATUS.aborted, message);
     }),
-    "/test.Service/FailLater": streamingMethod(async (stream) => {
+    "/test.Service/FailLater": createStreamingMethod(async (stream) => {
       await stream.send(text("first"));
       throw new GrpcError(STATUS.dataLoss, message);
     }),
@@ -174,8 +174,8 @@ test("an error message that is too long for a header is shortened", async () => 
 test("a call ends at its deadline, on both sides", async () => {
   const aborted: string[] = [];
   const { port } = await startServer({
-    "/test.Service/Never": unary(() => {}),
-    "/test.Service/Wait": streamingMethod(async ({ signal, call }) => {
+    "/test.Service/Never": createUnaryMethod(() => {}),
+    "/test.Service/Wait": createStreamingMethod(async ({ signal, call }) => {
       expect(call.remainingMs).toBeLessThanOrEqual(100);
       await new Promise((resolve) => signal.addEventListener("abort", resolve));
       aborted.push("handler");
@@ -192,7 +192,7 @@ test("a call ends at its deadline, on both sides", async () => {
 
 test("a call without a deadline, or with a very long one, is not late", async () => {
   const { port } = await startServer({
-    "/test.Service/Stream": streamingMethod(async (stream) => stream.send(text("x"))),
+    "/test.Service/Stream": createStreamingMethod(async (stream) => stream.send(text("x"))),
   });
   const client = newClient(port);
   for (const timeoutMs of [Infinity, 1e15]) {
@@ -203,7 +203,7 @@ test("a call without a deadline, or with a very long one, is not late", async ()
 test("a cancelled call aborts its handler", async () => {
   const events: string[] = [];
   const { port } = await startServer({
-    "/test.Service/Wait": streamingMethod(async (stream) => {
+    "/test.Service/Wait": createStreamingMethod(async (stream) => {
       events.push("begun");
       try {
         for await (const _ of stream);
@@ -224,7 +224,7 @@ test("a cancelled call aborts its handler", async () => {
 test("messages above the limit are refused, on both sides", async () => {
   const { port } = await startServer(
     {
-      "/test.Service/Large": unary((_, call) => {
+      "/test.Service/Large": createUnaryMethod((_, call) => {
         call.send(frameMessage(Buffer.alloc(2000)));
         call.end();
       }),
@@ -240,13 +240,13 @@ test("messages above the limit are refused, on both sides", async () => {
 test("neither side sends more than the other one reads", async () => {
   let sent = 0;
   const { port, server } = await startServer({
-    "/test.Service/Endless": streamingMethod(async (stream) => {
+    "/test.Service/Endless": createStreamingMethod(async (stream) => {
       for (;;) {
         await stream.send(() => frameMessage(Buffer.alloc(10_000)));
         sent += 1;
       }
     }),
-    "/test.Service/Deaf": streamingMethod(
+    "/test.Service/Deaf": createStreamingMethod(
       ({ signal }) => new Promise((resolve) => signal.addEventListener("abort", () => resolve())),
     ),
   });
@@ -274,7 +274,7 @@ test("neither side sends more than the other one reads", async () => {
 test("an answer is made when there is room for it", async () => {
   let made = 0;
   const { port } = await startServer({
-    "/test.Service/Large": unary((_, call) => {
+    "/test.Service/Large": createUnaryMethod((_, call) => {
       call.send(() => {
         made += 1;
         return frameMessage(Buffer.alloc(1_000_000));
@@ -294,7 +294,7 @@ test("an answer is made when there is room for it", async () => {
 longTest(
   "large requests that arrive together are all answered, although they take much memory while they wait",
   async () => {
-    const slow = unary((_, each) => {
+    const slow = createUnaryMethod((_, each) => {
       // The other requests have to wait for a later turn.
       const endsAtMs = performance.now() + 10;
       while (performance.now() < endsAtMs);
@@ -315,7 +315,7 @@ longTest(
 const LAZY = "/test.Service/Lazy";
 
 /** Encodes its answer when there is room for it. */
-const lazy = unary((_, each) => {
+const lazy = createUnaryMethod((_, each) => {
   each.send(() => text("done"));
   each.end();
 });
@@ -356,7 +356,7 @@ longTest("a minor garbage collection frees the calls that have ended", async () 
 
 test("an answer that ends within a message is no success", async () => {
   const { port } = await startServer({
-    [CHAT]: streamingMethod((stream) => stream.send(text("long").subarray(0, -1))),
+    [CHAT]: createStreamingMethod((stream) => stream.send(text("long").subarray(0, -1))),
   });
   const stream = new ClientStream(newClient(port), CHAT, { timeoutMs: 60_000 });
   expect(await Array.fromAsync(stream).catch(String)).toContain("within a message");

@@ -5,9 +5,9 @@
 import { closeSync, openSync } from "node:fs";
 import { GrpcServer } from "../../../src/net/grpc/server/server.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 
-const openFiles = unary((request, call) => {
+const openFiles = createUnaryMethod((request, call) => {
   const files = Array.from({ length: 50 }, () => openSync("/dev/null", "r"));
   files.forEach(closeSync);
   call.send(frameMessage(request));

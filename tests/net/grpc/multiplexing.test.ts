@@ -3,7 +3,7 @@ import type { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { withMultiplexing } from "../../../src/net/grpc/server/multiplexed-method.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
-import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { call, closeAll, ECHO, newClient, startServer, type Answer } from "./serving.ts";
 
@@ -33,7 +33,7 @@ function send(client: GrpcClient, text: string, timeoutMs = 60_000, path = PATH)
 async function connected(options = {}) {
   const held: Held[] = [];
   const method = withMultiplexing(
-    unary((_, each) => each.reply(Buffer.from("ordinary"))),
+    createUnaryMethod((_, each) => each.reply(Buffer.from("ordinary"))),
     (request, stream, answer) => {
       const text = request.toString();
       if (text.startsWith("hold")) held.push({ text, stream, answer });
@@ -66,7 +66,7 @@ test("answers find their calls in any order, with their errors, beside ordinary 
 test("a server that does not know the header gets only ordinary calls, and none from the offer", async () => {
   const served: string[] = [];
   const { port } = await startServer({
-    [PATH]: unary((request, each) => {
+    [PATH]: createUnaryMethod((request, each) => {
       served.push(request.toString());
       each.reply(request);
     }),

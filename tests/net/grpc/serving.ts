@@ -2,12 +2,12 @@
 import type { CallEnd, GrpcCallOptions } from "../../../src/net/grpc/client/client-call.ts";
 import { GrpcClient, type GrpcClientOptions } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import type { Method } from "../../../src/net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation } from "../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../../../src/net/grpc/server/server.ts";
-import { streamingMethod } from "../../../src/net/grpc/server/streaming-method.ts";
+import { createStreamingMethod } from "../../../src/net/grpc/server/streaming-method.ts";
 import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
-import { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 
@@ -25,13 +25,13 @@ export async function closeAll(): Promise<void> {
 }
 
 /** Answers with the request. */
-const echo: Method = unary((request, call) => {
+const echo: GrpcMethodImplementation = createUnaryMethod((request, call) => {
   call.send(frameMessage(request));
   call.end();
 });
 
 /** Answers each message with itself. */
-const chat: Method = streamingMethod(async (stream) => {
+const chat: GrpcMethodImplementation = createStreamingMethod(async (stream) => {
   for await (const message of stream) await stream.send(frameMessage(message));
 });
 
@@ -41,7 +41,9 @@ export interface TestServer {
 }
 
 /** Returns the options of a server with `echo`, `chat` and the given methods. */
-export function serverOptions(methods: Readonly<Record<string, Method>> = {}): GrpcServerOptions {
+export function serverOptions(
+  methods: Readonly<Record<string, GrpcMethodImplementation>> = {},
+): GrpcServerOptions {
   return {
     methods: new Map(Object.entries({ [ECHO]: echo, [CHAT]: chat, ...methods })),
     http: () => new Response("not gRPC"),
@@ -51,7 +53,7 @@ export function serverOptions(methods: Readonly<Record<string, Method>> = {}): G
 
 /** Starts a server with `echo`, `chat` and the given methods. */
 export async function startServer(
-  methods: Readonly<Record<string, Method>> = {},
+  methods: Readonly<Record<string, GrpcMethodImplementation>> = {},
   options: Partial<GrpcServerOptions> = {},
 ): Promise<TestServer> {
   const server = new GrpcServer({ ...serverOptions(methods), ...options });

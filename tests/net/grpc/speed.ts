@@ -9,7 +9,7 @@
 import { join } from "node:path";
 import type { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { GrpcServer } from "../../../src/net/grpc/server/server.ts";
-import type { unary } from "../../../src/net/grpc/server/unary-method.ts";
+import type { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 import { freePorts } from "../../harness/free-ports.ts";
 
 const ROOT = join(import.meta.dir, "../../..");
@@ -26,7 +26,7 @@ const LOADS = [
 /** What is measured of each checkout. */
 interface Library {
   readonly GrpcServer: typeof GrpcServer;
-  readonly unary: typeof unary;
+  readonly unary: typeof createUnaryMethod;
   readonly frameMessage: typeof frameMessage;
 }
 

@@ -11,7 +11,7 @@ import {
 import { encodeWtf8 } from "../../../src/base/text.ts";
 import type { KeyValue, PutManyArgs } from "../../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../../src/engine/kv/commands/write-codec.ts";
-import { parseRequestId } from "../../../src/engine/kv/commands/write-ids.ts";
+import { validateRequestId } from "../../../src/engine/kv/commands/write-ids.ts";
 
 const limits = { maxKeyBytes: 8, maxValueBytes: 16 };
 
@@ -92,9 +92,9 @@ describe("a Put", () => {
   });
 
   test("C1: has no request id if clientId and requestId are both 0", () => {
-    expect(parseRequestId({ clientId: 0, requestId: 0 })).toBeNull();
-    expect(parseRequestId({ clientId: 0, requestId: 7 })).toEqual({ clientId: 0, requestId: 7 });
-    expect(parseRequestId({ clientId: -5, requestId: 0 })).toEqual({ clientId: -5, requestId: 0 });
+    expect(validateRequestId({ clientId: 0, requestId: 0 })).toBeNull();
+    expect(validateRequestId({ clientId: 0, requestId: 7 })).toEqual({ clientId: 0, requestId: 7 });
+    expect(validateRequestId({ clientId: -5, requestId: 0 })).toEqual({ clientId: -5, requestId: 0 });
   });
 
   test("C1: came from a frontend if it has a routerId", () => {

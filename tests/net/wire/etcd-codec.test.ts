@@ -7,7 +7,7 @@ import { decodeWithinLimits } from "../../../src/net/requests/request-cursor.ts"
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 
 test("the field numbers of the hand-written codecs are those of proto/etcd", () => {
-  const { HEADER_FIELD: HEADER, ...messages } = constants;
+  const { RESPONSE_HEADER_FIELD: HEADER, ...messages } = constants;
   for (const [name, numbers] of Object.entries(messages)) {
     const type = etcdSchema().lookupType(
       name

@@ -28,7 +28,7 @@ test("a stream that is cancelled as it is made does not stay open at the server"
   );
   stack.defer(() => endpoint.abandon());
   await endpoint.connect({ deadline: performance.now() + 60_000 });
-  const stream = endpoint.stream(RPCS.watch).on("error", () => {});
+  const stream = endpoint.openStream(RPCS.watch).on("error", () => {});
   stream.cancel();
   await endpoint.send(RPCS.members, {}, { deadline: Infinity });
   await waitFor("the end of the stream", () => relay.openStreams === 0);
@@ -37,7 +37,7 @@ test("a stream that is cancelled as it is made does not stay open at the server"
 
 test("a watch survives an error of its stream that has no status", async () => {
   using servers = new ScriptedServers();
-  const streams = spyOn(Endpoint.prototype, "stream");
+  const streams = spyOn(Endpoint.prototype, "openStream");
   const next = newClient(servers.connect()).watch({ key: "k" }).next();
   await servers.pass(100);
   const stream = streams.mock.results[0]?.value as NodeJS.EventEmitter;

@@ -40,7 +40,7 @@ test.each([
     await servers.pass(3000);
     expect(servers.calls).toEqual(["a WhoAmI"]);
     if (refusal !== null) servers.a.refuse("MemberList", refusal);
-    endpoint.stream(RPCS.watch);
+    endpoint.openStream(RPCS.watch);
     await servers.pass(4000);
     expect([endpoint.isUsable, servers.callsOf("MemberList").length, servers.a.connections]).toEqual([
       isUsable,
@@ -55,7 +55,7 @@ test.each(["answers", "events"])(
   async (kind) => {
     using servers = new ScriptedServers();
     const endpoint = await opened(servers);
-    const stream = endpoint.stream(RPCS.watch);
+    const stream = endpoint.openStream(RPCS.watch);
     servers.a.before = (method) => method !== "Put" && new Promise(() => {});
     void endpoint.send(RPCS.range, {}, FOREVER);
     await servers.pass(1100);

@@ -107,7 +107,7 @@ story(
     await it.statefulSet.delete(it.pod(0));
     await it.site.sleep(10_000);
     await it.logs("scale to 1");
-    expect([await it.members(), it.site.ledgerOfWrites.acknowledgedWrites]).toEqual(["0 1L", []]);
+    expect([await it.members(), it.site.ledgerOfWrites.acknowledgedWriteIds]).toEqual(["0 1L", []]);
     it.statefulSet.platform.onCompareAndSwap = () => {};
     it.site.isolatedHosts.clear();
     await it.awaitDesiredSize();
@@ -179,10 +179,10 @@ story("M11: a copy from the time of one voter never leads, and is kept", async (
   await it.resize(1, 0);
   const copy = it.pod(0).drive.volume.copy();
   await it.resize(3, 0);
-  it.pod(0).isStartBlocked = true;
+  it.pod(0).ignoresStartRequests = true;
   await it.statefulSet.scale(3);
   await it.site.requireEventually("the others serve", () => it.clients.put(it.pod(1)));
-  it.pod(0).isStartBlocked = false;
+  it.pod(0).ignoresStartRequests = false;
   it.statefulSet.replaceVolume(it.pod(0), copy);
   await it.awaitDesiredSize();
   expect(it.keptAt(0)).toEqual([expect.stringContaining("raftkv-replaced-")]);
@@ -194,14 +194,14 @@ story(
     await it.resize(1, 0);
     const copy = it.pod(0).drive.volume.copy();
     await it.resize(3, 0);
-    const acknowledged = [...it.site.ledgerOfWrites.acknowledgedWrites];
+    const acknowledged = [...it.site.ledgerOfWrites.acknowledgedWriteIds];
     it.pod(0).drive.mount(copy);
     it.statefulSet.platform.isDown = true;
     await it.statefulSet.scale(1);
     await it.site.sleep(15_000);
     it.statefulSet.platform.isDown = false;
     await it.site.sleep(30_000);
-    expect(it.site.ledgerOfWrites.acknowledgedWrites).toEqual(acknowledged);
+    expect(it.site.ledgerOfWrites.acknowledgedWriteIds).toEqual(acknowledged);
     await it.resize(3);
   },
 );
@@ -230,7 +230,7 @@ story("a cluster shrinks although the API keeps failing", async (it) => {
 
 story("M7: a leader adds only a proven and wanted server that waits at its address", async (it) => {
   await it.resize(1);
-  it.pod(1).isStartBlocked = true;
+  it.pod(1).ignoresStartRequests = true;
   await it.statefulSet.scale(2);
   const { privilegedDialer, dialer } = it.site.authenticator;
   const clusterId = it.statefulSet.platform.clusterRecord?.clusterId ?? "";

@@ -22,7 +22,7 @@ test.each<[string, (peers: ScriptedPeers) => unknown, object]>([
     { incarnation: 5 },
   ],
 ])("a member %s", async (_, prepare, identity) => {
-  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+  const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
   await prepare(peers);
   expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toMatchObject(identity);
 });
@@ -36,13 +36,13 @@ test.each<[string, (peers: ScriptedPeers) => void]>([
   ["with 2 voters", (peers) => peers.setBoth({ members: voters(0, 1) })],
   ["it is already running", (peers) => peers.set(0, {})],
 ])("P9: the start does not wait after %p", async (why, prepare) => {
-  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+  const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
   prepare(peers);
   expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toContain(why);
 });
 
 test("a cluster that responds late is rejoined, and a refusal is waited out", async () => {
-  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+  const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
   peers.down(1, 2);
   const started = start(peers, AUTO_REJOIN);
   await peers.pass(100);
@@ -54,7 +54,7 @@ test("a cluster that responds late is rejoined, and a refusal is waited out", as
 });
 
 test("the wait ends with a stop", async () => {
-  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+  const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
   peers.down(2);
   const code = start(peers, AUTO_REJOIN).catch((error: { code: string }) => error.code);
   await peers.pass(100);
@@ -65,7 +65,7 @@ test("the wait ends with a stop", async () => {
 test.each([true, false])(
   "a member that rejoins warns that nothing was restored only if it has --restore: %p",
   async (hasRestoreFlag) => {
-    const peers = new ScriptedPeers({ contactAddresses: CONTACTS, hasRestoreFlag });
+    const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS, hasRestoreFlag });
     expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toMatchObject(REJOINED);
     expect(peers.linesWith("nothing was restored: the data comes from")).toHaveLength(hasRestoreFlag ? 1 : 0);
   },

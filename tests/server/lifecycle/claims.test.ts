@@ -2,7 +2,7 @@ import { expect, spyOn, test } from "bun:test";
 import { openArchiveSource } from "../../../src/backup/restore-source.ts";
 import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import { ADDRESS_CONFLICT_MARKER_FILE } from "../../../src/engine/storage/server-files.ts";
-import { IncomingClusterCalls } from "../../../src/server/lifecycle/facts/callers.ts";
+import { CallingClusterTracker } from "../../../src/server/lifecycle/facts/callers.ts";
 import {
   NO_CLUSTER_TOKEN_OR_BACKUP,
   type ManualMembershipIntent,
@@ -104,7 +104,7 @@ test("P19, N2: a new single member waits until twelve seconds after the last cal
 test("P19: a single member restores no backup after a call, because it would not yield to a later claim", async () => {
   const { store } = memoryArchive();
   await tenPuts(store);
-  const source = { open: async () => store, clusterId: null, point: null };
+  const source = { open: async () => store, clusterId: null, restorePoint: null };
   const backup = await openArchiveSource(source, 0, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const { peers, created } = bootstrapping({
@@ -139,7 +139,7 @@ test.each<[string, Partial<ServerIdentity>, boolean, number[], boolean, boolean]
   ["is of that cluster", { clusterId: "c" }, true, [0], false, false],
 ])("P19: a claim at a running member that %s", async (_, fields, rejoinsIfListed, ids, logs, ends) => {
   const peers = new ScriptedPeers();
-  const { fs, files } = peers.server;
+  const { fs, filePaths } = peers.server;
   const identity = { ...YIELDING, ...fields };
   peers.own.configuration = voters(...ids);
   const { running, claim } = await serve(peers, identity, { rejoinsIfListedByCluster: rejoinsIfListed });
@@ -147,7 +147,7 @@ test.each<[string, Partial<ServerIdentity>, boolean, number[], boolean, boolean]
   expect(await peers.outcomeOf(running, 1100)).toBe("pending");
   await claim(CLAIM, "m1");
   expect(await peers.outcomeOf(running, 1100)).toContain(ends ? "remove --auto-rejoin" : "pending");
-  expect(fs.exists(`${files.directory}/${ADDRESS_CONFLICT_MARKER_FILE}`)).toBe(ends);
+  expect(fs.exists(`${filePaths.directory}/${ADDRESS_CONFLICT_MARKER_FILE}`)).toBe(ends);
   expect(peers.linesWith("another cluster lists").length > 0).toBe(logs);
   await claim({ ...CLAIM, clusterId: identity.clusterId, members: [] }, "m1");
   expect(peers.linesWith("a duplicate of this member")).toHaveLength(1);
@@ -164,15 +164,15 @@ test("P19: a past claim does not stop a cluster that shrinks to one member", asy
 
 test.each([[[]], [[1]], [[0, 2]]])("P19: a claim of member 1 that lists the members %j is refused", (ids) => {
   const { clock, server } = new ScriptedPeers();
-  const callers = new IncomingClusterCalls(clock, server.authenticator.dialer.network.resolver);
+  const callers = new CallingClusterTracker(clock, server.authenticator.dialer.network.resolver);
   const claim = (members: readonly number[]): boolean =>
     callers.acceptClaimRequest({ clusterId: "c", id: 1, members: voters(...members) }, []);
   expect(() => claim(ids)).toThrow("a claim lists the claimed member and its sender");
   expect(callers.takeClaimRequest()).toBeNull();
   claim([0, 1]);
-  expect([
-    callers.takeClaimRequest()?.id,
-    callers.takeClaimRequest(),
-    callers.countOfCallsAffectingStartup,
-  ]).toEqual([1, null, 1]);
+  expect([callers.takeClaimRequest()?.id, callers.takeClaimRequest(), callers.recordedCallCount]).toEqual([
+    1,
+    null,
+    1,
+  ]);
 });

@@ -13,12 +13,12 @@ test.each([
   [[0, 1], /"mv .*--data-dir \/state\/server_0.other-history"/],
 ])("D5: another history is saved apart from the other members of the directory %j", async (ids, advice) => {
   const peers = new ScriptedPeers({ config: defaultConfig() });
-  const { fs, process } = peers.server;
+  const { fs, memberComponents } = peers.server;
   await fs.makeDirectory("/state");
   for (const id of ids) await fs.writeFile(`/state/server_${id}.json`, new Uint8Array());
-  expect(await peers.outcomeOf(appendOperatorAdvice(process, new DivergedHistoryError(0)), 5000)).toMatch(
-    advice,
-  );
+  expect(
+    await peers.outcomeOf(appendOperatorAdvice(memberComponents, new DivergedHistoryError(0)), 5000),
+  ).toMatch(advice);
 });
 
 test("a member without files is told how to rejoin the cluster that lists it", async () => {

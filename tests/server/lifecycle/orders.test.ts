@@ -44,11 +44,11 @@ async function clusterOf({ site }: StatefulSetInstallation): Promise<string> {
 
 /** Leaves only the last member its volume. */
 async function loseOthers({ site, statefulSet }: StatefulSetInstallation): Promise<void> {
-  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWriteIds];
   await site.sleep(1000);
   for (const pod of statefulSet.pods.slice(0, -1)) statefulSet.replaceVolume(pod, new Volume());
   await site.sleep(2500);
-  site.ledgerOfWrites.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWriteIds = kept;
 }
 
 async function restartWith({ statefulSet }: StatefulSetInstallation, order: string): Promise<void> {
@@ -76,7 +76,7 @@ async function damageLast(
   for (const { name, parent } of files) parent.remove(name);
   for (const other of statefulSet.pods.slice(0, -1)) statefulSet.replaceVolume(other, new Volume());
   await site.sleep(2500);
-  site.ledgerOfWrites.acknowledgedWrites = [];
+  site.ledgerOfWrites.acknowledgedWriteIds = [];
   clients.expectsNewCluster = true;
   pod.start();
 }
@@ -92,7 +92,7 @@ longTest("B9: a force waits for silent members, unless it names them as lost", (
   installed(async (it, id) => {
     const { statefulSet, site, clients } = it;
     const lost = statefulSet.pods.slice(0, 2);
-    for (const pod of lost) pod.isStartBlocked = true;
+    for (const pod of lost) pod.ignoresStartRequests = true;
     await loseOthers(it);
     statefulSet.platform.recoveryOrder = `${id}:force:m2`;
     expect(await awaitPatternInPodLogs(it, /files of (.*?) are lost\./)).toBe("m0, m1");
@@ -103,7 +103,7 @@ longTest("B9: a force waits for silent members, unless it names them as lost", (
       () => statefulSet.platform.clusterRecord?.clusterId !== id,
     );
     clients.expectsNewCluster = true;
-    for (const pod of lost) pod.isStartBlocked = false;
+    for (const pod of lost) pod.ignoresStartRequests = false;
     await statefulSet.scale(3);
     await it.awaitDesiredSize();
   }),
@@ -152,7 +152,7 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
   installed(async (it, id) => {
     const { site, statefulSet, clients } = it;
     const [first] = site.machines;
-    const kept = [...site.ledgerOfWrites.acknowledgedWrites];
+    const kept = [...site.ledgerOfWrites.acknowledgedWriteIds];
     const backup = requireDefined(await takeBackup(site, first), "the cluster has a leader");
     for (const pod of statefulSet.pods) statefulSet.replaceVolume(pod, new Volume());
     statefulSet.platform.recoveryOrder = "none:restore";
@@ -177,7 +177,7 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
     expect(await send("none:restore", backup, site.authenticator.dialer)).toContain("only a member");
     expect(await send("none:restore", backup.subarray(0, -1))).toBe("");
     await awaitPatternInPodLogs(it, /(has failed)/);
-    site.ledgerOfWrites.acknowledgedWrites = kept;
+    site.ledgerOfWrites.acknowledgedWriteIds = kept;
     clients.expectsNewCluster = true;
     await site.requireEventually(
       "the backup is accepted",
@@ -218,14 +218,14 @@ longTest.each(["restore", "empty"])(
   (kind) =>
     installed(async (it, id) => {
       const { site, statefulSet, clients } = it;
-      const kept = kind === "restore" ? [...site.ledgerOfWrites.acknowledgedWrites] : [];
+      const kept = kind === "restore" ? [...site.ledgerOfWrites.acknowledgedWriteIds] : [];
       const backup = requireDefined(await takeBackup(site, site.machines[0]), "the cluster has a leader");
       await loseOthers(it);
       for (const pod of kind === "restore" ? statefulSet.pods : []) {
         await pod.drive.disk.mount().writeFile("/backup", backup);
         pod.flags.restore = "/backup";
       }
-      site.ledgerOfWrites.acknowledgedWrites = kept;
+      site.ledgerOfWrites.acknowledgedWriteIds = kept;
       clients.expectsNewCluster = true;
       await restartWith(it, `${id}:${kind}`);
       await it.awaitDesiredSize();
@@ -241,12 +241,12 @@ longTest("B9: members that wait with their files do not take each other for empt
   installed(async (it, id) => {
     const { site, statefulSet } = it;
     const late = requireDefined(statefulSet.pods[2], "there are three members");
-    late.isStartBlocked = true;
+    late.ignoresStartRequests = true;
     for (const pod of statefulSet.pods) pod.kill();
     await restartWith(it, `${id}:empty`);
     await awaitPatternInPodLogs(it, /m0: .*(has no effect)/);
     await awaitPatternInPodLogs(it, /m1: .*(has no effect)/);
-    late.isStartBlocked = false;
+    late.ignoresStartRequests = false;
     late.start();
     await site.sleep(5000);
     expect(statefulSet.logLines.filter((line) => line.includes("files aside"))).toEqual([]);
@@ -265,10 +265,10 @@ longTest.each([
     async (it, id) => {
       const { site, statefulSet } = it;
       const [pod] = site.machines;
-      const kept = kind === "restore" ? [...site.ledgerOfWrites.acknowledgedWrites] : [];
+      const kept = kind === "restore" ? [...site.ledgerOfWrites.acknowledgedWriteIds] : [];
       const data = requireDefined(await takeBackup(site, pod), "the cluster has a leader");
       await damageLast(it, what);
-      site.ledgerOfWrites.acknowledgedWrites = kept;
+      site.ledgerOfWrites.acknowledgedWriteIds = kept;
       // A loop of restarts would fail the story.
       await site.sleep(150_000);
       expect(await awaitPatternInPodLogs(it, ORDER)).toEndWith(advice);
@@ -335,7 +335,7 @@ longTest(
           statefulSet.replaceVolume(pod, new Volume());
         }
         await site.sleep(2500);
-        site.ledgerOfWrites.acknowledgedWrites = [];
+        site.ledgerOfWrites.acknowledgedWriteIds = [];
         clients.expectsNewCluster = true;
         await site.requireEventually("the founders serve", () => clients.put(site.machines[0]));
         for (const pod of late) pod.start();

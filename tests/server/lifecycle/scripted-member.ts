@@ -12,7 +12,7 @@ import * as files from "../../../src/server/files.ts";
 import { createClaimRpcHandler } from "../../../src/server/lifecycle/facts/callers.ts";
 import { readLocalState } from "../../../src/server/lifecycle/facts/read-local.ts";
 import { startMember } from "../../../src/server/lifecycle/member-loop.ts";
-import type { FilesCondition, OwnFiles } from "../../../src/server/lifecycle/model/facts.ts";
+import type { FilesCondition, OwnFilesState } from "../../../src/server/lifecycle/model/facts.ts";
 import {
   type AutoJoinIntent,
   type BootstrapStep,
@@ -20,7 +20,7 @@ import {
   type ManualMembershipIntent,
   EXISTING_FILES_ONLY_INTENT,
 } from "../../../src/server/lifecycle/model/intent.ts";
-import { ServingLoop } from "../../../src/server/lifecycle/serving-loop.ts";
+import { LifecycleLoopWhileServing } from "../../../src/server/lifecycle/serving-loop.ts";
 import type { ServerOptions } from "../../../src/server/options.ts";
 import { type LifecycleHookDependencies, createMemberComponents } from "../../../src/server/server.ts";
 import { type ScriptedPeers, voters } from "./steps/scripted-peers.ts";
@@ -94,7 +94,7 @@ export async function serve(
     logFeed: { archiveProgress: { statuses: () => [] } },
   };
   const parts = { files: { fs, identity }, node, members: { list: () => [] } };
-  const loop = new ServingLoop(process, local, parts as unknown as LifecycleHookDependencies);
+  const loop = new LifecycleLoopWhileServing(process, local, parts as unknown as LifecycleHookDependencies);
   return {
     health: node.health,
     incidents: process.incidents,
@@ -121,7 +121,7 @@ export function optionsOf(
   intent: Partial<ManualMembershipIntent> | AutoJoinIntent,
 ): ServerOptions {
   return {
-    ...server.process.options,
+    ...server.memberComponents.options,
     system: server.system,
     config: defaultConfig(),
     intent:
@@ -134,7 +134,7 @@ export function optionsOf(
 export async function createFiles(
   { server }: ScriptedPeers,
   identity: ServerIdentity = IDENTITY,
-): Promise<OwnFiles> {
+): Promise<OwnFilesState> {
   await createServerStorage(server.fs, "/state", identity);
   const local = await readLocalState(server, EXISTING_FILES_ONLY_INTENT);
   assert(local.kind === "files", "the files were created");

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { PeerUrls } from "../../../src/net/peer-urls.ts";
+import type { PeerUrlSelector } from "../../../src/net/peer-urls.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 import { serve } from "../lifecycle/scripted-member.ts";
 import { announceNewPeerUrl } from "../../../src/server/membership/moved-member.ts";
@@ -59,7 +59,7 @@ function moved(peers: ScriptedPeers, own: readonly string[], listed: string, ids
     address,
     urls: [urlOf(id === 0 ? listed : "other")],
   }));
-  const urls = { advertisedUrls: own.map(urlOf), members: () => members } as unknown as PeerUrls;
+  const urls = { advertisedUrls: own.map(urlOf), members: () => members } as unknown as PeerUrlSelector;
   return announceNewPeerUrl(peers.clock, peers.server.authenticator, urls, 0, "c", peers.stop);
 }
 

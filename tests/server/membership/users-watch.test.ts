@@ -41,7 +41,7 @@ async function start(site: ClusterSite, machine: SimMachine): Promise<void> {
 /** Resolves to the number of keys in a serializable read, or to its error. */
 async function read(site: ClusterSite, machine: SimMachine, dialer = site.authenticator.dialer) {
   const answer = await site.callEtcdApi(machine, etcdRequest("KV/Range", [1, "key"], [7, 1]), dialer);
-  return typeof answer === "string" ? answer : answer.messages(2).length;
+  return typeof answer === "string" ? answer : answer.repeatedMessageField(2).length;
 }
 
 const asUser = (site: ClusterSite, name: string) =>
@@ -113,7 +113,7 @@ longTest("a member refuses a user that was deleted while it was down", () =>
 
 function withoutProof(machine: SimMachine): void {
   const proofs = { proofFor: () => null, verifyProof: () => true };
-  machine.systemOverrides = {
+  machine.serverDependencyOverrides = {
     secretFileOperations: { open: () => proofs, create: () => {}, copy: () => {} },
   };
 }

@@ -1,5 +1,8 @@
 import { expect, test, mock } from "bun:test";
-import { LeadershipRecorder, type RecorderDependencies } from "../../../src/server/recording/leadership.ts";
+import {
+  LeadershipRecorder,
+  type LeadershipRecorderDependencies,
+} from "../../../src/server/recording/leadership.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 test.each([
@@ -14,7 +17,7 @@ test.each([
       journal: { record },
       clock: new VirtualClock(),
       outageThresholdMs: 1000,
-    } as unknown as RecorderDependencies);
+    } as unknown as LeadershipRecorderDependencies);
     recorder.onNodeEvent(
       formerLeader === 0
         ? { kind: "becameLeader", term: 1 }

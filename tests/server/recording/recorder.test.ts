@@ -6,10 +6,10 @@ import { mergeJournals } from "../../../src/api/journal/merge.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { longTest, testSeeds } from "../../long-test.ts";
-import { trueTimeMs } from "../../../src/sim/world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../../../src/sim/world/rpc/system.ts";
 import { atSite } from "./simulated-site.ts";
 
-const nowOf = (site: ClusterSite) => Math.floor(trueTimeMs(site.environment.timeline));
+const nowOf = (site: ClusterSite) => Math.floor(wallTimeWithoutDriftMs(site.environment.timeline));
 
 async function eventsOf(site: ClusterSite, sinceMs: number) {
   const journals = [];
@@ -118,7 +118,7 @@ longTest("a clean stop is known while the member is down, and without a majority
 test("a change of members through a follower has its author, and a jump of a clock is recorded", () =>
   atSite(2, async (site) => {
     let aheadMs = 0;
-    site.machines[0].systemOverrides = { timeOfDay: () => nowOf(site) + aheadMs };
+    site.machines[0].serverDependencyOverrides = { timeOfDay: () => nowOf(site) + aheadMs };
     const sinceMs = await begin(site);
     const [id] = await leaderOf(site);
     await site.callEtcdApi(

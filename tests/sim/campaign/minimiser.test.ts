@@ -3,7 +3,7 @@ import { fileURLToPath } from "node:url";
 import { minimiseFailingRun } from "../../../src/sim/campaign/minimiser.ts";
 import {
   settingsFromSeed,
-  RETRY_WINDOW_FITTING_ALL_CALLS,
+  NEVER_EVICTING_RETRY_WINDOW_SIZE,
   type SimulationSettings,
 } from "../../../src/sim/settings.ts";
 import { raftkv, type RunOptions } from "../../cli/raftkv-process.ts";
@@ -58,7 +58,7 @@ test("the minimised run keeps only the settings that the violation needs", async
     const fails = settings.servers >= 3 && settings.faults.includes("kill") && settings.network.loss > 0;
     return fails && settings.faultPhaseUs >= 2_000_000 ? FAILING.violatedProperty : null;
   };
-  const { seed, settings, attemptCount } = await minimiseFailingRun(FAILING, attempt);
+  const { seed, settings, shrinkAttemptCount } = await minimiseFailingRun(FAILING, attempt);
   expect(seed).toBe(FAILING.seed);
   expect(settings).toEqual({
     ...COMPLEX,
@@ -75,7 +75,7 @@ test("the minimised run keeps only the settings that the violation needs", async
     snapshot: { everyEntries: 0, keepEntries: 0, maxChunkBytes: 100_000 },
     frontends: 1,
     frontendRestart: 0,
-    retryWindow: RETRY_WINDOW_FITTING_ALL_CALLS,
+    retryWindow: NEVER_EVICTING_RETRY_WINDOW_SIZE,
     batchShare: 0,
     swapShare: 0,
     deleteShare: 0,
@@ -91,7 +91,7 @@ test("the minimised run keeps only the settings that the violation needs", async
     network: { ...COMPLEX.network, ...CONSTANT, duplication: 0, delay: 0 },
     disk: { ...COMPLEX.disk, ...CONSTANT, fsyncError: 0, slow: 0 },
   });
-  expect(await minimiseFailingRun(FAILING, attempt)).toEqual({ seed, settings, attemptCount });
+  expect(await minimiseFailingRun(FAILING, attempt)).toEqual({ seed, settings, shrinkAttemptCount });
 });
 
 test("a following seed may replace the failing one, but only with the same violation", async () => {
@@ -106,12 +106,12 @@ test("a following seed may replace the failing one, but only with the same viola
 test("the number of attempts is limited", async () => {
   let calls = 0;
   const options = { maxAttempts: 7, followingSeedsToTry: 2 };
-  const { attemptCount } = await minimiseFailingRun(
+  const { shrinkAttemptCount } = await minimiseFailingRun(
     FAILING,
     async () => (calls++ % 3 === 0 ? FAILING.violatedProperty : null),
     options,
   );
-  expect([attemptCount, calls]).toEqual([7, 7]);
+  expect([shrinkAttemptCount, calls]).toEqual([7, 7]);
 });
 
 /** The first violation in the output of `--json`. */

@@ -31,7 +31,7 @@ test("sums, hash and failures do not depend on the order in which runs end", () 
   const [tally, reversed] = [tallyOf(reports), tallyOf(reports.toReversed())];
   expect(reversed.combinedTraceHash).toBe(tally.combinedTraceHash);
   expect(reversed.totals).toEqual({ ...tally.totals });
-  expect(reversed.violations.map(({ seed }) => seed)).toEqual([2, 4]);
+  expect(reversed.seedReportsWithViolations.map(({ seed }) => seed)).toEqual([2, 4]);
   expect(tally.totals).toMatchObject({ events: 15, doneOperations: 10, unknownOutcomeOperations: 5 });
   expect(tally.passed).toBe(false);
   expect(tallyOf([...reports.slice(1), report(1, { hash: "another" })]).combinedTraceHash).not.toBe(

@@ -26,7 +26,9 @@ function expected(
   appliedOnce: ExactlyOnceChecker,
   calls: readonly (readonly [Call, ApplyResult["kind"]])[],
 ): readonly string[] {
-  return calls.map(([call, result]) => appliedOnce.advanceAndGetAllowedResults(put(call), result).join(" "));
+  return calls.map(([call, result]) =>
+    appliedOnce.applyToModelAndGetAllowedResults(put(call), result).join(" "),
+  );
 }
 
 test("C1: a call is applied once and repeated after that", () => {
@@ -54,8 +56,8 @@ test("C1: a call that servers may have forgotten is repeated or expired, but not
 
 test("C1: a request id identifies the last write with that id", () => {
   const appliedOnce = new ExactlyOnceChecker(LARGE);
-  expect(appliedOnce.advanceAndGetAllowedResults(write("a"), "applied")).toEqual(["applied"]);
-  expect(appliedOnce.advanceAndGetAllowedResults(write("a"), "repeated")).toEqual(["repeated"]);
-  expect(appliedOnce.advanceAndGetAllowedResults(write("b"), "applied")).toEqual(["applied"]);
-  expect(appliedOnce.advanceAndGetAllowedResults(write("a"), "applied")).toEqual(["applied"]);
+  expect(appliedOnce.applyToModelAndGetAllowedResults(write("a"), "applied")).toEqual(["applied"]);
+  expect(appliedOnce.applyToModelAndGetAllowedResults(write("a"), "repeated")).toEqual(["repeated"]);
+  expect(appliedOnce.applyToModelAndGetAllowedResults(write("b"), "applied")).toEqual(["applied"]);
+  expect(appliedOnce.applyToModelAndGetAllowedResults(write("a"), "applied")).toEqual(["applied"]);
 });

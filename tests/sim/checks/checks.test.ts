@@ -133,7 +133,7 @@ test("G11: a snapshot may lack only the answers that were reported as lost", () 
 
 test("State Machine Safety: a snapshot must have the committed position, state and members", () => {
   const checks = afterTermSeven();
-  checks.stateMachineChecker.onEntrySkipped(1);
+  checks.stateMachineChecker.onNonCommandEntry(1);
   const [empty, other] = [new KvStateMachine(9), new KvStateMachine(9)];
   empty.skipNonCommandEntry(1);
   other.apply(1, { kind: "put", key: "k", value: "v", request: null, routed: null });
@@ -240,7 +240,7 @@ test("M3: a server must use the latest configuration in its log", () => {
 test("L1 to L4: a read must see every write that was acknowledged before it", () => {
   const checks = afterTermSeven();
   const command = { kind: "put", key: "k", value: "v", request: null, routed: null } as const;
-  checks.stateMachineChecker.onEntrySkipped(1);
+  checks.stateMachineChecker.onNonCommandEntry(1);
   const result = { kind: "applied", answer: { revision: 2, response: "" } } as const;
   checks.onApplied(0, 2, command, result);
   checks.clientResponseChecker.checkWriteAck(0, command, result, 2);

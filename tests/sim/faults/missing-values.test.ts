@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { isLogFile } from "../../../src/engine/storage/server-files.ts";
-import { Clients } from "../../../src/sim/lifecycle/clients.ts";
-import { recreateLostValueFiles } from "../../../src/sim/lifecycle/disk-faults.ts";
+import { WorkloadClients } from "../../../src/sim/lifecycle/clients.ts";
+import { replaceLostValueFilesWithEmpty } from "../../../src/sim/lifecycle/disk-faults.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
@@ -19,7 +19,7 @@ function loseOldestValues(
     "values were written",
   );
   const { parent, name, file } = found;
-  ledgerOfWrites.applyAndRecordDamage(volume, found, () =>
+  ledgerOfWrites.damageFileAndRecordLostCopies(volume, found, () =>
     what === "file" ? parent.remove(name) : file.overwrite(0, new Uint8Array(file.size)),
   );
 }
@@ -32,7 +32,7 @@ function heldLogFilesOf({ drive: { volume } }: SimMachine) {
 
 async function loseLastCopy(site: ClusterSite): Promise<void> {
   const [behind, ...others] = site.machines;
-  const clients = new Clients(site, { done: 0, unknown: 0, failed: 0 });
+  const clients = new WorkloadClients(site, { done: 0, unknown: 0, failed: 0 });
   const write = async (): Promise<void> => {
     for (let count = 0; count < 50; count++) await clients.put(others[0] ?? behind);
     await site.sleep(6000);
@@ -53,7 +53,7 @@ async function loseLastCopy(site: ClusterSite): Promise<void> {
   for (const machine of others) loseOldestValues(site, machine, "content");
   behind.start();
   expect(await site.pollUntil(() => clients.put(behind), 5000)).toBe(false);
-  await recreateLostValueFiles(site);
+  await replaceLostValueFilesWithEmpty(site);
   await site.requireEventually("a write", () => clients.put(behind));
   expect(await clients.verifyAllWrites(behind)).toBe(true);
 }

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { Random } from "../../../src/base/random.ts";
 import { FaultCounter } from "../../../src/sim/faults/fault-kinds.ts";
-import { WriteLedger, valueOfWrite } from "../../../src/sim/lifecycle/ledger.ts";
+import { WriteLedger, valueForWriteId } from "../../../src/sim/lifecycle/ledger.ts";
 import { Volume, type VolumeFile } from "../../../src/sim/lifecycle/volume.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { MemoryDirectory, MemoryFile } from "../../../src/sim/world/memory-disk.ts";
@@ -29,17 +29,17 @@ test("a last copy counts as lost only if it is set aside, and its damaged keys f
   const [before, after] = [new MemoryDirectory(), new MemoryDirectory()];
   ledger.volumes.add(own).add(other);
   own.root.set("server_0", before);
-  addFile(other.root, "segment-1.values", valueOfWrite(4));
-  addFile(before, "segment-1.values", [1, 2, 3, 4].map(valueOfWrite).join(""));
+  addFile(other.root, "segment-1.values", valueForWriteId(4));
+  addFile(before, "segment-1.values", [1, 2, 3, 4].map(valueForWriteId).join(""));
   const keys = addFile(
     before,
     "segment-1.keys",
     [1, 2, 3, 4].map((write) => `key${write}`.padStart(48)).join(""),
   );
-  ledger.applyAndRecordDamage(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
+  ledger.damageFileAndRecordLostCopies(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
   expect([...ledger.unreadableWrites()]).toEqual([]);
   after.set("set-aside-1", before);
   own.root.set("server_0", after);
   expect([...ledger.unreadableWrites()]).toEqual([2]);
-  expect([...ledger.destroyedWrites]).toEqual([]);
+  expect([...ledger.writeIdsWithNoIntactCopy]).toEqual([]);
 });

@@ -5,7 +5,10 @@ import { OperationHistory, describeOperation } from "../../../src/sim/linearizab
 import { checkLinearizability, type Verdict } from "../../../src/sim/linearizability/linearizability.ts";
 import { UnlinearizedAccesses, SearchBudget } from "../../../src/sim/linearizability/pending-accesses.ts";
 import { Random } from "../../../src/base/random.ts";
-import { buildRegister, type RegisterValue } from "../../../src/sim/linearizability/register-access.ts";
+import {
+  modelKeyHistoryAsRegister,
+  type RegisterValue,
+} from "../../../src/sim/linearizability/register-access.ts";
 import { VisitedStates } from "../../../src/sim/linearizability/linearization-search.ts";
 import { longTest } from "../../long-test.ts";
 import { generateHistory, withWrongRead, type HistoryOptions } from "./generated-history.ts";
@@ -162,7 +165,7 @@ describe("visited states", () => {
     const text =
       "a: put 1 [0,?]  b: put 2 [0,?]  c: put 1 [0,9]  c: put 2 [0,9]  d: get 1 [5,9]  d: get 2 [5,9]";
     const budget = new SearchBudget(10_000);
-    const { accesses, initialValue } = buildRegister(parseHistory(text));
+    const { accesses, initialValue } = modelKeyHistoryAsRegister(parseHistory(text));
     const states = new VisitedStates(budget);
     const pending = new UnlinearizedAccesses(accesses, budget);
     const [one, two, known] = [0, 1, 2] as const;

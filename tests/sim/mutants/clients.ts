@@ -20,7 +20,7 @@ export const clientMutants: readonly Mutant[] = [
     violates: "Applied once",
     what: "A request that a client repeats takes effect again.",
     file: "src/engine/kv/retries/retry-window.ts",
-    find: "if (this.#requests.get(name)?.fingerprint === fingerprint) return true;",
+    find: "if (this.#lastWriteByRequestId.get(name)?.fingerprint === fingerprint) return true;",
     replace: "",
     focus: { ...LONG_DELAYS, clients: 20, retryWindow: 65_536 },
   },
@@ -32,7 +32,7 @@ export const clientMutants: readonly Mutant[] = [
     what: "A put is acknowledged when it is in the leader's log.",
     file: "src/engine/node/proposer.ts",
     find: "    this.#pendingWrites.add({ index, term, commandBytes: command.length, settle });\n",
-    replace: '      settle({ kind: "done", result: { kind: "settleApplied" } });\n',
+    replace: '      settle({ kind: "done", result: { kind: "applied" } });\n',
   },
   {
     name: "missing-is-empty",

@@ -53,8 +53,8 @@ export const diskMutants: readonly Mutant[] = [
     violates: "Recovery",
     what: "A failed fsync is repeated, and its success is trusted.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "    await this.#lastFileHandle?.sync();\n",
-    replace: "    await this.#lastFileHandle?.sync().catch(() => this.#lastFileHandle?.sync());\n",
+    find: "    await this.#handleOfLastLogFile?.sync();\n",
+    replace: "    await this.#handleOfLastLogFile?.sync().catch(() => this.#handleOfLastLogFile?.sync());\n",
     focus: FAILING_FSYNCS,
   },
 ];

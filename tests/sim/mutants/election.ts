@@ -58,7 +58,7 @@ export const electionMutants: readonly Mutant[] = [
     violates: "No crash",
     what: "A higher term is kept in memory only.",
     file: "src/engine/raft/state.ts",
-    find: "    this.#votedFor = null;\n    this.#saveHardState();",
+    find: "    this.#votedFor = null;\n    this.#queueHardStateWrite();",
     replace: "    this.#votedFor = null;",
   },
   {

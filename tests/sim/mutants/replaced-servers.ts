@@ -10,8 +10,8 @@ export const rejoinMutants: readonly Mutant[] = [
     violates: "No vote before catching up",
     what: "A server that lost its votes with its disk votes.",
     file: "src/engine/raft/election.ts",
-    find: "if (state.mustWithholdVoteFor(",
-    replace: "if (false && state.mustWithholdVoteFor(",
+    find: "if (state.mustDenyVoteAfterDataLoss(",
+    replace: "if (false && state.mustDenyVoteAfterDataLoss(",
     focus: LOST_DISKS,
   },
 ];

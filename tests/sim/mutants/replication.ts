@@ -21,7 +21,7 @@ export const replicationMutants: readonly Mutant[] = [
     violates: "Durable on a majority before committed",
     what: "A follower replaces matching entries, and so drops those after an old, reordered request.",
     file: "src/engine/raft/follower.ts",
-    find: "entries.findIndex((entry) => !state.log.matches(entry));",
+    find: "entries.findIndex((entry) => !state.log.matchesOrIsCompacted(entry));",
     replace: "entries.findIndex(({ index }) => index > state.commitIndex);",
   },
   {
@@ -31,7 +31,7 @@ export const replicationMutants: readonly Mutant[] = [
     violates: "State Machine Safety",
     what: "A follower accepts entries whatever the term of the previous one.",
     file: "src/engine/raft/follower.ts",
-    find: "if (!state.log.matches(previous)) {",
+    find: "if (!state.log.matchesOrIsCompacted(previous)) {",
     replace: "if (state.log.lastIndex < previous.index) {",
     focus: PARTITIONS,
   },

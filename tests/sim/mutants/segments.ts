@@ -79,7 +79,7 @@ export const segmentMutants: readonly Mutant[] = [
     violates: "Damage is found",
     what: "Damage in data that nobody reads is not found.",
     file: "src/engine/node/repair/scrub-scheduler.ts",
-    find: "[\n      { scrubNextChunk: () => node.storage.scrubNextChunk(), chunkPauseMs: SEGMENT_CHUNK_PAUSE_MS },\n    ]",
+    find: "[\n      { scrubNextChunk: () => node.storage.scrubNextChunk(), chunkPauseMs: SEGMENT_SCRUB_PAUSE_MS },\n    ]",
     replace: "[]",
     focus: DAMAGE,
   },

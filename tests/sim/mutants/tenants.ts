@@ -137,8 +137,8 @@ export const tenantMutants: readonly Mutant[] = [
     violates: "Equal hashes",
     what: "HashKV of an old revision hashes the latest one.",
     file: "src/api/etcd/cluster/hash-service.ts",
-    find: "hashAt(context, revision, call, isOfIndex",
-    replace: "hashAt(context, machine.revision, call, isOfIndex",
+    find: "hashKeysAtRevision(context, revision, call, isOfIndex",
+    replace: "hashKeysAtRevision(context, machine.revision, call, isOfIndex",
     focus: { ...PLAIN, servers: 1, faults: [], historians: 2 },
   },
   {

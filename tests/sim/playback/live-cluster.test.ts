@@ -92,11 +92,11 @@ test("a step runs the cluster to the next message, and a step back returns", () 
   const player = new Player(live.recording, live);
   const inFlight = (): string[] =>
     frameAt(live.recording, player.playheadMs).messages.map(({ text }) => text);
-  player.step();
+  player.stepToNextEvent();
   player.advanceByRealSeconds(10);
   const requests = inFlight();
   expect(requests).toContain("request pre-vote, term 1, log ends at 0(0)");
-  player.step();
+  player.stepToNextEvent();
   player.advanceByRealSeconds(10);
   expect(inFlight()).toContain("pre-vote granted, term 1");
   player.stepBack();

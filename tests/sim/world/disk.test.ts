@@ -49,7 +49,7 @@ test("P6: after refill a disk stays full although files were removed", async () 
   for (const name of ["f", "g"]) await outcome(files.writeFile(name, new Uint8Array(5)));
   disk.limitFreeSpaceTo(0);
   await outcome(files.removeFile("f"));
-  disk.consumeFreedSpace();
+  disk.shrinkCapacityToUsedBytes();
   expect(await outcome(files.writeFile("h", new Uint8Array(1)))).toBe("diskFull");
 });
 

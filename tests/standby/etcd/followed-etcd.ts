@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
-import { STATUS_RPC, USER_LIST_RPC, type RpcTarget } from "../../../src/standby/rpc/calls.ts";
+import { STATUS_RPC, USER_LIST_RPC, type UnaryRpcClient } from "../../../src/standby/rpc/calls.ts";
 import { ClusterLink } from "../../../src/standby/rpc/link.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { dialerWith } from "../../harness/issued-certificates.ts";
@@ -149,7 +149,7 @@ export function linkTo(cluster: Deployment, name: string = "root"): ClusterLink 
 }
 
 /** Connects for each call, so it outlives restarts. */
-export function clientOf(cluster: Deployment, name?: string): RpcTarget {
+export function clientOf(cluster: Deployment, name?: string): UnaryRpcClient {
   return {
     async call(method, request) {
       using link = linkTo(cluster, name);

@@ -24,7 +24,7 @@ function snapshotTimes(count: number, bytes: number, areUsed: boolean): number[]
   return Array.from({ length: count }, () => {
     const budget = agentBudget(clock);
     budget.restoreState(saved, 0);
-    clock.stall(Math.max(0, budget.waitBeforeNextSnapshotMs(bytes, "keys")));
+    clock.stall(Math.max(0, budget.timeUntilSnapshotAllowedMs(bytes, "keys")));
     budget.chargeSnapshot(bytes);
     if (areUsed) budget.resetSnapshotBackoff();
     saved = budget.captureStateForSaving();
@@ -44,18 +44,18 @@ test("downloads that break at once cost no more than those of a small source", (
   const budget = agentBudget();
   for (let count = 0; count < 2; count++) {
     budget.chargeSnapshot(1e9);
-    budget.refundUnsentBytes(1e9, 0);
+    budget.refundBytesNotDownloaded(1e9, 0);
   }
-  expect(budget.waitBeforeNextSnapshotMs(1e9, "keys")).toBe(25_000);
+  expect(budget.timeUntilSnapshotAllowedMs(1e9, "keys")).toBe(25_000);
 });
 
 test("changes of users leave a snapshot for the keys", () => {
   const budget = agentBudget();
-  while (budget.waitBeforeNextSnapshotMs(0, "users") <= 0) {
+  while (budget.timeUntilSnapshotAllowedMs(0, "users") <= 0) {
     budget.chargeSnapshot(0);
     budget.resetSnapshotBackoff();
   }
-  expect(budget.waitBeforeNextSnapshotMs(0, "keys")).toBe(0);
+  expect(budget.timeUntilSnapshotAllowedMs(0, "keys")).toBe(0);
 });
 
 test.each([

@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import type { PortState } from "../../../src/net/dialing/port-probe.ts";
-import type { FollowDependencies } from "../../../src/standby/dependencies.ts";
+import type { StandbySyncDependencies } from "../../../src/standby/dependencies.ts";
 import {
   MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS,
   SourceShutdownCheck,
-  type NotStoppedReason,
+  type MemberNotStoppedReason,
 } from "../../../src/standby/takeover/stop-check.ts";
 
 const MEMBER = { id: "1", name: "a", clientAddresses: ["a:2379"], peerAddresses: ["a:2380"] };
 
-test.each<[PortState, PortState, string[], NotStoppedReason[]]>([
+test.each<[PortState, PortState, string[], MemberNotStoppedReason[]]>([
   ["refused", "refused", [], ["recent", null]],
   ["refused", "unknown", [], ["unseen", "unseen"]],
   ["unknown", "refused", [], ["unseen", "unseen"]],
@@ -24,7 +24,7 @@ test.each<[PortState, PortState, string[], NotStoppedReason[]]>([
     let nowMs = 0;
     const probePort = async (address: string): Promise<PortState> => (address === "a:2379" ? client : peer);
     const check = new SourceShutdownCheck(
-      { clock: { nowMs: () => nowMs }, probePort } as FollowDependencies,
+      { clock: { nowMs: () => nowMs }, probePort } as StandbySyncDependencies,
       vouched,
     );
     const first = await check.notStoppedReasons([MEMBER]);

@@ -1,4 +1,4 @@
-import { etcdMemberIdOf, type ClusterIdSettings } from "../../../src/engine/storage/member-ids.ts";
+import { etcdMemberIdOf, type EtcdIdSettings } from "../../../src/engine/storage/member-ids.ts";
 import type { Random } from "../../../src/base/random.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
@@ -30,7 +30,7 @@ interface Client {
 export class EtcdLoad {
   readonly counts: EtcdCounts = { ok: 0, unknown: 0, refused: 0, failedAtSurvivors: new Map() };
   readonly #cluster: ChaosTarget;
-  readonly #ids: ClusterIdSettings;
+  readonly #ids: EtcdIdSettings;
   readonly #log: (line: string) => void;
   readonly #requests = new EtcdRequests();
   readonly #calls: Call[] = [];
@@ -43,7 +43,7 @@ export class EtcdLoad {
   /** Starts the clients. Client i draws from `randomOf(i)`. */
   constructor(
     cluster: ChaosTarget,
-    ids: ClusterIdSettings,
+    ids: EtcdIdSettings,
     randomOf: (client: number) => Random,
     log: (line: string) => void,
   ) {

@@ -150,10 +150,10 @@ async function compare(first: number): Promise<readonly number[]> {
     const range = { key: Buffer.from("key-"), range_end: Buffer.from("key."), revision };
     const { kvs } = await waitFor("the cluster's keys", () => clientOf(0).call("KV/Range", range));
     await using restored = await openArchivedState(reading, null, { kind: "revision", revision });
-    const { machine } = restored.replay;
-    deepEqual([machine.revision, machine.keyCount], [revision, kvs.length]);
+    const { stateMachine } = restored.replay;
+    deepEqual([stateMachine.revision, stateMachine.keyCount], [revision, kvs.length]);
     for (const kv of kvs) {
-      const { createRevision, modRevision, version, value } = machine.store.get(kv.key.toString()) ?? {};
+      const { createRevision, modRevision, version, value } = stateMachine.store.get(kv.key.toString()) ?? {};
       deepEqual(
         [createRevision, modRevision, version, value],
         [

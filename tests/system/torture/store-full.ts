@@ -4,7 +4,7 @@
  */
 import { $ } from "bun";
 import { join } from "node:path";
-import { MAX_NEW_KEY_BYTES_ON_FULL_DISK } from "../../../src/engine/node/maintenance/disk-policy.ts";
+import { MAX_BYTES_PER_INSERT_ON_FULL_DISK } from "../../../src/engine/node/maintenance/disk-policy.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { PATIENT } from "../../harness/settings.ts";
@@ -154,7 +154,7 @@ async function fillAndEmpty(shape: Shape): Promise<number> {
     if (Number(count) !== fitted) throw new Error(`${count} keys are left of ${fitted}`);
     if (hasFiller) {
       // A smaller key would be stored in the reserve.
-      const large = "v".repeat(MAX_NEW_KEY_BYTES_ON_FULL_DISK);
+      const large = "v".repeat(MAX_BYTES_PER_INSERT_ON_FULL_DISK);
       const { stderr } = await $`${EXECUTABLE} put new ${large} --address ${address}`.nothrow().quiet();
       if (!stderr.includes("the disk is full"))
         throw new Error(`raftkv put names no full disk: ${stderr.toString()}`);

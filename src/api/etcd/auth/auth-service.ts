@@ -23,7 +23,7 @@ import type { MethodDeclaration } from "../../../net/declaration.ts";
 
 export interface AuthContext extends EtcdContext {
   readonly authenticator: Authenticator;
-  readonly passwords: PasswordService;
+  readonly passwordService: PasswordService;
   readonly tokens: Tokens;
   /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSavedToDisk: () => Promise<void>;
@@ -32,7 +32,7 @@ export interface AuthContext extends EtcdContext {
 }
 
 /** The maximum length of a user or role name. Tokens contain the user name, and must fit in an HTTP header. */
-const MAX_NAME_BYTES = 256;
+const MAX_USER_OR_ROLE_NAME_BYTES = 256;
 /** The maximum length of a password. Any client can send login requests, and they can stay queued in memory for seconds. */
 export const MAX_PASSWORD_BYTES = 1024;
 /** The highest bcrypt cost accepted. Checking such a hash takes about 4 s, and all other logins wait meanwhile. */
@@ -41,7 +41,8 @@ const MAX_BCRYPT_COST = 16;
 /** Throws GrpcError if the request is about a user or a role whose name is not valid. */
 function checkUserOrRoleName({ name, user, role }: UserOrRoleRequest): void {
   const subject = name ?? user ?? role ?? "";
-  if (subject.length > MAX_NAME_BYTES) throw argumentError(`a name has more than ${MAX_NAME_BYTES} bytes`);
+  if (subject.length > MAX_USER_OR_ROLE_NAME_BYTES)
+    throw argumentError(`a name has more than ${MAX_USER_OR_ROLE_NAME_BYTES} bytes`);
   if (decodeUtf8OrNull(subject) === null) throw argumentError("a name is not valid UTF-8");
 }
 
@@ -147,7 +148,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
     call.memory.releaseHandlerMemory();
-    const isCorrect = await context.passwords
+    const isCorrect = await context.passwordService
       .verifyPassword(user, password, passwordHash, context.authenticator.clientAddressOf(call), call)
       .catch((error: GrpcError) =>
         Promise.reject(call.isOver ? error : context.authorizer.reportRefusal(call, error)),
@@ -210,7 +211,7 @@ async function hashPasswordOrUseGivenHash(
   context: AuthContext,
 ): Promise<string | null> {
   if (password.length > MAX_PASSWORD_BYTES) throw etcdError("request is too large");
-  if (password !== "") return context.passwords.hash(password);
+  if (password !== "") return context.passwordService.hash(password);
   if (hashed === "") return null;
   const hash = Buffer.from(hashed, "base64").toString("latin1");
   if ((bcryptCost(hash) ?? Infinity) > MAX_BCRYPT_COST) {

@@ -48,7 +48,7 @@ export function createAlarmMethod(context: AlarmContext): ServedMethod {
         : machine.clusterInfo;
     return encoded(alarms.filter(({ type }) => wanted === ALARM_TYPE_NONE || type === wanted));
   };
-  const listAtLeader = access.registerLeaderHandler(RPC.Maintenance.Alarm.path, list);
+  const listAtLeader = access.registerHandlerToRunOnLeader(RPC.Maintenance.Alarm.path, list);
 
   const serve: Handler<EtcdMessages["AlarmRequest"]> = async (request, call, bytes) => {
     const { action } = request;

@@ -17,14 +17,14 @@ import {
   type OutgoingEtcdMessage,
 } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
-import type { AskLeaderHandler } from "../../../routing/forward-handler.ts";
+import type { LeaderOnlyRequestHandler } from "../../../routing/forward-handler.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 
 /** The timeout for probing a peer address. A busy server must have time to reply, but etcdctl waits only 5 s in total. */
-const PROBE_TIMEOUT_MS = 2000;
+const PEER_STATUS_TIMEOUT_MS = 2000;
 const PROBE_PAUSE_MS = 300;
 /**
  * How many times an address is probed before it counts as occupied. It may belong to a member that has just been
@@ -55,7 +55,7 @@ export function clusterChangeMethods(
 
   const change = (name: keyof typeof RPC.Cluster, make: MemberChangeHandler): ServedMethod => {
     const { path } = RPC.Cluster[name];
-    const answerer: AskLeaderHandler = async (request, timeoutMs, author) => {
+    const answerer: LeaderOnlyRequestHandler = async (request, timeoutMs, author) => {
       const deadlineMs = clock.nowMs() + timeoutMs;
       const fields = context.members.runExclusive(() => {
         if (clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
@@ -63,7 +63,7 @@ export function clusterChangeMethods(
       });
       return encodeFields(`${name}Response`, await fields);
     };
-    const ask = access.registerLeaderHandler(path, answerer, { isChange: true });
+    const ask = access.registerHandlerToRunOnLeader(path, answerer, { isChange: true });
     const serve: Handler = async (_, call, request) => {
       const fields = await ask(call, request, NO_PERMISSIONS_REQUIRED);
       return Buffer.concat([headerEncoder.encodeHeaderField(0), fields]);
@@ -71,9 +71,9 @@ export function clusterChangeMethods(
     return serveUnary<unknown>(context, RPC.Cluster[name], serve);
   };
 
-  const transfer: AskLeaderHandler = async (request, _, author) => {
+  const transfer: LeaderOnlyRequestHandler = async (request, _, author) => {
     const target = decodeWithinLimits(request, fieldDecoder("MoveLeaderRequest", "targetID"));
-    const to = toServerIdOrThrow(context, target, "bad leader transferee");
+    const to = fromEtcdMemberIdOrThrow(context, target, "bad leader transferee");
     const outcome = await context.audit.runChangeAttributedTo({ kind: "transfer" }, author, () =>
       node.transferLeadership(to),
     );
@@ -81,7 +81,7 @@ export function clusterChangeMethods(
       return EMPTY_RESPONSE;
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
-  const askToTransfer = access.registerLeaderHandler(RPC.Maintenance.MoveLeader.path, transfer, {
+  const askToTransfer = access.registerHandlerToRunOnLeader(RPC.Maintenance.MoveLeader.path, transfer, {
     isChange: true,
   });
   const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_PERMISSIONS_REQUIRED);
@@ -111,7 +111,7 @@ const addMember: MemberChangeHandler = async (context, request) => {
 
 const updateMember: MemberChangeHandler = async (context, request) => {
   const { ID, peerURLs: peerUrls } = decodeWithinLimits(request, messageDecoder("MemberUpdateRequest"));
-  const id = toServerIdOrThrow(context, ID);
+  const id = fromEtcdMemberIdOrThrow(context, ID);
   const address = requirePeerAddress(peerUrls);
   const member = context.members.list().find((each) => each.id === id);
   if (member === undefined) throw etcdError("member not found");
@@ -132,7 +132,7 @@ const updateMember: MemberChangeHandler = async (context, request) => {
 };
 
 const promoteMember: MemberChangeHandler = async (context, request) => {
-  const id = toServerIdOrThrow(
+  const id = fromEtcdMemberIdOrThrow(
     context,
     decodeWithinLimits(request, fieldDecoder("MemberPromoteRequest", "ID")),
   );
@@ -143,7 +143,7 @@ const promoteMember: MemberChangeHandler = async (context, request) => {
 };
 
 const removeMember: MemberChangeHandler = async (context, request) => {
-  const id = toServerIdOrThrow(
+  const id = fromEtcdMemberIdOrThrow(
     context,
     decodeWithinLimits(request, fieldDecoder("MemberRemoveRequest", "ID")),
   );
@@ -152,7 +152,7 @@ const removeMember: MemberChangeHandler = async (context, request) => {
 };
 
 /** Converts an etcd member id to a server id. Throws GrpcError if no member has that id. */
-function toServerIdOrThrow(
+function fromEtcdMemberIdOrThrow(
   { members }: ClusterContext,
   memberId: bigint,
   ifUnknown: EtcdErrorText = "member not found",
@@ -210,7 +210,7 @@ async function requireFreeAddress(
   const isListed = members.list().some((member) => member.address === address);
   if (isListed) throw etcdError(ETCD_ERROR_BY_REFUSAL.addressTaken);
   for (let probes = 0; probes < MAX_ADDRESS_PROBES; probes++) {
-    const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
+    const status = await askStatus(authenticator.dialer, address, PEER_STATUS_TIMEOUT_MS);
     if (status instanceof RaftKvError || status.clusterId !== clusterId || status.id === id) return;
     await pause(clock, PROBE_PAUSE_MS);
   }

@@ -36,7 +36,7 @@ class StoreHashCache {
 
 export class CompactedRevisionHashes {
   readonly #machine: StateReader;
-  readonly #turnQueue: FairScheduler;
+  readonly #scheduler: FairScheduler;
   /**
    * Hashes are kept per store. When a standby loads a copy of its source cluster, it gets a new store with a different
    * history, for which the old hashes are wrong.
@@ -46,7 +46,7 @@ export class CompactedRevisionHashes {
 
   constructor(machine: StateReader, queue: FairScheduler) {
     this.#machine = machine;
-    this.#turnQueue = queue;
+    this.#scheduler = queue;
   }
 
   /** Returns the hash that was saved when the store was compacted to `revision`, or undefined if none is kept. */
@@ -94,7 +94,7 @@ export class CompactedRevisionHashes {
       let step = steps.next();
       while (step.done !== true) {
         const isDamaged = step.value !== undefined;
-        step = await this.#turnQueue.run(
+        step = await this.#scheduler.run(
           () => (isDamaged || !isWanted() ? steps.return(null) : steps.next()),
           this,
         );

@@ -12,10 +12,10 @@ import type { EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
 import { WorkBudget } from "../../../engine/kv/steps.ts";
 import { MIN_VERSION_FOR_ETCD_HASH } from "../../../engine/kv/cluster-version.ts";
-import { legacyKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
+import { legacyHashOfKeysAndValues } from "../../../engine/kv/legacy/key-hash.ts";
 import { keyIndexHash } from "../../../engine/kv/state/index-hash.ts";
 import { computeEtcdHashKv } from "../../../etcd-files/key-hash.ts";
-import { KEY_INDEX_HASH_HEADER, NON_KEY_STATE_HASH_HEADER } from "../../../health/member-calls.ts";
+import { HEADER_REQUESTING_KEY_INDEX_HASH, NON_KEY_STATE_HASH_HEADER } from "../../../health/member-calls.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { int64ToNearestNumber } from "../../../base/protobuf/message-cursor.ts";
@@ -40,7 +40,7 @@ function hashHandler(context: EtcdContext): Handler {
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
     const { revision } = machine;
     return headerEncoder.encodeResponse(revision, "HashResponse", {
-      hash: await hashAt(context, revision, call, keyIndexHash),
+      hash: await hashKeysAtRevision(context, revision, call, keyIndexHash),
     });
   };
 }
@@ -55,7 +55,7 @@ function hashKvHandler(
     const wanted = int64ToNearestNumber(request.revision);
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
     if (call.header(NON_KEY_STATE_HASH_HEADER) !== null) {
-      const state = await hasher.hashWithoutKeys(wanted);
+      const state = await hasher.hashAllStateExceptKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");
       return headerEncoder.encodeResponse(machine.revision, "HashKVResponse", {
         hash: Number.parseInt(state.hash.slice(0, 8), 16),
@@ -63,14 +63,14 @@ function hashKvHandler(
       });
     }
     const revision = wanted > 0 ? wanted : machine.revision;
-    const isOfIndex = call.header(KEY_INDEX_HASH_HEADER) !== null;
+    const isOfIndex = call.header(HEADER_REQUESTING_KEY_INDEX_HASH) !== null;
     const earlier = isOfIndex ? undefined : kept.savedHashAt(wanted);
     const compute = async (): Promise<RevisionHash> => {
       const { store } = machine;
       const { compactedRevision } = store;
       const isEtcdHash = !isOfIndex && machine.clusterInfo.version >= MIN_VERSION_FOR_ETCD_HASH;
       const computed = {
-        hash: await hashAt(context, revision, call, isOfIndex ? keyIndexHash : computeEtcdHashKv),
+        hash: await hashKeysAtRevision(context, revision, call, isOfIndex ? keyIndexHash : computeEtcdHashKv),
         compactedRevision,
       };
       if (isEtcdHash) kept.cacheHashKvResult(store, revision, computed);
@@ -93,7 +93,7 @@ function hashKvHandler(
  * In any later turn, the member may install a snapshot, which replaces `machine.store`. So the first step of hashing
  * runs synchronously, and pins the store against which `revision` was checked.
  */
-function hashAt(
+function hashKeysAtRevision(
   { machine, queue }: EtcdContext,
   revision: Revision,
   call: ServerCall,
@@ -101,7 +101,8 @@ function hashAt(
 ): Promise<number> {
   const refusal = revisionRefusal(machine.store, revision);
   if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
-  const agreed = machine.clusterInfo.version >= MIN_VERSION_FOR_ETCD_HASH ? hashOf : legacyKeyHash;
+  const agreed =
+    machine.clusterInfo.version >= MIN_VERSION_FOR_ETCD_HASH ? hashOf : legacyHashOfKeysAndValues;
   return runStepsOnQueue(
     queue,
     call,

@@ -9,10 +9,10 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { lengthPrefixOf } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streamingMethod, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import { createStreamingMethod, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, STANDBY_NOT_LOADED_ERROR_TEXT } from "../../../net/wire/etcd-errors.ts";
 import { NON_BCRYPT_USERS_WARNING, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
-import type { FrozenStateParts } from "../../../engine/kv/state/kv-state.ts";
+import type { UnencodedFrozenState } from "../../../engine/kv/state/kv-state.ts";
 import { asRepairableDamageOrRethrow, DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import type { PinEvictionHandler } from "../../../engine/kv/store/store-reader.ts";
 import { SNAPSHOT_RESPONSE_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
@@ -23,7 +23,7 @@ import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { ROUTING_RETRY_DELAY_MS } from "../../../routing/write-routing.ts";
-import { damageToGrpcError, waitForValueRepair } from "../damaged-value.ts";
+import { toGrpcErrorIfDamagedValue, waitForValueRepair } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { checkHasLeaderIfRequired } from "../leader-requirement.ts";
 import type { EtcdContext } from "../context.ts";
@@ -37,7 +37,7 @@ const CATCH_UP_WITH_LEADER_TIMEOUT_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
 const IDLE_TIMEOUT_MS = 5 * 60_000;
 /** A shorter idle timeout, which applies when the store is nearly full and needs the space that the snapshot pins. */
-const LOW_SPACE_IDLE_TIMEOUT_MS = 2000;
+const LOW_SPACE_STREAM_IDLE_TIMEOUT_MS = 2000;
 
 const SNAPSHOT_ABORTED_ERROR = new GrpcError(
   STATUS.unavailable,
@@ -53,13 +53,13 @@ export interface SnapshotContext extends Pick<
   readonly log: Pick<Logger, "warn">;
 }
 
-export function createSnapshotMethod(context: SnapshotContext): ServedMethod {
+export function serveSnapshotRpc(context: SnapshotContext): ServedMethod {
   const serve = (stream: ServerStream): Promise<void> =>
     sendSnapshot(context, stream).catch((error: unknown) => {
-      if (error instanceof DamagedValueError) throw damageToGrpcError(error);
+      if (error instanceof DamagedValueError) throw toGrpcErrorIfDamagedValue(error);
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
-  return [RPC.Maintenance.Snapshot.path, streamingMethod(serve, context.queue)];
+  return [RPC.Maintenance.Snapshot.path, createStreamingMethod(serve, context.queue)];
 }
 
 async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Promise<void> {
@@ -72,7 +72,7 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
     throw new GrpcError(STATUS.failedPrecondition, STANDBY_NOT_LOADED_ERROR_TEXT);
   let progressMs = clock.nowMs();
   const { header, state } = await pinSnapshotState(context, (pressure) => {
-    if (pressure === "near" && clock.nowMs() - progressMs < LOW_SPACE_IDLE_TIMEOUT_MS) return;
+    if (pressure === "near" && clock.nowMs() - progressMs < LOW_SPACE_STREAM_IDLE_TIMEOUT_MS) return;
     state.store.release();
     call.fail(SNAPSHOT_ABORTED_ERROR);
   });
@@ -83,7 +83,9 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
     if (users.length > 0) log.warn(NON_BCRYPT_USERS_WARNING, { users });
-    const chunks = chunksResumingAfterRepair(() => streamEtcdSnapshot(header, state, () => clock.nowMs()));
+    const chunks = readChunksAndResumeAfterRepair(() =>
+      streamEtcdSnapshot(header, state, () => clock.nowMs()),
+    );
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
       if (step === null || step.done === true) return;
@@ -102,7 +104,7 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
  * Yields the snapshot file's chunks. If a value is damaged, yields the error so that the caller can wait for the
  * repair. When the caller resumes this generator, the generator starts the file again and skips the bytes already sent.
  */
-function* chunksResumingAfterRepair(
+function* readChunksAndResumeAfterRepair(
   begin: () => Iterable<FileChunk | null>,
 ): Generator<FileChunk | DamagedValueError | null, void, void> {
   for (let sentBytes = 0; ;) {
@@ -154,7 +156,7 @@ async function tryCatchUpWithLeader(
 async function pinSnapshotState(
   context: SnapshotContext,
   onPressure: PinEvictionHandler,
-): Promise<{ readonly header: SnapshotHeader; readonly state: FrozenStateParts }> {
+): Promise<{ readonly header: SnapshotHeader; readonly state: UnencodedFrozenState }> {
   const { node, machine, clusterId, clock } = context;
   for (;;) {
     const { configuration } = node.status();

@@ -20,20 +20,27 @@ import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
 import type { ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
-import { checkV1TransactionLimits, mustUseV1RequestLimits } from "../../legacy/first-version-limits.ts";
-import { runStepsOnQueue, runStepsWithMemoryBudget, guardedByPin } from "../long-range.ts";
+import {
+  checkClusterV1TransactionLimits,
+  mustUseClusterV1RequestLimits,
+} from "../../legacy/first-version-limits.ts";
+import { runStepsOnQueue, runStepsWithMemoryBudget, failChunksOncePinExpires } from "../long-range.ts";
 import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, returnedKeyCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
-import { dependsOnValueOrder, prefetchRequiredValues, wouldKeepDamagedValue } from "./ordered-values.ts";
+import {
+  dependsOnValueOrder,
+  prefetchRequiredValues,
+  hasIgnoreValuePutOnDamagedValue,
+} from "./ordered-values.ts";
 import { createRangeStreamMethod } from "./range-stream.ts";
 import { revisionOfRetriedRead } from "./repeated-read.ts";
 import {
   checkOpCountAndDuplicateKeys,
-  checkOverlappingScanLimit,
-  comparesRanges,
-  maxOverlappingScans,
+  throwIfTooManyScansCoverOneKey,
+  hasConditionOnKeyRange,
+  maxRangeScansCoveringOneKey,
 } from "./transaction-check.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
@@ -51,14 +58,14 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
     serveUnary(context, Range, (operation, call) => handleRange(context, operation, call)),
     createRangeStreamMethod(context),
     serveUnary(context, Put, (put, call, bytes) => {
-      if (mustUseV1RequestLimits(context)) decodeWithinLimits(bytes, decodePut);
+      if (mustUseClusterV1RequestLimits(context)) decodeWithinLimits(bytes, decodePut);
       const content = put instanceof ZeroCopyPut ? put : toPutCommand(put);
       return content.kind === "operation"
         ? prefetchRequiredValuesThenWrite(context, call, content.operation)
         : commitWrite(context, call, content);
     }),
     serveUnary(context, DeleteRange, (operation, call, bytes) => {
-      if (mustUseV1RequestLimits(context)) decodeWithinLimits(bytes, decodeDelete);
+      if (mustUseClusterV1RequestLimits(context)) decodeWithinLimits(bytes, decodeDelete);
       return commitWrite(context, call, { kind: "operation", operation });
     }),
     serveUnary(context, Txn, (operation, call, bytes) => handleTxn(context, operation, call, bytes)),
@@ -78,11 +85,13 @@ function createCompactionMethod(context: EtcdContext): ServedMethod {
     await access.writeAsLeader({ kind: "compact", revision: int64ToNearestNumber(revision) });
     return Buffer.alloc(0);
   };
-  const askLeader = access.registerLeaderHandler(RPC.KV.Compact.path, compactAsLeader, { isChange: true });
+  const askLeader = access.registerHandlerToRunOnLeader(RPC.KV.Compact.path, compactAsLeader, {
+    isChange: true,
+  });
   return serveUnary(context, RPC.KV.Compact, async ({ revision }, call, bytes) => {
     const content = { kind: "compact", revision: int64ToNearestNumber(revision) } as const;
     if (!machine.clusterInfo.isStandby) return commitWrite(context, call, content);
-    await askLeader(call, bytes, authorizer.permissionsForCommand(content));
+    await askLeader(call, bytes, authorizer.lazyPermissionsNeededForCommand(content));
     return headerEncoder.encodeHeaderField(machine.revision);
   });
 }
@@ -121,12 +130,12 @@ function buildLargeWriteResponse(
     ),
   ).then(
     (response) =>
-      "chunks" in response ? { ...response, chunks: chunksWithDataLossAsUnavailable(response) } : response,
+      "chunks" in response ? { ...response, chunks: mapDataLossToUnavailable(response) } : response,
     rethrowDataLossAsUnavailable,
   );
 }
 
-function* chunksWithDataLossAsUnavailable({ chunks }: ChunkedMessage): Generator<Uint8Array> {
+function* mapDataLossToUnavailable({ chunks }: ChunkedMessage): Generator<Uint8Array> {
   try {
     yield* chunks;
   } catch (error) {
@@ -158,7 +167,7 @@ async function buildPinnedResponse(
   try {
     const response = await runStepsWithMemoryBudget(queue, call, steps, pin);
     if ("chunks" in response)
-      return { ...guardedByPin(response, pin), isRepeatable, release: () => pin.release() };
+      return { ...failChunksOncePinExpires(response, pin), isRepeatable, release: () => pin.release() };
     pin.release();
     return response;
   } catch (error) {
@@ -219,9 +228,9 @@ function handleTxn(
   request: Buffer,
 ): Promise<Buffer | ChunkedMessage> {
   checkOpCountAndDuplicateKeys(operation, context.requestLimits);
-  if (mustUseV1RequestLimits(context) && !isReadOnly(operation))
+  if (mustUseClusterV1RequestLimits(context) && !isReadOnly(operation))
     checkOpCountAndDuplicateKeys(decodeWithinLimits(request, (cursor) => decodeTransaction(cursor)));
-  return comparesRanges(operation)
+  return hasConditionOnKeyRange(operation)
     ? authorizeTransaction(context, call, operation).then(() =>
         executeTransaction(context, call, request, operation),
       )
@@ -258,7 +267,8 @@ function prefetchRequiredValuesThenWrite(
   const { machine, access, queue } = context;
   const propose = (): Promise<Buffer | ChunkedMessage> =>
     commitWrite(context, call, { kind: "operation", operation });
-  if (!dependsOnValueOrder(operation) && !wouldKeepDamagedValue(machine, operation)) return propose();
+  if (!dependsOnValueOrder(operation) && !hasIgnoreValuePutOnDamagedValue(machine, operation))
+    return propose();
   return access
     .prepareLinearizableRead(call, () => permissionsNeededForOperation(operation, machine.store))
     .then(() => runStepsOnQueue(queue, call, prefetchRequiredValues(machine, operation)))
@@ -272,11 +282,11 @@ function executeTransaction(
   operation: TxnOperation,
 ): Promise<Buffer | ChunkedMessage> {
   const { machine, access } = context;
-  checkOverlappingScanLimit(operation, maxOverlappingScans(context.requestLimits));
-  checkV1TransactionLimits(machine, operation);
+  throwIfTooManyScansCoverOneKey(operation, maxRangeScansCoveringOneKey(context.requestLimits));
+  checkClusterV1TransactionLimits(machine, operation);
   const needs = (): Iterable<RequiredPermission> => permissionsNeededForOperation(operation, machine.store);
   if (!isReadOnly(operation)) return prefetchRequiredValuesThenWrite(context, call, operation);
-  const reader = effectiveCallerOfReadOnlyTxn(context, call, operation);
+  const reader = callerToAuthorizeForReadOnlyTxn(context, call, operation);
   const isReady = isSerializable(operation)
     ? access.prepareSerializableRead(reader, needs)
     : access.prepareLinearizableRead(reader, needs);
@@ -286,7 +296,7 @@ function executeTransaction(
       return executeRead(context, call, operation, revisionOfRetriedRead(request));
     },
     (error: unknown) => {
-      if (reader !== call || effectiveCallerOfReadOnlyTxn(context, call, operation) === call) throw error;
+      if (reader !== call || callerToAuthorizeForReadOnlyTxn(context, call, operation) === call) throw error;
       // While preparing the read, this member learned that authentication is enabled, so it refuses the anonymous
       // client. But a transaction without keys needs no login. Start again: the transaction now runs as an internal
       // call.
@@ -301,7 +311,7 @@ function executeTransaction(
  * As in etcd, a transaction without keys needs no login. But the permission check refuses anonymous clients, so for
  * them this returns an internal caller, which passes the check. A client that sends a token is checked as usual.
  */
-function effectiveCallerOfReadOnlyTxn(
+function callerToAuthorizeForReadOnlyTxn(
   { authorizer, machine }: EtcdContext,
   call: ServerCall,
   operation: TxnOperation,

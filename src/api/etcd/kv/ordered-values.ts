@@ -25,14 +25,14 @@ export function dependsOnValueOrder(operation: KvOperation): boolean {
 }
 
 /** Returns whether a put with `ignore_value` would keep a damaged value. Reads each such value to find out. */
-export function wouldKeepDamagedValue(machine: StateReader, operation: KvOperation): boolean {
+export function hasIgnoreValuePutOnDamagedValue(machine: StateReader, operation: KvOperation): boolean {
   if (operation.kind === "transaction")
     return [operation.success, operation.failure].some((branch) =>
-      branch.some((inner) => wouldKeepDamagedValue(machine, inner)),
+      branch.some((inner) => hasIgnoreValuePutOnDamagedValue(machine, inner)),
     );
   if (operation.kind !== "put" || operation.value !== null) return false;
   try {
-    return prefetchValueKeptByPut(machine, operation.key).next().done !== true;
+    return prefetchForIgnoreValuePut(machine, operation.key).next().done !== true;
   } catch (error) {
     if (error instanceof DamagedValueError) return true;
     throw error;
@@ -48,7 +48,7 @@ export function* prefetchRequiredValues(machine: StateReader, operation: KvOpera
   if (operation.kind === "range" && operation.sortBy === "value")
     yield* prefetchRangeValues(machine, operation.range, operation.revision);
   if (operation.kind === "put" && operation.value === null)
-    yield* prefetchValueKeptByPut(machine, operation.key);
+    yield* prefetchForIgnoreValuePut(machine, operation.key);
   if (operation.kind !== "transaction") return;
   for (const { range } of operation.compare.filter(isValueOrderComparison))
     yield* prefetchRangeValues(machine, range, 0);
@@ -56,7 +56,7 @@ export function* prefetchRequiredValues(machine: StateReader, operation: KvOpera
     yield* prefetchRequiredValues(machine, inner);
 }
 
-function* prefetchValueKeptByPut({ store }: StateReader, key: ByteString): Steps<void> {
+function* prefetchForIgnoreValuePut({ store }: StateReader, key: ByteString): Steps<void> {
   try {
     yield* retryAfterRepair(() => store.get(key)?.value);
   } catch (error) {

@@ -15,7 +15,7 @@ import { RANGE_STREAM_RESPONSE_FIELDS } from "../../../engine/kv/txn/etcd-fields
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
-import { runStepsOnQueue, guardedByPin } from "../long-range.ts";
+import { runStepsOnQueue, failChunksOncePinExpires } from "../long-range.ts";
 import { wrapInProtobufField, buildResponseInSteps, singleChunkMessage } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
@@ -155,7 +155,7 @@ function* sendChunkResponse(
 ): Generator<number | DamagedValueError | void, void, void> {
   const response = yield* buildResponseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newWorkBudget());
   call.sendChunked(
-    guardedByPin(
+    failChunksOncePinExpires(
       wrapInProtobufField(
         RANGE_STREAM_RESPONSE_FIELDS.range_response,
         "chunks" in response ? response : singleChunkMessage(response),

@@ -14,7 +14,7 @@ import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 export type ReadRevisionRewriter = (request: Buffer, revision: Revision) => Buffer;
 
 /** A RaftKV-only field number in TxnRequest. The field holds the revision at which a read-only transaction runs. */
-const READ_REVISION_FIELD = 1000;
+const TXN_READ_REVISION_FIELD = 1000;
 
 export function rangeRequestAtRevision(request: Buffer, revision: Revision): Buffer {
   if (decodeWithinLimits(request, decodeRange).revision > 0) return request;
@@ -23,11 +23,11 @@ export function rangeRequestAtRevision(request: Buffer, revision: Revision): Buf
 }
 
 export function txnRequestAtRevision(request: Buffer, revision: Revision): Buffer {
-  return Buffer.concat([request, encodeMessage([[READ_REVISION_FIELD, revision]])]);
+  return Buffer.concat([request, encodeMessage([[TXN_READ_REVISION_FIELD, revision]])]);
 }
 
 /** Returns the read revision that `txnRequestAtRevision` has added to a TxnRequest, or 0 if there is none. */
 export function revisionOfRetriedRead(request: Buffer): Revision {
   const cursor = new MessageCursor(request);
-  return cursor.seekToTag(integerTag(READ_REVISION_FIELD)) ? cursor.readInteger() : 0;
+  return cursor.seekToTag(integerTag(TXN_READ_REVISION_FIELD)) ? cursor.readInteger() : 0;
 }

@@ -15,7 +15,7 @@ import {
  * writes, and are repeated when the log is replayed. A transaction without nesting cannot exceed the limit, because
  * each of its three lists (compare, success and failure) has at most `maxOperations` items.
  */
-export function maxOverlappingScans({ maxOperations }: RequestLimits): number {
+export function maxRangeScansCoveringOneKey({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
 }
 
@@ -32,16 +32,16 @@ export function checkOpCountAndDuplicateKeys(
   }
   if (isTriviallyConflictFree(success) && isTriviallyConflictFree(failure)) return;
   const keys = [...success, ...failure].flatMap(keysPutBy).toSorted();
-  const rankOf: SortedKeyIndexLookup = (key) =>
+  const rankOf: FindIndexInSortedPuts = (key) =>
     binarySearchFirst(0, keys.length, (at) => (keys[at] ?? "") >= key);
-  writeSetOrThrowOnConflict(success, rankOf);
-  writeSetOrThrowOnConflict(failure, rankOf);
+  buildWriteSetOrThrowOnConflict(success, rankOf);
+  buildWriteSetOrThrowOnConflict(failure, rankOf);
 }
 
 /** Throws GrpcError if more than `maxScans` of the ranges that a transaction scans overlap at one key. */
-export function checkOverlappingScanLimit(
+export function throwIfTooManyScansCoverOneKey(
   transaction: TxnOperation,
-  maxScans: number = maxOverlappingScans(DEFAULT_REQUEST_LIMITS),
+  maxScans: number = maxRangeScansCoveringOneKey(DEFAULT_REQUEST_LIMITS),
 ): void {
   const { compare, success, failure } = transaction;
   const hasNoInner = !success.some(isTransaction) && !failure.some(isTransaction);
@@ -66,13 +66,13 @@ function scannedRanges(operation: KvOperation): readonly KeyRange[] {
   return isOld || onlyKeyOf(operation.range) === null ? [operation.range] : [];
 }
 
-export function comparesRanges(operation: KvOperation): boolean {
+export function hasConditionOnKeyRange(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return false;
   const { compare, success, failure } = operation;
   return (
     compare.some(({ range }) => onlyKeyOf(range) === null) ||
-    success.some(comparesRanges) ||
-    failure.some(comparesRanges)
+    success.some(hasConditionOnKeyRange) ||
+    failure.some(hasConditionOnKeyRange)
   );
 }
 
@@ -123,9 +123,9 @@ function keysPutBy(operation: KvOperation): readonly ByteString[] {
  * Returns a key's rank, which is its position among the sorted keys that the transaction puts. Ranks are quicker to
  * compare than long keys.
  */
-type SortedKeyIndexLookup = (key: ByteString) => number;
+type FindIndexInSortedPuts = (key: ByteString) => number;
 
-interface SortedKeyIndexRange {
+interface RangeInSortedPuts {
   readonly start: number;
   readonly end: number;
 }
@@ -136,16 +136,16 @@ interface WriteSet {
    * the transaction puts. The ranks are ascending and unique.
    */
   readonly indexesOfPutKeys: readonly number[];
-  readonly deletedKeyIndexRanges: readonly SortedKeyIndexRange[];
+  readonly deletedRangesInSortedPuts: readonly RangeInSortedPuts[];
 }
 
 /**
  * Returns the keys that the operations put and delete. Throws GrpcError if one operation puts a key that another one
  * puts or deletes.
  */
-function writeSetOrThrowOnConflict(
+function buildWriteSetOrThrowOnConflict(
   operations: readonly KvOperation[],
-  rankOf: SortedKeyIndexLookup,
+  rankOf: FindIndexInSortedPuts,
 ): WriteSet {
   const all = operations.map((operation) => operationWriteSet(operation, rankOf));
   const putBy = new Map<number, WriteSet>();
@@ -156,54 +156,52 @@ function writeSetOrThrowOnConflict(
     }
   }
   const puts = [...putBy.keys()].toSorted((a, b) => a - b);
-  for (const { indexesOfPutKeys: own, deletedKeyIndexRanges } of all) {
+  for (const { indexesOfPutKeys: own, deletedRangesInSortedPuts } of all) {
     if (
-      deletedKeyIndexRanges.some(
-        (range) => countKeyIndexesInRange(puts, range) > countKeyIndexesInRange(own, range),
-      )
+      deletedRangesInSortedPuts.some((range) => countPutsInRange(puts, range) > countPutsInRange(own, range))
     ) {
       throw etcdError("duplicate key given in txn request");
     }
   }
   return {
     indexesOfPutKeys: puts,
-    deletedKeyIndexRanges: all.flatMap(({ deletedKeyIndexRanges }) => deletedKeyIndexRanges),
+    deletedRangesInSortedPuts: all.flatMap(({ deletedRangesInSortedPuts }) => deletedRangesInSortedPuts),
   };
 }
 
-function countKeyIndexesInRange(
-  ranks: WriteSet["indexesOfPutKeys"],
-  { start, end }: SortedKeyIndexRange,
-): number {
+function countPutsInRange(ranks: WriteSet["indexesOfPutKeys"], { start, end }: RangeInSortedPuts): number {
   const before = (limit: number): number =>
     binarySearchFirst(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
   return Math.max(0, before(end) - before(start));
 }
 
-function operationWriteSet(operation: KvOperation, rankOf: SortedKeyIndexLookup): WriteSet {
+function operationWriteSet(operation: KvOperation, rankOf: FindIndexInSortedPuts): WriteSet {
   switch (operation.kind) {
     case "put":
-      return { indexesOfPutKeys: [rankOf(operation.key)], deletedKeyIndexRanges: [] };
+      return { indexesOfPutKeys: [rankOf(operation.key)], deletedRangesInSortedPuts: [] };
     case "delete": {
       const { start, end } = operation.range;
       return {
         indexesOfPutKeys: [],
-        deletedKeyIndexRanges: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }],
+        deletedRangesInSortedPuts: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }],
       };
     }
     case "range":
-      return { indexesOfPutKeys: [], deletedKeyIndexRanges: [] };
+      return { indexesOfPutKeys: [], deletedRangesInSortedPuts: [] };
     case "transaction": {
       // Check each branch separately. Only one of them runs, so a key that appears in both is no conflict.
       const [success, failure] = [
-        writeSetOrThrowOnConflict(operation.success, rankOf),
-        writeSetOrThrowOnConflict(operation.failure, rankOf),
+        buildWriteSetOrThrowOnConflict(operation.success, rankOf),
+        buildWriteSetOrThrowOnConflict(operation.failure, rankOf),
       ];
       return {
         indexesOfPutKeys: [...new Set([...success.indexesOfPutKeys, ...failure.indexesOfPutKeys])].toSorted(
           (a, b) => a - b,
         ),
-        deletedKeyIndexRanges: [...success.deletedKeyIndexRanges, ...failure.deletedKeyIndexRanges],
+        deletedRangesInSortedPuts: [
+          ...success.deletedRangesInSortedPuts,
+          ...failure.deletedRangesInSortedPuts,
+        ],
       };
     }
     default:

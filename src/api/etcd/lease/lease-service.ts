@@ -1,7 +1,7 @@
 /** etcd's Lease service. Only the leader tracks lease expiry, so followers forward renewals and TTL queries to it. */
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { streamingMethodAnsweringInOrder } from "../../../net/grpc/server/answering-method.ts";
 import { MIN_VERSION_FOR_BATCHED_RENEWALS } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
@@ -18,7 +18,10 @@ import {
 } from "../../../auth/rights.ts";
 import { encodeFields, fieldDecoder, type EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
-import type { AskLeaderHandler, HooksBeforeWaitingForApply } from "../../../routing/forward-handler.ts";
+import type {
+  LeaderOnlyRequestHandler,
+  HooksToAvoidWaitingForApply,
+} from "../../../routing/forward-handler.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { RenewalBatcher } from "./renewal-batcher.ts";
@@ -84,7 +87,7 @@ function timeToLiveHandler({
   leaseExpiryManager,
   queue,
 }: EtcdContext): Handler<EtcdMessages["LeaseTimeToLiveRequest"]> {
-  const ask = access.registerLeaderHandler(RPC.Lease.LeaseTimeToLive.path, async (request) => {
+  const ask = access.registerHandlerToRunOnLeader(RPC.Lease.LeaseTimeToLive.path, async (request) => {
     const id = decodeWithinLimits(request, decodeRequestedLeaseId);
     const lease = machine.store.leases.get(id);
     const keys =
@@ -161,14 +164,14 @@ function* encodeItemsInSteps<T>(
  * renewals to the leader in batches. A batch is one protobuf message that repeats the ID field of
  * LeaseKeepAliveRequest. The leader replies with the ID and TTL of each lease, in the same order.
  */
-function createKeepAliveMethod(context: EtcdContext): Method {
+function createKeepAliveMethod(context: EtcdContext): GrpcMethodImplementation {
   const { access, machine, headerEncoder, leaseExpiryManager, authorizer } = context;
-  const answer: AskLeaderHandler = (leaderRequest) => {
+  const answer: LeaderOnlyRequestHandler = (leaderRequest) => {
     requireNotStandby(context);
     const ids = decodeWithinLimits(leaderRequest, decodeKeepAliveIds);
     const ttlResets: Promise<boolean>[] = [];
     const times = ids.map((id) => {
-      const seconds = leaseExpiryManager.renew(id);
+      const seconds = leaseExpiryManager.renewAndGetTtlSeconds(id);
       const ttlReset = seconds > 0 ? leaseExpiryManager.clearSavedTtl(id) : null;
       if (ttlReset !== null) ttlResets.push(ttlReset);
       return seconds;
@@ -183,13 +186,13 @@ function createKeepAliveMethod(context: EtcdContext): Method {
     );
   };
   // Leases keep expiring while a long write is applied, so renewals must not wait for that write.
-  const urgency: HooksBeforeWaitingForApply = {
+  const urgency: HooksToAvoidWaitingForApply = {
     onRequestArrived: (leaderRequest) =>
       leaseExpiryManager.renewBeforeLeadershipCheck(tryDecodeLeaseIds(leaderRequest)),
     dependsOnUnappliedEntries: (leaderRequest) =>
       !leaseExpiryManager.canRenewBeforeLogIsApplied(tryDecodeLeaseIds(leaderRequest)),
   };
-  const ask = access.registerLeaderHandler(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
+  const ask = access.registerHandlerToRunOnLeader(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
   const needsOf = (ids: readonly LeaseId[]): GetRequiredPermissions =>
     function* () {
       for (const id of ids) yield* permissionsNeededForLease(id, machine.store);

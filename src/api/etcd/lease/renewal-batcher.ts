@@ -18,7 +18,7 @@ const BATCH_INTERVAL_MS = 25;
  * A client that sends a renewal this soon after the previous response probably renews its leases one at a time.
  * Batching would slow that client down, so the renewal is sent at once.
  */
-const MAX_SEQUENTIAL_RENEWAL_GAP_MS = 100;
+const SKIP_BATCHING_AFTER_RESPONSE_MS = 100;
 
 export interface LeaseRenewer {
   /** Resolves to the new TTL of each lease, in seconds. */
@@ -73,7 +73,7 @@ export class RenewalBatcher {
       const at = leaderRequest === null ? 0 : leaderRequest.ids.push(id) - 1;
       return (leaderRequest?.ttlSeconds ?? renew([id])).then((times) => {
         inFlight -= 1;
-        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + MAX_SEQUENTIAL_RENEWAL_GAP_MS;
+        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + SKIP_BATCHING_AFTER_RESPONSE_MS;
         return answer(times[at] ?? 0);
       });
     };

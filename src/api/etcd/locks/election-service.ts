@@ -13,17 +13,17 @@ import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import { fieldDecoder, fieldNumber } from "../../../net/wire/etcd-codec.ts";
 import { grpcErrorWithReason, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
-import { encodedResponseRevision } from "../header.ts";
+import { revisionInResponseHeader } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
-import { damageToGrpcError } from "../damaged-value.ts";
+import { toGrpcErrorIfDamagedValue } from "../damaged-value.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
-  findBestKeyByCreateRevision,
-  buildDequeueTxn,
+  findKeyWithLowestScore,
+  buildTxnToLeaveLockQueue,
   joinLockQueueAndWaitUntilFirst,
   commitLockQueueTransaction,
-  serveBlocking,
+  serveCancellableUnaryCall,
 } from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
@@ -34,12 +34,16 @@ import type { RequiredPermission } from "../../../engine/kv/auth/required-permis
 export function electionService(context: EtcdContext): readonly ServedMethod[] {
   const { headerEncoder, machine } = context;
 
-  const campaign = serveBlocking(context, RPC.Election.Campaign, async ({ name, lease, value }, stream) => {
-    const place = await joinLockQueueAndWaitUntilFirst(context, stream, name, lease, value);
-    if (place === null) throw electionError("verdict", "session is expired");
-    const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
-    return headerEncoder.encodeResponse(place.enqueuedAtRevision, "CampaignResponse", { leader });
-  });
+  const campaign = serveCancellableUnaryCall(
+    context,
+    RPC.Election.Campaign,
+    async ({ name, lease, value }, stream) => {
+      const place = await joinLockQueueAndWaitUntilFirst(context, stream, name, lease, value);
+      if (place === null) throw electionError("verdict", "session is expired");
+      const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
+      return headerEncoder.encodeResponse(place.enqueuedAtRevision, "CampaignResponse", { leader });
+    },
+  );
 
   const proclaim = serveUnary(
     context,
@@ -56,14 +60,14 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
       const response = await commitLockQueueTransaction(context, call, transaction);
       if (!decodeWithinLimits(response, fieldDecoder("TxnResponse", "succeeded")))
         throw electionError("verdict", "not leader");
-      return headerEncoder.encodeHeaderField(encodedResponseRevision(response));
+      return headerEncoder.encodeHeaderField(revisionInResponseHeader(response));
     },
   );
 
   const resign = serveUnary(context, RPC.Election.Resign, async ({ key, rev: revision }, call) => {
     return headerEncoder.encodeHeaderField(
-      encodedResponseRevision(
-        await commitLockQueueTransaction(context, call, buildDequeueTxn(key, revision)),
+      revisionInResponseHeader(
+        await commitLockQueueTransaction(context, call, buildTxnToLeaveLockQueue(key, revision)),
       ),
     );
   });
@@ -72,7 +76,11 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
     requireNotStandby(context);
     const range = keyRangeOfLockOrElection(name);
     const { store, revision } = machine;
-    const found = await runStepsOnQueue(context.queue, call, electionLeaderAt(store, range, revision));
+    const found = await runStepsOnQueue(
+      context.queue,
+      call,
+      electionLeaderAtRevision(store, range, revision),
+    );
     if (found === null) throw electionError("other", "no leader");
     return Buffer.concat([headerEncoder.encodeHeaderField(revision), found.encodedKvField]);
   });
@@ -197,7 +205,7 @@ class ElectionObserver implements WatchReceiver {
     } catch (error) {
       if (!(error instanceof DamagedValueError || error instanceof GrpcError)) throw error;
       this.close();
-      this.#stream.call.fail(error instanceof GrpcError ? error : damageToGrpcError(error));
+      this.#stream.call.fail(error instanceof GrpcError ? error : toGrpcErrorIfDamagedValue(error));
     }
   }
 
@@ -220,7 +228,7 @@ class ElectionObserver implements WatchReceiver {
   }
 
   *#sendElectionLeaderIfChanged(store: StoreReader, revision: Revision): Steps<void> {
-    const [known, leader] = [this.#leader, yield* electionLeaderAt(store, this.#range, revision)];
+    const [known, leader] = [this.#leader, yield* electionLeaderAtRevision(store, this.#range, revision)];
     this.#leader = leader;
     if (leader === null || this.#isClosed) return;
     if (leader.key === known?.key && leader.modRevision === known.modRevision) return;
@@ -240,18 +248,12 @@ interface ElectionLeader {
 }
 
 /** Returns the election's leader, which is the oldest key in the range, or null if the range is empty. */
-function electionLeaderAt(
+function electionLeaderAtRevision(
   store: StoreReader,
   range: KeyRange,
   revision: Revision,
 ): Steps<ElectionLeader | null> {
-  return findBestKeyByCreateRevision(
-    store,
-    range,
-    revision,
-    (createRevision) => createRevision,
-    toElectionLeader,
-  );
+  return findKeyWithLowestScore(store, range, revision, (createRevision) => createRevision, toElectionLeader);
 }
 
 function toElectionLeader(version: KeyVersionWithValue): ElectionLeader {

@@ -1,16 +1,20 @@
 /** etcd's Lock service. */
 import { STATUS } from "../../../net/grpc/status.ts";
 import { grpcErrorWithReason, etcdError } from "../../../net/wire/etcd-errors.ts";
-import { encodedResponseRevision } from "../header.ts";
+import { revisionInResponseHeader } from "../header.ts";
 import type { EtcdContext } from "../context.ts";
-import { joinLockQueueAndWaitUntilFirst, commitLockQueueTransaction, serveBlocking } from "./queue.ts";
+import {
+  joinLockQueueAndWaitUntilFirst,
+  commitLockQueueTransaction,
+  serveCancellableUnaryCall,
+} from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { singleKeyDeleteOperation } from "../../../net/requests/request-format.ts";
 
 export function lockService(context: EtcdContext): readonly ServedMethod[] {
   const { headerEncoder, machine } = context;
-  const lock = serveBlocking(context, RPC.Lock.Lock, async ({ name, lease }, stream) => {
+  const lock = serveCancellableUnaryCall(context, RPC.Lock.Lock, async ({ name, lease }, stream) => {
     const place = await joinLockQueueAndWaitUntilFirst(context, stream, name, lease, "");
     if (place === null) throw grpcErrorWithReason("verdict", STATUS.unknown, "mutex: session is expired");
     return headerEncoder.encodeResponse(machine.revision, "LockResponse", { key: place.key });
@@ -25,7 +29,7 @@ export function lockService(context: EtcdContext): readonly ServedMethod[] {
       failure: [],
     } as const;
     return headerEncoder.encodeHeaderField(
-      encodedResponseRevision(await commitLockQueueTransaction(context, call, removal)),
+      revisionInResponseHeader(await commitLockQueueTransaction(context, call, removal)),
     );
   });
   return [lock, unlock];

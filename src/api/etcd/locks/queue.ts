@@ -24,10 +24,10 @@ import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/trans
 import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { WatchSubscriber } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
-import { ROUTED_CALL_HEADER } from "../../../routing/call-ids.ts";
+import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
-import { encodedResponseRevision } from "../header.ts";
+import { revisionInResponseHeader } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { runStepsOnQueue } from "../long-range.ts";
@@ -35,7 +35,7 @@ import type { EtcdContext } from "../context.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import type { MethodDeclaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
-import { waiterKeyForLease, keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
+import { lockOrElectionKeyForLease, keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
 
@@ -64,7 +64,7 @@ function callerForLockQueueWrites({ call }: ServerStream): StoreCaller {
   // Hide the call's retry ids. One Lock or Campaign call makes several writes, and with the same ids the later writes
   // would be dropped as retries.
   const header = (name: string): string | null =>
-    name === ROUTED_CALL_HEADER || name === RETRY_IDS_HEADER ? null : call.header(name);
+    name === FORWARDED_RETRY_IDS_HEADER || name === RETRY_IDS_HEADER ? null : call.header(name);
   return { connection, header, record, remainingMs: null };
 }
 
@@ -77,7 +77,7 @@ export interface LockQueueEntry {
 }
 
 /** Serves a unary call that may block indefinitely. It runs as a stream, because only streams are notified of cancellation. */
-export function serveBlocking<Request>(
+export function serveCancellableUnaryCall<Request>(
   context: EtcdContext,
   rpc: MethodDeclaration<Request>,
   serve: (request: Request, stream: ServerStream) => Promise<Buffer>,
@@ -103,8 +103,8 @@ export async function joinLockQueueAndWaitUntilFirst(
   const caller = callerForLockQueueWrites(stream);
   const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: authorizer.authorOf(caller) };
   const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
-  const key = waiterKeyForLease(name, lease);
-  const enteredRevision = encodedResponseRevision(
+  const key = lockOrElectionKeyForLease(name, lease);
+  const enteredRevision = revisionInResponseHeader(
     await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease)),
   );
   let createRevision: Revision | undefined;
@@ -116,13 +116,13 @@ export async function joinLockQueueAndWaitUntilFirst(
     if (createRevision === undefined || present !== createRevision) return null;
     if (stream.signal.aborted) {
       if (!frontendWillRetry(stream))
-        await commitLockQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
+        await commitLockQueueTransaction(context, forCaller, buildTxnToLeaveLockQueue(key, createRevision));
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
     const before = await runStepsOnQueue(
       context.queue,
       null,
-      findPredecessor(machine.store, keyRangeOfLockOrElection(name), createRevision),
+      findPreviousKeyInLockQueue(machine.store, keyRangeOfLockOrElection(name), createRevision),
     );
     // The queue may have changed while it was read.
     if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
@@ -131,7 +131,7 @@ export async function joinLockQueueAndWaitUntilFirst(
       try {
         authorizer.check(caller, () => [{ access: "write", range: singleKeyRange(key) }]);
       } catch (error) {
-        await commitLockQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
+        await commitLockQueueTransaction(context, forCaller, buildTxnToLeaveLockQueue(key, createRevision));
         throw error;
       }
       return { key, createRevision, lease, enqueuedAtRevision: enteredRevision };
@@ -159,7 +159,7 @@ function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): Tx
 }
 
 /** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
-export function buildDequeueTxn(key: ByteString, createRevision: Revision): TxnOperation {
+export function buildTxnToLeaveLockQueue(key: ByteString, createRevision: Revision): TxnOperation {
   const range = singleKeyRange(key);
   return {
     kind: "transaction",
@@ -170,13 +170,13 @@ export function buildDequeueTxn(key: ByteString, createRevision: Revision): TxnO
 }
 
 /** Returns the key in the range with the highest create revision below `before`, or null if there is none. */
-function findPredecessor(
+function findPreviousKeyInLockQueue(
   store: StoreReader,
   range: KeyRange,
   before: Revision,
 ): Steps<Pick<LockQueueEntry, "key" | "createRevision"> | null> {
   const rank = (createRevision: Revision): number => (createRevision < before ? -createRevision : Infinity);
-  return findBestKeyByCreateRevision(store, range, store.revision, rank, ({ key, createRevision }) => ({
+  return findKeyWithLowestScore(store, range, store.revision, rank, ({ key, createRevision }) => ({
     key,
     createRevision,
   }));
@@ -188,7 +188,7 @@ function findPredecessor(
  *
  * This is a generator, so it does not pin `revision` until the first `next()`. Call that before a compaction can occur.
  */
-export function* findBestKeyByCreateRevision<R>(
+export function* findKeyWithLowestScore<R>(
   store: StoreReader,
   range: KeyRange,
   revision: Revision,

@@ -5,7 +5,7 @@ import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { EncodableVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
-import { pauseChunkIfRepairingElseThrow } from "../damaged-value.ts";
+import { emptyChunkIfRepairingElseThrow } from "../damaged-value.ts";
 import type { ResponseHeaderEncoder } from "../header.ts";
 import { KEYS_PER_CHUNK } from "../long-result.ts";
 import {
@@ -65,7 +65,7 @@ export class FilteredEvents {
   }
 
   /** Handles an error from reading a value: remembers irreparable damage, and rethrows anything but DamagedValueError. */
-  recordReadError(error: unknown): void {
+  handleDamagedValueOrRethrow(error: unknown): void {
     if (!(error instanceof DamagedValueError)) throw error;
     if (error.intactCopySearchState === "lost") this.#dataLossError = error;
   }
@@ -96,7 +96,7 @@ export class FilteredEvents {
           changes.store.throwIfDamaged(id);
           if (formerId !== null) changes.store.throwIfDamaged(formerId);
         } catch (error) {
-          this.recordReadError(error);
+          this.handleDamagedValueOrRethrow(error);
         }
         if (
           chunk === null ||
@@ -122,8 +122,8 @@ export class FilteredEvents {
 export class WatchResponseEncoder {
   readonly #headerEncoder: ResponseHeaderEncoder;
   readonly #maxFragmentBytes: number;
-  #lastFilteredChanges: ChangeList | null = null;
-  /** Caches the result of filtering `#lastFilteredChanges`, for each combination of watch options (`watchOptionsKey`). */
+  #lastUnfilteredChanges: ChangeList | null = null;
+  /** Caches the result of filtering `#lastUnfilteredChanges`, for each combination of watch options (`watchOptionsKey`). */
   readonly #filteredEventsByOptions = new Map<number, FilteredEvents>();
   /**
    * Recently encoded chunks, oldest first. This is an array because a Map would keep deleted chunks in memory until a
@@ -144,8 +144,8 @@ export class WatchResponseEncoder {
 
   /** Returns the events that pass a watch's filters. The result is cached, so `changes` must not be modified afterwards. */
   filterEvents(creation: CreateWatchRequest, changes: ChangeList): FilteredEvents {
-    if (this.#lastFilteredChanges?.equals(changes) !== true) this.#filteredEventsByOptions.clear();
-    this.#lastFilteredChanges = changes;
+    if (this.#lastUnfilteredChanges?.equals(changes) !== true) this.#filteredEventsByOptions.clear();
+    this.#lastUnfilteredChanges = changes;
     const selection =
       this.#filteredEventsByOptions.get(watchOptionsKey(creation)) ??
       new FilteredEvents(changes, creation, this.#maxFragmentBytes / 2, () => this.#nextChunkId++);
@@ -208,8 +208,8 @@ export class WatchResponseEncoder {
         rest.pop();
       } catch (error) {
         out.truncateTo(before);
-        selection.recordReadError(error);
-        yield pauseChunkIfRepairingElseThrow(error);
+        selection.handleDamagedValueOrRethrow(error);
+        yield emptyChunkIfRepairingElseThrow(error);
       }
       if (pace.shouldYield()) yield CHUNK_NOT_READY_YET;
     }

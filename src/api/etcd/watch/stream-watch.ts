@@ -13,8 +13,8 @@ import {
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { WatchResponseEncoder, FilteredEvents } from "./event-responses.ts";
 import type { StreamActivityReporter } from "../../load/finished-calls.ts";
-import { AWAITING_REPAIR_CHUNK, damageToGrpcError } from "../damaged-value.ts";
-import { guardedByPin } from "../long-range.ts";
+import { EMPTY_CHUNK_WHILE_REPAIRING, toGrpcErrorIfDamagedValue } from "../damaged-value.ts";
+import { failChunksOncePinExpires } from "../long-range.ts";
 import { MAX_EAGER_ENCODE_BYTES } from "../long-result.ts";
 import type { CreateWatchRequest, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
@@ -24,7 +24,7 @@ import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
  * The most batches of changes that one watch may queue. At this limit, the watch stops receiving live changes and later
  * catches up from the store's history. Catching up costs more, because it shares no encoded chunks with other watches.
  */
-const MAX_QUEUED_CHANGE_LISTS = 4;
+const MAX_QUEUED_EVENT_BATCHES = 4;
 
 /** The gRPC stream that a watch belongs to, with the state shared by all watches on it. */
 export interface ParentWatchStream {
@@ -49,14 +49,14 @@ export class WatchOnStream implements WatchReceiver {
   readonly #watch: RangeWatch;
   /** Whether events were sent in the current interval between progress notifications. */
   #hasSentEventsThisInterval = false;
-  #queuedChangeListCount = 0;
+  #queuedEventBatchCount = 0;
   /** The number of events queued in the outbox. Reset when the watch closes. */
   #pendingEventCount = 0;
   /**
    * How many queued batches of changes must be skipped. If a batch waits so long that its pin expires, the watch
    * restarts from that batch's first revision. All batches that are queued at that point are then obsolete.
    */
-  #obsoleteChangeListCount = 0;
+  #queuedEventBatchesToSkip = 0;
 
   constructor(owner: ParentWatchStream, id: WatchId, creation: CreateWatchRequest) {
     this.#parentStream = owner;
@@ -91,14 +91,14 @@ export class WatchOnStream implements WatchReceiver {
    * Returns whether to send a periodic progress notification: the client asked for them, and got no event in the last
    * interval. Call it once per interval, because each call starts the next one.
    */
-  checkAndResetProgressDue(revision: Revision): boolean {
+  endIntervalAndCheckProgressDue(revision: Revision): boolean {
     const isIdle = !this.#hasSentEventsThisInterval && this.isSyncedTo(revision);
     this.#hasSentEventsThisInterval = false;
     return isIdle && this.#creationRequest.wantsProgress;
   }
 
   get isDrained(): boolean {
-    return this.#queuedChangeListCount < MAX_QUEUED_CHANGE_LISTS;
+    return this.#queuedEventBatchCount < MAX_QUEUED_EVENT_BATCHES;
   }
 
   whenDrained(action: () => void): void {
@@ -127,7 +127,7 @@ export class WatchOnStream implements WatchReceiver {
       );
     }
     const pin = watchHub.pinChanges(first);
-    this.#queuedChangeListCount += 1;
+    this.#queuedEventBatchCount += 1;
     const { length } = changes;
     this.#adjustPendingEventCount(length);
     outbox.add(() => {
@@ -152,17 +152,17 @@ export class WatchOnStream implements WatchReceiver {
     revision: Revision,
     pin: ExpiringRevisionPin,
   ): boolean {
-    if (this.#obsoleteChangeListCount === 0 && !pin.isHeld) {
-      this.#obsoleteChangeListCount = this.#queuedChangeListCount;
+    if (this.#queuedEventBatchesToSkip === 0 && !pin.isHeld) {
+      this.#queuedEventBatchesToSkip = this.#queuedEventBatchCount;
       this.#parentStream.onEventsDropped();
       this.#watch.rewind(first);
     }
-    if (this.#obsoleteChangeListCount > 0) {
-      this.#obsoleteChangeListCount -= 1;
+    if (this.#queuedEventBatchesToSkip > 0) {
+      this.#queuedEventBatchesToSkip -= 1;
       pin.release();
     } else if (selection.runFilterStep()) this.#sendEvents(selection, first, revision, pin);
     else return false;
-    this.#queuedChangeListCount -= 1;
+    this.#queuedEventBatchCount -= 1;
     return true;
   }
 
@@ -202,7 +202,7 @@ export class WatchOnStream implements WatchReceiver {
       // Fail before sending: etcd's Go client ignores a status that arrives mid-message, and would resume the watch
       // forever.
       pin?.release();
-      this.#parentStream.fail(damageToGrpcError(selection.dataLossError));
+      this.#parentStream.fail(toGrpcErrorIfDamagedValue(selection.dataLossError));
     } else if (pin !== null && selection.bytes > MAX_EAGER_ENCODE_BYTES) this.#sendInChunks(messages, pin);
     else if (this.#trySendSynchronously(messages)) pin?.release();
     else {
@@ -223,7 +223,7 @@ export class WatchOnStream implements WatchReceiver {
       for (const { byteLength, chunks } of messages) {
         const parts: Uint8Array[] = [lengthPrefixOf(byteLength)];
         for (const chunk of chunks) {
-          if (chunk === AWAITING_REPAIR_CHUNK || chunk === CHUNK_NOT_READY_YET) return false;
+          if (chunk === EMPTY_CHUNK_WHILE_REPAIRING || chunk === CHUNK_NOT_READY_YET) return false;
           parts.push(chunk);
         }
         framed.push(Buffer.concat(parts));
@@ -239,7 +239,7 @@ export class WatchOnStream implements WatchReceiver {
 
   #sendInChunks(messages: readonly ChunkedMessage[], pin: ExpiringRevisionPin): void {
     for (const message of messages) {
-      const long = guardedByPin(message, pin);
+      const long = failChunksOncePinExpires(message, pin);
       this.#parentStream.call.sendChunked(
         message === messages.at(-1) ? { ...long, release: () => pin.release() } : long,
       );

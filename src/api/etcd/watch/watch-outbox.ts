@@ -3,18 +3,18 @@ import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts"
 import type { Task, FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 
 /** A queued send. It returns false if it is unfinished, and must run again before later jobs. */
-type Job = () => boolean | void;
+type ResumableSendJob = () => boolean | void;
 
 /** A watch stream's send queue. Jobs run in order as flow control allows, so a notification never overtakes earlier events. */
 export class WatchOutbox implements Task {
   readonly #stream: ServerStream;
-  readonly #turnQueue: FairScheduler;
-  #jobs: { readonly job: Job; readonly pin: ExpiringRevisionPin | null }[] = [];
+  readonly #scheduler: FairScheduler;
+  #jobs: { readonly job: ResumableSendJob; readonly pin: ExpiringRevisionPin | null }[] = [];
   #isClosed = false;
 
   constructor(stream: ServerStream, queue: FairScheduler) {
     this.#stream = stream;
-    this.#turnQueue = queue;
+    this.#scheduler = queue;
   }
 
   get isEmpty(): boolean {
@@ -22,7 +22,7 @@ export class WatchOutbox implements Task {
   }
 
   /** Queues a job. If the stream ends before the job is done, the outbox releases `pin`. */
-  add(job: Job, pin: ExpiringRevisionPin | null = null): void {
+  add(job: ResumableSendJob, pin: ExpiringRevisionPin | null = null): void {
     if (this.#isClosed) pin?.release();
     else if (this.#jobs.push({ job, pin }) === 1) this.#runWhenWritable();
   }
@@ -49,7 +49,7 @@ export class WatchOutbox implements Task {
 
   /** Runs jobs for about a millisecond. */
   run(): void {
-    const { clock } = this.#turnQueue;
+    const { clock } = this.#scheduler;
     const endMs = clock.nowMs() + 1;
     while (this.#jobs[0]?.job() !== false) {
       this.#jobs.shift();
@@ -61,7 +61,7 @@ export class WatchOutbox implements Task {
   #runWhenWritable(): void {
     // A rejection means that the client has disconnected. It can be ignored, because the outbox is then closed.
     this.#stream.waitUntilDrained().then(
-      () => this.#turnQueue.add(this, this.#stream.call.connection),
+      () => this.#scheduler.add(this, this.#stream.call.connection),
       () => {},
     );
   }

@@ -1,9 +1,9 @@
 /** etcd's Watch service, which serves any number of watches on one stream. */
 import { RaftKvError } from "../../../base/errors.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
-import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streamingMethod, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import { createStreamingMethod, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import type { FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
@@ -51,9 +51,9 @@ const PROGRESS_INTERVAL_MS = 10 * 60_000;
 /** The `watch_id` in a response that is not about a particular watch. */
 const INVALID_WATCH_ID = -1;
 
-export function createWatchMethod(context: WatchContext): Method {
+export function createWatchMethod(context: WatchContext): GrpcMethodImplementation {
   const responses = new WatchResponseEncoder(context.headerEncoder, context.watchHub.maxBatchBytes);
-  return streamingMethod(async (stream) => {
+  return createStreamingMethod(async (stream) => {
     const watches = new WatchStream(context, responses, stream);
     context.watchHub.metricCounts.streams += 1;
     try {
@@ -102,7 +102,7 @@ class WatchStream implements ParentWatchStream {
     this.#stopWatchingPermissions = context.authorizer.onPermissionsChanged(() =>
       this.#cancelUnauthorizedWatches(),
     );
-    this.watchHub.standbyFullCopyListeners.add(this.#cancelAllAsCompacted);
+    this.watchHub.standbyStoreReplacedListeners.add(this.#cancelAllAsCompacted);
   }
 
   /** Handles the stream's requests until the client cancels the call or disconnects. Rejects with GrpcError. */
@@ -123,7 +123,7 @@ class WatchStream implements ParentWatchStream {
 
   close(): void {
     this.#stopWatchingPermissions();
-    this.watchHub.standbyFullCopyListeners.delete(this.#cancelAllAsCompacted);
+    this.watchHub.standbyStoreReplacedListeners.delete(this.#cancelAllAsCompacted);
     this.finished?.watchStreams.delete(this.#watchesForLoadReport);
     this.outbox.close();
     this.#progressTimer?.cancel();
@@ -184,7 +184,7 @@ class WatchStream implements ParentWatchStream {
     if (creation.startRevision < 0) return refuse("etcdserver: mvcc: required revision has been compacted");
     try {
       this.#authorizedCaller = this.#context.authorizer.check(this.#stream.call, () =>
-        readPermissionFor(creation.range),
+        permissionsNeededToRead(creation.range),
       );
     } catch (error) {
       if (!(error instanceof GrpcError) || isTemporaryError(error)) throw error;
@@ -223,7 +223,7 @@ class WatchStream implements ParentWatchStream {
       const refusal =
         this.#authorizedCaller &&
         this.#context.authorizer.permissionErrorFor(this.#authorizedCaller, () =>
-          readPermissionFor(watch.range),
+          permissionsNeededToRead(watch.range),
         );
       if (refusal === null) continue;
       if (isTemporaryError(refusal)) return this.fail(refusal);
@@ -268,7 +268,7 @@ class WatchStream implements ParentWatchStream {
       () => {
         const { deliveredRevision } = this.#context.watchHub;
         for (const [watchId, watch] of this.#watches) {
-          if (watch.checkAndResetProgressDue(deliveredRevision)) this.#notifyProgress(watchId);
+          if (watch.endIntervalAndCheckProgressDue(deliveredRevision)) this.#notifyProgress(watchId);
         }
         this.#scheduleProgressNotify();
       },
@@ -276,7 +276,7 @@ class WatchStream implements ParentWatchStream {
   }
 }
 
-function readPermissionFor(range: KeyRange): readonly RequiredPermission[] {
+function permissionsNeededToRead(range: KeyRange): readonly RequiredPermission[] {
   return [{ access: "read", range }];
 }
 

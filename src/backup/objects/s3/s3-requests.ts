@@ -22,7 +22,7 @@ const TOTAL_TO_IDLE_TIMEOUT_RATIO = 60;
  * An upload's idle timeout, as a multiple of `idleTimeoutMs`. Uploads get more time, because they look idle while the
  * kernel is still sending bytes that it has buffered.
  */
-const UPLOAD_IDLE_TIMEOUT_FACTOR = 3;
+const IDLE_TIMEOUT_MULTIPLIER_FOR_UPLOADS = 3;
 const UPLOAD_SLICE_BYTES = 64 * 1024;
 
 interface UploadBody {
@@ -91,7 +91,7 @@ export class S3RequestSender {
       const stall = new AbortController();
       const timer = setTimeout(
         () => stall.abort(),
-        this.#retryPolicy.idleTimeoutMs * UPLOAD_IDLE_TIMEOUT_FACTOR,
+        this.#retryPolicy.idleTimeoutMs * IDLE_TIMEOUT_MULTIPLIER_FOR_UPLOADS,
       );
       const Body = Readable.from(
         splitIntoUploadSlices(chunks, () => timer.refresh()),

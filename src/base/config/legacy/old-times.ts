@@ -5,7 +5,7 @@ import type { SettingValues } from "../settings.ts";
  * Returns alternative [Raft] timeouts to try if the configured ones are invalid. They keep a config.ini from release
  * 0.0 working.
  */
-export function legacyTimingFallbacks(
+export function settingVariantsWithLegacyTimeouts(
   values: SettingValues,
   given: readonly IniSetting[],
 ): readonly SettingValues[] {

@@ -3,12 +3,12 @@ import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { callBackupService } from "../../shared/archive/backup-calls.ts";
 import { mergeArchiveStatuses } from "../../../health/archives.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { optionalArgument } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { verbatimTextReader } from "../../shared/values.ts";
 
-export const backupForgetCommand = clientCommand({
+export const backupForgetCommand = defineClientCommand({
   name: "backup forget",
   summary: "Tell the cluster that an archive is given up",
   details:

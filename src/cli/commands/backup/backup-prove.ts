@@ -13,7 +13,7 @@ import {
 import { argument, defineCommand } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { verbatimTextReader } from "../../shared/values.ts";
-import { ArchiveEncryptionKey } from "../../../backup/objects/encryption.ts";
+import { ArchiveKeyring } from "../../../backup/objects/encryption.ts";
 
 const COMMAND_NAME = "backup-prove";
 const TEST_RESTORE_PASSED_TEXT = "proven";
@@ -33,7 +33,7 @@ export const backupTestRestoreCommand = defineCommand({
     };
     setPriority(LOWEST_CPU_PRIORITY);
     const keyFile = values["archive-key"];
-    const key = keyFile === null ? null : await ArchiveEncryptionKey.parse(keyFile, await Bun.stdin.text());
+    const key = keyFile === null ? null : await ArchiveKeyring.parse(keyFile, await Bun.stdin.text());
     const store = await openArchiveObjectStore(archive, values, "read", key);
     if (await store.hasOtherKeys(base))
       return successResult(ENCRYPTION_KEY_MISMATCH_TEXT, { damage: ENCRYPTION_KEY_MISMATCH_TEXT });
@@ -52,7 +52,7 @@ export const backupTestRestoreCommand = defineCommand({
 export async function testRestoreInChild(
   archive: string,
   values: ArchiveFlagValues,
-  key: ArchiveEncryptionKey | null,
+  key: ArchiveKeyring | null,
   base: string,
   signal: AbortSignal,
 ): Promise<string | null> {

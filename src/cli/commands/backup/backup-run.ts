@@ -21,7 +21,7 @@ import { defineCommand, hidden, option } from "../../shared/command.ts";
 import { retentionSecondsReader, verbatimTextReader, timeoutMsReader } from "../../shared/values.ts";
 import { resolveAgentConnection } from "./long-lived-connection.ts";
 import { testRestoreInChild } from "./backup-prove.ts";
-import { ArchiveEncryptionKey } from "../../../backup/objects/encryption.ts";
+import { ArchiveKeyring } from "../../../backup/objects/encryption.ts";
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 
 const UNENCRYPTED_WARNING =
@@ -81,8 +81,7 @@ export const backupRunCommand = defineCommand({
     const { addresses, ...connection } = await resolveAgentConnection(values);
     const dialer =
       ofFrontend === null ? connection.dialer : dialerWithFrontendCredentials(ofFrontend, values.secret);
-    const key =
-      values["archive-key"] === null ? null : await ArchiveEncryptionKey.read(values["archive-key"]);
+    const key = values["archive-key"] === null ? null : await ArchiveKeyring.read(values["archive-key"]);
     const store = await openArchiveObjectStore(archive, values, "write", key);
     const { BackupAgent } = await import("../../../backup/agent/agent.ts");
     const { RemoteSourceMembers } = await import("../../../backup/agent/sources.ts");
@@ -131,5 +130,5 @@ function dialerWithFrontendCredentials(
   const dialer = new Dialer(
     files && loadClientTls({ files, allowsPlain, allowsWeak, onReloadFailed: () => {} }),
   );
-  return new Authenticator({ dialer, secretPath }).privilegedDialer;
+  return new Authenticator({ dialer, clusterSecretPath: secretPath }).privilegedDialer;
 }

@@ -17,7 +17,7 @@ import {
 } from "./coverage.ts";
 import { historyId, lastKeyCount, isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { knownIdleUntilMs } from "../../../backup/archive/quiet-time.ts";
-import { candidateHistories } from "../../../backup/archive/choice.ts";
+import { historiesThatMayContainPoint } from "../../../backup/archive/choice.ts";
 import { commandToSaveLatestState } from "../../../backup/archive/choice-advice.ts";
 
 export const backupStatusCommand = defineCommand({
@@ -37,7 +37,7 @@ export const backupStatusCommand = defineCommand({
     const texts = clusters.map((cluster) =>
       formatClusterSection(historyId(cluster), historyStatusRows(cluster, nowMs)),
     );
-    const needsChoice = candidateHistories(clusters, null, nowMs).length > 1;
+    const needsChoice = historiesThatMayContainPoint(clusters, null, nowMs).length > 1;
     if (needsChoice) texts.push(multipleHistoriesWarning(clusters, archiveCliArguments(archive, values)));
     const json = {
       needsChoice,

@@ -36,7 +36,7 @@ export async function backupAgentCommandLine(
   await openArchiveObjectStore(archive, values, "write");
   const agentTls: AgentTls = {
     files: tls.peerFiles,
-    allowsPlain: tls.isOptional,
+    allowsPlain: tls.allowsPlaintext,
     allowsWeak: tls.allowsWeakCertificates,
   };
   return [

@@ -65,13 +65,13 @@ function verificationRows({
   undamagedHistory,
   problems,
   hashVerifiedStateCount,
-  lastPositionVerifiedByHash,
+  lastPositionWithMatchingHash,
   lastRestoredState,
 }: ArchiveVerificationResult): readonly LabeledRow[] {
   const compared =
-    lastPositionVerifiedByHash === null
+    lastPositionWithMatchingHash === null
       ? "no state was confirmed by a hash of the cluster"
-      : `equal to the cluster's at ${archivePositionText(lastPositionVerifiedByHash)}${hashVerifiedStateCount > 1 ? `, and at ${hashVerifiedStateCount - 1} earlier` : ""}`;
+      : `equal to the cluster's at ${archivePositionText(lastPositionWithMatchingHash)}${hashVerifiedStateCount > 1 ? `, and at ${hashVerifiedStateCount - 1} earlier` : ""}`;
   return [
     ...restorableSpansAndGapsAsRows(undamagedHistory),
     ...problems.map((problem): LabeledRow => ["DAMAGE", problem]),
@@ -84,8 +84,8 @@ function verificationRows({
           ] as const,
         ]),
     ["hash", compared],
-    ...(lastPositionVerifiedByHash === null ||
-    lastPositionVerifiedByHash.index === lastRestoredState?.index ||
+    ...(lastPositionWithMatchingHash === null ||
+    lastPositionWithMatchingHash.index === lastRestoredState?.index ||
     problems.length > 0
       ? []
       : [["", "the archive has no hash of a later state"] as const]),
@@ -97,7 +97,7 @@ function verificationJson(verification: ArchiveVerificationResult): object {
     undamagedHistory,
     problems,
     hashVerifiedStateCount,
-    lastPositionVerifiedByHash,
+    lastPositionWithMatchingHash,
     lastRestoredState,
   } = verification;
   return {
@@ -113,6 +113,6 @@ function verificationJson(verification: ArchiveVerificationResult): object {
             hash: lastRestoredState.hash,
           },
     matchingHashes: hashVerifiedStateCount,
-    lastMatch: archivePositionJson(lastPositionVerifiedByHash),
+    lastMatch: archivePositionJson(lastPositionWithMatchingHash),
   };
 }

@@ -2,11 +2,11 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { benchJson, benchText } from "./report.ts";
 import { runBench } from "./run.ts";
 import { FrontendTarget, DirectToServersTarget } from "./target.ts";
-import { askSeeds, seedAddresses, type SeedServer } from "../../../frontend/seed-search.ts";
+import { discoverClusterFromSeeds, seedAddresses, type SeedServer } from "../../../frontend/seed-search.ts";
 import { integerReader, oneOf } from "../../../base/config/value-reader.ts";
 import { legacyBenchJsonFields } from "../../legacy/bench-fields.ts";
-import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { LEGACY_BENCH_OPTIONS } from "../../legacy/spellings.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { timeoutMsReader, seedAddressListReader, fractionReader } from "../../shared/values.ts";
@@ -14,7 +14,7 @@ import { timeoutMsReader, seedAddressListReader, fractionReader } from "../../sh
 /** Each benchmark client has one call in flight, and a server accepts this many concurrent calls on one connection. */
 const CLIENTS_PER_CONNECTION = 256;
 
-export const benchCommand = clientCommand({
+export const benchCommand = defineClientCommand({
   name: "bench",
   summary: "Measure the throughput and latency of the running cluster",
   details:
@@ -40,7 +40,7 @@ export const benchCommand = clientCommand({
       seedAddressListReader,
       "Call the cluster that has servers at these addresses, and no frontend",
     ),
-    ...OLD_BENCH_OPTIONS,
+    ...LEGACY_BENCH_OPTIONS,
   },
   usesEtcdctlVariables: ({ servers }) => servers === null,
   defaultTimeoutSeconds: 5,
@@ -100,7 +100,7 @@ async function discoverServerAddresses(
   seeds: readonly SeedServer[],
   timeoutMs: number,
 ): Promise<readonly string[]> {
-  const cluster = await askSeeds(dialer, seeds, timeoutMs);
+  const cluster = await discoverClusterFromSeeds(dialer, seeds, timeoutMs);
   if (cluster instanceof Error || cluster.members.length <= seeds.length)
     return seeds.map(({ address }) => address);
   return cluster.members.map(({ id, address }) => seedAddresses(seeds).get(id) ?? address);

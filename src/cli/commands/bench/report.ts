@@ -3,13 +3,14 @@ import type { RecordableHistogram } from "node:perf_hooks";
 import type { BenchResult } from "./run.ts";
 
 /** Above this share of a CPU core, the report warns that the benchmark process itself may limit the throughput. */
-const CPU_WARNING_FRACTION = 0.9;
+const OWN_CPU_SHARE_WARNING_THRESHOLD = 0.9;
 
 const PERCENTILES = [50, 90, 99, 99.9] as const;
 
 export function benchText(result: BenchResult): string {
   const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
-  const busy = cpuShare > CPU_WARNING_FRACTION ? ": it may be the limit, run several benchmarks at once" : "";
+  const busy =
+    cpuShare > OWN_CPU_SHARE_WARNING_THRESHOLD ? ": it may be the limit, run several benchmarks at once" : "";
   return [
     `throughput  ${formatInteger(successfulCallsPerSecond(result))} /s: ${formatInteger(answered)} calls in ${seconds.toFixed(1)} s`,
     ...[...errors].map(

@@ -6,7 +6,7 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { BenchmarkOperation } from "./workload.ts";
 
-export interface TargetOptions {
+export interface BenchConnectionOptions {
   readonly consistency: "linearizable" | "local";
   readonly timeoutMs: number;
   /** The number of connections to open to the frontend, or to each server. */
@@ -36,10 +36,10 @@ export interface BenchTarget extends Disposable {
 
 export class FrontendTarget implements BenchTarget {
   readonly #clients: readonly RpcClient<"FrontEnd">[];
-  readonly #options: TargetOptions;
+  readonly #options: BenchConnectionOptions;
   #callCount = 0;
 
-  constructor(address: string, options: TargetOptions) {
+  constructor(address: string, options: BenchConnectionOptions) {
     this.#options = options;
     this.#clients = Array.from(
       { length: options.connections },
@@ -83,13 +83,13 @@ export class FrontendTarget implements BenchTarget {
 export class DirectToServersTarget implements BenchTarget {
   /** The connections to each server. */
   readonly #clientsByServer: readonly (readonly RpcClient<"KeyValueStore">[])[];
-  readonly #options: TargetOptions;
+  readonly #options: BenchConnectionOptions;
   /** The index in `#clientsByServer` of the presumed leader. */
   #presumedLeaderArrayIndex = 0;
   #callCount = 0;
 
   /** `addresses` must list every server of the cluster. */
-  constructor(addresses: readonly string[], options: TargetOptions) {
+  constructor(addresses: readonly string[], options: BenchConnectionOptions) {
     const { connections: length } = options;
     this.#options = options;
     this.#clientsByServer = addresses.map((address) =>

@@ -7,16 +7,16 @@ import {
   informationalClusterNotices,
   clusterProblems,
   problem,
-  otherClusterProblem,
+  clusterMismatchProblem,
   type Problem,
 } from "../../../health/problems.ts";
 import { parenthesizedMemberName } from "../../../health/naming.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { memberSelectorReader, resolveServerId } from "../../shared/named-member.ts";
-import { successResult, type FinishedResult } from "../../shared/result.ts";
+import { successResult, type FinishedCommand } from "../../shared/result.ts";
 import { formatBackupSummary, problemLine } from "./status.ts";
 import { mergeArchiveStatuses } from "../../../health/archives.ts";
 import { dialAndCompareMembers } from "../../../health/member-calls.ts";
@@ -34,7 +34,7 @@ import { escapeUnprintable } from "../../../base/observability/printable.ts";
  */
 const FOLLOWER_CATCH_UP_WAIT_MS = 500;
 
-export const checkClusterCommand = clientCommand({
+export const checkClusterCommand = defineClientCommand({
   name: "check",
   summary: "Say what needs attention, or whether a member can be stopped",
   details:
@@ -72,7 +72,7 @@ export const checkClusterCommand = clientCommand({
     const problems = [
       ...source.problems.map((text) => problem("sourceRuns", null, text)),
       ...otherClusters.map((stranger) =>
-        otherClusterProblem(mainCluster, stranger, connectionFlagsForAdvice(values, stranger.address)),
+        clusterMismatchProblem(mainCluster, stranger, connectionFlagsForAdvice(values, stranger.address)),
       ),
       ...clusterProblems(members, arrivedMs, verdicts, flags),
       ...frontendProblems,
@@ -105,7 +105,7 @@ function healthReport(
   members: readonly MemberStatus[],
   problems: readonly Problem[],
   notes: readonly string[],
-): FinishedResult {
+): FinishedCommand {
   const backupLagMs = maxBackupLagMs(members);
   const ok = problems.length === 0;
   const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
@@ -138,7 +138,7 @@ async function checkSafeToStop(
   first: readonly MemberStatus[],
   id: number,
   flags: SuggestedConnectionFlags,
-): Promise<FinishedResult> {
+): Promise<FinishedCommand> {
   if (!first.some((member) => member.id === id)) {
     const ids = first.map((member) => member.id).join(", ");
     throw new RaftKvError("invalidArgument", `server ${id} is not a member: use one of the servers ${ids}`);

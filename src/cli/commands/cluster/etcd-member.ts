@@ -2,7 +2,7 @@
 import { formatUrl, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { EtcdClient } from "../../../cli-client/etcd-client.ts";
-import { UsageError, type FinishedResult } from "../../shared/result.ts";
+import { UsageError, type FinishedCommand } from "../../shared/result.ts";
 import { shellEscape } from "../../../health/command-text.ts";
 
 /** Matches member names that are printable, and have none of the separators of --initial-cluster. */
@@ -17,7 +17,7 @@ export async function addEtcdMember(
   name: string,
   urls: readonly ServerUrl[],
   isLearner: boolean,
-): Promise<FinishedResult> {
+): Promise<FinishedCommand> {
   if (!MEMBER_NAME_PATTERN.test(name)) {
     throw new UsageError('the name must have 1 to 253 printable characters, without spaces, "," and "="');
   }

@@ -18,14 +18,14 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import { chooseAddress } from "../../shared/connection/chosen-address.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { formatZonedTime, localTimeZone } from "../../../backup/undo/past-point.ts";
 import { printNotice, printText, coloured } from "../../shared/terminal.ts";
 
 const EVENT_POLL_INTERVAL_MS = 1000;
 const COLOUR_BY_LEVEL = { info: [], warn: "yellow", error: "red" } as const;
 
-export const eventsCommand = clientCommand({
+export const eventsCommand = defineClientCommand({
   name: "events",
   summary: "Show past elections, outages and changes, with their causes and authors",
   details:

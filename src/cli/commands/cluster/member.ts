@@ -1,23 +1,23 @@
 /** The `raftkv member` commands, which list and change the cluster's membership. */
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { MEMBER_ARGUMENT, SERVER_ID_ARGUMENT } from "../../shared/options.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { dialAddressReader, utf8TextReader } from "../../shared/values.ts";
 import {
-  fetchMemberDetails,
+  fetchAndFormatMemberDetails,
   MEMBER_NAME_HEADINGS,
   memberNameCells,
-  memberNamesToJson,
+  memberNameAndEtcdIdToJson,
   resolveServerId,
 } from "../../shared/named-member.ts";
 import { peerUrlsReader } from "../../etcd/flag-values.ts";
 import { addEtcdMember } from "./etcd-member.ts";
 
-export const memberListCommand = clientCommand({
+export const memberListCommand = defineClientCommand({
   name: "member list",
   summary: "List the servers that belong to the cluster",
   defaultTimeoutSeconds: 5,
@@ -36,7 +36,7 @@ export const memberListCommand = clientCommand({
 
 function memberToJson(member: MemberStatus): object {
   const { id, address, voter, reachable } = member;
-  return { id, address, voter, reachable, ...memberNamesToJson(member) };
+  return { id, address, voter, reachable, ...memberNameAndEtcdIdToJson(member) };
 }
 
 function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell[] {
@@ -51,7 +51,7 @@ function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell
   ];
 }
 
-export const memberAddCommand = clientCommand({
+export const memberAddCommand = defineClientCommand({
   name: "member add",
   summary: "Add a server on another machine to the cluster",
   details:
@@ -75,7 +75,7 @@ export const memberAddCommand = clientCommand({
     if (urls !== null) return addEtcdMember(etcd, given, urls, nonVoter);
     const id = SERVER_ID_ARGUMENT.read(given, "without --peer-urls, ID");
     await frontend.call("AddMember", { id, address: at ?? "", nonVoter });
-    const { text, json } = await fetchMemberDetails(frontend, id);
+    const { text, json } = await fetchAndFormatMemberDetails(frontend, id);
     return successResult(`server ${id} is a ${nonVoter ? "non-voting " : ""}member now${text}`, {
       ok: true,
       id,
@@ -85,7 +85,7 @@ export const memberAddCommand = clientCommand({
   },
 });
 
-export const memberPromoteCommand = clientCommand({
+export const memberPromoteCommand = defineClientCommand({
   name: "member promote",
   summary: "Give a non-voting server a vote",
   arguments: { id: MEMBER_ARGUMENT },
@@ -93,12 +93,12 @@ export const memberPromoteCommand = clientCommand({
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
     await frontend.call("PromoteMember", { arg: id });
-    const { text, json } = await fetchMemberDetails(frontend, id);
+    const { text, json } = await fetchAndFormatMemberDetails(frontend, id);
     return successResult(`server ${id} has a vote now${text}`, { ok: true, id, ...json });
   },
 });
 
-export const memberRemoveCommand = clientCommand({
+export const memberRemoveCommand = defineClientCommand({
   name: "member remove",
   summary: "Remove a server from the cluster, also one that is lost for good",
   details:
@@ -109,7 +109,7 @@ export const memberRemoveCommand = clientCommand({
   examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
-    const { text, json } = await fetchMemberDetails(frontend, id);
+    const { text, json } = await fetchAndFormatMemberDetails(frontend, id);
     await frontend.call("RemoveMember", { arg: id });
     return successResult(`server ${id} is no longer a member${text}`, { ok: true, id, ...json });
   },

@@ -7,12 +7,12 @@ import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { confirmAtTerminal } from "../../shared/terminal.ts";
 
-export const newClusterCommand = clientCommand({
+export const newClusterCommand = defineClientCommand({
   name: "new-cluster",
   summary: "Create a cluster of servers on the frontend's machine",
   details:

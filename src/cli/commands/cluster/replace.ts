@@ -1,10 +1,10 @@
 import { decodeWtf8 } from "../../../base/text.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { MEMBER_ARGUMENT } from "../../shared/options.ts";
 import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
 
-export const replaceCommand = clientCommand({
+export const replaceServerCommand = defineClientCommand({
   name: "replace",
   summary: "Replace a server whose disk was lost or whose files are damaged",
   details:

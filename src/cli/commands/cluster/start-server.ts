@@ -1,9 +1,9 @@
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { MEMBER_ARGUMENT } from "../../shared/options.ts";
 import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
 
-export const startServerCommand = clientCommand({
+export const startServerCommand = defineClientCommand({
   name: "start-server",
   summary: "Start a server that was stopped, or add one to the cluster",
   details:

@@ -6,7 +6,7 @@ import { askWhyMemberIsNotServing } from "../../../cli-client/waiting-member.ts"
 import { clusterVersionOrDefault } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { successResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { MEMBER_NAME_HEADINGS, memberNameCells } from "../../shared/named-member.ts";
@@ -29,7 +29,7 @@ const HEADINGS = [
   ...MEMBER_NAME_HEADINGS,
 ];
 
-export const statusCommand = clientCommand({
+export const statusCommand = defineClientCommand({
   name: "status",
   summary: "Show the servers of the cluster and which of them is the leader",
   details:

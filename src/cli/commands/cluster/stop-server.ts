@@ -1,10 +1,10 @@
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag } from "../../shared/command.ts";
 import { MEMBER_ARGUMENT } from "../../shared/options.ts";
 import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
 
-export const stopServerCommand = clientCommand({
+export const stopServerCommand = defineClientCommand({
   name: "stop-server",
   summary: "Stop a server on the frontend's machine",
   details:

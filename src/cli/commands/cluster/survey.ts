@@ -3,7 +3,7 @@ import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { certificateWarnings } from "../../../health/vital-warnings.ts";
-import { problem, type Problem, type ClusterAtAddress } from "../../../health/problems.ts";
+import { problem, type Problem, type ClusterFoundAtAddress } from "../../../health/problems.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { clusterStatus } from "./status.ts";
@@ -12,7 +12,7 @@ import { clusterStatus } from "./status.ts";
  * The timeout for each address after the first. It is short, so that an unresponsive address does not use up the
  * command's timeout.
  */
-const NON_FIRST_ADDRESS_TIMEOUT_MS = 3000;
+const ADDITIONAL_ENDPOINT_TIMEOUT_MS = 3000;
 
 interface ConnectionSettings {
   /** The addresses to ask. The first is known to respond. */
@@ -24,9 +24,9 @@ interface ConnectionSettings {
 
 export interface EndpointSurvey {
   /** The status of the cluster with the most reachable members. `arrivedMs` is the time at which the status was received. */
-  readonly mainCluster: ClusterAtAddress & { readonly arrivedMs: number };
+  readonly mainCluster: ClusterFoundAtAddress & { readonly arrivedMs: number };
   /** The statuses from addresses that serve a different cluster than `mainCluster`. */
-  readonly otherClusters: readonly ClusterAtAddress[];
+  readonly otherClusters: readonly ClusterFoundAtAddress[];
   readonly frontendProblems: readonly Problem[];
   readonly notes: readonly string[];
 }
@@ -40,7 +40,7 @@ export async function surveyEndpoints({
 }: ConnectionSettings): Promise<EndpointSurvey> {
   const outcomes = await askAll(addresses, async (address) => {
     const timeoutMs =
-      address === addresses[0] ? timeout : Math.min(timeout / 2, NON_FIRST_ADDRESS_TIMEOUT_MS);
+      address === addresses[0] ? timeout : Math.min(timeout / 2, ADDITIONAL_ENDPOINT_TIMEOUT_MS);
     using frontend = new FrontendClient(address, timeoutMs, dialer);
     const status = await clusterStatus(frontend, address, tlsFiles);
     const problems = certificateWarnings(status).map(([kind, text]) =>
@@ -66,6 +66,6 @@ export async function surveyEndpoints({
   };
 }
 
-function reachableCount({ members }: ClusterAtAddress): number {
+function reachableCount({ members }: ClusterFoundAtAddress): number {
   return members.filter(({ reachable }) => reachable).length;
 }

@@ -18,8 +18,8 @@ interface LoadRow {
 
 interface Column {
   readonly heading: string;
-  /** In a narrow terminal, columns that show only zeros are dropped first, and then those with the highest `importanceRank`. */
-  readonly importanceRank: number;
+  /** In a narrow terminal, columns that show only zeros are dropped first, and then those with the highest `dispensability`. */
+  readonly dispensability: number;
   readonly formatCell: (load: LoadFigures, reply: TopReply) => string;
 }
 
@@ -29,22 +29,22 @@ const perSecondFormatter =
     `${formatWithSiSuffix((1000 * load[field]) / windowMs)}${unit}`;
 
 const COLUMNS: readonly Column[] = [
-  { heading: "LOAD", importanceRank: 0, formatCell: loadShareText },
-  { heading: "CALLS", importanceRank: 1, formatCell: perSecondFormatter("calls") },
-  { heading: "WRITES", importanceRank: 3, formatCell: perSecondFormatter("writes") },
-  { heading: "EVENTS", importanceRank: 9, formatCell: perSecondFormatter("events") },
-  { heading: "IN", importanceRank: 5, formatCell: perSecondFormatter("bytesIn", "B") },
-  { heading: "OUT", importanceRank: 4, formatCell: perSecondFormatter("bytesOut", "B") },
+  { heading: "LOAD", dispensability: 0, formatCell: loadShareText },
+  { heading: "CALLS", dispensability: 1, formatCell: perSecondFormatter("calls") },
+  { heading: "WRITES", dispensability: 3, formatCell: perSecondFormatter("writes") },
+  { heading: "EVENTS", dispensability: 9, formatCell: perSecondFormatter("events") },
+  { heading: "IN", dispensability: 5, formatCell: perSecondFormatter("bytesIn", "B") },
+  { heading: "OUT", dispensability: 4, formatCell: perSecondFormatter("bytesOut", "B") },
   {
     heading: "TIME",
-    importanceRank: 7,
+    dispensability: 7,
     formatCell: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs),
   },
-  { heading: "ERRORS", importanceRank: 2, formatCell: perSecondFormatter("errors") },
-  { heading: "WATCHES", importanceRank: 8, formatCell: ({ watches }) => formatWithSiSuffix(watches) },
+  { heading: "ERRORS", dispensability: 2, formatCell: perSecondFormatter("errors") },
+  { heading: "WATCHES", dispensability: 8, formatCell: ({ watches }) => formatWithSiSuffix(watches) },
   {
     heading: "LAGGING",
-    importanceRank: 6,
+    dispensability: 6,
     formatCell: ({ laggingWatches }) => formatWithSiSuffix(laggingWatches),
   },
 ];
@@ -53,14 +53,14 @@ const COLUMNS: readonly Column[] = [
  * The widths reserved for a row's name and for a client's most typical call. In a narrow terminal, numeric columns are
  * dropped to make room for both.
  */
-const RESERVED_NAME_WIDTH = 26;
+const WIDTH_RESERVED_FOR_ROW_NAME = 26;
 const WIDTH_RESERVED_FOR_TYPICAL_CALL = 18;
 /**
  * Each row shows a name, numeric columns and the client's typical call. In a narrow terminal, numeric columns are
  * dropped to make room for the name and the call. Once only this many remain, more are dropped only if even the name
  * does not fit.
  */
-const MIN_COLUMNS_BESIDE_TYPICAL_CALL = 4;
+const PREFERRED_MIN_NUMERIC_COLUMNS = 4;
 const MAX_HOST_ROWS = 5;
 
 export function formatTopTables(reply: TopReply, screen: TerminalSize, zone: string = "UTC"): string {
@@ -115,15 +115,15 @@ function tableLines(
       2 + Math.max(column.heading.length, ...all.map(({ load }) => column.formatCell(load, reply).length)),
   }));
   const freeWidth = (): number => width - columns.reduce((sum, each) => sum + each.width, 0);
-  const leastWidth = Math.min(longest, RESERVED_NAME_WIDTH);
+  const leastWidth = Math.min(longest, WIDTH_RESERVED_FOR_ROW_NAME);
   const isZero = ({ formatCell }: Column): number =>
     Number(all.every(({ load }) => !/[1-9]/.test(formatCell(load, reply))));
   for (const dropped of COLUMNS.slice(1).toSorted(
-    (a, b) => isZero(b) - isZero(a) || b.importanceRank - a.importanceRank,
+    (a, b) => isZero(b) - isZero(a) || b.dispensability - a.dispensability,
   )) {
     if (
       freeWidth() >=
-      leastWidth + (columns.length > MIN_COLUMNS_BESIDE_TYPICAL_CALL ? WIDTH_RESERVED_FOR_TYPICAL_CALL : 0)
+      leastWidth + (columns.length > PREFERRED_MIN_NUMERIC_COLUMNS ? WIDTH_RESERVED_FOR_TYPICAL_CALL : 0)
     )
       break;
     columns = columns.filter(({ column }) => column !== dropped);

@@ -8,7 +8,7 @@ import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";
 import { TOP_COMMAND_MAX_ROWS, TOP_COMMAND_MAX_SAMPLING_SECONDS } from "../../../net/wire/arguments.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { printNotice, printText, markTrustedEscapeCodes, printData } from "../../shared/terminal.ts";
@@ -24,7 +24,7 @@ const MIN_REFRESH_INTERVAL_MS = 100;
 const CTRL_C = 3;
 const PROC_STAT_PATH = "/proc/self/stat";
 
-export const topCommand = clientCommand({
+export const topCommand = defineClientCommand({
   name: "top",
   summary: "Show which clients and prefixes load the cluster",
   details:

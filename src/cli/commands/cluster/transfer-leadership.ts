@@ -1,12 +1,16 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { serverIdReader } from "../../../base/config/value-reader.ts";
 import { decodeWtf8 } from "../../../base/text.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
-import { fetchMemberDetails, memberSelectorReader, resolveServerId } from "../../shared/named-member.ts";
+import {
+  fetchAndFormatMemberDetails,
+  memberSelectorReader,
+  resolveServerId,
+} from "../../shared/named-member.ts";
 
-export const transferLeadershipCommand = clientCommand({
+export const transferLeadershipCommand = defineClientCommand({
   name: "transfer-leadership",
   summary: "Make another server the leader",
   details:
@@ -29,7 +33,7 @@ export const transferLeadershipCommand = clientCommand({
     if (to !== null && leaderId !== to) {
       throw new RaftKvError("failedPrecondition", `${leader} became the leader, not server ${to}: try again`);
     }
-    const { text, json } = await fetchMemberDetails(frontend, leaderId);
+    const { text, json } = await fetchAndFormatMemberDetails(frontend, leaderId);
     return successResult(`${leader} is the leader now${text}`, { ok: true, leaderId, ...json });
   },
 });

@@ -9,7 +9,7 @@ import { checksumText } from "../../../engine/storage/text-record.ts";
 import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { archiveReadContextForCli } from "../../shared/archive/restore-options.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import type { FinishedResult } from "../../shared/result.ts";
+import type { FinishedCommand } from "../../shared/result.ts";
 import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 
 /**
@@ -18,24 +18,24 @@ import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-ou
  */
 export async function saveArchivedState(
   fs: FileSystem,
-  { open, clusterId: chosen, point }: ArchiveSource,
+  { open, clusterId: chosen, restorePoint }: ArchiveSource,
   file: string,
   signal: AbortSignal,
-): Promise<FinishedResult> {
+): Promise<FinishedCommand> {
   using line = new ProgressLine();
   const reading = { ...archiveReadContextForCli(line, signal), store: await open(signal) };
-  await using archived = await openArchivedState(reading, chosen, point);
-  const { header, machine, appliedPosition } = archived.replay;
+  await using archived = await openArchivedState(reading, chosen, restorePoint);
+  const { snapshotHeader, stateMachine, appliedPosition } = archived.replay;
   let [bytes, checksum] = [0, 0];
   async function* chunks(): AsyncGenerator<Uint8Array> {
-    for (const chunk of streamEtcdSnapshot(header, machine.openFrozenViewWithHistory())) {
+    for (const chunk of streamEtcdSnapshot(snapshotHeader, stateMachine.openFrozenViewWithHistory())) {
       reading.onProgress?.(`writing the snapshot: ${Math.floor(bytes / 2 ** 20)} MiB`);
       if (chunk === null) continue;
       [bytes, checksum] = [bytes + chunk.bytes.length, crc32(chunk.bytes, checksum)];
       yield chunk.bytes;
     }
   }
-  const users = usersWithoutBcrypt(machine.auth);
+  const users = usersWithoutBcrypt(stateMachine.auth);
   const warnings = [
     ...archived.warnings,
     ...(users.length === 0
@@ -43,7 +43,7 @@ export async function saveArchivedState(
       : [`these users need a new password to log in to etcd: ${escapeUnprintable(users.join(", "))}`]),
     ...(await writeBackup(fs, file, chunks())),
   ];
-  const { clusterId, position } = header;
+  const { clusterId, position } = snapshotHeader;
   const text = `saved cluster ${clusterId} at ${archivePositionText(appliedPosition)} to ${outputDisplayName(file)} in etcd's format, ${bytes} bytes`;
   const json = {
     ok: true,
@@ -53,7 +53,7 @@ export async function saveArchivedState(
     checksum: checksumText(checksum),
     leaderId: null,
     clusterId,
-    keys: machine.keyCount,
+    keys: stateMachine.keyCount,
     revision: appliedPosition.revision,
     timeMs: appliedPosition.timeMs || null,
   };

@@ -4,7 +4,7 @@ import { openStoppedServerForBackup } from "../../../engine/storage/snapshot/dir
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { findBestSurvivor } from "../../../engine/storage/recovery/stopped-server.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
-import type { FinishedResult } from "../../shared/result.ts";
+import type { FinishedCommand } from "../../shared/result.ts";
 import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 
 /** Runs `snapshot save --data-dir`. Errors from `findBestSurvivor`, `openStoppedServerForBackup` and `writeBackup` propagate. */
@@ -13,7 +13,7 @@ export async function saveSnapshotFromDataDir(
   directory: string,
   file: string,
   signal: AbortSignal,
-): Promise<FinishedResult> {
+): Promise<FinishedCommand> {
   const { id: serverId, unreadableServerReasons } = await findBestSurvivor(fs, directory);
   await using backup = await openStoppedServerForBackup(fs, directory, serverId);
   let [bytes, checksum] = [0, 0];

@@ -7,14 +7,14 @@ import { joinIntoTextChunks } from "../../../backup/text-chunks.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { withByteProgress } from "../../shared/progress-line.ts";
 import { filePathReader, utf8TextReader } from "../../shared/values.ts";
 import { openPointInTimeSource, POINT_IN_TIME_OPTIONS } from "../keys/past-options.ts";
 
-export const exportCommand = clientCommand({
+export const exportCommand = defineClientCommand({
   name: "export",
   summary: "Write all keys and values to a file of JSON lines",
   details:

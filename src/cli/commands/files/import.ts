@@ -2,12 +2,12 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { importLines } from "../../../backup/import.ts";
 import { readImportFile } from "../../../backup/import-file.ts";
 import { LineError } from "../../../backup/records.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { filePathReader } from "../../shared/values.ts";
 
-export const importCommand = clientCommand({
+export const importCommand = defineClientCommand({
   name: "import",
   summary: "Set the keys in an export of RaftKV, etcd or Consul",
   details:

@@ -29,7 +29,7 @@ import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
 import { fileRecords, textRecords } from "./file-records.ts";
 import { useFileOrSpoolStdin } from "../../../backup/backup-input.ts";
 import { argument, defineCommand } from "../../shared/command.ts";
-import type { FinishedResult } from "../../shared/result.ts";
+import type { FinishedCommand } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printAll, printData } from "../../shared/terminal.ts";
 import { filePathReader } from "../../shared/values.ts";
@@ -74,7 +74,7 @@ export const inspectCommand = defineCommand({
     if (content === null) await refuseCheckpointWithoutStateFile(fs, path);
     const text =
       content === null
-        ? faultLine(requireDefined(damage, `${path} has neither content nor damage`))
+        ? formatUnusableFileReason(requireDefined(damage, `${path} has neither content nor damage`))
         : `${name}: ${describeFileContent(content)}; not damaged`;
     const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
     const advice = users === undefined ? "" : `\n${NON_BCRYPT_USERS_WARNING}: ${JSON.stringify(users)}`;
@@ -97,7 +97,7 @@ async function refuseCheckpointWithoutStateFile(fs: FileSystem, path: string): P
   );
 }
 
-async function printLog(log: LogInspection, asJson: boolean): Promise<FinishedResult> {
+async function printLog(log: LogInspection, asJson: boolean): Promise<FinishedCommand> {
   await printAll(formatLogEntriesInChunks(log, asJson), printData);
   return damageToCliResult(log.damage);
 }
@@ -112,14 +112,14 @@ function* formatLogEntriesInChunks({ entries, damage }: LogInspection, asJson: b
 }
 
 /** Prints each record on a line as it is read. With --json, damage is reported in a final line. */
-async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<FinishedResult> {
+async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<FinishedCommand> {
   const damage = await printAll(jsonLines(records), printData).then(() => null, toUnusableFileReason);
   if (asJson && damage !== null) await printData(`${stringifyWithBigints({ damage })}\n`);
   return damageToCliResult(damage);
 }
 
-function damageToCliResult(damage: UnusableFileReason | null): FinishedResult {
-  const stderr = damage === null ? null : faultLine(damage);
+function damageToCliResult(damage: UnusableFileReason | null): FinishedCommand {
+  const stderr = damage === null ? null : formatUnusableFileReason(damage);
   return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
 }
 
@@ -128,7 +128,7 @@ async function* jsonLines(records: AsyncIterable<object>): AsyncGenerator<string
 }
 
 /** Prints a checkpoint's records on stdout, and reports on stderr whether the checkpoint or its segments are damaged. */
-async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FinishedResult> {
+async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FinishedCommand> {
   const { path, content, damage: own } = await inspectCheckpoint(fs, checkpoint);
   const damage =
     own ?? (await inspectSegments(fs, checkpoint)).find((file) => file.damage !== null)?.damage ?? null;
@@ -136,7 +136,7 @@ async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<F
   const stdout = content === null ? null : records.map(stringifyWithBigints).join("\n");
   const stderr =
     content === null || damage !== null
-      ? faultLine(requireDefined(damage, `${path} has neither content nor damage`))
+      ? formatUnusableFileReason(requireDefined(damage, `${path} has neither content nor damage`))
       : `${path}: ${describeFileContent(content)}; not damaged`;
   return {
     kind: "done",
@@ -150,11 +150,11 @@ function stringifyWithBigints(value: object): string {
   return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
 }
 
-function faultLine({ code, message }: UnusableFileReason): string {
+function formatUnusableFileReason({ code, message }: UnusableFileReason): string {
   return `${code}: ${message}`;
 }
 
-function inspectionResult(isSound: boolean, stdout: string, json: object): FinishedResult {
+function inspectionResult(isSound: boolean, stdout: string, json: object): FinishedCommand {
   return { kind: "done", exitCode: isSound ? 0 : 1, output: { stdout, stderr: null, json } };
 }
 
@@ -169,7 +169,7 @@ function describeDirectory({ stateDir, cluster, faults, servers, sound }: Direct
   return [
     [
       `${stateDir}: ${record}${isIncomplete ? " (its creation was interrupted)" : ""}`,
-      ...faults.map(faultLine),
+      ...faults.map(formatUnusableFileReason),
     ],
     ...servers.map((server) => serverInspectionLines(server, stateDir)),
     [
@@ -194,7 +194,7 @@ function serverInspectionLines(
   });
   const details = [
     ...(rows.length === 0 ? [] : renderTable(["FILE", "CONTENT", "CHECK"], rows).split("\n")),
-    ...files.flatMap(({ damage }) => (damage === null ? [] : [faultLine(damage)])),
+    ...files.flatMap(({ damage }) => (damage === null ? [] : [formatUnusableFileReason(damage)])),
     ...(start.kind === "starts" ? start.repairs.map((repair) => `would repair: ${repair}`) : []),
     ...(lastEntry === null ? [] : [`as a survivor: term ${lastEntry.term}, index ${lastEntry.index}`]),
   ];

@@ -19,7 +19,7 @@ import { sendBackupWhenRequested } from "../../../server/lifecycle/steps/restore
 import { detectArchiveToRestore, type RestoreFlagValues } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
-import { UsageError, type Service } from "../../shared/result.ts";
+import { UsageError, type LongRunningService } from "../../shared/result.ts";
 import { filePathReader, verbatimTextReader, dialAddressesReader } from "../../shared/values.ts";
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 
@@ -37,7 +37,10 @@ export const REMOTE_RESTORE_OPTIONS = {
 type RemoteRestoreFlagValues = ValuesOf<typeof REMOTE_RESTORE_OPTIONS> & RestoreFlagValues;
 
 /** Returns the service that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
-export function createRemoteRestoreService(source: string, values: RemoteRestoreFlagValues): Service {
+export function createRemoteRestoreService(
+  source: string,
+  values: RemoteRestoreFlagValues,
+): LongRunningService {
   const { to, order, tls, "allow-weak-certificates": allowsWeak } = values;
   const [address, ...further] = to ?? [];
   const parsed = parseRecoveryOrder(order ?? "");
@@ -53,7 +56,7 @@ export function createRemoteRestoreService(source: string, values: RemoteRestore
   const plain = new Dialer(
     loadClientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
   );
-  const dialer = new Authenticator({ dialer: plain, secretPath: null }).privilegedDialer;
+  const dialer = new Authenticator({ dialer: plain, clusterSecretPath: null }).privilegedDialer;
   const replaced = parsed.clusterId === NO_CLUSTER_ID ? null : parsed.clusterId;
   const read = (): AsyncIterable<Uint8Array> => readSnapshotChunks(source, values, replaced, log);
   return {
@@ -63,7 +66,7 @@ export function createRemoteRestoreService(source: string, values: RemoteRestore
       const stopping = new AbortController();
       const ended = Promise.withResolvers<void>();
       sendBackupWhenRequested(
-        { receiverAddress: address, dialer, order, log, newTransferId: randomUUID, readBackup: read },
+        { receiverAddress: address, dialer, order, log, generateTransferId: randomUUID, readBackup: read },
         stopping.signal,
       ).catch(ended.reject);
       const stop = async (): Promise<void> => {
@@ -92,12 +95,16 @@ async function* readSnapshotChunks(
     return yield* readFileInChunks(fs, source);
   }
   const reading = { scratchDirectory: spoolDirectory(), store: await archive.open() };
-  await using archived = await openArchivedState(reading, archive.clusterId ?? replaced, archive.point);
-  const { header, machine, appliedPosition } = archived.replay;
+  await using archived = await openArchivedState(
+    reading,
+    archive.clusterId ?? replaced,
+    archive.restorePoint,
+  );
+  const { snapshotHeader, stateMachine, appliedPosition } = archived.replay;
   for (const warning of archived.warnings) log.warn(warning);
-  log.info(`sending cluster ${header.clusterId} at ${archivePositionText(appliedPosition)}`, {
-    keys: machine.keyCount,
+  log.info(`sending cluster ${snapshotHeader.clusterId} at ${archivePositionText(appliedPosition)}`, {
+    keys: stateMachine.keyCount,
   });
-  for (const chunk of streamEtcdSnapshot(header, machine.openFrozenViewWithHistory()))
+  for (const chunk of streamEtcdSnapshot(snapshotHeader, stateMachine.openFrozenViewWithHistory()))
     if (chunk !== null) yield chunk.bytes;
 }

@@ -31,7 +31,7 @@ import { NO_INHERITED_ETCD_IDS } from "../../../engine/storage/member-ids.ts";
 export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warnings"> {
   readonly clusterId: string;
   readonly logPosition: LogPosition;
-  readonly keys: number;
+  readonly keyCount: number;
   readonly revision: number;
 }
 
@@ -59,7 +59,7 @@ export async function restoreClusterFiles(
     const clusterId = await writeNewClusterFiles(fs, content, stateDir, servers);
     const { keyCount: keys, revision } = content.state.store;
     const { info, archived, warnings } = content;
-    return { clusterId, logPosition: info.position, keys, revision, archived, warnings };
+    return { clusterId, logPosition: info.position, keyCount: keys, revision, archived, warnings };
   } catch (error) {
     await cleanUpAfterFailedRestore(fs, stateDir, isNew).catch(() => {});
     throw error;

@@ -1,6 +1,6 @@
 import { basename, dirname } from "node:path";
 import { isCorruptionError } from "../../../base/errors.ts";
-import { bytesToJson, type JsonBytes } from "../../../base/json-bytes.ts";
+import { bytesToJson, type TextOrBase64 } from "../../../base/json-bytes.ts";
 import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
 import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
@@ -42,7 +42,7 @@ export const salvageCommand = defineCommand({
     const { stateFileContent, snapshotDamage } = await chooseLatestReadableFiles(
       fs,
       directory,
-      await readStateFileOrCopy(fs, server, directory),
+      await readStateFileOrItsCopy(fs, server, directory),
     );
     const machine = new KvStateMachine();
     const content =
@@ -60,7 +60,7 @@ export const salvageCommand = defineCommand({
       snapshotDamage === null
         ? replayDamage
         : `${snapshotDamage}; ${replayDamage ?? "the log ends before it"}`;
-    const lost: JsonBytes[] = [];
+    const lost: TextOrBase64[] = [];
     let keys = 0;
     const lines = exportStoreAsJsonLines(
       machine.store,
@@ -89,7 +89,7 @@ export const salvageCommand = defineCommand({
 });
 
 /** Reads the state file, falling back to its copy if it is damaged or missing. */
-async function readStateFileOrCopy(
+async function readStateFileOrItsCopy(
   fs: FileSystem,
   path: string,
   directory: string,

@@ -9,7 +9,7 @@ import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isDeadRecord, parseSegmentKeysFile, type StreamedKeyRecord } from "../../../backup/key-records.ts";
 import { findCurrentCheckpoint } from "../../../backup/inspection.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
-import { openFileFromOffset, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
+import { openFileFromOffset, verifyFileChecksum } from "../../../engine/storage/values/segment-reading.ts";
 import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { isStagedStandbyChunk } from "../../../engine/kv/standby/staged-parts.ts";
 
@@ -59,7 +59,7 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
   }
   if (info !== null) {
     const keys = await openFileFromOffset(fs, keysPath, info.keys.size);
-    await verifyPart(keys, info.keys).finally(() => keys.file.close());
+    await verifyFileChecksum(keys, info.keys).finally(() => keys.file.close());
   }
   if (damagedAt !== null) throw corruptFileError(path, damagedAt, "a value is damaged");
 }

@@ -3,7 +3,7 @@ import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { useFileOrSpoolStdin } from "../../../backup/backup-input.ts";
 import { backupSummaryOutput, isStdout, outputDisplayName, writeBackup } from "./backup-output.ts";
 import { dirname, resolve } from "node:path";
-import { SETTINGS } from "../../../base/config/settings.ts";
+import { CONFIG_INI_SCHEMA } from "../../../base/config/settings.ts";
 import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import { openArchiveSource, openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
 import { archiveLocationReader, givenS3Flag } from "../../shared/archive/archive-options.ts";
@@ -24,14 +24,14 @@ import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { countLiveKeys, openSnapshotKeyReader } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, defineCommand, option, optionalArgument } from "../../shared/command.ts";
 import { ProgressLine, withByteProgress } from "../../shared/progress-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
 import { directoryPathReader, filePathReader } from "../../shared/values.ts";
 
-export const snapshotSaveCommand = clientCommand({
+export const snapshotSaveCommand = defineClientCommand({
   name: "snapshot save",
   summary: "Save all data of the cluster to a file",
   details:
@@ -156,7 +156,7 @@ export const snapshotRestoreCommand = defineCommand({
             line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
           )
         : openArchiveSource(archive, bump, archiveReadContextForCli(line));
-    const { clusterId, logPosition, keys, revision, archived, ...restored } = await restoreClusterFiles(
+    const { clusterId, logPosition, keyCount, revision, archived, ...restored } = await restoreClusterFiles(
       fs,
       open,
       directory,
@@ -164,11 +164,11 @@ export const snapshotRestoreCommand = defineCommand({
     );
     // For a custom directory, tell the user to set persistent_state_path. Otherwise --start would create an empty
     // cluster in the default directory.
-    const isDefault = resolve(directory) === resolve(SETTINGS.Servers.persistent_state_path.default);
+    const isDefault = resolve(directory) === resolve(CONFIG_INI_SCHEMA.Servers.persistent_state_path.default);
     const setting = isDefault ? "" : "name it as persistent_state_path in config.ini, and ";
     const origin =
       archived === null ? "" : `restored cluster ${archived.clusterId} at ${archivePositionText(archived)}\n`;
-    const text = `${origin}created a cluster of ${servers} with ${keys} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
+    const text = `${origin}created a cluster of ${servers} with ${keyCount} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
     const warnings = [...restored.warnings, ...(bump === 0 ? [REVISION_ROLLBACK_WARNING] : [])];
     const warning = warnings.join("; ") || null;
     const json = {
@@ -178,7 +178,7 @@ export const snapshotRestoreCommand = defineCommand({
       clusterId,
       servers,
       ...logPosition,
-      keys,
+      keys: keyCount,
       revision,
       warning,
       ...(archived !== null && { archived }),

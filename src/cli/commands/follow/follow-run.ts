@@ -4,7 +4,7 @@ import { configureLogging } from "../../../base/observability/logger.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { retentionSecondsReader } from "../../shared/values.ts";
-import { STANDBY_AGENT_OPTIONS, createFollowDependencies, SOURCE_ARGUMENT } from "./sides.ts";
+import { STANDBY_AGENT_OPTIONS, createFollowDependencies, SOURCE_CLUSTER_URLS_ARGUMENT } from "./sides.ts";
 import { StandbyAgent } from "../../../standby/agent.ts";
 import { reloadStandbyFromSource } from "../../../standby/loading.ts";
 import { successResult } from "../../shared/result.ts";
@@ -14,7 +14,7 @@ import { successResult } from "../../shared/result.ts";
  * to load snapshots and compare keys pile up to hundreds of megabytes.
  */
 const GC_THRESHOLD_RSS_BYTES = 160 * 1024 * 1024;
-const GC_CHECK_INTERVAL_MS = 250;
+const MEMORY_USAGE_CHECK_INTERVAL_MS = 250;
 
 function startPeriodicGc(): void {
   let collectedBytes = 0;
@@ -24,7 +24,7 @@ function startPeriodicGc(): void {
     if (bytes < Math.max(GC_THRESHOLD_RSS_BYTES, 1.05 * collectedBytes)) return;
     Bun.gc(true);
     collectedBytes = process.memoryUsage.rss();
-  }, GC_CHECK_INTERVAL_MS).unref();
+  }, MEMORY_USAGE_CHECK_INTERVAL_MS).unref();
 }
 
 export const followRunCommand = defineCommand({
@@ -34,7 +34,7 @@ export const followRunCommand = defineCommand({
     "Makes the empty cluster at --address a standby, copies every revision of SOURCE to it, and compares both. It changes no data at the " +
     "source, limits what it asks of it, and needs the rights of root at both sides. Runs until it is stopped, or the standby has taken over. A second one waits, " +
     "and steps in when the first fails.",
-  arguments: { source: SOURCE_ARGUMENT },
+  arguments: { source: SOURCE_CLUSTER_URLS_ARGUMENT },
   options: {
     "compare-every": option(
       "TIME",

@@ -15,7 +15,7 @@ import { connectionOptions } from "../../shared/client-command.ts";
 import { defineCommand } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { probeFormerSourceAddresses } from "./former-source.ts";
-import { standbyAccessFromFlags } from "./sides.ts";
+import { standbyLinkOptionsFromFlags } from "./sides.ts";
 
 /**
  * Maps each phase of a standby to the `state` field of the --json output. For compatibility, that field has only the
@@ -41,7 +41,7 @@ export const followStatusCommand = defineCommand({
   sharedOptions: connectionOptions(5),
   examples: ["follow status --address 10.0.1.1:2379"],
   async run(values) {
-    const side = await standbyAccessFromFlags(values);
+    const side = await standbyLinkOptionsFromFlags(values);
     using standby = new StandbyClient({ standby: side, clock: systemClock, retryTimeoutMs: values.timeout });
     const state = await standby.fetchStandbyStateOrFail();
     const source = state.isOpen ? await probeFormerSourceAddresses(state, side) : { problems: [], notes: [] };

@@ -4,13 +4,13 @@ import { connectSource } from "../../../standby/source.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
 import { abortTakeover, planTakeoverOfLostSource } from "../../../standby/takeover/exits.ts";
 import {
-  corruptAlarmMemberIds,
+  fetchMemberIdsOfCorruptAlarms,
   fenceAlarmMemberId,
   isFenceAlarmRaised,
-  isFenceAlarmId,
+  isMemberIdOfFenceAlarm,
   setFence,
   FENCE_INEFFECTIVE_MESSAGE,
-  refusesWrites,
+  probeWhetherWritesAreFenced,
 } from "../../../standby/rpc/fence.ts";
 import {
   probeAuthEnabled,
@@ -19,7 +19,7 @@ import {
 } from "../../../standby/rpc/calls.ts";
 import type { ClusterLink, ClusterLinkOptions } from "../../../standby/rpc/link.ts";
 import { advertisedAddresses } from "../../../standby/members.ts";
-import { mightSkipAuthWhenFenced } from "../../../standby/users.ts";
+import { sourceMightSkipAuthWhenFenced } from "../../../standby/users.ts";
 import { UNSAFE_FENCE_WARNING, type TakeoverPlan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
@@ -31,9 +31,9 @@ import { verbatimTextReader } from "../../shared/values.ts";
 import {
   STANDBY_AGENT_OPTIONS,
   createFollowDependencies,
-  SOURCE_ARGUMENT,
+  SOURCE_CLUSTER_URLS_ARGUMENT,
   SOURCE_OPTIONS,
-  sourceAccessFromFlags,
+  sourceLinkOptionsFromFlags,
 } from "./sides.ts";
 
 const YES_FLAG = booleanFlag("Go on without asking");
@@ -45,7 +45,7 @@ export const followTakeoverCommand = defineCommand({
   details:
     "Shows its plan, and asks. Then it fences the source, copies the rest, tells you to stop the source, and opens the standby when every " +
     "member of the source is known to be stopped. It refuses while the standby is behind or differs. After an interruption, repeat it.",
-  arguments: { source: SOURCE_ARGUMENT },
+  arguments: { source: SOURCE_CLUSTER_URLS_ARGUMENT },
   options: {
     yes: YES_FLAG,
     abort: booleanFlag("Lift the fence, unless the standby is open already. The source must run"),
@@ -88,7 +88,7 @@ export const followFenceCommand = defineCommand({
   summary: "Make etcd refuse writes, before a move in place",
   details:
     "Raises the fence of a takeover without a standby, so that clients can keep running while you stop the members.",
-  arguments: { source: SOURCE_ARGUMENT },
+  arguments: { source: SOURCE_CLUSTER_URLS_ARGUMENT },
   options: {
     yes: YES_FLAG,
     abort: booleanFlag("Lift the fence, also that of a standby which is gone"),
@@ -97,7 +97,7 @@ export const followFenceCommand = defineCommand({
   },
   examples: ["follow fence 10.0.0.1:2379"],
   async run(values) {
-    const side = await sourceAccessFromFlags(values);
+    const side = await sourceLinkOptionsFromFlags(values);
     const source = await connectSource(side, systemClock);
     await requireRootPermissions(source);
     return confirmThenRunJob(await (values.abort ? planUnfence : planFence)(side, source), values.yes);
@@ -111,30 +111,30 @@ async function planFence(side: ClusterLinkOptions, source: ClusterLink): Promise
     `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
     `It will fail /health, so a load balancer may drop it. Then call its members: "raftkv follow fence ${members} --abort".`,
   ];
-  if ((await mightSkipAuthWhenFenced(side, source)) && (await probeAuthEnabled(source)))
+  if ((await sourceMightSkipAuthWhenFenced(side, source)) && (await probeAuthEnabled(source)))
     lines.push(
       `${UNSAFE_FENCE_WARNING} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
     );
   const run = async (): Promise<string> => {
     await setFence(source, MANUAL_FENCE_ALARM_ID, true);
-    if (await refusesWrites(source)) return "The source is fenced.";
+    if (await probeWhetherWritesAreFenced(source)) return "The source is fenced.";
     throw standbyPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
   };
   return { confirmationLines: lines, run };
 }
 
 async function planUnfence(side: ClusterLinkOptions, source: ClusterLink): Promise<TakeoverPlan> {
-  const fences = (await corruptAlarmMemberIds(source)).filter(isFenceAlarmId);
+  const fences = (await fetchMemberIdsOfCorruptAlarms(source)).filter(isMemberIdOfFenceAlarm);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
   // Some etcd releases accept changes to users and authentication even while writes are fenced. Warn even if
   // authentication is disabled now, because a client may have disabled it during the fence.
-  const warning = (await mightSkipAuthWhenFenced(side, source))
+  const warning = (await sourceMightSkipAuthWhenFenced(side, source))
     ? ` ${UNSAFE_FENCE_WARNING} If it had users, check them now.`
     : "";
   const run = async (): Promise<string> => {
     for (const fence of fences) await setFence(source, fence, false);
-    if ((await corruptAlarmMemberIds(source)).length > 0)
+    if ((await fetchMemberIdsOfCorruptAlarms(source)).length > 0)
       throw standbyPreconditionError("the source still has an alarm CORRUPT, and refuses writes");
     return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
   };

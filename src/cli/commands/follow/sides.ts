@@ -15,7 +15,7 @@ import { systemClock } from "../../../net/system-clock.ts";
 import { loadClientTls } from "../../../net/tls.ts";
 import { SourceRateLimiter } from "../../../standby/rpc/budget.ts";
 import type { ClusterLinkOptions } from "../../../standby/rpc/link.ts";
-import type { FollowDependencies } from "../../../standby/dependencies.ts";
+import type { StandbySyncDependencies } from "../../../standby/dependencies.ts";
 import { createCommandDialer, type ConnectionFlagDefinitions } from "../../shared/client-command.ts";
 import { argument, option, type CommonFlagValues, type ValuesOf } from "../../shared/command.ts";
 import { resolveConnectionTarget, resolveTlsFiles } from "../../shared/connection/destination.ts";
@@ -35,11 +35,11 @@ import {
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 
-const REPLICATION_BATCH_BYTES = 512 * 1024;
+const MAX_BYTES_PER_WRITE_TO_STANDBY = 512 * 1024;
 const SOURCE_LOAD_LIMITS = { maxThrottleDelayMs: 3_600_000, maxWatchBacklogBytes: 8 * 1024 * 1024 };
 
 /** The SOURCE argument. It is validated but kept as text, because parsing would drop the "https://" scheme, which enables TLS. */
-export const SOURCE_ARGUMENT = argument(
+export const SOURCE_CLUSTER_URLS_ARGUMENT = argument(
   {
     expected: dialAddressesReader.expected,
     read: (text) => (dialAddressesReader.read(text) === null ? null : text),
@@ -88,7 +88,7 @@ type SourceFlagValues = ValuesOf<typeof SOURCE_OPTIONS> &
 type StandbyFlagValues = ValuesOf<ConnectionFlagDefinitions> & CommonFlagValues;
 
 /** Builds the source's connection settings from the --source-* flags. Rejects with UsageError or RaftKvError. */
-export async function sourceAccessFromFlags(values: SourceFlagValues): Promise<ClusterLinkOptions> {
+export async function sourceLinkOptionsFromFlags(values: SourceFlagValues): Promise<ClusterLinkOptions> {
   const { source, given, "source-user": user, "source-password-file": file } = values;
   if (user === null && file !== null) throw new UsageError("--source-password-file needs --source-user");
   const own = Object.entries(given).flatMap(([name, text]) =>
@@ -100,7 +100,7 @@ export async function sourceAccessFromFlags(values: SourceFlagValues): Promise<C
     const dialer = new Dialer(
       files && loadClientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
     );
-    const logins = reloadingAccountProvider(
+    const logins = createPasswordFileReloader(
       user === null ? [] : await readOrPromptForSourceAccounts(user, file),
       file,
     );
@@ -128,7 +128,7 @@ async function readOrPromptForSourceAccounts(user: string, file: string | null):
 }
 
 /** Builds the standby's connection settings. ETCDCTL_* variables are ignored, because they may be meant for the source. */
-export async function standbyAccessFromFlags(values: StandbyFlagValues): Promise<ClusterLinkOptions> {
+export async function standbyLinkOptionsFromFlags(values: StandbyFlagValues): Promise<ClusterLinkOptions> {
   try {
     const { addresses, tlsFiles, loginOptions } = await resolveConnectionTarget(values, false);
     const accounts =
@@ -137,7 +137,7 @@ export async function standbyAccessFromFlags(values: StandbyFlagValues): Promise
       name: "standby",
       addresses,
       dialer: createCommandDialer(values, tlsFiles),
-      loadAccounts: reloadingAccountProvider(accounts, loginOptions?.passwordFile ?? null),
+      loadAccounts: createPasswordFileReloader(accounts, loginOptions?.passwordFile ?? null),
     };
   } catch (error) {
     throw error instanceof UsageError ? error : wrapErrorWithClusterName("standby", error);
@@ -156,7 +156,7 @@ function wrapErrorWithClusterName(name: ClusterLinkOptions["name"], cause: unkno
  * Returns a provider that rereads the password file for each login. It also offers the previous password, because a
  * password change may not have reached the standby yet.
  */
-function reloadingAccountProvider(
+function createPasswordFileReloader(
   first: readonly Account[],
   file: string | null,
 ): ClusterLinkOptions["loadAccounts"] {
@@ -174,9 +174,12 @@ function reloadingAccountProvider(
 export async function createFollowDependencies(
   values: SourceFlagValues & StandbyFlagValues & ValuesOf<typeof STANDBY_AGENT_OPTIONS>,
   compareEveryMs: number,
-): Promise<FollowDependencies> {
+): Promise<StandbySyncDependencies> {
   refusePodFromOtherNamespace();
-  const [source, standby] = [await sourceAccessFromFlags(values), await standbyAccessFromFlags(values)];
+  const [source, standby] = [
+    await sourceLinkOptionsFromFlags(values),
+    await standbyLinkOptionsFromFlags(values),
+  ];
   const directory = values["temp-dir"] ?? spoolDirectory();
   const budget = new SourceRateLimiter(systemClock, {
     ...SOURCE_LOAD_LIMITS,
@@ -192,11 +195,11 @@ export async function createFollowDependencies(
     clock: systemClock,
     log: createLogger("follow"),
     retryTimeoutMs: values.timeout,
-    compareEveryMs,
-    maxWriteBytes: REPLICATION_BATCH_BYTES,
+    keyspaceComparisonIntervalMs: compareEveryMs,
+    maxWriteBytes: MAX_BYTES_PER_WRITE_TO_STANDBY,
     createScratchFile: (bytes = 0) => createScratchFile(directory, bytes),
     probePort,
-    newAgentId: () => randomInt(1, 2 ** 48),
+    generateAgentId: () => randomInt(1, 2 ** 48),
     generateAuthTokenKey: () => randomBytes(32).toString("base64url"),
   };
 }

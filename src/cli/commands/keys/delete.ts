@@ -1,10 +1,10 @@
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 
-export const deleteCommand = clientCommand({
+export const deleteCommand = defineClientCommand({
   name: "delete",
   summary: "Delete a key, or all keys with a prefix",
   details: "Prints how many keys were deleted. If that is none, the exit code is 1.",

@@ -3,18 +3,18 @@ import { integerReader } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import {
-  MAX_PREFIX_CHILD_COUNT,
+  MAX_KEY_GROUPS_TO_LIST,
   type KeyspaceSize,
-  type PrefixSizes,
+  type SizeBreakdownUnderPrefix,
 } from "../../../engine/kv/sizes/size-types.ts";
 import { SIZES_UNDER_PREFIX_RPC } from "../../../net/wire/sizes-codec.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText } from "../../shared/keys.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 
-export const duCommand = clientCommand({
+export const duCommand = defineClientCommand({
   name: "du",
   summary: "Show which prefixes take the most space",
   details:
@@ -25,7 +25,7 @@ export const duCommand = clientCommand({
   options: {
     limit: option(
       "N",
-      integerReader(1, MAX_PREFIX_CHILD_COUNT),
+      integerReader(1, MAX_KEY_GROUPS_TO_LIST),
       "Print this many children, and the sum of the others",
       "20",
     ),
@@ -56,7 +56,7 @@ export const duCommand = clientCommand({
   },
 });
 
-function renderSizeTable({ children, others, otherChildren, total }: PrefixSizes): string {
+function renderSizeTable({ children, others, otherChildren, total }: SizeBreakdownUnderPrefix): string {
   return renderTable(
     ["KEYS", "BYTES".padStart(SIZE_COLUMN_WIDTH), "HISTORY", "NAME"],
     [
@@ -75,7 +75,7 @@ function sizeRow({ keys, bytes, historyBytes }: KeyspaceSize, name: string): rea
 
 function sizeReportJson(
   prefix: string,
-  { revision, total, children, others, otherChildren, partial }: PrefixSizes,
+  { revision, total, children, others, otherChildren, partial }: SizeBreakdownUnderPrefix,
 ): object {
   return {
     prefix: bytesToJson(prefix),

@@ -1,6 +1,6 @@
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { prefixKeyRange, singleKeyRange } from "../../../engine/kv/key-range.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
@@ -8,7 +8,7 @@ import { successResult } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 import { openPointInTimeSource, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
 
-export const getCommand = clientCommand({
+export const getCommand = defineClientCommand({
   name: "get",
   summary: "Print the value of a key",
   details:

@@ -16,7 +16,7 @@ import type {
 } from "../../../engine/kv/history/history-types.ts";
 import { prefixKeyRange, singleKeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
@@ -33,7 +33,7 @@ const MAX_ROWS_PER_PRINTED_TABLE = 10_000;
  */
 const MAX_BYTES_PER_PRINTED_TABLE = 64 * 1024 * 1024;
 
-export const historyCommand = clientCommand({
+export const historyCommand = defineClientCommand({
   name: "history",
   summary: "Show who changed a key, when, and to what",
   details:
@@ -177,10 +177,10 @@ async function* jsonLines(
   pages: AsyncIterable<readonly HistoryChange[]>,
   zone: string,
 ): AsyncGenerator<string> {
-  for await (const changes of pages) for (const change of changes) yield changeToJsonLine(change, zone);
+  for await (const changes of pages) for (const change of changes) yield formatChangeAsJsonLine(change, zone);
 }
 
-function changeToJsonLine(
+function formatChangeAsJsonLine(
   { revision, stamp, isDeletion, key, value, lease }: HistoryChange,
   zone: string,
 ): string {

@@ -1,6 +1,6 @@
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
@@ -8,7 +8,7 @@ import { UsageError } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 import { openPointInTimeSource, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
 
-export const listCommand = clientCommand({
+export const listCommand = defineClientCommand({
   name: "list",
   summary: "List keys and values",
   details:

@@ -1,15 +1,15 @@
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
-import { onAbort, type TimeBudget } from "../../../client-core/budget.ts";
+import { subscribeToAbort, type TimeBudget } from "../../../client-core/budget.ts";
 import { hasCode } from "../../../client-core/errors.ts";
 import { HeldLease } from "../../../sdk/lease.ts";
-import { acquireQueuedLock, type LockContender, type HeldLock } from "../../../sdk/locks.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { waitToAcquireLock, type LockContender, type HeldLock } from "../../../sdk/locks.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { ttlSecondsReader, utf8TextReader } from "../../shared/values.ts";
 
-export const lockCommand = clientCommand({
+export const lockCommand = defineClientCommand({
   name: "lock",
   summary: "Run a command while holding a lock that only one process can have",
   details:
@@ -33,7 +33,7 @@ export const lockCommand = clientCommand({
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
       const connection = frontend.getFailoverConnection(login);
-      // `acquireQueuedLock` keeps retrying after a KvError "unavailable". Convert the error to a RaftKvError, so that
+      // `waitToAcquireLock` keeps retrying after a KvError "unavailable". Convert the error to a RaftKvError, so that
       // `raftkv lock` fails during an outage instead.
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
@@ -63,7 +63,7 @@ export const lockCommand = clientCommand({
 async function waitForLock(contender: LockContender, signal: AbortSignal): Promise<HeldLock> {
   using line = new ProgressLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
-  return await acquireQueuedLock(contender, { deadline: Infinity, signal });
+  return await waitToAcquireLock(contender, { deadline: Infinity, signal });
 }
 
 /** Returns whether the lock was lost because its key is gone, in which case another process may already hold it. */
@@ -92,7 +92,7 @@ async function runUnderLock(lock: HeldLock, words: readonly string[], signal: Ab
   const killAtOnce = (): void => kill("SIGKILL");
   signal.addEventListener("abort", () => kill(Number(signal.reason) - 128));
   let timer: NodeJS.Timeout | undefined;
-  const forget = onAbort(lock.signal, () => {
+  const forget = subscribeToAbort(lock.signal, () => {
     kill("SIGTERM");
     timer = setTimeout(killAtOnce, isLockKeyGone(lock) ? 0 : lock.lease.remainingMs);
   });

@@ -1,6 +1,6 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { MAX_MESSAGE_BYTES } from "../../../net/wire/definition.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
@@ -8,7 +8,7 @@ import { ttlSecondsReader, utf8TextReader } from "../../shared/values.ts";
 
 const NEWLINE = 0x0a;
 
-export const putCommand = clientCommand({
+export const putCommand = defineClientCommand({
   name: "put",
   summary: "Set a key",
   details: "The command succeeds once the write is on the disks of a majority of the servers.",

@@ -16,7 +16,7 @@ const SKIP_REASON_TEXTS = {
 const PREVIEW_KEYS_PER_SKIP_REASON = 20;
 
 export function formatUndoPlan(tally: UndoTally): string {
-  const writes = tally.sampleWrites.map(({ key, value }) =>
+  const writes = tally.exampleWrites.map(({ key, value }) =>
     value === null
       ? `delete  ${byteStringKeyToText(key)}`
       : `put     ${byteStringKeyToText(key)} = ${valueToText(keyToBuffer(value))}`,
@@ -55,8 +55,8 @@ export function tallyToJson({ counts, skippedKeys }: UndoTally): object {
   return { counts, leftAlone: listed };
 }
 
-export function sampleWritesToJson({ sampleWrites }: UndoTally): readonly object[] {
-  return sampleWrites.map(({ key, value }) => ({
+export function exampleWritesToJson({ exampleWrites }: UndoTally): readonly object[] {
+  return exampleWrites.map(({ key, value }) => ({
     type: value === null ? "delete" : "put",
     key: bytesToJson(key),
   }));

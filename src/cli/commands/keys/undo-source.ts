@@ -33,7 +33,7 @@ export interface RunningClusterLineage extends AppliedLineage {
  * `undo --to` copies a past state of the keys, so it may read the history of another cluster. `undo REVISION` may not.
  * It reverts one write of the running cluster, and in another cluster that revision number means a different write.
  */
-export function historyToUndoFrom(
+export function chooseArchivedHistoryForUndo(
   location: string,
   histories: readonly ArchivedHistory[],
   running: RunningClusterLineage,

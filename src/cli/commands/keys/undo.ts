@@ -4,7 +4,7 @@ import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { resolvePastPoint, type ResolvedRevision } from "../../../backup/undo/history-source.ts";
 import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import { SpillFile } from "../../../backup/batch-file.ts";
-import type { UndoStep } from "../../../backup/undo/undo-step.ts";
+import type { UndoWrite } from "../../../backup/undo/undo-step.ts";
 import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
@@ -12,11 +12,11 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { UsageError, type FinishedResult } from "../../shared/result.ts";
+import { UsageError, type FinishedCommand } from "../../shared/result.ts";
 import { confirmInterruptibly, printNotice, printText } from "../../shared/terminal.ts";
 import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
 import {
@@ -30,12 +30,12 @@ import {
   commandToRevertUndo,
   formatUndoPlan,
   formatUndoResult,
-  sampleWritesToJson,
+  exampleWritesToJson,
   tallyToJson,
 } from "./undo-report.ts";
 import {
   resolveToArchivedRevision,
-  historyToUndoFrom,
+  chooseArchivedHistoryForUndo,
   isHistoryOfCluster,
   verifySameClusterByTimestamp,
 } from "./undo-source.ts";
@@ -48,7 +48,7 @@ const CALL_RETRY_BACKOFF: Backoff = { firstMs: 100 };
 /** The interval between progress messages when stderr is not a terminal. */
 const PROGRESS_LOG_INTERVAL_MS = 5000;
 
-export const undoCommand = clientCommand({
+export const undoCommand = defineClientCommand({
   name: "undo",
   summary: "Take back a revision, or make a prefix what it was",
   details:
@@ -94,7 +94,7 @@ export const undoCommand = clientCommand({
             if (!isUnimplemented(error)) throw error;
             return { ...(await frontend.call("Status", {})), appliedIndex: Infinity, waypoints: [] };
           });
-          const history = historyToUndoFrom(location, clusters, running, values["from-cluster"], {
+          const history = chooseArchivedHistoryForUndo(location, clusters, running, values["from-cluster"], {
             kind,
             point,
           });
@@ -114,7 +114,7 @@ export const undoCommand = clientCommand({
           ? resolveToArchivedRevision(source, cluster, point)
           : resolvePastPoint(source, point));
         if (!values.json) await printNotice(describeRevisionAndTime(found));
-        const file = cleanup.use(await SpillFile.create<UndoStep>(spoolDirectory()));
+        const file = cleanup.use(await SpillFile.create<UndoWrite>(spoolDirectory()));
         const progress = cleanup.use(new UndoProgress());
         const context = {
           etcd,
@@ -130,8 +130,8 @@ export const undoCommand = clientCommand({
         if (undo.lacksReadAccessToSomeKeys) await printNotice("keys that you may not read are left out");
         if (undo.plannedTally.writeCount === 0 || values["dry-run"]) return dryRunOrNoOpResult(undo, found);
         if (!values.json) await printText(`${formatUndoPlan(undo.plannedTally)}\n`);
-        if (!values.yes) await confirm(undo, values.json, signal);
-        return await applyAndReport(undo, found, kind);
+        if (!values.yes) await askUserToConfirmUndo(undo, values.json, signal);
+        return await applyUndoAndReport(undo, found, kind);
       },
     };
   },
@@ -159,7 +159,7 @@ async function backOffIfRetriesLeft(failures: number): Promise<boolean> {
   return true;
 }
 
-async function confirm(undo: UndoOperation, json: boolean, signal: AbortSignal): Promise<void> {
+async function askUserToConfirmUndo(undo: UndoOperation, json: boolean, signal: AbortSignal): Promise<void> {
   if (!process.stdin.isTTY || !isTerminal("stderr"))
     throw new RaftKvError(
       "failedPrecondition",
@@ -169,7 +169,7 @@ async function confirm(undo: UndoOperation, json: boolean, signal: AbortSignal):
   await confirmInterruptibly("Go on?", signal);
 }
 
-function dryRunOrNoOpResult(undo: UndoOperation, found: ResolvedRevision): FinishedResult {
+function dryRunOrNoOpResult(undo: UndoOperation, found: ResolvedRevision): FinishedCommand {
   const { plannedTally } = undo;
   const stdout =
     plannedTally.writeCount > 0
@@ -182,16 +182,16 @@ function dryRunOrNoOpResult(undo: UndoOperation, found: ResolvedRevision): Finis
     applied: false,
     at: revisionAndTimeToJson(found),
     ...tallyToJson(plannedTally),
-    firstWrites: sampleWritesToJson(plannedTally),
+    firstWrites: exampleWritesToJson(plannedTally),
   };
   return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr: null, json: { ok, ...plan } } };
 }
 
-async function applyAndReport(
+async function applyUndoAndReport(
   undo: UndoOperation,
   found: ResolvedRevision,
   kind: UndoGoal["kind"],
-): Promise<FinishedResult> {
+): Promise<FinishedCommand> {
   const failure = await undo.apply().then(
     () => null,
     (error: unknown) => {

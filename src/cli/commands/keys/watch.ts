@@ -5,7 +5,7 @@ import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { hasCode } from "../../../client-core/errors.ts";
 import { ResumingWatch } from "../../../sdk/watch.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import {
   argumentBytes,
@@ -19,7 +19,7 @@ import { probeIsMember } from "../../shared/connection/chosen-address.ts";
 import { printText, printData } from "../../shared/terminal.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 
-export const watchCommand = clientCommand({
+export const watchCommand = defineClientCommand({
   name: "watch",
   summary: "Print each change of a key, until Ctrl-C",
   details:
@@ -63,7 +63,7 @@ export const watchCommand = clientCommand({
             range,
             options,
           )) {
-            const line = json ? changeToJsonLine(kv) : changeToTextLine(kv);
+            const line = json ? formatChangeAsJsonLine(kv) : formatChangeAsTextLine(kv);
             if (!(await (json ? printData(line) : printText(line)))) break;
             collectGarbageIfDue(line.length + kv.value.length);
           }
@@ -82,7 +82,7 @@ export const watchCommand = clientCommand({
 });
 
 /** Formats a change as a JSON line. Version 0 marks a deletion. */
-function changeToJsonLine(kv: KeyValue): string {
+function formatChangeAsJsonLine(kv: KeyValue): string {
   const key = keyToJson(kv.key);
   const revision = Number(kv.mod_revision);
   const change =
@@ -92,7 +92,7 @@ function changeToJsonLine(kv: KeyValue): string {
   return `${JSON.stringify(change)}\n`;
 }
 
-function changeToTextLine(kv: KeyValue): string {
+function formatChangeAsTextLine(kv: KeyValue): string {
   const change =
     kv.version > 0n
       ? `put     ${keyToText(kv.key)}  ${valueToText(kv.value)}`

@@ -16,7 +16,7 @@ import {
   SET_LIMIT_RPC,
   type LimitStatus,
 } from "../../../net/wire/limit-codec.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
@@ -49,7 +49,7 @@ const LIMIT_TARGET_OPTIONS = {
 };
 
 export const limitSetCommand = withUserFlagAsLimitTarget(
-  clientCommand({
+  defineClientCommand({
     name: "limit set",
     summary: "Limit the keys under a prefix, or the calls of a user",
     details:
@@ -110,7 +110,7 @@ export const limitSetCommand = withUserFlagAsLimitTarget(
   }),
 );
 
-export const limitListCommand = clientCommand({
+export const limitListCommand = defineClientCommand({
   name: "limit list",
   summary: "List the limits, their present use, and how often they were reached",
   details:
@@ -139,7 +139,7 @@ export const limitListCommand = clientCommand({
 });
 
 export const limitRemoveCommand = withUserFlagAsLimitTarget(
-  clientCommand({
+  defineClientCommand({
     name: "limit remove",
     summary: "Remove the limit of a prefix or a user",
     arguments: { prefix: PREFIX_ARGUMENT },

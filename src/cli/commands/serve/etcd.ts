@@ -10,28 +10,32 @@ import { DEFAULT_OPTIONS, type ServerOptionsWithoutId } from "../../../server/op
 import type { ServingMember } from "../../../server/server.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { pageResponse } from "../../../web/pages.ts";
-import { PREFLIGHT_CHECK_FLAG, dryRunStartup, isCheckFlag } from "../../etcd/check.ts";
+import { PREFLIGHT_CHECK_FLAG, dryRunStartup, isDryRunCheckFlag } from "../../etcd/check.ts";
 import { apiOptionsFromFlags } from "../../etcd/client-limits.ts";
 import { ETCD_FLAGS_HELP_TEXT } from "../../etcd/flag-help.ts";
 import { SUPPORTED_FLAGS, type EtcdFlags, type ParsedEtcdSettings } from "../../etcd/flag-table.ts";
 import { dataDirectoryOf } from "../../etcd/flags.ts";
-import { readEtcdSettings, switchToImageUser, warnOfMissingVolume } from "../../etcd/image/image-settings.ts";
+import {
+  readEtcdSettings,
+  dropRootIfBitnamiDataDirectory,
+  warnOfMissingVolume,
+} from "../../etcd/image/image-settings.ts";
 import { recoveryOrderFromFlags } from "../../etcd/peers/joining-flags.ts";
-import { waitForIdentity, type DiscoveredIdentity } from "../../etcd/peers/own-identity.ts";
-import { readInitialRootPassword, systemWithClusterSecret } from "../../etcd/secrets.ts";
+import { waitForOwnNameAndUrls, type DiscoveredIdentity } from "../../etcd/peers/own-identity.ts";
+import { readInitialRootPassword, osInterfaceUsingClusterSecret } from "../../etcd/secrets.ts";
 import { statefulSetPlatform } from "../../kubernetes/stateful-set.ts";
 import {
   checkFirstStartDiscoveryFlags,
   initialPeerAddresses,
   bootstrapSourceFromFlags,
   prepareEtcdConversion,
-  manualIntentFromFlags,
+  intentFromFlagsWithoutAutoJoin,
 } from "../../etcd/initial-cluster.ts";
 import { buildClientPorts, buildPeerPortOptions } from "../../etcd/ports.ts";
 import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../etcd/log-outputs.ts";
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { reexecUnlessBunTuned } from "../../shared/execute-again.ts";
-import { verifiesPeerAddressesByDefault, keepPeerAddressCheckEnabled } from "../../etcd/source-check.ts";
+import { verifiesPeerAddressesByDefault, persistPeerAddressCheckSetting } from "../../etcd/source-check.ts";
 import { raftTimingFromFlags } from "../../etcd/timing.ts";
 import {
   CLIENT_FLAGS_IGNORED_IF_INVALID,
@@ -61,13 +65,13 @@ export const etcdCommand: CliCommand = {
   examples: ["etcd --data-dir /var/lib/raftkv", "etcd --check --data-dir /var/lib/etcd"],
   async run(args) {
     if (args.includes("-help")) return successResult(commandHelp(etcdCommand), {});
-    if (args.some(isCheckFlag)) return dryRunStartup(args);
+    if (args.some(isDryRunCheckFlag)) return dryRunStartup(args);
     const settings = readEtcdSettings(args, process.env);
     const { flags } = settings;
     if (flags.version)
       return successResult(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${RAFTKV_VERSION}`, {});
     reexecUnlessBunTuned(MEMBER_BUN_TUNING);
-    switchToImageUser(flags);
+    dropRootIfBitnamiDataDirectory(flags);
     await withInvalidLogFlagsIgnored(settings, (usable) =>
       configureLogging(flags["log-level"], openLogOutputs(usable)),
     );
@@ -93,16 +97,17 @@ async function startAsEtcd(settings: ParsedEtcdSettings, stop: AbortSignal): Pro
   await checkFirstStartDiscoveryFlags(settings, stateDirectory);
   const checksSources = await verifiesPeerAddressesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
-  const identity = await waitForIdentity(settings, stop);
+  const identity = await waitForOwnNameAndUrls(settings, stop);
   const flags = { ...identity.flags, "peer-skip-client-san-verification": skips };
   const options = await buildMemberOptions({ ...settings, flags }, identity, stateDirectory, stop);
-  const intent = buildAutoJoinIntent(identity) ?? (await manualIntentFromFlags(flags, stateDirectory, stop));
+  const intent =
+    buildAutoJoinIntent(identity) ?? (await intentFromFlagsWithoutAutoJoin(flags, stateDirectory, stop));
   const server = await startMember({
     ...options,
     intent,
     pendingEtcdConversion: await prepareEtcdConversion(flags, stateDirectory),
   });
-  if (checksSources) await keepPeerAddressCheckEnabled(stateDirectory);
+  if (checksSources) await persistPeerAddressCheckSetting(stateDirectory);
   return server;
 }
 
@@ -120,9 +125,9 @@ async function buildMemberOptions(
   );
   return {
     ...DEFAULT_OPTIONS,
-    system: systemWithClusterSecret(identity, process.env) ?? DEFAULT_OPTIONS.system,
+    system: osInterfaceUsingClusterSecret(identity, process.env) ?? DEFAULT_OPTIONS.system,
     rootPassword: await readInitialRootPassword(flags, process.env),
-    requiresAuth: flags["require-auth"],
+    refusesClientsWhileAuthDisabled: flags["require-auth"],
     waitsToBecomeStandby: flags["await-standby"],
     hasRestoreFlag: flags.restore !== null,
     hasEtcdFlags: true,
@@ -131,7 +136,7 @@ async function buildMemberOptions(
     clientPorts: await withInvalidFlagsIgnored(settings, CLIENT_FLAGS_IGNORED_IF_INVALID, (usable) =>
       buildClientPorts(usable, stateDirectory),
     ),
-    contactAddresses: initialPeerAddresses(flags),
+    peerAddressesFromFlags: initialPeerAddresses(flags),
     config: configFromEtcdFlags(flags),
     stateDirectory,
     publishedAttributes: {

@@ -26,7 +26,7 @@ import {
   SECRET_FILE_OPTION,
   TLS_OPTIONS,
 } from "../../shared/options.ts";
-import { UsageError, type Output, type Service } from "../../shared/result.ts";
+import { UsageError, type Output, type LongRunningService } from "../../shared/result.ts";
 import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
 import {
   directoryPathReader,
@@ -128,13 +128,14 @@ export const frontendCommand = defineCommand({
       throw new UsageError(`--port ${values.port} is the port of server ${owner}: choose another one`);
     const hosts = listenHosts(config.baseAddress);
     checkInsecureExposure("frontend", config, hosts, listenerTls);
-    const { clientAuth, allowsInsecureRemoteAccess } = config.tls;
-    const distrustsClients = !clientAuth && !allowsInsecureRemoteAccess && !hosts.every(isLoopback);
+    const { frontendRequiresClientCert, allowsInsecureRemoteAccess } = config.tls;
+    const distrustsClients =
+      !frontendRequiresClientCert && !allowsInsecureRemoteAccess && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
     const base = {
       config,
       tls: listenerTls,
-      authenticator: new Authenticator({ dialer, secretPath, distrustsClients }),
+      authenticator: new Authenticator({ dialer, clusterSecretPath: secretPath, distrustsClients }),
     };
     const agentCommand = await backupAgentCommandLine(values, config, secretPath);
     if (servers !== null) return routingFrontendService(base, servers);
@@ -163,7 +164,7 @@ function supervisingFrontendService(
   command: readonly string[],
   initialServers: number | null,
   forced: ForceNewClusterIntent | null,
-): Service {
+): LongRunningService {
   const { config } = base;
   return {
     kind: "service",
@@ -182,9 +183,9 @@ function supervisingFrontendService(
         startupMessage: startupBanner(config, {
           serversSummary: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
           noticeLines:
-            forced === null ? existingClusterNotice(frontend.existingMemberCount, initialServers) : [],
+            forced === null ? existingClusterNotice(frontend.memberCountFoundAtStartup, initialServers) : [],
           exampleCommands:
-            frontend.existingMemberCount === null && initialServers === null ? ["new-cluster 3"] : [],
+            frontend.memberCountFoundAtStartup === null && initialServers === null ? ["new-cluster 3"] : [],
           howToStopHint: "Ctrl-C stops the frontend and its servers.",
         }),
         stopped: new Promise<void>(() => {}),
@@ -215,7 +216,10 @@ function existingClusterNotice(size: number | null, requested: number | null): r
 }
 
 /** Returns a frontend that only routes calls to a running cluster, and starts no servers itself. */
-function routingFrontendService(base: CommonFrontendOptions, seeds: readonly SeedServer[]): Service {
+function routingFrontendService(
+  base: CommonFrontendOptions,
+  seeds: readonly SeedServer[],
+): LongRunningService {
   return {
     kind: "service",
     name: "frontend",

@@ -21,7 +21,7 @@ import {
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
-import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
+import { LEGACY_SERVER_OPTIONS } from "../../legacy/spellings.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { RESTORE_OPTIONS, detectArchiveToRestore } from "../../shared/archive/restore-options.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
@@ -53,7 +53,7 @@ import { MemberIdMismatchError } from "../../../server/lifecycle/steps/refusing.
 const MAX_PORT = 65_535;
 
 /** Hosts that expand to several listen addresses. */
-const MULTI_ADDRESS_HOSTS: ReadonlySet<string> = new Set(["localhost", "0.0.0.0", "::"]);
+const LOCALHOST_AND_WILDCARD_HOSTS: ReadonlySet<string> = new Set(["localhost", "0.0.0.0", "::"]);
 
 export const serverCommand = defineCommand({
   name: "--mode server",
@@ -123,7 +123,7 @@ export const serverCommand = defineCommand({
     secret: SECRET_FILE_OPTION,
     insecure: INSECURE_FLAG,
     "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
-    ...OLD_SERVER_OPTIONS,
+    ...LEGACY_SERVER_OPTIONS,
   },
   examples: [
     "--mode server --id 0 --tls server --bootstrap --peers 0=db1:9001,1=db2:9001,2=db3:9001",
@@ -136,7 +136,7 @@ export const serverCommand = defineCommand({
     if (bump > 0 && values.restore === null && forced === null) {
       throw new UsageError("--bump-revision needs --restore or --force-new-cluster");
     }
-    const creation = creationMethodFromFlags({
+    const creation = memberCreationMethodFromFlags({
       id,
       peers,
       clusterId: values["cluster-id"],
@@ -194,11 +194,11 @@ export const serverCommand = defineCommand({
           hasRestoreFlag: values.restore !== null,
           peerListenOptions: listening,
           dialer,
-          contactAddresses:
+          peerAddressesFromFlags:
             values.join ??
-            (peers ?? []).filter((peer) => peer.id !== id).map((peer) => addresses.dialAddress(peer)),
+            (peers ?? []).filter((peer) => peer.id !== id).map((peer) => addresses.addressToDial(peer)),
           peerAddressOverrides: via ?? [],
-          secretPath: values.secret,
+          clusterSecretPath: values.secret,
           allowsRemotePlaintext: isOpen,
           releaseVersion: RAFTKV_VERSION,
           webPageHandler: pageResponse,
@@ -239,7 +239,7 @@ interface FirstStartFlags {
 }
 
 /** Returns whether a server without files should bootstrap, join or rejoin a cluster; null if no flag asks for any of these. */
-function creationMethodFromFlags({
+function memberCreationMethodFromFlags({
   id,
   bootstrap,
   rejoin,
@@ -287,14 +287,15 @@ function resolveListenAddress(
 ): Omit<PeerListenOptions, "tls"> {
   const port = serverPort(config, id);
   if (address === null || (address.host === config.baseAddress && address.port === port)) {
-    if (port <= MAX_PORT) return { hosts: listenHosts(config.baseAddress), port, isDefaultAddress: true };
+    if (port <= MAX_PORT)
+      return { hosts: listenHosts(config.baseAddress), port, isAddressFromConfigFile: true };
     throw new UsageError(`server ${id} would have port ${port}: give another address with --listen`);
   }
-  return { hosts: hostsToBind(address), port: address.port, isDefaultAddress: false };
+  return { hosts: hostsToBind(address), port: address.port, isAddressFromConfigFile: false };
 }
 
 function hostsToBind({ host }: HostAndPort): readonly string[] {
-  return MULTI_ADDRESS_HOSTS.has(host) ? listenHosts(host) : [host];
+  return LOCALHOST_AND_WILDCARD_HOSTS.has(host) ? listenHosts(host) : [host];
 }
 
 /** Returns the client address of server `id`, whose port is --client-base-port plus the id. Returns null without that flag. */
@@ -343,7 +344,7 @@ function memberAddInstructions(
   listen: HostAndPort | null,
   advertise: string | null,
 ): Output {
-  const isSpecific = listen !== null && !MULTI_ADDRESS_HOSTS.has(listen.host);
+  const isSpecific = listen !== null && !LOCALHOST_AND_WILDCARD_HOSTS.has(listen.host);
   const address = advertise ?? (isSpecific ? formatAddress(listen) : serverAddress(config, id));
   const stdout = `server ${id} waits to be added to the cluster: raftkv member add ${id} --at ${address}`;
   return { stdout, stderr: null, json: { ok: true, id, waits: true, address } };

@@ -3,11 +3,11 @@ import { recordSimulation } from "../../../sim/playback/record-simulation.ts";
 import { RECORDING_URL_PATH } from "../../../sim/playback/recording.ts";
 import { runSingleSeed, type SingleRunOptions } from "../../../sim/campaign/single-run.ts";
 import { pageResponse } from "../../../web/pages.ts";
-import type { Service } from "../../shared/result.ts";
+import type { LongRunningService } from "../../shared/result.ts";
 
 const PLAYBACK_PAGE_PATH = "/playground?simulation";
 
-export function playbackService(run: SingleRunOptions): Service {
+export function playbackService(run: SingleRunOptions): LongRunningService {
   return {
     kind: "service",
     name: "simulate",

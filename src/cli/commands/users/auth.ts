@@ -1,8 +1,8 @@
 /** `raftkv auth …`: enables and disables authentication. */
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { successResult } from "../../shared/result.ts";
 
-export const authEnableCommand = clientCommand({
+export const authEnableCommand = defineClientCommand({
   name: "auth enable",
   summary: "Let only users read and write, each as their roles allow",
   details:
@@ -29,7 +29,7 @@ export const authEnableCommand = clientCommand({
   },
 });
 
-export const authDisableCommand = clientCommand({
+export const authDisableCommand = defineClientCommand({
   name: "auth disable",
   summary: "Let all clients read and write everything",
   details: 'The users and roles are kept, for the next "raftkv auth enable".',
@@ -40,7 +40,7 @@ export const authDisableCommand = clientCommand({
   },
 });
 
-export const authStatusCommand = clientCommand({
+export const authStatusCommand = defineClientCommand({
   name: "auth status",
   summary: "Show whether authentication is enabled",
   defaultTimeoutSeconds: 5,

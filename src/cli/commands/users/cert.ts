@@ -17,7 +17,7 @@ import {
 } from "../../shared/certificates.ts";
 import { argument, defineCommand, option } from "../../shared/command.ts";
 import { successResult, type CliResult } from "../../shared/result.ts";
-import { clientNameReader, directoryPathReader, hostListReader } from "../../shared/values.ts";
+import { clientCertificateNameReader, directoryPathReader, hostListReader } from "../../shared/values.ts";
 
 const CA_DIRECTORY = "ca";
 const CA_CERT_PATH = join(CA_DIRECTORY, "ca.crt");
@@ -57,7 +57,9 @@ export const certClientCommand = defineCommand({
   name: "cert client",
   summary: "Create a certificate for a client",
   details: "Run this where the certificate of the servers was created: the same CA signs both.",
-  arguments: { name: argument(clientNameReader, "The name in the certificate, and of the new directory") },
+  arguments: {
+    name: argument(clientCertificateNameReader, "The name in the certificate, and of the new directory"),
+  },
   options: { days: option("N", validityDaysReader, "How long the certificate is valid", "365") },
   examples: ["cert client alice", "get greeting --tls alice"],
   run: ({ name, days }) => issueCertificateFiles(name, { commonName: name, hosts: [], validityDays: days }),

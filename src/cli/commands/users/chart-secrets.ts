@@ -1,4 +1,4 @@
-import { KubernetesApi, inClusterApiAccess } from "../../kubernetes/api.ts";
+import { KubernetesApi, inClusterConnectionSettings } from "../../kubernetes/api.ts";
 import { createSecrets } from "../../kubernetes/secrets.ts";
 import { argument, defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
@@ -18,8 +18,8 @@ export const chartSecretsCommand = defineCommand({
   },
   async run({ name, hosts, password }) {
     await createSecrets(
-      new KubernetesApi({ ...inClusterApiAccess(), timeoutMs: KUBERNETES_API_TIMEOUT_MS }),
-      { secretNamePrefix: name, certificateHosts: hosts, wantsPassword: password },
+      new KubernetesApi({ ...inClusterConnectionSettings(), timeoutMs: KUBERNETES_API_TIMEOUT_MS }),
+      { secretNamePrefix: name, certificateHosts: hosts, wantsRootPassword: password },
     );
     return successResult("All Secrets exist.", { ok: true });
   },

@@ -3,7 +3,7 @@ import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import type { EtcdPermission } from "../../../cli-client/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
@@ -23,7 +23,7 @@ const RANGE_OPTIONS = {
   ...BASE64_OPTION,
 };
 
-export const roleListCommand = clientCommand({
+export const roleListCommand = defineClientCommand({
   name: "role list",
   summary: "List the roles",
   defaultTimeoutSeconds: 5,
@@ -34,7 +34,7 @@ export const roleListCommand = clientCommand({
   },
 });
 
-export const roleGetCommand = clientCommand({
+export const roleGetCommand = defineClientCommand({
   name: "role get",
   summary: "List the keys that a role allows to read and write",
   arguments: { role: ROLE_ARGUMENT },
@@ -51,7 +51,7 @@ export const roleGetCommand = clientCommand({
   },
 });
 
-export const roleAddCommand = clientCommand({
+export const roleAddCommand = defineClientCommand({
   name: "role add",
   summary: "Create a role",
   details: 'A new role allows nothing, until it gets rights with "raftkv role grant".',
@@ -64,7 +64,7 @@ export const roleAddCommand = clientCommand({
   },
 });
 
-export const roleGrantCommand = clientCommand({
+export const roleGrantCommand = defineClientCommand({
   name: "role grant",
   summary: "Allow a role to read or write keys",
   details: "If the role has a right to exactly these keys already, the new one replaces it.",
@@ -85,7 +85,7 @@ export const roleGrantCommand = clientCommand({
   },
 });
 
-export const roleRevokeCommand = clientCommand({
+export const roleRevokeCommand = defineClientCommand({
   name: "role revoke",
   summary: "Take from a role its right to keys",
   details:
@@ -104,7 +104,7 @@ export const roleRevokeCommand = clientCommand({
   },
 });
 
-export const roleDeleteCommand = clientCommand({
+export const roleDeleteCommand = defineClientCommand({
   name: "role delete",
   summary: "Delete a role, and take it from its users",
   arguments: { role: ROLE_ARGUMENT },

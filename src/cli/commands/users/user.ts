@@ -1,7 +1,7 @@
 /** `raftkv user …`: manages users. */
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { clientCommand } from "../../shared/client-command.ts";
+import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { askPassword, readPasswordsToTry } from "../../shared/password.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
@@ -20,7 +20,7 @@ const NEW_PASSWORD_OPTION = {
   ),
 };
 
-export const userListCommand = clientCommand({
+export const userListCommand = defineClientCommand({
   name: "user list",
   summary: "List the users",
   defaultTimeoutSeconds: 5,
@@ -31,7 +31,7 @@ export const userListCommand = clientCommand({
   },
 });
 
-export const userGetCommand = clientCommand({
+export const userGetCommand = defineClientCommand({
   name: "user get",
   summary: "List the roles of a user",
   arguments: { name: USER_ARGUMENT },
@@ -44,7 +44,7 @@ export const userGetCommand = clientCommand({
   },
 });
 
-export const userAddCommand = clientCommand({
+export const userAddCommand = defineClientCommand({
   name: "user add",
   summary: "Create a user",
   details: 'A new user may do nothing, until it gets a role with "raftkv user grant".',
@@ -66,7 +66,7 @@ export const userAddCommand = clientCommand({
   },
 });
 
-export const userPasswordCommand = clientCommand({
+export const userPasswordCommand = defineClientCommand({
   name: "user password",
   summary: "Change the password of a user",
   details: "Clients that have logged in with the old password must log in again.",
@@ -81,7 +81,7 @@ export const userPasswordCommand = clientCommand({
   },
 });
 
-export const userGrantCommand = clientCommand({
+export const userGrantCommand = defineClientCommand({
   name: "user grant",
   summary: "Give a role to a user",
   details: "A user with the role root may do everything. This role need not be created.",
@@ -98,7 +98,7 @@ export const userGrantCommand = clientCommand({
   },
 });
 
-export const userRevokeCommand = clientCommand({
+export const userRevokeCommand = defineClientCommand({
   name: "user revoke",
   summary: "Take a role from a user",
   arguments: { name: USER_ARGUMENT, role: ROLE_ARGUMENT },
@@ -117,7 +117,7 @@ export const userRevokeCommand = clientCommand({
   },
 });
 
-export const userDeleteCommand = clientCommand({
+export const userDeleteCommand = defineClientCommand({
   name: "user delete",
   summary: "Delete a user",
   arguments: { name: USER_ARGUMENT },

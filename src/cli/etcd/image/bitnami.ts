@@ -32,12 +32,15 @@ export function translateBitnamiEnv(
   } = expandBitnamiEnvVariables(given);
   if (isYes(restores)) {
     if (!snapshot) throw new UsageError("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME");
-    environment["ETCD_RESTORE"] ||= join(snapshots || join(container.root, "init-snapshot"), snapshot);
+    environment["ETCD_RESTORE"] ||= join(
+      snapshots || join(container.rootDirectory, "init-snapshot"),
+      snapshot,
+    );
   }
   // Bitnami's entry script selects the default config file and checks for a root password. That script does not run if
   // the container is started with its own command line, so skip both steps in that case too.
   const hasCommand = args.length > 0;
-  const configFile = join(container.root, CONFIG_FILE);
+  const configFile = join(container.rootDirectory, CONFIG_FILE);
   if (!hasCommand && existsSync(configFile)) environment["ETCD_CONFIG_FILE"] ||= configFile;
 
   const {
@@ -47,7 +50,7 @@ export function translateBitnamiEnv(
   } = environment;
   const isForBitnami =
     (allowsNone ?? password ?? file) !== undefined ||
-    isOnVolume(container, join(container.root, BITNAMI_DATA_DIR));
+    isOnVolume(container, join(container.rootDirectory, BITNAMI_DATA_DIR));
   if (isYes(allowsNone) || password || file) environment["ETCD_LISTEN_CLIENT_URLS"] ||= "http://0.0.0.0:2379";
   else if (isForBitnami && !hasCommand)
     throw new UsageError(

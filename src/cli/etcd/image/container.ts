@@ -8,7 +8,7 @@ import type { EnvVariables } from "../flags.ts";
 
 export interface Container {
   /** The container's root directory: "/", except in tests. */
-  readonly root: string;
+  readonly rootDirectory: string;
   /** The mount points below the root. */
   readonly volumes: readonly string[];
 }
@@ -22,7 +22,7 @@ export function detectContainer({ RAFTKV_IMAGE_ROOT: root }: EnvVariables): Cont
     .map((point) =>
       point.replaceAll(/\\(\d{3})/g, (_, octal: string) => String.fromCodePoint(Number.parseInt(octal, 8))),
     );
-  return { root, volumes: points.filter((point) => point !== root && isWithin(point, root)) };
+  return { rootDirectory: root, volumes: points.filter((point) => point !== root && isWithin(point, root)) };
 }
 
 export function isOnVolume({ volumes }: Container, path: string): boolean {

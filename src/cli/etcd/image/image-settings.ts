@@ -47,7 +47,7 @@ export function readEtcdSettings(
 /** Chooses the data directory: the candidate that already has data, or else the first candidate on a mounted volume. */
 function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, container: Container): string {
   const own = dataDirectoryOf(flags);
-  const bitnami = join(container.root, BITNAMI_DATA_DIR);
+  const bitnami = join(container.rootDirectory, BITNAMI_DATA_DIR);
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
     // The operator may have switched to this image from etcd's or Bitnami's, and kept the volume. So also look where
@@ -55,15 +55,17 @@ function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, contai
     // ETCD_DATA_DIR with its own directory.
     const meant = [
       own,
-      resolve(container.root, flags["data-dir"]),
+      resolve(container.rootDirectory, flags["data-dir"]),
       ...(sourceByFlag.get("data-dir") === "ETCD_DATA_DIR" ? [bitnami] : []),
     ];
     return meant.find(mayHoldMemberData) ?? meant.find(isKept) ?? own;
   }
   const named = CANDIDATE_DATA_DIR_PARENTS.map((parent) =>
-    resolve(container.root, parent, `${flags.name}.etcd`),
+    resolve(container.rootDirectory, parent, `${flags.name}.etcd`),
   );
-  const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA_DIR)])];
+  const candidates = [
+    ...new Set([bitnami, own, ...named, join(container.rootDirectory, "opt", BITNAMI_DATA_DIR)]),
+  ];
   const [used, other] = candidates.filter(mayHoldMemberData);
   if (other !== undefined)
     throw new UsageError(`both ${used} and ${other} have data: choose one with ETCD_DATA_DIR`);
@@ -74,10 +76,14 @@ function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, contai
  * RaftKV's container image starts as root, as etcd's image does. If the data is in Bitnami's directory, this switches
  * the process to Bitnami's unprivileged user.
  */
-export function switchToImageUser(flags: EtcdFlags): void {
+export function dropRootIfBitnamiDataDirectory(flags: EtcdFlags): void {
   const container = detectContainer(process.env);
   const directory = dataDirectoryOf(flags);
-  if (container === null || process.getuid?.() !== 0 || directory !== join(container.root, BITNAMI_DATA_DIR))
+  if (
+    container === null ||
+    process.getuid?.() !== 0 ||
+    directory !== join(container.rootDirectory, BITNAMI_DATA_DIR)
+  )
     return;
   const user = uidForDataDirectory(directory);
   if (user === 0) return;

@@ -22,7 +22,7 @@ import {
   checkInitialMembers,
   initialMemberUrls,
   peerListFromUrls,
-  findMemberInPattern,
+  findMemberInInitialClusterPattern,
   peerListFromPattern,
   namedPeerFromUrl,
 } from "./peer-lists.ts";
@@ -45,7 +45,7 @@ export interface DiscoveredIdentity {
 }
 
 /** Retries `discoverOwnNameAndUrls` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
-export async function waitForIdentity(
+export async function waitForOwnNameAndUrls(
   settings: ParsedEtcdSettings,
   stop: AbortSignal,
 ): Promise<DiscoveredIdentity> {
@@ -101,7 +101,7 @@ function validateOwnPeerUrl({ flags, sourceByFlag }: ParsedEtcdSettings, own: Se
 }
 
 function ownUrlFromPattern({ flags }: ParsedEtcdSettings, pattern: string): NamedPeerUrl {
-  const own = findMemberInPattern(pattern, flags.name);
+  const own = findMemberInInitialClusterPattern(pattern, flags.name);
   if (own === null) {
     const how = "correct the pattern, or give --name";
     throw new UsageError(

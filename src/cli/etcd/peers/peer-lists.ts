@@ -1,7 +1,7 @@
-/** Builds a PeerList from --initial-cluster, which holds either explicit URLs or a pattern such as m{n}=http://m{n}:2380. */
+/** Builds a PeerAddressSource from --initial-cluster, which holds either explicit URLs or a pattern such as m{n}=http://m{n}:2380. */
 import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
 import {
-  type PeerList,
+  type PeerAddressSource,
   type NamedPeer,
   possibleOrdinalsIn,
 } from "../../../server/lifecycle/model/platform.ts";
@@ -32,8 +32,8 @@ export function checkInitialMembers(initialMembers: readonly NamedPeerUrl[]): vo
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
 }
 
-/** Returns a PeerList for explicitly listed URLs. These peers have no ordinals, unlike those of `peerListFromPattern`. */
-export function peerListFromUrls(urls: () => Promise<readonly NamedPeerUrl[]>): PeerList {
+/** Returns a PeerAddressSource for explicitly listed URLs. These peers have no ordinals, unlike those of `peerListFromPattern`. */
+export function peerListFromUrls(urls: () => Promise<readonly NamedPeerUrl[]>): PeerAddressSource {
   return {
     initialMembers: async () => initialMemberUrls(await urls()).map(namedPeerFromUrl),
     at: () => null,
@@ -41,7 +41,10 @@ export function peerListFromUrls(urls: () => Promise<readonly NamedPeerUrl[]>): 
   };
 }
 
-export function peerListFromPattern(pattern: string, initialMembers: readonly NamedPeerUrl[]): PeerList {
+export function peerListFromPattern(
+  pattern: string,
+  initialMembers: readonly NamedPeerUrl[],
+): PeerAddressSource {
   const at = (ordinal: number): NamedPeer | null => {
     const url = expandMemberPattern(pattern, ordinal);
     return url && namedPeerFromUrl(url);
@@ -54,7 +57,7 @@ export function peerListFromPattern(pattern: string, initialMembers: readonly Na
 }
 
 /** Returns the member with this name in an --initial-cluster pattern; null if the name does not fit the pattern. */
-export function findMemberInPattern(pattern: string, name: string): NamedPeerUrl | null {
+export function findMemberInInitialClusterPattern(pattern: string, name: string): NamedPeerUrl | null {
   const members = possibleOrdinalsIn(name).map((n) => expandMemberPattern(pattern, n));
   return members.find((member) => member?.name === name) ?? null;
 }

@@ -7,7 +7,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { argument, booleanFlag, option, type ValuesOf } from "../command.ts";
 import { UsageError } from "../result.ts";
 import { directoryPathReader, filePathReader, verbatimTextReader } from "../values.ts";
-import type { ArchiveEncryptionKey } from "../../../backup/objects/encryption.ts";
+import type { ArchiveKeyring } from "../../../backup/objects/encryption.ts";
 
 /**
  * Parses a directory path or an s3:// URL. Anything else that looks like a URL is refused, so that a typo is not
@@ -53,7 +53,7 @@ export type ArchiveFlagValues = ValuesOf<typeof ARCHIVE_OPTIONS>;
 
 export function archiveAccessFromFlags(values: ArchiveFlagValues): ArchiveAccessSettings {
   return {
-    keyFile: values["archive-key"],
+    encryptionKeyFile: values["archive-key"],
     s3: {
       endpoint: values["s3-endpoint"],
       region: values["s3-region"],
@@ -68,10 +68,10 @@ export function archiveAccessFromFlags(values: ArchiveFlagValues): ArchiveAccess
  * removed from the URL.
  */
 export function archiveCliArguments(location: string, values: ArchiveFlagValues): readonly string[] {
-  const { keyFile, s3 } = archiveAccessFromFlags(values);
+  const { encryptionKeyFile, s3 } = archiveAccessFromFlags(values);
   return [
     location.startsWith("s3://") ? location : resolve(location),
-    ...(keyFile === null ? [] : ["--archive-key", resolve(keyFile)]),
+    ...(encryptionKeyFile === null ? [] : ["--archive-key", resolve(encryptionKeyFile)]),
     ...(s3.endpoint === null ? [] : ["--s3-endpoint", s3.endpoint.replace(/\/\/.*@/, "//")]),
     ...(s3.region === null ? [] : ["--s3-region", s3.region]),
     ...(s3.caFile === null ? [] : ["--s3-ca", resolve(s3.caFile)]),
@@ -93,7 +93,7 @@ export async function openArchiveObjectStore(
   location: string,
   values: ArchiveFlagValues,
   purpose: "read" | "write",
-  readKey: ArchiveEncryptionKey | null = null,
+  readKey: ArchiveKeyring | null = null,
 ): Promise<EnvelopeStore> {
   const s3Flag = givenS3Flag(values);
   if (s3Flag !== null && !location.startsWith("s3://"))

@@ -75,7 +75,7 @@ export function lazyArchiveSource(location: string, values: RestoreFlagValues): 
       );
     return openArchiveAt(location, values, point, signal);
   };
-  return { open, clusterId, point };
+  return { open, clusterId, restorePoint: point };
 }
 
 /**

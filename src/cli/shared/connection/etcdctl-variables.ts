@@ -5,7 +5,7 @@
  */
 import { existsSync } from "node:fs";
 import { connect } from "node:net";
-import { SETTINGS } from "../../../base/config/settings.ts";
+import { CONFIG_INI_SCHEMA } from "../../../base/config/settings.ts";
 import { localhostToIpv4, splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { RawCommandLineOptions } from "../command.ts";
 import { DEFAULT_ADDRESS } from "../options.ts";
@@ -25,7 +25,7 @@ const DEFAULT_ENDPOINT = "127.0.0.1:2379";
 const RAFTKV_ONLY_OPTIONS: readonly string[] = ["tls", "secret", "password-file"];
 const PATHS_IMPLYING_LOCAL_FRONTEND: readonly string[] = [
   "config.ini",
-  SETTINGS.Servers.persistent_state_path.default,
+  CONFIG_INI_SCHEMA.Servers.persistent_state_path.default,
 ];
 
 const HTTP2_PREFACE = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -81,7 +81,7 @@ async function reasonToUseLocalFrontend(given: RawCommandLineOptions): Promise<s
   if (process.env["RAFTKV_PASSWORD"]) return "RAFTKV_PASSWORD is set";
   const file = PATHS_IMPLYING_LOCAL_FRONTEND.find((path) => existsSync(path));
   if (file !== undefined) return `this directory has ${file}`;
-  return (await probeForPossibleFrontend(DEFAULT_ADDRESS))
+  return (await mayFrontendBeListeningAt(DEFAULT_ADDRESS))
     ? `a frontend seems to run at ${DEFAULT_ADDRESS}`
     : null;
 }
@@ -91,7 +91,7 @@ async function reasonToUseLocalFrontend(given: RawCommandLineOptions): Promise<s
  * or the reply is not HTTP/2. That rules out `kubectl proxy`, which has the same default port as a frontend but replies
  * with HTTP/1.
  */
-function probeForPossibleFrontend(address: string): Promise<boolean> {
+function mayFrontendBeListeningAt(address: string): Promise<boolean> {
   const socket = connect(splitAddress(address), () => socket.write(HTTP2_PREFACE));
   return new Promise<boolean>((resolve) => {
     setTimeout(() => resolve(true), FRONTEND_PROBE_TIMEOUT_MS).unref();

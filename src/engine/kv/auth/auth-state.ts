@@ -94,10 +94,10 @@ export class AuthState implements AuthContent {
         if (this.isEnabled) return this;
         if (!this.users.has(ROOT_NAME)) return "rootUserMissing";
         return this.isRoot(ROOT_NAME)
-          ? this.#nextRevisionWith({ tokenKey: change.tokenKey })
+          ? this.#withChangesAndNextRevision({ tokenKey: change.tokenKey })
           : "rootRoleMissing";
       case "disable":
-        return this.isEnabled ? this.#nextRevisionWith({ tokenKey: null }) : this;
+        return this.isEnabled ? this.#withChangesAndNextRevision({ tokenKey: null }) : this;
       case "addRole":
         return this.roles.has(change.role) ? "roleExists" : this.#withRole(change.role, []);
       case "deleteRole":
@@ -141,7 +141,7 @@ export class AuthState implements AuthContent {
         return this.#withUser(name, { ...user, passwordHash, passwordRevision: this.revision + 1 });
       }
       case "deleteUser":
-        return this.#nextRevisionWith({ users: withoutKey(this.users, name) });
+        return this.#withChangesAndNextRevision({ users: withoutKey(this.users, name) });
       case "grantRole": {
         const { role } = change;
         if (role !== ROOT_NAME && !this.roles.has(role)) return "roleNotFound";
@@ -168,7 +168,7 @@ export class AuthState implements AuthContent {
         return [user, { ...rest, roles: roles.filter((role) => role !== name) }] as const;
       }),
     );
-    return this.#nextRevisionWith({ users, roles: withoutKey(this.roles, name) });
+    return this.#withChangesAndNextRevision({ users, roles: withoutKey(this.roles, name) });
   }
 
   #withUser(name: ByteString, user: User): AuthState {
@@ -176,14 +176,14 @@ export class AuthState implements AuthContent {
       this.tokenKey === DUMMY_TOKEN_SIGNING_KEY
         ? (user.passwordHash ?? DUMMY_TOKEN_SIGNING_KEY)
         : this.tokenKey;
-    return this.#nextRevisionWith({ tokenKey, users: new Map(this.users).set(name, user) });
+    return this.#withChangesAndNextRevision({ tokenKey, users: new Map(this.users).set(name, user) });
   }
 
   #withRole(name: ByteString, permissions: readonly Permission[]): AuthState {
-    return this.#nextRevisionWith({ roles: new Map(this.roles).set(name, permissions) });
+    return this.#withChangesAndNextRevision({ roles: new Map(this.roles).set(name, permissions) });
   }
 
-  #nextRevisionWith(changed: Partial<AuthContent>): AuthState {
+  #withChangesAndNextRevision(changed: Partial<AuthContent>): AuthState {
     const { revision, tokenKey, users, roles } = this;
     return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
   }

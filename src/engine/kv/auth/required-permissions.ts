@@ -11,7 +11,7 @@ import type { StoreReader } from "../store/store-reader.ts";
  */
 export type RequiredPermission = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
 
-export type StoreWithLeases = Pick<StoreReader, "leases">;
+export type LeaseOnlyStoreReader = Pick<StoreReader, "leases">;
 
 /**
  * Yields the permissions that an operation needs. `checked` holds the leases that were already handled for earlier puts
@@ -20,7 +20,7 @@ export type StoreWithLeases = Pick<StoreReader, "leases">;
  */
 export function* permissionsNeededForOperation(
   operation: KvOperation,
-  store: StoreWithLeases,
+  store: LeaseOnlyStoreReader,
   checked?: Set<LeaseId>,
 ): Generator<RequiredPermission, void, undefined> {
   switch (operation.kind) {
@@ -58,7 +58,7 @@ export function* permissionsNeededForOperation(
 /** Yields the permissions that are needed to revoke or renew a lease: write access to each of its keys. */
 export function* permissionsNeededForLease(
   lease: LeaseId,
-  { leases }: StoreWithLeases,
+  { leases }: LeaseOnlyStoreReader,
 ): Generator<RequiredPermission, void, undefined> {
   for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKeyRange(key) };
 }

@@ -4,14 +4,14 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { FIRST_CLUSTER_VERSION } from "../cluster-version.ts";
 import type {
   AuthCommand,
-  LegacyLogWritesCommand,
-  ClusterInfoCommand,
+  PutsFromLegacyLogCommand,
+  ChangeClusterInfoCommand,
   Command,
   CommandRefusal,
   GrantLeaseCommand,
   PutCommand,
   PutManyCommand,
-  StandbyCommand,
+  UpdateStandbyCommand,
 } from "./command.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
@@ -36,7 +36,12 @@ export function* applyStoreCommand(
   store: RevisionStore,
   command: Exclude<
     Command,
-    PutCommand | PutManyCommand | LegacyLogWritesCommand | AuthCommand | ClusterInfoCommand | StandbyCommand
+    | PutCommand
+    | PutManyCommand
+    | PutsFromLegacyLogCommand
+    | AuthCommand
+    | ChangeClusterInfoCommand
+    | UpdateStandbyCommand
   >,
   index: number,
   clusterVersion: number,
@@ -66,7 +71,7 @@ export function* applyStoreCommand(
       if (lease === null) return { kind: "refused", why: "leaseNotFound" };
       const keys = yield* sortedKeys([...lease.keys], pace);
       for (const key of keys) {
-        store.writer.deleteIfSingleKeyOrEmpty(singleKeyRange(key), () => {});
+        store.writer.tryDeleteSingleKeyOrEmptyRange(singleKeyRange(key), () => {});
         if (pace.chargeAndCheckExhausted(1 / 2)) yield;
       }
       store.leases.remove(command.lease);

@@ -12,7 +12,7 @@ import type { Command, PutCommand, RetryIds, DeduplicationIds, CommandStamp } fr
 import type { LeaseId } from "../key-version.ts";
 import { decodeOperation, writeAsRequestOp } from "../txn/transaction-codec.ts";
 import { isTransaction, type KvOperation } from "../txn/transaction.ts";
-import { parseRequestId, parseRetryIds } from "./write-ids.ts";
+import { validateRequestId, validateRetryIds } from "./write-ids.ts";
 import {
   commandCodecOf,
   CLUSTER_INFO_CHANGE_FIELD,
@@ -31,7 +31,7 @@ const CALL_NUMBER_FIELD = 18;
 const OLDEST_PENDING_CALL_FIELD = 20;
 const OPERATION_FIELD = 23;
 const MAX_RESULT_KEYS_FIELD = 32;
-const TIME_FIELD = 41;
+const TIMESTAMP_FIELD = 41;
 const AUTHOR_FIELD = 42;
 
 /**
@@ -54,9 +54,9 @@ const REQUEST_ID_TAG = integerTag(REQUEST_ID_FIELD);
  * The timestamp is encoded as a fixed-size double in the first field, so that the leader can fill it in without copying
  * the command.
  */
-const TIME_TAG = 8 * TIME_FIELD + 1;
-const ENCODED_TIME_TAG = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
-const TIME_FIELD_BYTES = 10;
+const TIMESTAMP_TAG = 8 * TIMESTAMP_FIELD + 1;
+const ENCODED_TIMESTAMP_TAG = [(TIMESTAMP_TAG & 0x7f) | 0x80, TIMESTAMP_TAG >> 7] as const;
+const TIMESTAMP_FIELD_BYTES = 10;
 
 /** The values of the field `kind`. */
 const PUT_KIND_NUMBER = COMMAND_DECLARATIONS.put.number;
@@ -74,7 +74,7 @@ assert(
  * They are low because any number of commands can be cached, and decoding can make an operation 30 times larger.
  */
 const MAX_CACHED_COMMAND_BYTES = 16 * 1024;
-const MAX_ITEMS_IN_CACHEABLE_TXN = 4;
+const MAX_TXN_OPS_TO_KEEP_DECODED = 4;
 
 const writer = new ZeroCopyMessageWriter();
 
@@ -110,7 +110,7 @@ export function encodeCommand(
     writer.writeField(KIND_FIELD, declarationOf(command).number);
   }
   if (author === undefined && command.timeMs === undefined) return writer.toBuffer(0);
-  return writeTimestampField(writer.toBuffer(TIME_FIELD_BYTES), command.timeMs ?? 0);
+  return writeTimestampField(writer.toBuffer(TIMESTAMP_FIELD_BYTES), command.timeMs ?? 0);
 }
 
 /**
@@ -120,9 +120,9 @@ export function encodeCommand(
 export function withCommandTimestamp(bytes: Buffer, timeMs: number): Buffer {
   const hasField = beginsWithTimestamp(bytes);
   if (hasField && bytes.readDoubleLE(2) === 0) return writeTimestampField(bytes, timeMs);
-  const rest = hasField ? bytes.subarray(TIME_FIELD_BYTES) : bytes;
-  const copy = Buffer.allocUnsafe(TIME_FIELD_BYTES + rest.length);
-  copy.set(rest, TIME_FIELD_BYTES);
+  const rest = hasField ? bytes.subarray(TIMESTAMP_FIELD_BYTES) : bytes;
+  const copy = Buffer.allocUnsafe(TIMESTAMP_FIELD_BYTES + rest.length);
+  copy.set(rest, TIMESTAMP_FIELD_BYTES);
   return writeTimestampField(copy, timeMs);
 }
 
@@ -133,13 +133,15 @@ export function commandTimestampMs(bytes: Buffer): number {
 
 function beginsWithTimestamp(bytes: Buffer): boolean {
   return (
-    bytes.length >= TIME_FIELD_BYTES && bytes[0] === ENCODED_TIME_TAG[0] && bytes[1] === ENCODED_TIME_TAG[1]
+    bytes.length >= TIMESTAMP_FIELD_BYTES &&
+    bytes[0] === ENCODED_TIMESTAMP_TAG[0] &&
+    bytes[1] === ENCODED_TIMESTAMP_TAG[1]
   );
 }
 
 function writeTimestampField(bytes: Buffer, timeMs: number): Buffer {
-  bytes[0] = ENCODED_TIME_TAG[0];
-  bytes[1] = ENCODED_TIME_TAG[1];
+  bytes[0] = ENCODED_TIMESTAMP_TAG[0];
+  bytes[1] = ENCODED_TIMESTAMP_TAG[1];
   bytes.writeDoubleLE(timeMs, 2);
   return bytes;
 }
@@ -254,7 +256,7 @@ function isSmallEnoughToCacheDecoded(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return true;
   const { compare, success, failure } = operation;
   const isFlat = !success.some(isTransaction) && !failure.some(isTransaction);
-  return isFlat && compare.length + success.length + failure.length <= MAX_ITEMS_IN_CACHEABLE_TXN;
+  return isFlat && compare.length + success.length + failure.length <= MAX_TXN_OPS_TO_KEEP_DECODED;
 }
 
 /**
@@ -286,7 +288,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
     } else if (tag === ROUTER_ID_TAG) routerId = cursor.readVarint64();
     else if (tag === CALL_NUMBER_TAG) routerCall = cursor.readInteger();
     else if (tag === OLDEST_PENDING_CALL_TAG) routerPending = cursor.readInteger();
-    else if (tag === TIME_TAG && cursor.offset === 2) timeMs = readTimestampField(cursor);
+    else if (tag === TIMESTAMP_TAG && cursor.offset === 2) timeMs = readTimestampField(cursor);
     else if (tag === AUTHOR_TAG) author = readAuthor(cursor);
     else if (tag === KIND_TAG) kind = cursor.readInteger();
     else if (tag === OPERATION_TAG) operation = decodeOperation(cursor.readMessage(), Infinity);
@@ -295,8 +297,8 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
     else if (tag === REQUEST_ID_TAG) requestId = cursor.readVarint64();
     else cursor.skip(tag & 7);
   }
-  const request = parseRequestId({ clientId, requestId });
-  const routed = parseRetryIds({ routerId, routerCall, routerPending });
+  const request = validateRequestId({ clientId, requestId });
+  const routed = validateRetryIds({ routerId, routerCall, routerPending });
   if (kind === PUT_KIND_NUMBER) {
     if (wanted === "view")
       return new ZeroCopyPut(

@@ -5,7 +5,7 @@ import type { ClusterInfoChange } from "../cluster-info.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
 import type { DeleteOperation, PutOperation, TxnOperation, TransactionRefusal } from "../txn/transaction.ts";
-import type { StandbyStep, StandbyStepRefusal } from "../standby/standby-step.ts";
+import type { StandbyUpdate, StandbyUpdateRefusal } from "../standby/standby-step.ts";
 
 /**
  * A replicated command of the state machine. Existing logs must stay readable, so new kinds may be added, but an
@@ -15,15 +15,15 @@ export type Command = CommandStamp &
   (
     | PutCommand
     | PutManyCommand
-    | LegacyLogWritesCommand
+    | PutsFromLegacyLogCommand
     | EtcdWriteCommand
     | GrantLeaseCommand
     | RevokeLeaseCommand
     | SaveLeaseTtlsCommand
     | CompactCommand
     | AuthCommand
-    | ClusterInfoCommand
-    | StandbyCommand
+    | ChangeClusterInfoCommand
+    | UpdateStandbyCommand
   );
 
 /** The time and author that are recorded for the revision that a command creates. */
@@ -56,7 +56,7 @@ export interface PutManyCommand extends DeduplicationIds {
  * revision 1. The migration has already dropped the duplicates that retries left in the old log. Only the migration
  * creates these commands, so they precede all other commands in the log.
  */
-export interface LegacyLogWritesCommand extends DeduplicationIds {
+export interface PutsFromLegacyLogCommand extends DeduplicationIds {
   readonly kind: "baseWrites";
   readonly writes: readonly KeyValueToPut[];
   /** The hash of the writes. The retry window stores it under the client's request id. Empty if the command has no request id. */
@@ -111,14 +111,14 @@ export interface AuthCommand extends DeduplicationIds {
 }
 
 /** Changes cluster metadata, such as a member's attributes or an alarm. */
-export interface ClusterInfoCommand extends DeduplicationIds {
+export interface ChangeClusterInfoCommand extends DeduplicationIds {
   readonly kind: "clusterInfo";
   readonly change: ClusterInfoChange;
 }
 
-export interface StandbyCommand extends DeduplicationIds {
+export interface UpdateStandbyCommand extends DeduplicationIds {
   readonly kind: "standby";
-  readonly step: StandbyStep;
+  readonly step: StandbyUpdate;
 }
 
 /** A command without its ids. */
@@ -128,12 +128,12 @@ type WithoutDeduplicationIds<C> = C extends unknown ? Omit<C, keyof Deduplicatio
 
 /** Why a command was refused. A refused command changes nothing. */
 export type CommandRefusal =
-  TransactionRefusal | AuthRefusal | StandbyStepRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
+  TransactionRefusal | AuthRefusal | StandbyUpdateRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
 export interface DeduplicationIds {
   /** The client's id for the write, or null if it gave none. */
-  readonly request: RequestId | null;
+  readonly request: ClientAssignedRequestId | null;
   /**
    * The id that a frontend or a forwarding member assigns to the write, so that its retries are recognized as
    * duplicates. Null if the sender does not retry, as with commands that a server proposes itself.
@@ -142,7 +142,7 @@ export interface DeduplicationIds {
 }
 
 /** The ids that a client assigns to a write. Do not rely on them being unique: some clients reuse them for different writes. */
-export interface RequestId {
+export interface ClientAssignedRequestId {
   readonly clientId: number;
   readonly requestId: number;
 }

@@ -15,7 +15,7 @@ import type { KvOperation, PutOperation } from "../txn/transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
 import {
   FIRST_CLUSTER_VERSION,
-  MIN_VERSION_FOR_LIMITS,
+  MIN_VERSION_FOR_USAGE_LIMITS,
   MIN_VERSION_FOR_LINEAGE,
   MIN_VERSION_FOR_SAVED_TTLS,
   MIN_VERSION_FOR_STANDBY,
@@ -23,11 +23,11 @@ import {
 import {
   permissionsNeededForOperation,
   permissionsNeededForLease,
-  type StoreWithLeases,
+  type LeaseOnlyStoreReader,
   type RequiredPermission,
 } from "../auth/required-permissions.ts";
 import { singleKeyRange } from "../key-range.ts";
-import { addsData, decodeStandbyStep, encodeStandbyStep } from "../standby/standby-step.ts";
+import { addsData, decodeStandbyUpdate, encodeStandbyUpdate } from "../standby/standby-step.ts";
 
 /** Describes one kind of command. All fields are required, so that a new command cannot skip a check by omission. */
 interface CommandDeclaration<C extends CommandContent> {
@@ -44,7 +44,7 @@ interface CommandDeclaration<C extends CommandContent> {
   /** Returns the cluster version from which the command may be proposed. */
   minClusterVersion(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
-  requiredPermissions(command: C, store: StoreWithLeases): Iterable<RequiredPermission>;
+  requiredPermissions(command: C, store: LeaseOnlyStoreReader): Iterable<RequiredPermission>;
   /**
    * Returns whether `requiredPermissions` depends on the keys of a lease. If so, a member catches up with the leader
    * before it checks permissions.
@@ -91,7 +91,7 @@ const AUTH_CHANGE_FIELD = 27;
 export const CLUSTER_INFO_CHANGE_FIELD = 28;
 const SAVED_TTL_FIELD = 33;
 const WRITES_FINGERPRINT_FIELD = 40;
-const STANDBY_STEP_FIELD = 43;
+const STANDBY_UPDATE_FIELD = 43;
 
 const METRIC_LABEL_BY_OPERATION = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
 
@@ -100,8 +100,8 @@ const MIN_VERSION_BY_CHANGE_KIND: Readonly<Record<ClusterInfoChange["kind"], num
   alarm: FIRST_CLUSTER_VERSION,
   // Raising the version is always allowed, because the leader first checks that all members support the new one.
   version: FIRST_CLUSTER_VERSION,
-  limit: MIN_VERSION_FOR_LIMITS,
-  noLimit: MIN_VERSION_FOR_LIMITS,
+  limit: MIN_VERSION_FOR_USAGE_LIMITS,
+  noLimit: MIN_VERSION_FOR_USAGE_LIMITS,
   archive: MIN_VERSION_FOR_LINEAGE,
   standby: MIN_VERSION_FOR_STANDBY,
 };
@@ -128,7 +128,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ writes }) => [[BATCH_FIELD, encodeWriteList(writes)]],
       decode: (entry) => {
-        const writes = decodeBatch(entry);
+        const writes = decodeBatchOfPuts(entry);
         if (writes.length === 0) throw invalidArgumentError("the batch of an entry is empty");
         return { kind: "putMany", writes };
       },
@@ -273,11 +273,11 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
   standby: {
     number: 11,
     codec: {
-      encode: ({ step }) => [[STANDBY_STEP_FIELD, encodeStandbyStep(step)]],
+      encode: ({ step }) => [[STANDBY_UPDATE_FIELD, encodeStandbyUpdate(step)]],
       decode: (entry) => {
-        const message = findLastField(entry, bytesTag(STANDBY_STEP_FIELD))?.readMessage();
+        const message = findLastField(entry, bytesTag(STANDBY_UPDATE_FIELD))?.readMessage();
         if (message === undefined) throw invalidArgumentError("an entry has no step of a standby");
-        return { kind: "standby", step: decodeStandbyStep(message) };
+        return { kind: "standby", step: decodeStandbyUpdate(message) };
       },
     },
     minClusterVersion: () => MIN_VERSION_FOR_STANDBY,
@@ -300,7 +300,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         const fingerprint = findLastField(entry, bytesTag(WRITES_FINGERPRINT_FIELD))?.readByteString() ?? "";
         if (request !== null && !isRequestFingerprint(fingerprint))
           throw invalidArgumentError("an entry has no fingerprint");
-        return { kind: "baseWrites", writes: decodeBatch(entry), fingerprint };
+        return { kind: "baseWrites", writes: decodeBatchOfPuts(entry), fingerprint };
       },
     },
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
@@ -359,7 +359,7 @@ function findLastField(entry: Buffer, tag: number): MessageCursor | undefined {
   return repeatedFieldCursors(entry, tag).at(-1);
 }
 
-function decodeBatch(entry: Buffer): readonly KeyValueToPut[] {
+function decodeBatchOfPuts(entry: Buffer): readonly KeyValueToPut[] {
   const batch = findLastField(entry, bytesTag(BATCH_FIELD));
   return batch === undefined ? [] : decodeWriteList(batch.readBytes());
 }

@@ -8,7 +8,7 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { KeyValueToPut } from "./command.ts";
 
 /** The key and value of a protobuf `Write` message. Both point into the encoded message, and are not copies. */
-export interface EncodedWrite {
+export interface KeyAndValueBuffers {
   readonly key: Buffer;
   readonly value: Buffer;
 }
@@ -20,7 +20,7 @@ const WRITES_FIELD = 1;
 
 const EMPTY_BUFFER: Buffer = Buffer.alloc(0);
 
-export function encodeWrite({ key, value }: KeyValueToPut | EncodedWrite): Buffer {
+export function encodeWrite({ key, value }: KeyValueToPut | KeyAndValueBuffers): Buffer {
   return encodeMessage([
     [KEY_FIELD, key],
     [VALUE_FIELD, value],
@@ -28,7 +28,7 @@ export function encodeWrite({ key, value }: KeyValueToPut | EncodedWrite): Buffe
 }
 
 /** Splits an encoded Write into its key and value. Throws RaftKvError "invalidArgument" if it is malformed. */
-export function splitKeyAndValue(bytes: Buffer): EncodedWrite {
+export function splitKeyAndValue(bytes: Buffer): KeyAndValueBuffers {
   let [key, value] = [EMPTY_BUFFER, EMPTY_BUFFER];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {

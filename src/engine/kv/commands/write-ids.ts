@@ -1,6 +1,6 @@
 /** Validates the ids by which retries of a write are recognised. The functions throw RaftKvError "invalidArgument". */
 import { invalidArgumentError } from "../../../base/received.ts";
-import type { RequestId, RetryIds } from "./command.ts";
+import type { ClientAssignedRequestId, RetryIds } from "./command.ts";
 import { isClientSession } from "../log-rules.ts";
 
 interface RetryIdFields {
@@ -10,14 +10,17 @@ interface RetryIdFields {
 }
 
 /** Validates a client's request id. Returns null if both numbers are 0, because proto3 cannot tell 0 from an absent field. */
-export function parseRequestId({ clientId, requestId }: RequestId): RequestId | null {
+export function validateRequestId({
+  clientId,
+  requestId,
+}: ClientAssignedRequestId): ClientAssignedRequestId | null {
   requireSafeInteger("clientId", clientId);
   requireSafeInteger("requestId", requestId);
   return clientId === 0 && requestId === 0 ? null : { clientId, requestId };
 }
 
 /** Validates the ids that a frontend has given to a write. Returns null if the write did not come from a frontend. */
-export function parseRetryIds({
+export function validateRetryIds({
   routerId,
   routerCall,
   routerPending: pending,
@@ -35,13 +38,13 @@ export function parseRetryIds({
 }
 
 /**
- * Like `parseRetryIds`, but also rejects a `routerId` in the range of client sessions. Otherwise a caller could use
+ * Like `validateRetryIds`, but also rejects a `routerId` in the range of client sessions. Otherwise a caller could use
  * another client's session without knowing that session's secret.
  */
-export function parseFrontendRetryIds(fields: RetryIdFields): RetryIds | null {
+export function validateFrontendRetryIds(fields: RetryIdFields): RetryIds | null {
   if (isClientSession(fields.routerId))
     throw invalidArgumentError("a routerId from 2^51 to 2^52 is reserved");
-  return parseRetryIds(fields);
+  return validateRetryIds(fields);
 }
 
 /** Throws unless `value` is a safe integer. 64-bit fields are decoded as doubles, which are exact only up to 2^53. */

@@ -212,7 +212,7 @@ function toHistoryChange(
   visibility: HistoryVisibility,
   compacted: Revision,
 ): HistoryChange {
-  const current = store.version(id);
+  const current = store.keyVersionById(id);
   const stored = store.stamps.at(current.modRevision);
   const stamp = stored === null ? null : parseStamp(stored);
   const isKept = current.modRevision > compacted;

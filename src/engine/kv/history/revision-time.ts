@@ -4,7 +4,7 @@ import type { Revision } from "../key-version.ts";
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { RevisionTimeLookupResult, RevisionTimeQuery } from "./history-types.ts";
-import { isImpossibleTime, PointInTimeSearch } from "./time-search.ts";
+import { isInFutureOrImplausiblyOld, PointInTimeSearch } from "./time-search.ts";
 
 /**
  * Looks up the revision at a time, or the time of a revision. For a time, the outcome is "future" only if the time is
@@ -13,7 +13,7 @@ import { isImpossibleTime, PointInTimeSearch } from "./time-search.ts";
  * Throws DamagedValueError if stored timestamps are damaged and cannot be repaired now. Once it is known that no member
  * has an intact copy, the affected revisions count as having no timestamp instead.
  */
-export function* resolveRevisionTime(
+export function* convertBetweenRevisionAndTime(
   store: StoreReader,
   query: RevisionTimeQuery,
   nowMs: number,
@@ -53,8 +53,8 @@ export function* resolveRevisionTime(
     const [stepped, fromMs] = stamps.lastBackwardJump ?? [0, 0];
     const firstKnown = yield* nextKnown(oldest);
     const ends = [yield* timeOf(firstKnown), yield* timeOf(present)] as const;
-    const followsStep = stepped <= oldest && fromMs > ends[0] && !isImpossibleTime(fromMs, nowMs);
-    if (stepped > oldest || followsStep || ends.some((timeMs) => isImpossibleTime(timeMs, nowMs))) {
+    const followsStep = stepped <= oldest && fromMs > ends[0] && !isInFutureOrImplausiblyOld(fromMs, nowMs);
+    if (stepped > oldest || followsStep || ends.some((timeMs) => isInFutureOrImplausiblyOld(timeMs, nowMs))) {
       const search = new PointInTimeSearch(query.timeMs);
       if (followsStep) search.addTimestamp(oldest - 1, fromMs);
       for (let at = firstKnown; at <= present; at++) search.addTimestamp(at, yield* timeOf(at));

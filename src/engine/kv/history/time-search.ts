@@ -64,10 +64,10 @@ interface SpanOfAscendingTimestamps extends TimeSpan {
 }
 
 /**
- * The revisions or log indexes, `first` to `last`, that may have been current at the queried time. If `isCertain`, the
+ * The revisions or log indexes, `first` to `last`, that may have been current at the queried time. If `isUnambiguous`, the
  * answer is `first`.
  */
-export interface PossibleRevisionsOrIndexes {
+export interface PointInTimeSearchResult {
   readonly first: number;
   readonly last: number;
   readonly isUnambiguous: boolean;
@@ -82,7 +82,7 @@ export function skewAdjustedTimestampMs(beforeMs: number, entryMs: number): numb
 }
 
 /** Returns whether a timestamp must be from a wrong clock: in the future, or before 2001. `nowMs` is Infinity if unknown. */
-export function isImpossibleTime(timeMs: number, nowMs: number): boolean {
+export function isInFutureOrImplausiblyOld(timeMs: number, nowMs: number): boolean {
   if (timeMs > nowMs + CLOCK_SKEW_TOLERANCE_MS) return true;
   return (
     timeMs > 0 &&
@@ -95,7 +95,7 @@ export function isImpossibleTime(timeMs: number, nowMs: number): boolean {
 export class PointInTimeSearch {
   readonly #targetTimestampMs: number;
   readonly #ascendingTimeSpans: SpanOfAscendingTimestamps[] = [];
-  #lastRevisionOrIndex = 0;
+  #lastAddedRevisionOrIndex = 0;
 
   constructor(soughtMs: number) {
     this.#targetTimestampMs = soughtMs;
@@ -103,7 +103,7 @@ export class PointInTimeSearch {
 
   /** `position` is a revision or a log index, and must grow with each call. Pass 0 as `timeMs` if it has no timestamp. */
   addTimestamp(position: number, timeMs: number): void {
-    this.#lastRevisionOrIndex = position;
+    this.#lastAddedRevisionOrIndex = position;
     if (timeMs === 0) return;
     let run = this.#ascendingTimeSpans.at(-1);
     if (
@@ -126,7 +126,7 @@ export class PointInTimeSearch {
    * Returns the range of revisions or log indexes that may have been current at the queried time. A bound of 0 means
    * "before everything that was passed to `addTimestamp`".
    */
-  result(nowMs: number): PossibleRevisionsOrIndexes {
+  result(nowMs: number): PointInTimeSearchResult {
     const runs = this.#ascendingTimeSpans;
     const doubted = findTimeSpansWithWrongClock(runs, this.#targetTimestampMs, nowMs);
     const before = runs.findLastIndex(
@@ -136,10 +136,10 @@ export class PointInTimeSearch {
     const after = found < 0 ? runs.length : found;
     const [a, b] = [
       runs[before]?.revisionOrIndexAtTargetTime ?? 0,
-      runs[after]?.revisionOrIndexAtTargetTime ?? this.#lastRevisionOrIndex,
+      runs[after]?.revisionOrIndexAtTargetTime ?? this.#lastAddedRevisionOrIndex,
     ];
-    const isCertain = after === before || after === before + 1;
-    return { first: Math.min(a, b), last: Math.max(a, b), isUnambiguous: isCertain };
+    const isUnambiguous = after === before || after === before + 1;
+    return { first: Math.min(a, b), last: Math.max(a, b), isUnambiguous };
   }
 }
 
@@ -153,7 +153,7 @@ function findTimeSpansWithWrongClock(
   const endMs = skewAdjustedTimestampMs(stamped.at(-1)?.lastTimestampMs ?? 0, nowMs);
   const runs =
     nowMs === Infinity ? stamped : [...stamped, { firstTimestampMs: endMs, lastTimestampMs: endMs }];
-  const doubted = runs.map(({ firstTimestampMs }) => isImpossibleTime(firstTimestampMs, nowMs));
+  const doubted = runs.map(({ firstTimestampMs }) => isInFutureOrImplausiblyOld(firstTimestampMs, nowMs));
   const fromMs = (at: number): number => runs[at - 1]?.lastTimestampMs ?? NaN;
   const toMs = (at: number): number => runs[at]?.firstTimestampMs ?? NaN;
   for (let step = 1; step < runs.length; step++) {
@@ -164,7 +164,7 @@ function findTimeSpansWithWrongClock(
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
       // The clock was wrong on one side of the backward jump. If the timestamp next to the jump on one side is
       // impossible, the clock was wrong on that side, so skip the search on the other side.
-      if (isImpossibleTime(far(step), nowMs)) continue;
+      if (isInFutureOrImplausiblyOld(far(step), nowMs)) continue;
       const neededMs = Math.min(backMs - CLOCK_SKEW_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
       for (
@@ -185,7 +185,8 @@ function findTimeSpansWithWrongClock(
         // Stop at a second backward jump that is at least half as large. Any forward jump beyond it is taken to belong
         // to that second jump.
         if (pauseMs <= -backMs / 2) break;
-        if (pauseMs >= backMs - CLOCK_SKEW_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
+        if (pauseMs >= backMs - CLOCK_SKEW_TOLERANCE_MS && !isInFutureOrImplausiblyOld(near(at), nowMs))
+          farthest = at;
       }
       // No forward jump matches this backward jump, so the clock drifted ahead gradually or was ahead from the start.
       // Any earlier run that was searched is therefore suspect, if a clock error in it would change the answer.

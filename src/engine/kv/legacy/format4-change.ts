@@ -35,7 +35,7 @@ const MIN_DEDUPLICATED_VALUE_BYTES = 64;
  * Every 32nd version of a key stores its value even if unchanged. This limits how far a reader must search for an
  * omitted value.
  */
-const STORE_VALUE_EVERY_N_VERSIONS = 32;
+const WRITE_VALUE_EVERY_N_VERSIONS = 32;
 
 export interface ChangeRecord {
   readonly revision: Revision;
@@ -57,9 +57,9 @@ export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buf
     writer.writeInteger(
       versionHasValue(change)
         ? NO_PREVIOUS_VERSION
-        : writePreviousVersion(placeholderPreviousVersion(revision), change),
+        : writePreviousVersion(dummyPreviousVersion(revision), change),
     );
-  writeString(key);
+  writeStringThenLength(key);
   writer.writeInteger(revision);
   return writer.toBuffer(0);
 }
@@ -74,7 +74,7 @@ type PreviousVersion = Pick<
  * this placeholder is written instead, and the snapshot reader drops it again. Release 0.1 rejects a snapshot in which
  * a deletion lacks that version and the key is later created again.
  */
-function placeholderPreviousVersion(revision: Revision): PreviousVersion {
+function dummyPreviousVersion(revision: Revision): PreviousVersion {
   return {
     value: "",
     valueChecksum: 0,
@@ -91,8 +91,8 @@ function writePreviousVersion(former: PreviousVersion, change: KeyVersion): numb
   const revision = change.modRevision;
   const maybeSame =
     value.length >= MIN_DEDUPLICATED_VALUE_BYTES && former.valueChecksum === change.valueChecksum;
-  const isSame = maybeSame && version % STORE_VALUE_EVERY_N_VERSIONS !== 0 && value === change.value;
-  if (!isSame) writeString(value);
+  const isSame = maybeSame && version % WRITE_VALUE_EVERY_N_VERSIONS !== 0 && value === change.value;
+  if (!isSame) writeStringThenLength(value);
   if (lease !== NO_LEASE) writer.writeBigInt(lease);
   writer.writeInteger(version);
   writer.writeInteger(modRevision - createRevision);
@@ -102,7 +102,7 @@ function writePreviousVersion(former: PreviousVersion, change: KeyVersion): numb
   );
 }
 
-function writeString(bytes: ByteString): void {
+function writeStringThenLength(bytes: ByteString): void {
   writer.writeByteString(bytes);
   writer.writeInteger(bytes.length);
 }

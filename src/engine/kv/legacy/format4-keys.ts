@@ -19,7 +19,7 @@ import type { KeyVersionMetadata } from "../store/writing/store-writer.ts";
 /** The approximate size of each "changes" section of a snapshot. */
 const TARGET_SECTION_BYTES = 48 * 1024;
 
-export function* format4Sections(store: FrozenStore): Generator<string, void, undefined> {
+export function* encodeStoreAsFormat4Sections(store: FrozenStore): Generator<string, void, undefined> {
   yield* packSections(
     "keys",
     store.keyVersionsAtRevision(),
@@ -29,7 +29,7 @@ export function* format4Sections(store: FrozenStore): Generator<string, void, un
   );
   let [records, bytes]: [Buffer[], number] = [[], 0];
   const section = (): string => `{"changes":["${Buffer.concat(records).toString("base64")}"]}`;
-  for (const change of store.changes()) {
+  for (const change of store.keyChangesSinceCompaction()) {
     const record = encodeChange(change, store.previousVersionOf(change));
     records.push(record);
     bytes += record.length;
@@ -118,7 +118,7 @@ export class Format4KeyLoader {
     const made: (readonly [key: ByteString, version: DecodedKeyVersion])[] = [];
     for (let change = this.#changes.pop(); change !== undefined; change = this.#changes.pop()) {
       const { key, revision, previousVersion } = change;
-      const version = versions.get(key) ?? { ...TOMBSTONE_FIELDS, modRevision: revision };
+      const version = versions.get(key) ?? { ...TOMBSTONE_TEMPLATE, modRevision: revision };
       if (version.modRevision !== revision) return false;
       made.push([key, version]);
       const isStandIn =
@@ -141,7 +141,7 @@ export class Format4KeyLoader {
   }
 }
 
-const TOMBSTONE_FIELDS = { value: "", createRevision: 0, version: 0, lease: NO_LEASE };
+const TOMBSTONE_TEMPLATE = { value: "", createRevision: 0, version: 0, lease: NO_LEASE };
 
 /** Parses a lease id. Returns null if it is malformed. */
 function parseLeaseField(value: unknown): LeaseId | null {

@@ -7,7 +7,11 @@ import { retryAfterRepair } from "../damaged-values.ts";
 import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 
 /** Hashes the keys at a revision, which must not be compacted when hashing starts. Throws RaftKvError if a value is damaged. */
-export function* legacyKeyHash({ store }: StateReader, revision: Revision, pace: WorkBudget): Steps<number> {
+export function* legacyHashOfKeysAndValues(
+  { store }: StateReader,
+  revision: Revision,
+  pace: WorkBudget,
+): Steps<number> {
   let checksum = crc32(String(revision));
   const release = store.pin(revision);
   try {

@@ -24,7 +24,7 @@ export interface RememberedCall {
 
 /** The applied calls, in log order. Lookups use the two numeric ids of a call, to avoid building a string key for every write. */
 export class RememberedCalls {
-  readonly #nodesByCall = new CallMap<FifoNode<RememberedCall>>();
+  readonly #fifoNodesByCall = new CallMap<FifoNode<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();
 
   get size(): number {
@@ -40,23 +40,23 @@ export class RememberedCalls {
   }
 
   get(routerId: number, routerCall: number): RememberedCall | undefined {
-    return this.#nodesByCall.get(routerId, routerCall)?.value;
+    return this.#fifoNodesByCall.get(routerId, routerCall)?.value;
   }
 
   /** Returns the highest sequence number remembered for the sender `routerId`, or 0 if there is none. */
   highestCallNumber(routerId: number): number {
-    return this.#nodesByCall.valueAtHighestCallNumber(routerId)?.value.routerCall ?? 0;
+    return this.#fifoNodesByCall.valueAtHighestCallNumber(routerId)?.value.routerCall ?? 0;
   }
 
   /** Adds a call, which must not be present yet. */
   add(call: RememberedCall): void {
-    this.#nodesByCall.set(call.routerId, call.routerCall, this.#list.add(call));
+    this.#fifoNodesByCall.set(call.routerId, call.routerCall, this.#list.add(call));
   }
 
   delete(routerId: number, routerCall: number): void {
-    const link = this.#nodesByCall.get(routerId, routerCall);
+    const link = this.#fifoNodesByCall.get(routerId, routerCall);
     if (link === undefined) return;
-    this.#nodesByCall.delete(routerId, routerCall);
+    this.#fifoNodesByCall.delete(routerId, routerCall);
     this.#list.remove(link);
   }
 

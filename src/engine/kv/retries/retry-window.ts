@@ -24,7 +24,7 @@
  */
 import { hash } from "node:crypto";
 import { decodeUtf8OrNull } from "../../../base/byte-string.ts";
-import { nativePutsOf, type Command, type RequestId } from "../commands/command.ts";
+import { nativePutsOf, type Command, type ClientAssignedRequestId } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { RetrySessions, type FrozenSessions } from "./sessions.ts";
 
@@ -38,48 +38,48 @@ export interface RememberedRequest {
 
 export class RetryWindow {
   /** Maps "clientId/requestId" to the last write that used this id. Clients may reuse an id for different writes. */
-  readonly #requests: FifoMap<RememberedRequest>;
+  readonly #lastWriteByRequestId: FifoMap<RememberedRequest>;
   readonly sessions: RetrySessions;
 
   /** `capacity` must be at least 1. It limits the remembered request ids and, separately, the calls in `sessions`. */
   constructor(capacity: number) {
-    this.#requests = new FifoMap(capacity);
+    this.#lastWriteByRequestId = new FifoMap(capacity);
     this.sessions = new RetrySessions(capacity);
   }
 
   get maxRememberedRequests(): number {
-    return this.#requests.capacity;
+    return this.#lastWriteByRequestId.capacity;
   }
 
   /**
    * Returns true if the last write with this request id had the same keys and values. Otherwise stores this write's
    * fingerprint for the id.
    */
-  isDuplicateElseRecord(index: number, write: Command): boolean {
+  detectDuplicateOrRememberWrite(index: number, write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
     const name = formatRequestId(request);
     const fingerprint = fingerprintOf(write);
-    if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
+    if (this.#lastWriteByRequestId.get(name)?.fingerprint === fingerprint) return true;
     if (this.#matchesLegacyFingerprint(name, write)) return true;
-    this.#requests.set(name, { fingerprint, logIndex: index });
+    this.#lastWriteByRequestId.set(name, { fingerprint, logIndex: index });
     return false;
   }
 
-  /** Returns whether the write is a duplicate, like `isDuplicateElseRecord`, but does not record it. */
+  /** Returns whether the write is a duplicate, like `detectDuplicateOrRememberWrite`, but does not record it. */
   isDuplicateRequest(write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
     const name = formatRequestId(request);
     return (
-      this.#requests.get(name)?.fingerprint === fingerprintOf(write) ||
+      this.#lastWriteByRequestId.get(name)?.fingerprint === fingerprintOf(write) ||
       this.#matchesLegacyFingerprint(name, write)
     );
   }
 
   /** Returns whether the write matches a legacy fingerprint, from the release that stored keys and values as text. */
   #matchesLegacyFingerprint(name: string, write: Command): boolean {
-    const known = this.#requests.get(name)?.fingerprint;
+    const known = this.#lastWriteByRequestId.get(name)?.fingerprint;
     if (known?.startsWith(LEGACY_FINGERPRINT_PREFIX) !== true) return false;
     const pairs = nativePutsOf(write).map(({ key, value }) => [
       decodeUtf8OrNull(key),
@@ -90,18 +90,18 @@ export class RetryWindow {
 
   /** Returns a point-in-time copy for a snapshot. */
   frozenCopy(): FrozenRetryWindow {
-    return { requests: this.#requests.entries(), ...this.sessions.frozenCopy() };
+    return { lastWriteByRequestId: this.#lastWriteByRequestId.entries(), ...this.sessions.frozenCopy() };
   }
 
   /** Restores a request from a snapshot. Returns false if its id is already known or the window is full. */
   tryAddRequestFromSnapshot(name: string, last: RememberedRequest): boolean {
-    return this.#requests.tryAdd(name, last);
+    return this.#lastWriteByRequestId.tryAdd(name, last);
   }
 }
 
 /** The content of a RetryWindow at one moment, oldest first. */
 export interface FrozenRetryWindow extends FrozenSessions {
-  readonly requests: Iterable<readonly [name: string, last: RememberedRequest]>;
+  readonly lastWriteByRequestId: Iterable<readonly [name: string, last: RememberedRequest]>;
 }
 
 /**
@@ -118,14 +118,14 @@ export function isRequestFingerprint(value: unknown): value is string {
 }
 
 /**
- * Hashes a write's keys and values as the early format did. `content` has the shape that `fingerprintInput` returns,
+ * Hashes a write's keys and values as the early format did. `content` has the shape that `keysAndValuesToHash` returns,
  * with keys and values decoded as text.
  */
 export function legacyTextFingerprint(content: unknown): string {
   return LEGACY_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");
 }
 
-function formatRequestId({ clientId, requestId }: RequestId): string {
+function formatRequestId({ clientId, requestId }: ClientAssignedRequestId): string {
   return `${clientId}/${requestId}`;
 }
 
@@ -136,14 +136,14 @@ function formatRequestId({ clientId, requestId }: RequestId): string {
  */
 function fingerprintOf(write: Command): string {
   if (write.kind === "baseWrites") return write.fingerprint;
-  return hash("sha256", JSON.stringify(fingerprintInput(write)), "base64url");
+  return hash("sha256", JSON.stringify(keysAndValuesToHash(write)), "base64url");
 }
 
 /**
  * Returns the keys and values that `fingerprintOf` hashes. It handles only puts and batches, because no other command
- * carries a client's RequestId. A put and a batch of the same single write get different fingerprints.
+ * carries a client's ClientAssignedRequestId. A put and a batch of the same single write get different fingerprints.
  */
-function fingerprintInput(write: Command): unknown {
+function keysAndValuesToHash(write: Command): unknown {
   return write.kind === "put"
     ? [write.key, write.value]
     : nativePutsOf(write).map(({ key, value }) => [key, value]);

@@ -25,7 +25,7 @@
  */
 import type { RetryIds } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
-import { MAX_RESULT_EVICTIONS_PER_WRITE, MAX_RETRY_SESSIONS, isClientSession } from "../log-rules.ts";
+import { MAX_CACHED_RESULTS_EVICTED_PER_WRITE, MAX_RETRY_SESSIONS, isClientSession } from "../log-rules.ts";
 import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 
 export interface RetrySession {
@@ -39,7 +39,7 @@ export interface RetrySession {
  * The result of duplicate detection. Only a "new" call takes effect. "repeated" is a known duplicate, and "expired" may
  * be a duplicate whose record was evicted.
  */
-export type DuplicateStatus = "new" | "repeated" | "expired";
+export type DuplicateCheckResult = "new" | "repeated" | "expired";
 
 export class RetrySessions {
   readonly #maxRememberedCalls: number;
@@ -56,7 +56,10 @@ export class RetrySessions {
    * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true if
    * the cluster version is at least MIN_VERSION_FOR_CLIENT_SESSIONS.
    */
-  checkForDuplicate({ routerId, routerCall }: RetryIds, hasClientSessions: boolean = false): DuplicateStatus {
+  checkForDuplicate(
+    { routerId, routerCall }: RetryIds,
+    hasClientSessions: boolean = false,
+  ): DuplicateCheckResult {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
     // The client's session may have been evicted, and call records outlive their session. Suppose that call 9 is still
@@ -118,7 +121,7 @@ export class RetrySessions {
   }
 
   #dropAnsweredCalls(routerId: number, session: RetrySession, pending: number): void {
-    const end = Math.min(pending, session.lowestPendingCall + MAX_RESULT_EVICTIONS_PER_WRITE);
+    const end = Math.min(pending, session.lowestPendingCall + MAX_CACHED_RESULTS_EVICTED_PER_WRITE);
     for (let call = session.lowestPendingCall; call < end; call += 1) this.#calls.delete(routerId, call);
     this.#sessions.set(
       routerId,

@@ -7,7 +7,7 @@ import { intersection, isEmptyRange, prefixKeyRange, type KeyRange } from "../ke
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import { visitKeySizes } from "./key-sizes.ts";
-import type { PrefixChild, KeyspaceSize, PrefixSizes, PrefixSizesQuery } from "./size-types.ts";
+import type { PrefixChild, KeyspaceSize, SizeBreakdownUnderPrefix, PrefixSizesQuery } from "./size-types.ts";
 import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 
 class SizeTotal implements KeyspaceSize {
@@ -43,7 +43,7 @@ export function* prefixSizes(
   store: StoreReader,
   query: PrefixSizesQuery,
   readable: readonly KeyRange[] | null,
-): Steps<PrefixSizes> {
+): Steps<SizeBreakdownUnderPrefix> {
   const { prefix, separator, containing } = query;
   const { revision } = store;
   const range = intersection(prefixKeyRange(prefix), query.range);
@@ -82,7 +82,7 @@ class TopKeyGroups {
   omittedGroupCount = 0;
   readonly #query: PrefixSizesQuery;
   readonly #topGroups: KeyGroup[] = [];
-  #retainedNameAndKeyBytes = 0;
+  #stringBytesHeldByTopGroups = 0;
   /** The highest `#rankingScoreOf` among the groups dropped so far. A later group must exceed it to be kept. */
   #rankingScoreToBeat = -1;
 
@@ -94,10 +94,10 @@ class TopKeyGroups {
     if (this.#query.withoutDeleted && group.keys === 0) return;
     if (this.#rankingScoreOf(group) <= this.#rankingScoreToBeat) return this.#countAsOmittedGroup(group);
     this.#topGroups.push(group);
-    this.#retainedNameAndKeyBytes += nameAndFirstKeyBytes(group);
+    this.#stringBytesHeldByTopGroups += stringBytesHeldByGroup(group);
     if (
       this.#topGroups.length > 2 * this.#query.limit ||
-      this.#retainedNameAndKeyBytes > 2 * ALGORITHM_THRESHOLDS.childNameBytes
+      this.#stringBytesHeldByTopGroups > 2 * ALGORITHM_THRESHOLDS.childNameBytes
     )
       this.trimToTop();
   }
@@ -108,10 +108,10 @@ class TopKeyGroups {
     kept.sort((a, b) => this.#rankingScoreOf(b) - this.#rankingScoreOf(a));
     while (
       kept.length > this.#query.limit ||
-      (kept.length > 1 && this.#retainedNameAndKeyBytes > ALGORITHM_THRESHOLDS.childNameBytes)
+      (kept.length > 1 && this.#stringBytesHeldByTopGroups > ALGORITHM_THRESHOLDS.childNameBytes)
     ) {
       const group = kept.pop() as KeyGroup;
-      this.#retainedNameAndKeyBytes -= nameAndFirstKeyBytes(group);
+      this.#stringBytesHeldByTopGroups -= stringBytesHeldByGroup(group);
       this.#rankingScoreToBeat = this.#rankingScoreOf(group);
       this.#countAsOmittedGroup(group);
     }
@@ -128,7 +128,7 @@ class TopKeyGroups {
   }
 }
 
-function nameAndFirstKeyBytes({ name, firstKey }: KeyGroup): number {
+function stringBytesHeldByGroup({ name, firstKey }: KeyGroup): number {
   return name.length + Math.max(name.length, firstKey.length);
 }
 

@@ -3,8 +3,8 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 
-export const DEFAULT_PREFIX_CHILD_COUNT = 100;
-export const MAX_PREFIX_CHILD_COUNT = 1000;
+export const DEFAULT_KEY_GROUPS_TO_LIST = 100;
+export const MAX_KEY_GROUPS_TO_LIST = 1000;
 
 export interface KeyspaceSize {
   readonly keys: number;
@@ -45,7 +45,7 @@ export interface PrefixChild<Bytes = ByteString> {
   readonly size: KeyspaceSize;
 }
 
-export interface PrefixSizes<Bytes = ByteString> {
+export interface SizeBreakdownUnderPrefix<Bytes = ByteString> {
   readonly revision: Revision;
   readonly total: KeyspaceSize;
   readonly children: readonly PrefixChild<Bytes>[];

@@ -1,5 +1,5 @@
 /**
- * Applies a StandbyStep, the command by which a replication agent updates a standby cluster. A refused command changes
+ * Applies a StandbyUpdate, the command by which a replication agent updates a standby cluster. A refused command changes
  * nothing, and a repeated one takes effect once (rule Y1).
  */
 import type { ByteString } from "../../../base/byte-string.ts";
@@ -8,13 +8,13 @@ import type { AuthState } from "../auth/auth-state.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
 import { singleKeyRange } from "../key-range.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
-import { FALLBACK_LEASE_TTL_SECONDS, ROOT_NAME } from "../log-rules.ts";
+import { STANDBY_ASSUMED_LEASE_TTL_SECONDS, ROOT_NAME } from "../log-rules.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../steps.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { KeyVersionMetadata } from "../store/writing/store-writer.ts";
 import { decodeCopiedVersionsAndLeases, type CopiedLease, type CopiedKeyVersion } from "./items.ts";
-import type { StandbyState, StandbyStep, StandbyStepRefusal } from "./standby-step.ts";
+import type { StandbyState, StandbyUpdate, StandbyUpdateRefusal } from "./standby-step.ts";
 import { withSourceUsers, parseAuthStateJson } from "./users.ts";
 
 interface StateAfterStandbyCommand {
@@ -35,8 +35,8 @@ interface StandbyCommandContext extends Omit<StateAfterStandbyCommand, "standby"
 
 export function* applyStandbyCommand(
   context: StandbyCommandContext,
-  step: StandbyStep,
-): Steps<StateAfterStandbyCommand | StandbyStepRefusal> {
+  step: StandbyUpdate,
+): Steps<StateAfterStandbyCommand | StandbyUpdateRefusal> {
   const { auth, standby } = context;
   const { action, agent, sequence } = step;
   // A "claim" transfers the standby to a new agent. Keep the stored notes, because the new agent's copy of them may be
@@ -59,8 +59,8 @@ export function* applyStandbyCommand(
 
 function findRefusalReason(
   { store, auth, standby }: StandbyCommandContext,
-  step: StandbyStep,
-): StandbyStepRefusal | null {
+  step: StandbyUpdate,
+): StandbyUpdateRefusal | null {
   if (standby === null) {
     if (step.action !== "claim" || step.formerAgent !== 0) return "superseded";
     // Only an empty cluster can become a standby. The root user and role are allowed, because the agent may need them
@@ -80,16 +80,16 @@ function findRefusalReason(
  * Applies a standby command's keys and leases, and returns the resulting store. Returns null if they are inconsistent
  * with the store.
  */
-function* applyToStore(context: StandbyCommandContext, step: StandbyStep): Steps<RevisionStore | null> {
+function* applyToStore(context: StandbyCommandContext, step: StandbyUpdate): Steps<RevisionStore | null> {
   const { store } = context;
   switch (step.action) {
     case "stage":
       store.staged.add(step.items);
       return store;
     case "load":
-      return yield* loadFullCopy(context, step);
+      return yield* buildStoreFromCopyOfSource(context, step);
     case "apply":
-      if (!(yield* stepContinuesHistory(store, step))) return null;
+      if (!(yield* wouldReproduceSourceRevisions(store, step))) return null;
       yield* applyRevisions(context, step);
       if (step.parts === 0) return store;
       break;
@@ -110,7 +110,7 @@ function* applyToStore(context: StandbyCommandContext, step: StandbyStep): Steps
  */
 export function* visitCopiedVersionsAndLeases(
   store: Pick<StoreReader, "staged" | "newWorkBudget">,
-  { parts, items }: StandbyStep,
+  { parts, items }: StandbyUpdate,
   visit: (item: CopiedKeyVersion | CopiedLease) => boolean,
 ): Steps<boolean> {
   const pace = store.newWorkBudget();
@@ -135,7 +135,7 @@ export function* visitCopiedVersionsAndLeases(
  * Returns whether applying `step` to `store` would give each key the same revision and version numbers as in the
  * source cluster.
  */
-export function stepContinuesHistory(store: RevisionStore, step: StandbyStep): Steps<boolean> {
+export function wouldReproduceSourceRevisions(store: RevisionStore, step: StandbyUpdate): Steps<boolean> {
   const changed = new Map<ByteString, Pick<KeyVersionMetadata, "createRevision" | "version">>();
   let reached = store.revision;
   return visitCopiedVersionsAndLeases(store, step, (item) => {
@@ -152,27 +152,27 @@ export function stepContinuesHistory(store: RevisionStore, step: StandbyStep): S
 
 function* applyRevisions(
   { store, logIndex, shouldTimestampRevisions }: StandbyCommandContext,
-  step: StandbyStep,
+  step: StandbyUpdate,
 ): Steps<void> {
   const { writer, leases } = store;
   // The author is empty, because the source's watch events do not include one.
   const author = shouldTimestampRevisions ? "" : null;
   yield* visitCopiedVersionsAndLeases(store, step, (item) => {
-    if ("id" in item) return applyLeaseItem(store, item, logIndex);
-    if (item.modRevision > store.revision + 1) writer.commit(author);
-    if (item.lease !== NO_LEASE) leases.grant(item.lease, FALLBACK_LEASE_TTL_SECONDS, logIndex);
-    if (item.version === 0) writer.deleteIfSingleKeyOrEmpty(singleKeyRange(item.key), () => {});
+    if ("id" in item) return applyCopiedLease(store, item, logIndex);
+    if (item.modRevision > store.revision + 1) writer.commitTransaction(author);
+    if (item.lease !== NO_LEASE) leases.grant(item.lease, STANDBY_ASSUMED_LEASE_TTL_SECONDS, logIndex);
+    if (item.version === 0) writer.tryDeleteSingleKeyOrEmptyRange(singleKeyRange(item.key), () => {});
     else writer.put(item.key, item.value, item.lease);
     return true;
   });
-  writer.commit(author);
+  writer.commitTransaction(author);
 }
 
 /**
  * Grants, updates or removes a lease. A TTL of 0 requests removal. If keys are still attached, the source cluster's
  * deletion of them has not been copied yet, so the lease is kept for now.
  */
-function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: CopiedLease, index: number): true {
+function applyCopiedLease({ leases }: RevisionStore, { id, ttlSeconds }: CopiedLease, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
   if (ttlSeconds === 0 && leases.get(id)?.keys.size === 0) leases.remove(id);
   return true;
@@ -182,28 +182,28 @@ function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: CopiedLea
  * Builds a new store from a full copy of the source cluster. The copy lists leases first, then key versions in revision
  * order. The old store serves reads meanwhile.
  */
-function* loadFullCopy(
+function* buildStoreFromCopyOfSource(
   { store: old, logIndex, createEmptyStore }: StandbyCommandContext,
-  step: StandbyStep,
+  step: StandbyUpdate,
 ): Steps<RevisionStore | null> {
   const { revision, compactedRevision } = step;
   const store = createEmptyStore();
   const placeholders: LeaseId[] = [];
   let reached = 1;
   const isOrdered = yield* visitCopiedVersionsAndLeases(old, step, (item) => {
-    if ("id" in item) return applyLeaseItem(store, item, logIndex);
+    if ("id" in item) return applyCopiedLease(store, item, logIndex);
     const { key, value, modRevision, lease } = item;
     if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;
     // Revision 1 is the state in which a store starts, and not a list of changes. A key can appear in it only once.
     if (modRevision === 1 && store.get(key) !== null) return false;
     reached = modRevision;
-    if (lease !== NO_LEASE && store.leases.grant(lease, FALLBACK_LEASE_TTL_SECONDS, logIndex))
+    if (lease !== NO_LEASE && store.leases.grant(lease, STANDBY_ASSUMED_LEASE_TTL_SECONDS, logIndex))
       placeholders.push(lease);
     store.writer.addLoadedVersion(key, item, value, modRevision > 1);
     return true;
   });
   if (!isOrdered || revision !== Math.max(reached, compactedRevision)) return null;
-  for (const id of placeholders) applyLeaseItem(store, { id, ttlSeconds: 0 }, logIndex);
+  for (const id of placeholders) applyCopiedLease(store, { id, ttlSeconds: 0 }, logIndex);
   store.setRevisionsAfterLoad(revision, compactedRevision);
   store.stamps.updateClusterTime(old.stamps.timeMs);
   return store;

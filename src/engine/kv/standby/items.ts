@@ -1,5 +1,5 @@
 /**
- * Encodes the data in a `StandbyStep`, the command that copies data into a standby. The data consists of repeated
+ * Encodes the data in a `StandbyUpdate`, the command that copies data into a standby. The data consists of repeated
  * protobuf fields: 1 is a key version (etcd's KeyValue), 2 is a lease.
  */
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
@@ -27,7 +27,7 @@ export interface CopiedLease {
   readonly ttlSeconds: number;
 }
 
-/** Wraps an encoded etcd KeyValue for `StandbyStep.items`. The KeyValue of a deletion has only a key and a revision. */
+/** Wraps an encoded etcd KeyValue for `StandbyUpdate.items`. The KeyValue of a deletion has only a key and a revision. */
 export function encodeCopiedKeyVersion(keyValue: Uint8Array): Buffer {
   return encodeMessage([[COPIED_KEY_VERSION_FIELD, keyValue]]);
 }
@@ -40,7 +40,7 @@ export function encodeCopiedLease({ id, ttlSeconds }: CopiedLease): Buffer {
   return encodeMessage([[COPIED_LEASE_FIELD, lease]]);
 }
 
-/** Decodes the `items` field of a StandbyStep. Throws RaftKvError "invalidArgument" if it is malformed. */
+/** Decodes the `items` field of a StandbyUpdate. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function* decodeCopiedVersionsAndLeases(
   bytes: Buffer,
 ): Generator<CopiedKeyVersion | CopiedLease, void, void> {

@@ -6,7 +6,7 @@
 import type { KeyVersion } from "../key-version.ts";
 import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
-import { CHECKSUM_COLUMN, type VersionId } from "../store/version-table.ts";
+import { VALUE_CHECKSUM_COLUMN, type VersionId } from "../store/version-table.ts";
 
 /** Chunk n is stored as a record whose `version` field is n + 2. The value 1 is taken: it marks a block of revision stamps. */
 const VERSION_OF_FIRST_CHUNK = 2;
@@ -20,7 +20,7 @@ export class StagedStandbyChunks {
   /** Maps each chunk's number, counted from 0, to the id of its record in the version table. */
   readonly #versionIdByChunkNumber = new Map<number, VersionId>();
   /** A chunk has no key, so the records of all chunks refer to one shared empty key. This is 0 until that key is allocated. */
-  #refToEmptyKey: KeyRef = 0;
+  #sharedDummyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
@@ -60,7 +60,7 @@ export class StagedStandbyChunks {
   findByChecksum(checksum: number): KeyVersion | null {
     const id = this.#versionIdByChunkNumber
       .values()
-      .find((each) => this.#tables.versions.get(each, CHECKSUM_COLUMN) === checksum);
+      .find((each) => this.#tables.versions.get(each, VALUE_CHECKSUM_COLUMN) === checksum);
     return id === undefined ? null : new StoredVersion(this.#tables, id, "");
   }
 
@@ -76,7 +76,7 @@ export class StagedStandbyChunks {
    * Called when a staged chunk is found in a segment file. Allocates its row in the version table, where the caller
    * must then set the file position. Returns null if the chunk is already known.
    */
-  registerChunkFromSegment(version: number): VersionId | null {
+  allocateIdForLoadedChunk(version: number): VersionId | null {
     return this.#versionIdByChunkNumber.has(version - VERSION_OF_FIRST_CHUNK)
       ? null
       : this.#allocateVersionIdForChunk(version - VERSION_OF_FIRST_CHUNK);
@@ -84,8 +84,8 @@ export class StagedStandbyChunks {
 
   #allocateVersionIdForChunk(number: number): VersionId {
     const { keys, versions } = this.#tables;
-    const id = versions.allocateRowForInternalRecord(
-      (this.#refToEmptyKey ||= keys.add("")),
+    const id = versions.allocateRowWithoutUserKey(
+      (this.#sharedDummyKeyRef ||= keys.add("")),
       1,
       VERSION_OF_FIRST_CHUNK + number,
     );

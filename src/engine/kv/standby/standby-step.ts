@@ -1,5 +1,5 @@
 /**
- * A standby replicates a source cluster and rejects client writes. Its agent (src/standby/) updates it with StandbyStep
+ * A standby replicates a source cluster and rejects client writes. Its agent (src/standby/) updates it with StandbyUpdate
  * commands, each of which has one of these actions:
  *
  *   claim   turns an empty cluster into a standby, or transfers a standby to a new agent
@@ -37,10 +37,10 @@ export interface StandbyState {
 }
 
 /** The log encodes an action as its index in this list. */
-const ACTIONS = ["claim", "stage", "apply", "load", "open"] as const;
+const STANDBY_AGENT_ACTIONS = ["claim", "stage", "apply", "load", "open"] as const;
 
-export interface StandbyStep extends Pick<StandbyState, "agent" | "sequence" | "notes"> {
-  readonly action: (typeof ACTIONS)[number];
+export interface StandbyUpdate extends Pick<StandbyState, "agent" | "sequence" | "notes"> {
+  readonly action: (typeof STANDBY_AGENT_ACTIONS)[number];
   /** The id of the agent from which a "claim" action takes ownership, or 0 if the cluster is not a standby yet. */
   readonly formerAgent: number;
   /** The number of chunks from earlier "stage" commands to apply before `items`. A command uses all staged chunks or none. */
@@ -62,10 +62,10 @@ export interface StandbyStep extends Pick<StandbyState, "agent" | "sequence" | "
  * - "superseded": another agent owns the standby, or the standby has been promoted.
  * - "misfit": the command's data is inconsistent with the store.
  */
-export type StandbyStepRefusal = "notEmpty" | "superseded" | "misfit";
+export type StandbyUpdateRefusal = "notEmpty" | "superseded" | "misfit";
 
 /** A standby command without data. It only updates the standby's notes (the agent's stored progress). */
-export const EMPTY_STANDBY_STEP: StandbyStep = {
+export const EMPTY_STANDBY_UPDATE: StandbyUpdate = {
   action: "apply",
   agent: 0,
   sequence: 0,
@@ -92,13 +92,13 @@ const INTEGER_FIELDS = [
   "compactedRevision",
 ] as const;
 
-export function addsData({ items, parts }: StandbyStep): boolean {
+export function addsData({ items, parts }: StandbyUpdate): boolean {
   return items.length > 0 || parts > 0;
 }
 
-export function encodeStandbyStep(step: StandbyStep): Buffer {
+export function encodeStandbyUpdate(step: StandbyUpdate): Buffer {
   return encodeMessage([
-    [ACTION_FIELD, ACTIONS.indexOf(step.action)],
+    [ACTION_FIELD, STANDBY_AGENT_ACTIONS.indexOf(step.action)],
     [VERSIONS_AND_LEASES_FIELD, step.items],
     [USERS_FIELD, step.users],
     [NOTES_FIELD, step.notes],
@@ -110,13 +110,13 @@ export function encodeStandbyStep(step: StandbyStep): Buffer {
  * Decodes a standby command. Throws RaftKvError "invalidArgument" if it is malformed. The fields `items` and `users`
  * stay encoded, and are validated when the command is applied.
  */
-export function decodeStandbyStep(cursor: MessageCursor): StandbyStep {
-  const step = { ...EMPTY_STANDBY_STEP };
-  let action: StandbyStep["action"] | undefined = ACTIONS[0];
+export function decodeStandbyUpdate(cursor: MessageCursor): StandbyUpdate {
+  const step = { ...EMPTY_STANDBY_UPDATE };
+  let action: StandbyUpdate["action"] | undefined = STANDBY_AGENT_ACTIONS[0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const count = INTEGER_FIELDS.find((_, at) => tag === integerTag(FIRST_INTEGER_FIELD_NUMBER + at));
     if (count !== undefined) step[count] = cursor.readVarint64();
-    else if (tag === integerTag(ACTION_FIELD)) action = ACTIONS[cursor.readInteger()];
+    else if (tag === integerTag(ACTION_FIELD)) action = STANDBY_AGENT_ACTIONS[cursor.readInteger()];
     else if (tag === bytesTag(VERSIONS_AND_LEASES_FIELD)) step.items = cursor.readBytes();
     else if (tag === bytesTag(USERS_FIELD)) step.users = cursor.readByteString();
     else if (tag === bytesTag(NOTES_FIELD)) step.notes = cursor.readByteString();

@@ -20,7 +20,7 @@ export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: 
   let hash = crc32(String(revision));
   const hashRun = (): boolean => {
     writer.clear();
-    view.prefetch(run, 0, run.length);
+    view.prefetchIntoCpuCache(run, 0, run.length);
     for (const id of run) {
       const { key, modRevision, createRevision, version, lease } = view.moveTo(id);
       writer.writeField(1, lease);

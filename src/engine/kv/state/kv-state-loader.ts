@@ -5,7 +5,7 @@ import type { CommandRefusal } from "../commands/command.ts";
 import type { Revision } from "../key-version.ts";
 import { Format4KeyLoader } from "../legacy/format4-keys.ts";
 import { isNonNegativeInteger, isInt64String, isInt64PairString, restoreStamps } from "./sections.ts";
-import type { SegmentList } from "../store/segment-loader.ts";
+import type { SegmentManifest } from "../store/segment-loader.ts";
 import { RECORD_HEADER_BYTES, type SegmentInfo } from "../store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
 import { isRequestFingerprint, RetryWindow } from "../retries/retry-window.ts";
@@ -46,7 +46,7 @@ export class KvStateLoader {
   #compactedRevision: Revision = 0;
   /** Collects the keys of a format 4 snapshot. Null before the "revisions" section, and if the keys are in segments. */
   #format4KeyLoader: Format4KeyLoader | null = null;
-  #segmentList: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
+  #segmentList: (SegmentManifest & { readonly segments: SegmentInfo[] }) | null = null;
   /** The retry window is null until the first section gives its capacity. */
   #retryWindow: RetryWindow | null = null;
   #currentSectionKind: SectionKind = "revisions";
@@ -84,7 +84,7 @@ export class KvStateLoader {
   }
 
   /** The segments that the caller must load into the store after `finish`. Null if the snapshot contains its keys inline. */
-  get segmentList(): SegmentList | null {
+  get segmentList(): SegmentManifest | null {
     return this.#segmentList;
   }
 
@@ -246,7 +246,7 @@ export class KvStateLoader {
 }
 
 /** The valid refusal reasons. A Record is used instead of a list, so that the compiler reports a missing reason. */
-const VALID_REFUSALS: Readonly<Record<CommandRefusal, true>> = {
+const ALL_COMMAND_REFUSAL_REASONS: Readonly<Record<CommandRefusal, true>> = {
   leaseNotFound: true,
   leaseExists: true,
   noSpace: true,
@@ -271,7 +271,7 @@ const VALID_REFUSALS: Readonly<Record<CommandRefusal, true>> = {
 };
 
 function parseRefusal(text: string): CommandRefusal | undefined {
-  return Object.hasOwn(VALID_REFUSALS, text) ? (text as CommandRefusal) : undefined;
+  return Object.hasOwn(ALL_COMMAND_REFUSAL_REASONS, text) ? (text as CommandRefusal) : undefined;
 }
 
 /** Parses a section, a JSON object with one field, into its name and content. Returns an empty array if it is malformed. */

@@ -34,9 +34,9 @@ import type { AuthState } from "../auth/auth-state.ts";
 import { authSectionItems } from "../auth/auth-sections.ts";
 import type { ClusterInfo } from "../cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../cluster-version.ts";
-import { format4Sections } from "../legacy/format4-keys.ts";
+import { encodeStoreAsFormat4Sections } from "../legacy/format4-keys.ts";
 import { packSections, encodeStampStateFields, type Scalar } from "./sections.ts";
-import { FrozenStore, type FrozenSegment } from "../store/frozen-store.ts";
+import { FrozenStore, type PointInTimeSegment } from "../store/frozen-store.ts";
 import type { FrozenRetryWindow, RetryWindow } from "../retries/retry-window.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { encodeLineageFields, NO_LINEAGE, type Lineage } from "./lineage.ts";
@@ -52,7 +52,7 @@ export interface KvState {
 }
 
 /** The frozen parts of a state that go into a snapshot. `encodeSections` iterates over each part once. */
-export interface FrozenStateParts extends FrozenRetryWindow {
+export interface UnencodedFrozenState extends FrozenRetryWindow {
   readonly retryCapacity: number;
   readonly store: FrozenStore;
   readonly auth: AuthState;
@@ -67,7 +67,7 @@ export interface FrozenState {
   /** The number of keys. */
   readonly keyCount: number;
   /** The segments that the snapshot refers to, or null if it contains its keys inline. */
-  readonly segments: readonly FrozenSegment[] | null;
+  readonly segments: readonly PointInTimeSegment[] | null;
   /** Returns the lazily encoded sections. Must not be called after `release`. */
   sections(): Iterable<string>;
   /** Releases the frozen data. Idempotent. */
@@ -81,7 +81,7 @@ export function freezeState(state: KvState): FrozenState {
     store,
     clusterInfo.version >= MIN_VERSION_FOR_SEGMENTS ? "segments" : "history",
   );
-  const parts = freezeRestOfState(state, frozen);
+  const parts = freezeStateGivenFrozenStore(state, frozen);
   let isReleased = false;
   return {
     appliedIndex,
@@ -99,10 +99,10 @@ export function freezeState(state: KvState): FrozenState {
 }
 
 /** Combines an already frozen store with a point-in-time copy of the rest of the state. */
-export function freezeRestOfState(
+export function freezeStateGivenFrozenStore(
   { retryWindow, auth, clusterInfo, lineage = NO_LINEAGE }: KvState,
   frozen: FrozenStore,
-): FrozenStateParts {
+): UnencodedFrozenState {
   return {
     retryCapacity: retryWindow.maxRememberedRequests,
     store: frozen,
@@ -114,7 +114,7 @@ export function freezeRestOfState(
 }
 
 /** Yields the sections that the state would have if its store were empty. */
-export function* sectionsWithEmptyStore(parts: FrozenStateParts): Generator<string, void, undefined> {
+export function* sectionsWithEmptyStore(parts: UnencodedFrozenState): Generator<string, void, undefined> {
   yield JSON.stringify({ retryCapacity: parts.retryCapacity });
   yield JSON.stringify({ revisions: [1, 0] });
   yield* encodeNonStoreSections(parts);
@@ -130,13 +130,13 @@ export function* encodeStateSections(state: KvState): Generator<string, void, un
   }
 }
 
-function* encodeSections(parts: FrozenStateParts): Generator<string, void, undefined> {
+function* encodeSections(parts: UnencodedFrozenState): Generator<string, void, undefined> {
   const { retryCapacity, store } = parts;
   yield JSON.stringify({ retryCapacity });
   yield JSON.stringify({ revisions: [store.revision, store.compactedRevision] });
   yield* packSections("leases", store.leases, ({ id, ttlSeconds }) => [`${id}`, ttlSeconds]);
   if (store.segments === null) {
-    yield* format4Sections(store);
+    yield* encodeStoreAsFormat4Sections(store);
   } else {
     yield* packSections("leaseTimes", leaseTtlSnapshotRows(store), (item) => item);
     if (store.stamps.clusterTimeMs > 0)
@@ -162,8 +162,12 @@ function* encodeSections(parts: FrozenStateParts): Generator<string, void, undef
   yield* encodeNonStoreSections(parts);
 }
 
-function* encodeNonStoreSections(parts: FrozenStateParts): Generator<string, void, undefined> {
-  yield* packSections("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.logIndex]);
+function* encodeNonStoreSections(parts: UnencodedFrozenState): Generator<string, void, undefined> {
+  yield* packSections("requests", parts.lastWriteByRequestId, ([name, last]) => [
+    name,
+    last.fingerprint,
+    last.logIndex,
+  ]);
   yield* packSections("routedCalls", parts.calls, ([name, { logIndex, answer }]) => {
     const { revision, response } =
       typeof answer === "string" ? { revision: 0, response: answer } : (answer ?? EMPTY_CACHED_RESPONSE);

@@ -1,6 +1,6 @@
 /** Helpers for encoding and decoding the sections of a snapshot (kv-state.ts). */
 import { RaftKvError } from "../../../base/errors.ts";
-import type { Stamps, StampState } from "../store/stamps.ts";
+import type { Stamps, CheckpointedStamps } from "../store/stamps.ts";
 
 /** A section ends when its strings have this many characters. */
 export const TARGET_SECTION_CHARS = 65_536;
@@ -8,13 +8,13 @@ export const TARGET_SECTION_CHARS = 65_536;
 export type Scalar = string | number | null;
 
 /** For estimating a section's JSON length: a number counts as this many characters, and a string as its length plus this many. */
-const SCALAR_OVERHEAD_CHARS = 8;
+const JSON_OVERHEAD_CHARS_PER_VALUE = 8;
 
 /**
  * A null item adds nothing to a section, but skipping it takes time. Counting it as this many characters ends a section
  * after at most 1,024 nulls, which limits the time to produce one section.
  */
-const SKIPPED_ITEM_COST_CHARS = TARGET_SECTION_CHARS / 1024;
+const CHARS_CHARGED_PER_SKIPPED_ITEM = TARGET_SECTION_CHARS / 1024;
 
 /**
  * Packs items into JSON sections, and skips null items. The caller can let the event loop run only between sections. So
@@ -28,10 +28,13 @@ export function* packSections<T>(
   let values: Scalar[] = [];
   let length = 0;
   for (const item of items) {
-    if (item === null) length += SKIPPED_ITEM_COST_CHARS;
+    if (item === null) length += CHARS_CHARGED_PER_SKIPPED_ITEM;
     for (const value of item === null ? [] : flatten(item)) {
       values.push(value);
-      length += typeof value === "string" ? value.length + SCALAR_OVERHEAD_CHARS : SCALAR_OVERHEAD_CHARS;
+      length +=
+        typeof value === "string"
+          ? value.length + JSON_OVERHEAD_CHARS_PER_VALUE
+          : JSON_OVERHEAD_CHARS_PER_VALUE;
     }
     if (length >= TARGET_SECTION_CHARS) {
       yield JSON.stringify({ [name]: values });
@@ -48,7 +51,7 @@ export function encodeStampStateFields({
   sealedBlocksChecksum,
   newestBlock,
   lastBackwardJump,
-}: StampState): readonly Scalar[] {
+}: CheckpointedStamps): readonly Scalar[] {
   return [
     firstRevision,
     clusterTimeMs,

@@ -6,7 +6,7 @@
 import { createHash } from "node:crypto";
 import { authSectionItems } from "../auth/auth-sections.ts";
 import { LIMIT_KINDS } from "../limits.ts";
-import type { FrozenStateParts } from "./kv-state.ts";
+import type { UnencodedFrozenState } from "./kv-state.ts";
 import { encodeStampStateFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
@@ -17,7 +17,7 @@ import type { FrozenStore } from "../store/frozen-store.ts";
 const BYTES_PER_STEP = 1024 * 1024;
 const OVERHEAD_BYTES_PER_HASH_INPUT = 1024;
 
-type HashedParts = Omit<FrozenStateParts, "retryCapacity">;
+type HashedParts = Omit<UnencodedFrozenState, "retryCapacity">;
 
 /** The fields to hash next. Null adds nothing to the hash, but counts as work, so that hashing still yields regularly. */
 type HashInput = readonly [fields: readonly unknown[] | null];
@@ -57,7 +57,7 @@ export class IncrementalStateHash {
 }
 
 function* hashInputsOfState(
-  { store, auth, clusterInfo, requests, calls, sessions }: HashedParts,
+  { store, auth, clusterInfo, lastWriteByRequestId, calls, sessions }: HashedParts,
   hasKeys: boolean,
 ): Generator<HashInput, void> {
   yield [["revisions", store.revision, store.compactedRevision]];
@@ -74,7 +74,8 @@ function* hashInputsOfState(
     yield [
       ["limit", limit.scope, limit.name, limit.isDryRun, ...LIMIT_KINDS.map((measure) => limit[measure])],
     ];
-  for (const [name, { fingerprint, logIndex }] of requests) yield [["request", name, fingerprint, logIndex]];
+  for (const [name, { fingerprint, logIndex }] of lastWriteByRequestId)
+    yield [["request", name, fingerprint, logIndex]];
   for (const [name, { logIndex }] of calls) yield [["call", name, logIndex]];
   for (const [name, { lowestPendingCall, highestEvictedCall }] of sessions)
     yield [["session", name, lowestPendingCall, highestEvictedCall]];

@@ -6,20 +6,20 @@ import type { WorkBudget, Steps } from "../steps.ts";
 import type { PinEvictionHandler } from "./pins.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "./revision-store.ts";
 import { blockStartOf, StampBlock } from "./stamp-block.ts";
-import type { StampState } from "./stamps.ts";
+import type { CheckpointedStamps } from "./stamps.ts";
 import type { SegmentInfo, KeyValueSegment } from "./value-segment.ts";
 import { MOD_REVISION_COLUMN, type VersionId, type VersionTable } from "./version-table.ts";
 import type { VersionView } from "./version-view.ts";
 import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
 /** A segment as it was at one moment. */
-export interface FrozenSegment {
+export interface PointInTimeSegment {
   readonly segment: KeyValueSegment;
   readonly info: SegmentInfo;
 }
 
 /** Keeps the files of the segments open until the returned function is called. */
-export function keepSegmentsOpen(frozen: readonly FrozenSegment[]): () => void {
+export function keepSegmentsOpen(frozen: readonly PointInTimeSegment[]): () => void {
   const releases = frozen.map(({ segment }) => segment.keepOpen());
   return () => releases.forEach((release) => release());
 }
@@ -38,9 +38,9 @@ export class FrozenStore {
   readonly leases: readonly Pick<LeaseRecord, "id" | "ttlSeconds" | "grantIndex">[];
   /** A copy of each lease's `remainingSeconds`, because the store updates that field in place. */
   readonly leaseRemainingSeconds: readonly (number | null)[];
-  readonly stamps: StampState;
+  readonly stamps: CheckpointedStamps;
   /** The store's segments. Null unless "segments" was passed to the constructor. */
-  readonly segments: readonly FrozenSegment[] | null;
+  readonly segments: readonly PointInTimeSegment[] | null;
   /** Releases the pinned revision or the segments. Idempotent. */
   readonly release: () => void;
   readonly #store: RevisionStore;
@@ -120,7 +120,7 @@ export class FrozenStore {
     const { stamps } = this.#store;
     const found: Revision[] = [];
     const newest =
-      this.stamps.newestBlock.length === 0 ? 0 : StampBlock.decode(this.stamps.newestBlock).startRevision;
+      this.stamps.newestBlock.length === 0 ? 0 : StampBlock.decode(this.stamps.newestBlock).firstRevision;
     const note = (revision: Revision): void => {
       const start = blockStartOf(revision);
       if (start < newest && start !== found.at(-1) && stamps.storedStampBlockFor(start) !== null)
@@ -146,8 +146,8 @@ export class FrozenStore {
   }
 
   /** Returns all changes from the compacted revision on. */
-  changes(): Iterable<KeyVersion> {
-    return this.versionIdsOfChanges().map((id) => this.#store.version(id));
+  keyChangesSinceCompaction(): Iterable<KeyVersion> {
+    return this.versionIdsOfChanges().map((id) => this.#store.keyVersionById(id));
   }
 
   /** Yields the version ids of all changes from the compacted revision on. */

@@ -21,7 +21,7 @@ export class ChangeHistory {
   readonly #tables: StoreTables;
   readonly #pages: Uint32Array[] = [];
   /** The position in the history that `#pages[0][0]` holds. */
-  #firstPageStart: ChangeNumber = 0;
+  #changeNumberOfFirstSlot: ChangeNumber = 0;
   #start: ChangeNumber = 0;
   #end: ChangeNumber = 0;
   /** The disk space that the history retains for replaced versions and deletions. The store updates it. */
@@ -44,7 +44,7 @@ export class ChangeHistory {
   }
 
   add(id: VersionId): void {
-    const at = this.#end++ - this.#firstPageStart;
+    const at = this.#end++ - this.#changeNumberOfFirstSlot;
     if (at === this.#pages.length * ALGORITHM_THRESHOLDS.historyArrayChanges)
       this.#pages.push(new Uint32Array(ALGORITHM_THRESHOLDS.historyArrayChanges));
     (this.#pages[this.#pages.length - 1] as Uint32Array)[at % ALGORITHM_THRESHOLDS.historyArrayChanges] = id;
@@ -52,13 +52,13 @@ export class ChangeHistory {
 
   dropOldest(): void {
     this.#start += 1;
-    if (this.#start - this.#firstPageStart < ALGORITHM_THRESHOLDS.historyArrayChanges) return;
+    if (this.#start - this.#changeNumberOfFirstSlot < ALGORITHM_THRESHOLDS.historyArrayChanges) return;
     this.#pages.shift();
-    this.#firstPageStart = this.#start;
+    this.#changeNumberOfFirstSlot = this.#start;
   }
 
   versionIdOf(change: ChangeNumber): VersionId {
-    const at = change - this.#firstPageStart;
+    const at = change - this.#changeNumberOfFirstSlot;
     return (this.#pages[Math.floor(at / ALGORITHM_THRESHOLDS.historyArrayChanges)] as Uint32Array)[
       at % ALGORITHM_THRESHOLDS.historyArrayChanges
     ] as VersionId;
@@ -89,7 +89,7 @@ export class ChangeHistory {
   }
 
   /** Yields the changes in revisions `first` to `last`, skipping any that a compaction frees during the iteration. */
-  between(first: Revision, last: Revision): IteratorObject<KeyVersion> {
+  versionsInRevisionRange(first: Revision, last: Revision): IteratorObject<KeyVersion> {
     return this.versionIdsInRevisionRange(first, last).map((id) => new StoredVersion(this.#tables, id));
   }
 

@@ -80,7 +80,7 @@ export class KeyTable {
     return this.bufferOf(ref).readUInt32LE(allocationOffsetOf(ref));
   }
 
-  copy(ref: KeyRef, target: Buffer, at: number): void {
+  copyKeyInto(ref: KeyRef, target: Buffer, at: number): void {
     const source = this.bufferOf(ref);
     copyKey(source, this.keyOffsetInBuffer(ref), source.readUInt32LE(allocationOffsetOf(ref)), target, at);
   }

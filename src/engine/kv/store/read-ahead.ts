@@ -14,11 +14,11 @@ const CACHE_BLOCK_TO_WRITE_CHUNK_RATIO = 1 / 4;
  * Values longer than this fraction of a block bypass the cache. Adjacent blocks overlap by the same fraction, so every
  * shorter value lies entirely within one block.
  */
-const MAX_CACHEABLE_FRACTION_OF_BLOCK = 1 / 4;
+const MAX_CACHED_VALUE_SIZE_IN_BLOCKS = 1 / 4;
 /** How many recent cache misses are remembered. */
 const MAX_RECENT_MISSES = 16;
-/** Offsets have 32 bits, so `handle * SEGMENT_ADDRESS_SPACE + offset` identifies a block across all segments. */
-const SEGMENT_ADDRESS_SPACE = 2 ** 32;
+/** Offsets have 32 bits, so `handle * ADDRESSABLE_BYTES_PER_SEGMENT + offset` identifies a block across all segments. */
+const ADDRESSABLE_BYTES_PER_SEGMENT = 2 ** 32;
 
 interface Block {
   readonly bytes: Buffer;
@@ -51,14 +51,14 @@ export class ReadAhead {
     chunkBytes: number,
   ): boolean {
     const blockBytes = Math.ceil(chunkBytes * CACHE_BLOCK_TO_WRITE_CHUNK_RATIO);
-    const maxValueBytes = Math.floor(blockBytes * MAX_CACHEABLE_FRACTION_OF_BLOCK);
+    const maxValueBytes = Math.floor(blockBytes * MAX_CACHED_VALUE_SIZE_IN_BLOCKS);
     if (length === 0 || length > maxValueBytes || offset + length > values.writtenBytes) return false;
     const start = offset % blockBytes;
-    const number = handle * SEGMENT_ADDRESS_SPACE + offset - start;
+    const number = handle * ADDRESSABLE_BYTES_PER_SEGMENT + offset - start;
     let block = this.#blocks.get(number) ?? null;
     if (block === null || start + length > block.length) {
       if (!this.#recordCacheMissAndCheckRepeat(number)) return false;
-      block = this.#load(number, values, offset - start, blockBytes + maxValueBytes);
+      block = this.#tryLoadBlockIntoCache(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
     } else block.wasRecentlyHit = true;
     const value = block.bytes.subarray(start, start + length);
@@ -81,7 +81,12 @@ export class ReadAhead {
    * Loads a block into the cache. Returns null if the cache is full and its oldest block was used recently, or if the
    * read fails. The caller then reads its value directly.
    */
-  #load(number: number, values: BufferedAppendFile, offset: number, maxBytes: number): Block | null {
+  #tryLoadBlockIntoCache(
+    number: number,
+    values: BufferedAppendFile,
+    offset: number,
+    maxBytes: number,
+  ): Block | null {
     const length = Math.min(maxBytes, values.writtenBytes - offset);
     const isFull = this.#blocks.size === ALGORITHM_THRESHOLDS.readAheadBlocks && !this.#blocks.has(number);
     const dropped = isFull ? (this.#blocks.keys().next().value as number) : number;

@@ -25,12 +25,12 @@ import { KeyDeleter } from "./writing/deletions.ts";
 import { ChangeHistory, type ChangeNumber } from "./history.ts";
 import { KeyIndex } from "./index/key-index.ts";
 import { KeyTable } from "./key-table.ts";
-import { SkipPointers } from "./index/skip-pointers.ts";
+import { VersionChainSkipPointers } from "./index/skip-pointers.ts";
 import type { PinEvictionHandler } from "./pins.ts";
 import { SegmentSet } from "./segment-set.ts";
 import { Stamps } from "./stamps.ts";
 import { StoreOperationCounts } from "./store-counts.ts";
-import { changeNumbersInKeyRange, countKeysAt, visitKeysAt, type QueryableStore } from "./store-queries.ts";
+import { findChangesInKeyRange, countKeysAt, visitKeysAt, type QueryableStore } from "./store-queries.ts";
 import type { StoreReader, StoreUsage, NumericFieldOfKeyVersion } from "./store-reader.ts";
 import { StoredVersion } from "./stored-version.ts";
 import {
@@ -59,14 +59,14 @@ export class RevisionStore implements StoreReader, QueryableStore {
   readonly keys = new KeyTable();
   readonly versions = new VersionTable();
   readonly segments = new SegmentSet(this.keys, this.versions);
-  readonly index = new KeyIndex(this.keys, this.versions);
+  readonly keyIndex = new KeyIndex(this.keys, this.versions);
   readonly history = new ChangeHistory(this);
   readonly stamps = new Stamps(this);
   readonly staged = new StagedStandbyChunks(this);
   readonly keyDeleter = new KeyDeleter(this);
   readonly spaceReclaimer: SpaceReclaimer = new SpaceReclaimer(this, this.keyDeleter);
   readonly writer: StoreWriter = new StoreWriter(this, this.keyDeleter, this.spaceReclaimer);
-  readonly #skipPointers = new SkipPointers(this.versions);
+  readonly #versionChainSkipPointers = new VersionChainSkipPointers(this.versions);
   counts = new StoreOperationCounts();
   onResize: StoreReader["onResize"] = null;
   #compactedRevision: Revision = 0;
@@ -96,8 +96,8 @@ export class RevisionStore implements StoreReader, QueryableStore {
 
   /** The approximate memory use of the index. */
   get memoryBytes(): number {
-    const { keys, index, stamps, versions } = this;
-    return keys.usedBytes + index.usedBytes + stamps.memoryBytes + (ROW_BYTES + 8) * versions.count;
+    const { keys, keyIndex, stamps, versions } = this;
+    return keys.usedBytes + keyIndex.usedBytes + stamps.memoryBytes + (ROW_BYTES + 8) * versions.count;
   }
 
   get usage(): StoreUsage {
@@ -129,7 +129,7 @@ export class RevisionStore implements StoreReader, QueryableStore {
   }
 
   versionIdAt(key: ByteString, revision: Revision): VersionId | null {
-    const id = this.idOfVersionWithValueAt(this.index.latestVersionIdOfKey(key), revision);
+    const id = this.versionIdIfKeyExistedAt(this.keyIndex.latestVersionIdOfKey(key), revision);
     return id === NO_VERSION ? null : id;
   }
 
@@ -137,18 +137,18 @@ export class RevisionStore implements StoreReader, QueryableStore {
    * Returns a key's version at `revision`, or NO_VERSION if the key did not exist then. `latest` is the key's newest
    * version. The data of `revision` must not have been freed.
    */
-  idOfVersionWithValueAt(latest: VersionId, revision: Revision): VersionId {
+  versionIdIfKeyExistedAt(latest: VersionId, revision: Revision): VersionId {
     const id = this.newestVersionIdAt(latest, revision) ?? NO_VERSION;
     return this.versions.versionHasValue(id) ? id : NO_VERSION;
   }
 
   newestVersionIdAt(latest: VersionId, revision: Revision): VersionId | null {
     const isNewer = latest !== NO_VERSION && this.versions.getFloat64(latest, MOD_REVISION_COLUMN) > revision;
-    const id = isNewer ? this.#skipPointers.findVersionAt(latest, revision) : latest;
+    const id = isNewer ? this.#versionChainSkipPointers.findVersionAt(latest, revision) : latest;
     return id === NO_VERSION ? null : id;
   }
 
-  version(id: VersionId): KeyVersion {
+  keyVersionById(id: VersionId): KeyVersion {
     return new StoredVersion(this, id);
   }
 
@@ -186,12 +186,12 @@ export class RevisionStore implements StoreReader, QueryableStore {
 
   latestVersionIds(range: KeyRange, maxKeys: number): VersionId[] | null {
     const ids: VersionId[] = [];
-    this.index.visit(range, Infinity, false, (latest) => ids.push(latest) <= maxKeys);
+    this.keyIndex.visit(range, Infinity, false, (latest) => ids.push(latest) <= maxKeys);
     return ids.length > maxKeys ? null : ids;
   }
 
   visitLatestVersions(range: KeyRange, visit: (latest: VersionId) => boolean): void {
-    this.index.visit(range, Infinity, false, visit);
+    this.keyIndex.visit(range, Infinity, false, visit);
   }
 
   numericField(id: VersionId, field: NumericFieldOfKeyVersion): number {
@@ -223,18 +223,18 @@ export class RevisionStore implements StoreReader, QueryableStore {
   }
 
   count(range: KeyRange): number {
-    return this.index.count(range).live;
+    return this.keyIndex.count(range).live;
   }
 
-  changeNumbersInKeyRange(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null> {
-    return changeNumbersInKeyRange(this, range, since, pace);
+  findChangesInKeyRange(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null> {
+    return findChangesInKeyRange(this, range, since, pace);
   }
 
   *versionsAt(range: KeyRange, revision: Revision): Generator<KeyVersionWithValue | null, void, undefined> {
     for (let rest: KeyRange | null = range; rest !== null;) {
       const found: (KeyVersionWithValue | null)[] = [];
-      rest = this.index.visit(rest, 256, false, (latest) => {
-        const id = this.idOfVersionWithValueAt(latest, revision);
+      rest = this.keyIndex.visit(rest, 256, false, (latest) => {
+        const id = this.versionIdIfKeyExistedAt(latest, revision);
         return found.push(id === NO_VERSION ? null : this.versionWithValue(id)) > 0;
       });
       yield* found;
@@ -244,7 +244,7 @@ export class RevisionStore implements StoreReader, QueryableStore {
   /** Marks the history before `revision` as compacted. `revision` must be after the last compaction, and not in the future. */
   compact(revision: Revision): void {
     this.#compactedRevision = revision;
-    this.#skipPointers.clear();
+    this.#versionChainSkipPointers.clear();
   }
 
   pin(revision: Revision, onEvict: PinEvictionHandler | null = null): () => void {
@@ -253,7 +253,7 @@ export class RevisionStore implements StoreReader, QueryableStore {
 
   /** Sets the current and the compacted revision, as the last step of loading a store. */
   setRevisionsAfterLoad(revision: Revision, compactedRevision: Revision): void {
-    this.writer.commitLoadedVersions(revision);
+    this.writer.finishLoadingAtRevision(revision);
     this.#compactedRevision = compactedRevision;
   }
 }

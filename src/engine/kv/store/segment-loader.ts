@@ -11,7 +11,7 @@ import {
   type SegmentInfo,
 } from "./value-segment.ts";
 import {
-  CHECKSUM_COLUMN,
+  VALUE_CHECKSUM_COLUMN,
   PREVIOUS_VERSION_ID_COLUMN,
   VALUE_LENGTH_COLUMN,
   MOD_REVISION_COLUMN,
@@ -22,7 +22,7 @@ import { isNonNegativeInteger } from "../state/sections.ts";
 import { isStagedStandbyChunk } from "../standby/staged-parts.ts";
 
 /** The description of a store's segments in a checkpoint. */
-export interface SegmentList {
+export interface SegmentManifest {
   /** The segments in loading order. Those with versions from before `historyStart` come first. */
   readonly segments: readonly SegmentInfo[];
   readonly oldestChangeRevision: Revision;
@@ -63,7 +63,7 @@ export class SegmentLoader {
   }
 
   /** Loads the complete records in the next chunk of the keys file. Returns the bytes consumed, or null for an invalid record. */
-  loadRecordsAndCountBytes(bytes: Buffer): number | null {
+  consumeKeysFileBytes(bytes: Buffer): number | null {
     const { segment } = this;
     const { deadRecordBitmap, recordCount } = this.#info;
     const hashes = this.#hashAndPrefetchKeys(bytes);
@@ -116,8 +116,8 @@ export class SegmentLoader {
     if (modRevision === 0 || modRevision > store.revision) return false;
     if (head.keyLength === 0 && (holdsRevisionStampBlock(head) || isStagedStandbyChunk(head))) {
       const id = holdsRevisionStampBlock(head)
-        ? store.stamps.registerBlockFromSegment(modRevision)
-        : store.staged.registerChunkFromSegment(version);
+        ? store.stamps.allocateIdForLoadedBlock(modRevision)
+        : store.staged.allocateIdForLoadedChunk(version);
       if (id !== null) this.#setValueLocation(id, head);
       return id !== null;
     }
@@ -158,7 +158,7 @@ export class SegmentLoader {
   #setValueLocation(id: VersionId, head: KeyRecordHeader): void {
     const { versions, segments } = this.#store;
     versions.set(id, VALUE_LENGTH_COLUMN, head.valueLength);
-    versions.set(id, CHECKSUM_COLUMN, head.valueChecksum | 0);
+    versions.set(id, VALUE_CHECKSUM_COLUMN, head.valueChecksum | 0);
     segments.assignVersionToSegment(id, this.segment, this.#segmentHandle, this.#valueOffset);
   }
 }

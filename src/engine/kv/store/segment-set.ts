@@ -15,14 +15,14 @@ import {
   type SegmentDamage,
 } from "./value-segment.ts";
 import {
-  CHECKSUM_COLUMN,
+  VALUE_CHECKSUM_COLUMN,
   CREATE_REVISION_COLUMN,
   KEY_REF_COLUMN,
   VALUE_LENGTH_COLUMN,
   MOD_REVISION_COLUMN,
   NO_VERSION,
   VALUE_OFFSET_COLUMN,
-  RECORD_NUMBER_COLUMN,
+  RECORD_NUMBER_IN_SEGMENT_COLUMN,
   SEGMENT_HANDLE_COLUMN,
   VERSION_COUNTER_COLUMN,
   type VersionId,
@@ -64,8 +64,8 @@ export class SegmentSet {
    * The handles of the two segments being appended to. One receives new writes. The other receives key versions from
    * compacted revisions that are still live, for example when garbage collection moves them.
    */
-  #activeSegmentForNewChanges = -1;
-  #activeSegmentForOldVersions = -1;
+  #segmentHandleForNewWrites = -1;
+  #segmentHandleForOldLiveVersions = -1;
   #gcVictim: GcVictim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #segmentsAwaitingClose: KeyValueSegment[] = [];
@@ -116,8 +116,8 @@ export class SegmentSet {
     );
   }
 
-  /** Returns the segments with full write buffers. The caller must write them to disk, or call `recordWriteFailure`. */
-  claimSegmentsToFlush(): readonly KeyValueSegment[] {
+  /** Returns the segments with full write buffers. The caller must write them to disk, or call `markFlushStillNeeded`. */
+  takeSegmentsToFlush(): readonly KeyValueSegment[] {
     this.#hasUnwrittenBytes = false;
     if (this.#isStoreReplaced) return [];
     return [...this.#segments.values()].filter(
@@ -125,7 +125,7 @@ export class SegmentSet {
     );
   }
 
-  recordWriteFailure(): void {
+  markFlushStillNeeded(): void {
     this.#hasUnwrittenBytes = true;
   }
 
@@ -185,7 +185,7 @@ export class SegmentSet {
       checksum = crc32(bytes);
       values.appendZeroCopy(bytes, checksum);
     } else if (value.length > 0) {
-      const at = values.reserve(value.length, this.tuning.chunkBytes);
+      const at = values.allocateBytesInLastChunk(value.length, this.tuning.chunkBytes);
       const { lastChunkBuffer } = values;
       if (typeof value === "string") writeByteString(value, lastChunkBuffer, at);
       else value.bytes.copy(lastChunkBuffer, at, value.start, value.start + value.length);
@@ -193,7 +193,11 @@ export class SegmentSet {
     }
     const lost = typeof value !== "string" && "lost" in value ? value.lost : null;
     this.#versions.set(id, VALUE_LENGTH_COLUMN, value.length);
-    this.#versions.set(id, CHECKSUM_COLUMN, (lost === null ? checksum : lost.identity.valueChecksum) | 0);
+    this.#versions.set(
+      id,
+      VALUE_CHECKSUM_COLUMN,
+      (lost === null ? checksum : lost.identity.valueChecksum) | 0,
+    );
     if (lost !== null) this.damagedValues.recordDamage(id, this.#reader.valueIdentity(id), lost.message);
     this.#appendRecord(segment, handle, id, offset);
   }
@@ -202,14 +206,14 @@ export class SegmentSet {
    * Adds an empty segment after all existing ones, and returns its handle. It keeps a place in the revision order for
    * records that will be written later.
    */
-  addSegmentForDeferredWrites(): number {
-    this.seal(this.#activeSegmentForNewChanges);
+  addEmptySegmentToFillLater(): number {
+    this.seal(this.#segmentHandleForNewWrites);
     return this.registerSegment(new KeyValueSegment(false));
   }
 
   /**
    * Calls `write` to append tombstones to a segment, and returns that segment's handle. `reserved` is a handle from
-   * `addSegmentForDeferredWrites`, or null to use the active segment.
+   * `addEmptySegmentToFillLater`, or null to use the active segment.
    */
   appendTombstones(
     reserved: number | null,
@@ -244,7 +248,7 @@ export class SegmentSet {
     const bytes = this.recordSizeInBytes(id);
     this.#versions.set(id, SEGMENT_HANDLE_COLUMN, handle);
     this.#versions.set(id, VALUE_OFFSET_COLUMN, offset);
-    this.#versions.set(id, RECORD_NUMBER_COLUMN, segment.addRecord(id, bytes));
+    this.#versions.set(id, RECORD_NUMBER_IN_SEGMENT_COLUMN, segment.addRecord(id, bytes));
     this.#liveBytes += bytes;
   }
 
@@ -256,7 +260,7 @@ export class SegmentSet {
 
   #markRecordDead(id: VersionId): void {
     const bytes = this.recordSizeInBytes(id);
-    this.#segmentOf(id).markDead(this.#versions.get(id, RECORD_NUMBER_COLUMN), bytes);
+    this.#segmentOf(id).markDead(this.#versions.get(id, RECORD_NUMBER_IN_SEGMENT_COLUMN), bytes);
     this.#liveBytes -= bytes;
     this.#oldestRevisionWhenGcHadNoWork = null;
   }
@@ -371,7 +375,7 @@ export class SegmentSet {
    */
   #readValueForGc(id: VersionId, victim: GcVictim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_COLUMN));
-    const damaged = this.#reader.readOrReturnDamage(id, value);
+    const damaged = this.#reader.tryReadValue(id, value);
     if (damaged === null) {
       if (this.damagedValues.repairedValuesAwaitingWrite.delete(id)) victim.repairedValueCount += 1;
       return value;
@@ -394,7 +398,7 @@ export class SegmentSet {
     const { length } = value;
     const offset = to.values.size;
     if (length > 0) {
-      const at = to.values.reserve(length, this.tuning.chunkBytes);
+      const at = to.values.allocateBytesInLastChunk(length, this.tuning.chunkBytes);
       value.copy(to.values.lastChunkBuffer, at);
     }
     this.#markRecordDead(id);
@@ -429,7 +433,7 @@ export class SegmentSet {
     const modRevision = versions.getFloat64(id, MOD_REVISION_COLUMN);
     const valueLength = versions.get(id, VALUE_LENGTH_COLUMN);
     const { keys, values } = segment;
-    const at = keys.reserve(RECORD_HEADER_BYTES + keyLength, this.tuning.chunkBytes);
+    const at = keys.allocateBytesInLastChunk(RECORD_HEADER_BYTES + keyLength, this.tuning.chunkBytes);
     const { lastChunkBuffer } = keys;
     writeRecordHeader(lastChunkBuffer, at, {
       modRevision,
@@ -437,10 +441,10 @@ export class SegmentSet {
       version: versions.getFloat64(id, VERSION_COUNTER_COLUMN),
       lease: versions.lease(id),
       valueLength,
-      valueChecksum: versions.get(id, CHECKSUM_COLUMN),
+      valueChecksum: versions.get(id, VALUE_CHECKSUM_COLUMN),
       keyLength,
     });
-    this.#keys.copy(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
+    this.#keys.copyKeyInto(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
     this.assignVersionToSegment(id, segment, handle, offset);
     if (!segment.predatesRetainedHistory) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
     this.#totalBytes += RECORD_HEADER_BYTES + keyLength + valueLength;
@@ -448,11 +452,11 @@ export class SegmentSet {
   }
 
   #ensureActiveSegment(isBase: boolean): number {
-    const head = isBase ? this.#activeSegmentForOldVersions : this.#activeSegmentForNewChanges;
+    const head = isBase ? this.#segmentHandleForOldLiveVersions : this.#segmentHandleForNewWrites;
     if (!this.#sealIfFull(head)) return head;
     const next = this.registerSegment(new KeyValueSegment(isBase));
-    if (isBase) this.#activeSegmentForOldVersions = next;
-    else this.#activeSegmentForNewChanges = next;
+    if (isBase) this.#segmentHandleForOldLiveVersions = next;
+    else this.#segmentHandleForNewWrites = next;
     return next;
   }
 

@@ -13,7 +13,7 @@ export interface BackingFileReader {
 interface Chunk {
   readonly bytes: Buffer;
   /** The offset of the chunk's first byte in the file. */
-  readonly offset: number;
+  readonly fileOffset: number;
   /** The reusable buffer behind `bytes`, or null if a caller of `appendZeroCopy` owns the bytes. */
   readonly pooledBuffer: Buffer | null;
 }
@@ -59,7 +59,10 @@ export class BufferedAppendFile {
   get checksum(): number {
     const last = this.#chunks.at(-1);
     if (last !== undefined && this.#checksummedBytes < this.#size) {
-      const added = last.bytes.subarray(this.#checksummedBytes - last.offset, this.#size - last.offset);
+      const added = last.bytes.subarray(
+        this.#checksummedBytes - last.fileOffset,
+        this.#size - last.fileOffset,
+      );
       this.#checksum = crc32(added, this.#checksum);
       this.#checksummedBytes = this.#size;
     }
@@ -71,7 +74,7 @@ export class BufferedAppendFile {
     return this.#chunks.length > Number(this.#hasOpenChunk);
   }
 
-  /** The buffer into which the caller writes its bytes after calling `reserve`. */
+  /** The buffer into which the caller writes its bytes after calling `allocateBytesInLastChunk`. */
   get lastChunkBuffer(): Buffer {
     return (this.#chunks.at(-1) as Chunk).bytes;
   }
@@ -80,9 +83,13 @@ export class BufferedAppendFile {
    * Reserves `length` bytes at the end of the stream, and returns their offset in `lastChunkBuffer`. The caller must fill them
    * immediately.
    */
-  reserve(length: number, chunkBytes: number): number {
+  allocateBytesInLastChunk(length: number, chunkBytes: number): number {
     let last = this.#chunks.at(-1);
-    if (!this.#hasOpenChunk || last === undefined || this.#size + length > last.offset + last.bytes.length) {
+    if (
+      !this.#hasOpenChunk ||
+      last === undefined ||
+      this.#size + length > last.fileOffset + last.bytes.length
+    ) {
       this.closeChunk();
       // The chunk size grows with the file, so that a small store wastes little memory. After a large zero-copy value,
       // use a small chunk too, because the next large value would close it while it is nearly empty.
@@ -93,18 +100,18 @@ export class BufferedAppendFile {
       this.#isLastChunkZeroCopy = false;
       const whole =
         bufferPool.at(-1)?.length === size ? (bufferPool.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
-      last = { bytes: whole, pooledBuffer: whole, offset: this.#size };
+      last = { bytes: whole, pooledBuffer: whole, fileOffset: this.#size };
       this.#chunks.push(last);
       this.#hasOpenChunk = true;
     }
     this.#size += length;
-    return this.#size - length - last.offset;
+    return this.#size - length - last.fileOffset;
   }
 
   /** Appends bytes without copying them. They must never change. `checksum` is their CRC-32. */
   appendZeroCopy(bytes: Buffer, checksum: number): void {
     this.closeChunk();
-    this.#chunks.push({ bytes, pooledBuffer: null, offset: this.#size });
+    this.#chunks.push({ bytes, pooledBuffer: null, fileOffset: this.#size });
     this.#checksum = combineCrc32(this.#checksum, checksum, bytes.length);
     this.#size += bytes.length;
     this.#checksummedBytes = this.#size;
@@ -115,8 +122,8 @@ export class BufferedAppendFile {
   closeChunk(): void {
     if (!this.#hasOpenChunk) return;
     void this.checksum;
-    const { bytes, pooledBuffer, offset } = this.#chunks.pop() as Chunk;
-    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - offset), pooledBuffer, offset });
+    const { bytes, pooledBuffer, fileOffset } = this.#chunks.pop() as Chunk;
+    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - fileOffset), pooledBuffer, fileOffset });
     this.#hasOpenChunk = false;
     this.markWritten(this.#writtenBytes);
   }
@@ -126,9 +133,12 @@ export class BufferedAppendFile {
    * buffer may be reused as soon as the caller has reported its bytes to `markWritten`.
    */
   unwrittenBuffers(end: number): readonly Buffer[] {
-    return this.#chunks.flatMap(({ bytes, offset }, number) => {
+    return this.#chunks.flatMap(({ bytes, fileOffset }, number) => {
       const isFull = number < this.#chunks.length - Number(this.#hasOpenChunk);
-      const [from, until] = [Math.max(0, this.#writtenBytes - offset), isFull ? bytes.length : end - offset];
+      const [from, until] = [
+        Math.max(0, this.#writtenBytes - fileOffset),
+        isFull ? bytes.length : end - fileOffset,
+      ];
       return from < until ? [bytes.subarray(from, until)] : [];
     });
   }
@@ -137,7 +147,7 @@ export class BufferedAppendFile {
   markWritten(size: number): void {
     this.#writtenBytes = size;
     for (let first = this.#chunks[0]; this.hasFullChunk && first !== undefined; first = this.#chunks[0]) {
-      if (first.offset + first.bytes.length > size) return;
+      if (first.fileOffset + first.bytes.length > size) return;
       this.#chunks.shift();
       const { pooledBuffer } = first;
       if (
@@ -154,9 +164,9 @@ export class BufferedAppendFile {
     let end = offset + length;
     for (let number = this.#chunks.length - 1; number >= 0 && end > offset; number--) {
       const chunk = this.#chunks[number] as Chunk;
-      if (chunk.offset >= end) continue;
-      const start = Math.max(offset, chunk.offset);
-      chunk.bytes.copy(target, at + start - offset, start - chunk.offset, end - chunk.offset);
+      if (chunk.fileOffset >= end) continue;
+      const start = Math.max(offset, chunk.fileOffset);
+      chunk.bytes.copy(target, at + start - offset, start - chunk.fileOffset, end - chunk.fileOffset);
       end = start;
     }
     if (end > offset)

@@ -29,14 +29,14 @@ export function blockStartOf(revision: Revision): Revision {
 }
 
 export class StampBlock {
-  readonly startRevision: Revision;
+  readonly firstRevision: Revision;
   readonly #authors: ByteString[] = [];
   /** For each revision, the 1-based position of its author in `#authors`, or 0 if it has no stamp. */
-  readonly #authorPositionPerRevision: number[] = [];
+  readonly #positionInAuthorsByRevision: number[] = [];
   readonly #timesMs: number[] = [];
 
   constructor(start: Revision) {
-    this.startRevision = start;
+    this.firstRevision = start;
   }
 
   /** Decodes a block. Throws RaftKvError "invalidArgument" if it is malformed. */
@@ -45,16 +45,16 @@ export class StampBlock {
     const block = new StampBlock(cursor.readVarint64());
     for (let left = cursor.readInteger(); left > 0; left--) block.#authors.push(cursor.readByteString());
     for (let timeMs = 0; cursor.offset < cursor.end;) {
-      block.#authorPositionPerRevision.push(cursor.readInteger());
+      block.#positionInAuthorsByRevision.push(cursor.readInteger());
       block.#timesMs.push((timeMs += cursor.readVarint64()));
     }
-    const hasAuthors = block.#authorPositionPerRevision.every(
+    const hasAuthors = block.#positionInAuthorsByRevision.every(
       (number) => number >= 0 && number <= block.#authors.length,
     );
     if (
       !hasAuthors ||
-      block.#authorPositionPerRevision.length > REVISIONS_PER_BLOCK ||
-      block.startRevision % REVISIONS_PER_BLOCK !== 0
+      block.#positionInAuthorsByRevision.length > REVISIONS_PER_BLOCK ||
+      block.firstRevision % REVISIONS_PER_BLOCK !== 0
     )
       throw invalidArgumentError("a block of stamps is malformed");
     return block;
@@ -66,44 +66,44 @@ export class StampBlock {
 
   /** Adds a stamp. Revisions must be added in ascending order. */
   add(revision: Revision, timeMs: number, author: ByteString): void {
-    while (this.startRevision + this.#authorPositionPerRevision.length < revision) {
-      this.#authorPositionPerRevision.push(0);
+    while (this.firstRevision + this.#positionInAuthorsByRevision.length < revision) {
+      this.#positionInAuthorsByRevision.push(0);
       this.#timesMs.push(timeMs);
     }
     const known = this.#authors.lastIndexOf(author);
-    this.#authorPositionPerRevision.push(known === -1 ? this.#authors.push(author) : known + 1);
+    this.#positionInAuthorsByRevision.push(known === -1 ? this.#authors.push(author) : known + 1);
     this.#timesMs.push(timeMs);
   }
 
   at(revision: Revision): StoredStamp | null {
-    const author = this.#authors[(this.#authorPositionPerRevision[revision - this.startRevision] ?? 0) - 1];
+    const author = this.#authors[(this.#positionInAuthorsByRevision[revision - this.firstRevision] ?? 0) - 1];
     return author === undefined
       ? null
-      : { timeMs: this.#timesMs[revision - this.startRevision] as number, author };
+      : { timeMs: this.#timesMs[revision - this.firstRevision] as number, author };
   }
 
   /** Returns a [revision, stamp] pair for each revision that has a stamp. */
   entries(): readonly (readonly [Revision, StoredStamp])[] {
-    return this.#authorPositionPerRevision.flatMap((_, at) => {
-      const stamp = this.at(this.startRevision + at);
-      return stamp === null ? [] : [[this.startRevision + at, stamp] as const];
+    return this.#positionInAuthorsByRevision.flatMap((_, at) => {
+      const stamp = this.at(this.firstRevision + at);
+      return stamp === null ? [] : [[this.firstRevision + at, stamp] as const];
     });
   }
 
   encode(): Buffer {
     sharedProtobufWriter.clear();
-    for (let at = this.#authorPositionPerRevision.length - 1; at >= 0; at--) {
+    for (let at = this.#positionInAuthorsByRevision.length - 1; at >= 0; at--) {
       sharedProtobufWriter.writeInteger(
         (this.#timesMs[at] as number) - (at === 0 ? 0 : (this.#timesMs[at - 1] as number)),
       );
-      sharedProtobufWriter.writeInteger(this.#authorPositionPerRevision[at] as number);
+      sharedProtobufWriter.writeInteger(this.#positionInAuthorsByRevision[at] as number);
     }
     for (const author of this.#authors.toReversed()) {
       sharedProtobufWriter.writeByteString(author);
       sharedProtobufWriter.writeInteger(author.length);
     }
     sharedProtobufWriter.writeInteger(this.#authors.length);
-    sharedProtobufWriter.writeInteger(this.startRevision);
+    sharedProtobufWriter.writeInteger(this.firstRevision);
     return sharedProtobufWriter.toBuffer(0);
   }
 }

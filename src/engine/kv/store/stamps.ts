@@ -18,7 +18,7 @@ import { MOD_REVISION_COLUMN, NO_VERSION, type VersionId } from "./version-table
 type BackwardClockJump = readonly [revision: Revision, fromMs: number];
 
 /** The state of the stamps, as saved in a checkpoint. */
-export interface StampState {
+export interface CheckpointedStamps {
   /** The first revision with a timestamp, or 0 if there is none. */
   readonly firstRevision: Revision;
   /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
@@ -63,7 +63,7 @@ export class Stamps {
   #newestBlock: StampBlock | null = null;
   #lastReadBlock: StampBlock | null = null;
   /** Each stamp block is stored like a value with the key "". This refers to that key, or is 0 until the key is allocated. */
-  #refToEmptyKey: KeyRef = 0;
+  #sharedDummyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
@@ -88,7 +88,7 @@ export class Stamps {
     return BLOCK_OVERHEAD_BYTES * this.#stampBlocksByFirstRevision.size;
   }
 
-  get state(): StampState {
+  get state(): CheckpointedStamps {
     const newest = this.#newestBlock?.encode() ?? Buffer.alloc(0);
     const { firstRevision, timeMs, lastBackwardJump } = this;
     return {
@@ -107,8 +107,8 @@ export class Stamps {
    */
   at(revision: Revision): StoredStamp | null {
     const start = blockStartOf(revision);
-    if (start === this.#newestBlock?.startRevision) return this.#newestBlock.at(revision);
-    if (start !== this.#lastReadBlock?.startRevision) {
+    if (start === this.#newestBlock?.firstRevision) return this.#newestBlock.at(revision);
+    if (start !== this.#lastReadBlock?.firstRevision) {
       const bytes = this.readEncodedBlock(start);
       if (bytes === null) return null;
       this.#lastReadBlock = StampBlock.decode(bytes);
@@ -157,7 +157,7 @@ export class Stamps {
       this.#firstRevision ||= revision;
       const fromMs = this.#newestBlock?.lastTimeMs ?? 0;
       if (this.#clusterTimeMs < fromMs) this.#lastBackwardJump = [revision, fromMs];
-      if (this.#newestBlock === null || revision >= this.#newestBlock.startRevision + REVISIONS_PER_BLOCK) {
+      if (this.#newestBlock === null || revision >= this.#newestBlock.firstRevision + REVISIONS_PER_BLOCK) {
         if (this.#newestBlock !== null) this.#sealBlock(this.#newestBlock);
         this.#newestBlock = new StampBlock(blockStartOf(revision));
       }
@@ -205,7 +205,7 @@ export class Stamps {
     sealedBlocksChecksum,
     newestBlock,
     lastBackwardJump,
-  }: StampState): void {
+  }: CheckpointedStamps): void {
     this.#newestBlock = newestBlock.length === 0 ? null : StampBlock.decode(newestBlock);
     this.#firstRevision = firstRevision;
     this.#clusterTimeMs = clusterTimeMs;
@@ -217,7 +217,7 @@ export class Stamps {
    * Called when a stamp block is found in a segment file. Allocates its row in the version table, where the caller must
    * then set the file position. Returns null if the block is already known.
    */
-  registerBlockFromSegment(revision: Revision): VersionId | null {
+  allocateIdForLoadedBlock(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
     const held = this.#getOrCreateRefCountedBlock(start);
     return held.versionTableRowId === NO_VERSION
@@ -237,7 +237,7 @@ export class Stamps {
         if (id !== NO_VERSION) this.adjustStampBlockRefCount(versions.getFloat64(id, MOD_REVISION_COLUMN), 1);
       }
     }
-    for (const bytes of blocks) this.#storeBlock(StampBlock.decode(bytes).startRevision, bytes);
+    for (const bytes of blocks) this.#storeBlock(StampBlock.decode(bytes).firstRevision, bytes);
   }
 
   /** Appends an encoded stamp block to a segment, if a key version still needs the block and it is not stored yet. */
@@ -251,7 +251,7 @@ export class Stamps {
   #sealBlock(block: StampBlock): void {
     const bytes = block.encode();
     this.#sealedBlocksChecksum = crc32(bytes, this.#sealedBlocksChecksum);
-    this.#storeBlock(block.startRevision, bytes);
+    this.#storeBlock(block.firstRevision, bytes);
   }
 
   #getOrCreateRefCountedBlock(start: Revision): RefCountedStampBlock {
@@ -266,8 +266,8 @@ export class Stamps {
 
   #allocateBlockRecord(start: Revision): VersionId {
     const { keys, versions } = this.#tables;
-    return versions.allocateRowForInternalRecord(
-      (this.#refToEmptyKey ||= keys.add("")),
+    return versions.allocateRowWithoutUserKey(
+      (this.#sharedDummyKeyRef ||= keys.add("")),
       start + REVISIONS_PER_BLOCK - 1,
       1,
     );

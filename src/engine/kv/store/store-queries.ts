@@ -16,10 +16,10 @@ import {
 import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
 export interface QueryableStore extends StoreTables {
-  readonly index: KeyIndex;
+  readonly keyIndex: KeyIndex;
   readonly history: ChangeHistory;
   readonly revision: Revision;
-  idOfVersionWithValueAt(latest: VersionId, revision: Revision): VersionId;
+  versionIdIfKeyExistedAt(latest: VersionId, revision: Revision): VersionId;
 }
 
 /** `WorkBudget` measures work in keys. Visiting this many versions costs as much as reading one key. */
@@ -35,8 +35,8 @@ export function* countKeysAt(
   revision: Revision,
   pace: WorkBudget,
 ): Steps<number> {
-  const { index, history, versions, keys } = store;
-  const { live, all } = index.count(range);
+  const { keyIndex, history, versions, keys } = store;
+  const { live, all } = keyIndex.count(range);
   const [first, end] = [history.firstChangeSince(revision + 1), history.end];
   let count = live;
   if (end - first <= 4 * all) {
@@ -68,14 +68,14 @@ export function* visitKeysAt(
 ): Steps<void> {
   let visitedCount = 0;
   const visit = (latest: VersionId): boolean => {
-    const id = store.idOfVersionWithValueAt(latest, revision);
+    const id = store.versionIdIfKeyExistedAt(latest, revision);
     visitedCount += 1;
     return id === NO_VERSION || found(id);
   };
   const key = onlyKeyOf(range);
-  if (key !== null) return void visit(store.index.latestVersionIdOfKey(key));
+  if (key !== null) return void visit(store.keyIndex.latestVersionIdOfKey(key));
   for (let rest: KeyRange | null = range; rest !== null; visitedCount = 0) {
-    rest = store.index.visit(rest, pace.keysPerStep, isBackwards, visit);
+    rest = store.keyIndex.visit(rest, pace.keysPerStep, isBackwards, visit);
     if (pace.chargeAndCheckExhausted(visitedCount)) yield;
   }
 }
@@ -89,7 +89,7 @@ export function* visitKeysAt(
  * the oldest. This function starts with the scan. After skipping many unrelated changes, it tries the walk, limited to
  * about as much work as the scan has wasted.
  */
-export function* changeNumbersInKeyRange(
+export function* findChangesInKeyRange(
   store: QueryableStore,
   range: KeyRange,
   since: Revision,
@@ -119,7 +119,7 @@ export function* changeNumbersInKeyRange(
  * Returns null if that visits more than `maxRows` versions, or finds too many changes to sort in one step.
  */
 function* changesFromVersionChains(
-  { history, versions, index }: QueryableStore,
+  { history, versions, keyIndex }: QueryableStore,
   range: KeyRange,
   from: ChangeNumber,
   end: ChangeNumber,
@@ -147,7 +147,7 @@ function* changesFromVersionChains(
   };
   for (let rest: KeyRange | null = range; rest !== null;) {
     const before = rows;
-    rest = index.visit(rest, VERSIONS_PER_WORK_UNIT * pace.keysPerStep, false, visit, first);
+    rest = keyIndex.visit(rest, VERSIONS_PER_WORK_UNIT * pace.keysPerStep, false, visit, first);
     if (pace.chargeAndCheckExhausted((rows - before) / VERSIONS_PER_WORK_UNIT)) yield null;
   }
   return isTooMuch() ? null : Float64Array.from(found).toSorted();

@@ -86,7 +86,7 @@ export interface StoreReader {
    * Yields the committed changes of a range in order, starting at revision `since`. Yields null when the caller should
    * pause for other work.
    */
-  changeNumbersInKeyRange(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null>;
+  findChangesInKeyRange(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null>;
 
   /** Returns the latest version of each key in a range, including deleted keys. Returns null if there are more than `maxKeys`. */
   latestVersionIds(range: KeyRange, maxKeys: number): VersionId[] | null;
@@ -101,7 +101,7 @@ export interface StoreReader {
   newestVersionIdAt(latest: VersionId, revision: Revision): VersionId | null;
 
   /** Returns the version with this id, which may be a deletion. */
-  version(id: VersionId): KeyVersion;
+  keyVersionById(id: VersionId): KeyVersion;
   /** Returns the version with this id, which must not be a deletion. */
   versionWithValue(id: VersionId): KeyVersionWithValue;
   /** Returns a reusable view, to encode many versions without allocating. */

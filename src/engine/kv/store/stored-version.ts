@@ -4,7 +4,7 @@ import type { KeyVersion, LeaseId, Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import type { SegmentSet } from "./segment-set.ts";
 import {
-  CHECKSUM_COLUMN,
+  VALUE_CHECKSUM_COLUMN,
   CREATE_REVISION_COLUMN,
   KEY_REF_COLUMN,
   VALUE_LENGTH_COLUMN,
@@ -49,7 +49,7 @@ export class StoredVersion implements KeyVersion {
     this.version = versions.getFloat64(id, VERSION_COUNTER_COLUMN);
     this.lease = versions.lease(id);
     this.valueLength = versions.get(id, VALUE_LENGTH_COLUMN);
-    this.valueChecksum = versions.get(id, CHECKSUM_COLUMN);
+    this.valueChecksum = versions.get(id, VALUE_CHECKSUM_COLUMN);
     this.id = id;
     this.#tables = tables;
   }

@@ -3,7 +3,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { DamagedValueError, type ValueIdentity } from "../damaged-values.ts";
 import {
-  CHECKSUM_COLUMN,
+  VALUE_CHECKSUM_COLUMN,
   PREVIOUS_VERSION_ID_COLUMN,
   MOD_REVISION_COLUMN,
   NO_VERSION,
@@ -46,7 +46,7 @@ function findVersionByChecksum(
   checksum: number,
 ): KeyVersion | null {
   const { versions } = store;
-  let id = store.index.latestVersionIdOfKey(key);
+  let id = store.keyIndex.latestVersionIdOfKey(key);
   for (
     ;
     id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_COLUMN) >= modRevision;
@@ -54,8 +54,8 @@ function findVersionByChecksum(
   )
     if (
       versions.getFloat64(id, MOD_REVISION_COLUMN) === modRevision &&
-      versions.get(id, CHECKSUM_COLUMN) === checksum
+      versions.get(id, VALUE_CHECKSUM_COLUMN) === checksum
     )
-      return store.version(id);
+      return store.keyVersionById(id);
   return null;
 }

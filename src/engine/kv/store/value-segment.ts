@@ -60,9 +60,9 @@ export function writeTombstoneHeader(
 export function readRecordHeader(bytes: Buffer, at: number): KeyRecordHeader {
   const hasLease = bytes.readUInt32LE(at + 24) !== 0 || bytes.readUInt32LE(at + 28) !== 0;
   return {
-    modRevision: readFloat64AsInt32IfExact(bytes, at),
-    createRevision: readFloat64AsInt32IfExact(bytes, at + 8),
-    version: readFloat64AsInt32IfExact(bytes, at + 16),
+    modRevision: readFloat64PreferringInt32(bytes, at),
+    createRevision: readFloat64PreferringInt32(bytes, at + 8),
+    version: readFloat64PreferringInt32(bytes, at + 16),
     lease: hasLease ? bytes.readBigInt64LE(at + 24) : NO_LEASE,
     valueLength: bytes.readUInt32LE(at + 32),
     valueChecksum: bytes.readUInt32LE(at + 36),
@@ -76,7 +76,7 @@ export function readKeyLength(bytes: Buffer, at: number): number {
 }
 
 /** Reads a float64, and returns it as an int32 if it fits, because the JIT generates slower code for doubles. */
-function readFloat64AsInt32IfExact(bytes: Buffer, at: number): number {
+function readFloat64PreferringInt32(bytes: Buffer, at: number): number {
   const value = bytes.readDoubleLE(at);
   return (value | 0) === value ? value | 0 : value;
 }
@@ -126,7 +126,7 @@ export class KeyValueSegment {
   #deadRecordBitmap: Buffer;
   #recordCount = 0;
   #liveBytes = 0;
-  #openReferenceCount = 0;
+  #holdersKeepingFilesOpen = 0;
 
   /** Pass `info` to open a segment whose files exist. The caller must then `addRecord` each of its records. */
   constructor(isBase: boolean, info: SegmentInfo | null = null) {
@@ -151,7 +151,7 @@ export class KeyValueSegment {
   }
 
   get isKeptOpen(): boolean {
-    return this.#openReferenceCount > 0;
+    return this.#holdersKeepingFilesOpen > 0;
   }
 
   versionIdAt(record: number): VersionId {
@@ -181,9 +181,9 @@ export class KeyValueSegment {
   /** Keeps the files open, even after garbage collection, until the returned idempotent function is called. */
   keepOpen(): () => void {
     let isHeld = true;
-    this.#openReferenceCount += 1;
+    this.#holdersKeepingFilesOpen += 1;
     return () => {
-      this.#openReferenceCount -= Number(isHeld);
+      this.#holdersKeepingFilesOpen -= Number(isHeld);
       isHeld = false;
     };
   }

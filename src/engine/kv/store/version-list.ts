@@ -8,13 +8,13 @@ import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 export type IncludedFields = "all" | "keysAndLeases" | "keys";
 
 /** How many key versions of a long list are prefetched into the CPU cache at a time. Must be a power of 2. */
-const PREFETCH_ROWS = 32;
+const KEY_VERSIONS_PER_CPU_PREFETCH = 32;
 
 /** Long lists use a typed array, because a plain array takes twice the memory and leaves much more garbage as it grows. */
 export type VersionIds = VersionId[] | Uint32Array;
 
 /** A lazy list: its length is known, but its versions are not found until `lookUpVersions` runs. */
-interface LazyVersions {
+interface DeferredVersionLookup {
   readonly length: number;
   readonly lookUpVersions: () => Steps<VersionList>;
 }
@@ -26,22 +26,22 @@ interface LazyVersions {
 export class VersionList {
   readonly includedFields: IncludedFields;
   readonly #store: StoreReader;
-  #idsOrLazyVersions: Readonly<VersionIds> | LazyVersions;
+  #idsOrDeferredLookup: Readonly<VersionIds> | DeferredVersionLookup;
   #reusedKeyVersionView: VersionView | null = null;
   #prefetchStartPosition = -1;
 
   constructor(
     store: StoreReader,
-    content: Readonly<VersionIds> | LazyVersions,
+    content: Readonly<VersionIds> | DeferredVersionLookup,
     shown: IncludedFields = "all",
   ) {
     this.includedFields = shown;
     this.#store = store;
-    this.#idsOrLazyVersions = content;
+    this.#idsOrDeferredLookup = content;
   }
 
   get length(): number {
-    return this.#idsOrLazyVersions.length;
+    return this.#idsOrDeferredLookup.length;
   }
 
   /**
@@ -49,15 +49,15 @@ export class VersionList {
    * lookup without yielding.
    */
   *materialize(): Steps<void> {
-    if (!("lookUpVersions" in this.#idsOrLazyVersions)) return;
-    const found = yield* this.#idsOrLazyVersions.lookUpVersions();
+    if (!("lookUpVersions" in this.#idsOrDeferredLookup)) return;
+    const found = yield* this.#idsOrDeferredLookup.lookUpVersions();
     assert(found.length === this.length, "a postponed range has the keys that were counted");
-    this.#idsOrLazyVersions = found.#idsOrLazyVersions;
+    this.#idsOrDeferredLookup = found.#idsOrDeferredLookup;
   }
 
   get #ids(): Readonly<VersionIds> {
-    if ("lookUpVersions" in this.#idsOrLazyVersions) runAllSteps(this.materialize());
-    return this.#idsOrLazyVersions as Readonly<VersionIds>;
+    if ("lookUpVersions" in this.#idsOrDeferredLookup) runAllSteps(this.materialize());
+    return this.#idsOrDeferredLookup as Readonly<VersionIds>;
   }
 
   at(position: number): KeyVersionWithValue {
@@ -67,9 +67,13 @@ export class VersionList {
   /** Returns a reusable view of the version at `position`. The next call overwrites it. */
   keyVersionViewAt(position: number): EncodableVersion {
     const view = (this.#reusedKeyVersionView ??= this.#store.newKeyVersionView());
-    const start = position & -PREFETCH_ROWS;
+    const start = position & -KEY_VERSIONS_PER_CPU_PREFETCH;
     if (start !== this.#prefetchStartPosition && this.length > ALGORITHM_THRESHOLDS.cachedRows) {
-      view.prefetch(this.#ids, start, Math.min(start + PREFETCH_ROWS, this.length));
+      view.prefetchIntoCpuCache(
+        this.#ids,
+        start,
+        Math.min(start + KEY_VERSIONS_PER_CPU_PREFETCH, this.length),
+      );
       this.#prefetchStartPosition = start;
     }
     return view.moveTo(this.#ids[position] as VersionId);

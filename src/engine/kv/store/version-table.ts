@@ -23,24 +23,24 @@ export const KEY_REF_COLUMN = 8;
 export const PREVIOUS_VERSION_ID_COLUMN = 9;
 /** The fields that locate the version's record: the segment's handle, and the record's number within that segment. */
 export const SEGMENT_HANDLE_COLUMN = 10;
-export const RECORD_NUMBER_COLUMN = 11;
+export const RECORD_NUMBER_IN_SEGMENT_COLUMN = 11;
 /** The fields for the value's offset in its segment, its length and its CRC-32. */
 export const VALUE_OFFSET_COLUMN = 12;
 export const VALUE_LENGTH_COLUMN = 13;
-export const CHECKSUM_COLUMN = 14;
+export const VALUE_CHECKSUM_COLUMN = 14;
 /**
  * The field for the version's position in the history, which orders the changes of one revision. It holds only the low
  * 32 bits. `changeNumberOf` infers the high bits from the start of the history.
  */
 export const CHANGE_NUMBER_COLUMN = 15;
-type Uint32Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
+type Uint32ColumnIndex = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
 
 export const ROW_BYTES = 64;
 const LOG2_ROWS_PER_PAGE = 10;
 const ROW_IN_PAGE_MASK = (1 << LOG2_ROWS_PER_PAGE) - 1;
 
 /** Prefetch reads store their result here, so that the compiler does not remove them as dead code. */
-export const deadCodeEliminationGuard: Int32Array = new Int32Array(1);
+export const unusedResultOfCpuPrefetch: Int32Array = new Int32Array(1);
 
 export class VersionTable {
   /** 64-bit and 32-bit views of the same pages. */
@@ -81,7 +81,7 @@ export class VersionTable {
   }
 
   /** Allocates a row for an internal record, such as a block of stamps. `emptyKey` refers to the key "". */
-  allocateRowForInternalRecord(emptyKey: number, modRevision: number, version: number): VersionId {
+  allocateRowWithoutUserKey(emptyKey: number, modRevision: number, version: number): VersionId {
     const id = this.allocate();
     this.setFloat64(id, MOD_REVISION_COLUMN, modRevision);
     this.setFloat64(id, CREATE_REVISION_COLUMN, 0);
@@ -99,13 +99,13 @@ export class VersionTable {
     this.#count -= 1;
   }
 
-  get(id: VersionId, field: Uint32Field): number {
+  get(id: VersionId, field: Uint32ColumnIndex): number {
     return (this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array)[
       ((id & ROW_IN_PAGE_MASK) << 4) | field
     ] as number;
   }
 
-  set(id: VersionId, field: Uint32Field, value: number): void {
+  set(id: VersionId, field: Uint32ColumnIndex, value: number): void {
     (this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array)[((id & ROW_IN_PAGE_MASK) << 4) | field] =
       value;
   }

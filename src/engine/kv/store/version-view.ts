@@ -2,13 +2,13 @@ import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-version.ts";
 import { readValueOf, type StoreTables } from "./stored-version.ts";
 import {
-  CHECKSUM_COLUMN,
+  VALUE_CHECKSUM_COLUMN,
   CREATE_REVISION_COLUMN,
   KEY_REF_COLUMN,
   VALUE_LENGTH_COLUMN,
   MOD_REVISION_COLUMN,
   VERSION_COUNTER_COLUMN,
-  deadCodeEliminationGuard,
+  unusedResultOfCpuPrefetch,
   type VersionId,
 } from "./version-table.ts";
 
@@ -56,17 +56,17 @@ export class VersionView implements KeyVersionWithoutValue {
    * Prefetches the metadata and keys of `ids[start..end)` into the CPU cache. Tight loops let the CPU overlap the cache
    * misses.
    */
-  prefetch(ids: ArrayLike<VersionId>, start: number, end: number): void {
+  prefetchIntoCpuCache(ids: ArrayLike<VersionId>, start: number, end: number): void {
     const { keys, versions } = this.#tables;
     let fetched = 0;
     for (let at = start; at < end; at++) fetched ^= versions.readToWarmCpuCache(ids[at] as VersionId);
     for (let at = start; at < end; at++)
       fetched ^= keys.readToWarmCpuCache(versions.get(ids[at] as VersionId, KEY_REF_COLUMN));
-    deadCodeEliminationGuard[0] = fetched;
+    unusedResultOfCpuPrefetch[0] = fetched;
   }
 
   valueChecksum(): number {
-    return this.#tables.versions.get(this.id, CHECKSUM_COLUMN);
+    return this.#tables.versions.get(this.id, VALUE_CHECKSUM_COLUMN);
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {

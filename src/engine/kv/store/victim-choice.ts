@@ -10,7 +10,7 @@ const MAX_SMALL_SEGMENTS = 8;
  * A segment that still holds uncompacted history is collected only if its dead bytes reach this fraction of the store's
  * live bytes. Waiting is usually cheaper, because a compaction will soon free more of its records.
  */
-const MIN_STORE_FRACTION_FOR_EARLY_GC = 1 / 16;
+const MIN_GARBAGE_RATIO_FOR_EARLY_GC = 1 / 16;
 
 /** The segment that is being garbage-collected. */
 export interface GcVictim {
@@ -43,7 +43,7 @@ export function chooseSegmentForGc(
     const hasHistory = lastRevision >= historyStart;
     if (
       hasHistory &&
-      byteLength - liveBytes < Math.max(smallBytes, MIN_STORE_FRACTION_FOR_EARLY_GC * allLiveBytes)
+      byteLength - liveBytes < Math.max(smallBytes, MIN_GARBAGE_RATIO_FOR_EARLY_GC * allLiveBytes)
     )
       continue;
     const share = 1 - liveBytes / byteLength;

@@ -4,7 +4,7 @@
  */
 
 /** The field number of `header`, which is the same in every response. */
-export const HEADER_FIELD = 1;
+export const RESPONSE_HEADER_FIELD = 1;
 export const RESPONSE_HEADER_FIELDS = { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 } as const;
 export const KEY_VALUE_FIELDS = {
   key: 1,

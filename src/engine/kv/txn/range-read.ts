@@ -4,7 +4,7 @@
  */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import { positionOfLowest, radixSortArrayIndexes } from "../sorting.ts";
+import { positionOfLowest, radixSortIndexesByValue } from "../sorting.ts";
 import type { WorkBudget, Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList, type IncludedFields, type VersionIds } from "../store/version-list.ts";
@@ -63,7 +63,7 @@ export function* readRange(
     const positions =
       shown === 1
         ? [yield* positionOfLowest(all.length, numberAt, pace)]
-        : yield* radixSortArrayIndexes(all.length, numberAt, pace);
+        : yield* radixSortIndexesByValue(all.length, numberAt, pace);
     ids = all.slice(0, shown);
     for (let at = 0; at < shown; at++) ids[at] = all[positions[at] as number] as VersionId;
   }
@@ -103,7 +103,7 @@ function* findVersionIds(
  * Returns whether a range should be read lazily: its result is probably long, and its keys can be counted without
  * visiting them.
  */
-export function shouldReadLazily(store: StoreReader, operation: RangeOperation): boolean {
+export function shouldDeferReadingRange(store: StoreReader, operation: RangeOperation): boolean {
   const { range, limit, countOnly, sortBy } = operation;
   // Never sort lazily, because a sort needs a lot of memory. Log entries are applied one at a time, but lazy results
   // are evaluated while responses are sent, so many sorts could run at once.

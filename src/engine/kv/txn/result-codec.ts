@@ -8,7 +8,7 @@ import type { EncodableVersion } from "../store/store-reader.ts";
 import type { IncludedFields, VersionList } from "../store/version-list.ts";
 import {
   DELETE_RANGE_RESPONSE_FIELDS,
-  HEADER_FIELD,
+  RESPONSE_HEADER_FIELD,
   KEY_VALUE_FIELDS,
   PUT_RESPONSE_FIELDS,
   RANGE_RESPONSE_FIELDS,
@@ -68,7 +68,7 @@ export function writeResponseOp(out: MessageWriter, result: OperationResult, isA
   const beforeHeader = out.byteLength;
   // A nested transaction has an empty response header, as in etcd.
   if (result.kind !== "transaction") out.writeField(RESPONSE_HEADER_FIELDS.revision, result.revision);
-  out.prependFieldHeader(HEADER_FIELD, beforeHeader);
+  out.prependFieldHeader(RESPONSE_HEADER_FIELD, beforeHeader);
   out.prependFieldHeader(REQUEST_OP_FIELDS[result.kind], before);
   out.prependFieldHeader(TXN_RESPONSE_FIELDS.responses, before);
 }

@@ -42,7 +42,7 @@ const SORT_TARGETS: readonly KeyValueFieldName[] = [
   "modRevision",
   "value",
 ];
-const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
+const COMPARISON_OPERATORS = ["equal", "greater", "less", "notEqual"] as const;
 const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
 /** A Compare message has one operand field per target. They are numbered from here, in the order of `COMPARE_TARGETS`. */
@@ -54,7 +54,7 @@ const UNBOUNDED_RANGE_END = "\0";
 /** Values longer than this stay views of the request, instead of being copied into a string. */
 const MAX_BYTES_DECODED_AS_STRING = 64;
 
-const writer = new MessageWriter();
+const sharedProtobufWriter = new MessageWriter();
 
 export function keyRangeFromEtcd(key: ByteString, rangeEnd: ByteString): KeyRange {
   if (rangeEnd === "") return singleKeyRange(key);
@@ -236,7 +236,7 @@ function decodeComparison(cursor: MessageCursor): TxnComparison {
   }
   const range = keyRangeFromEtcd(requireKey(key), rangeEnd);
   const field = COMPARE_TARGETS[target];
-  const comparedWith = RELATIONS[relation];
+  const comparedWith = COMPARISON_OPERATORS[relation];
   // Reject an unknown comparison, unlike etcd, which treats it as true.
   if (field === undefined || comparedWith === undefined)
     throw invalidArgumentError("unknown comparison in txn request");
@@ -251,9 +251,9 @@ function decodeSortEnum<Name>(names: readonly Name[], number: number): Name {
 
 /** Encodes an operation as a RequestOp. */
 export function encodeOperation(operation: KvOperation): Buffer {
-  writer.clear();
-  writeAsRequestOp(writer, operation);
-  return writer.toBuffer(0);
+  sharedProtobufWriter.clear();
+  writeAsRequestOp(sharedProtobufWriter, operation);
+  return sharedProtobufWriter.toBuffer(0);
 }
 
 /** Writes an operation as a RequestOp. */
@@ -323,7 +323,7 @@ function writeComparison(out: MessageWriter, { range, field, relation, operand }
   if (typeof operand === "object") out.writeByteRangeField(LOWEST_OPERAND_FIELD_NUMBER + target, operand);
   else out.writeField(LOWEST_OPERAND_FIELD_NUMBER + target, operand);
   out.writeField(COMPARE_FIELDS.target, target);
-  out.writeField(COMPARE_FIELDS.result, RELATIONS.indexOf(relation));
+  out.writeField(COMPARE_FIELDS.result, COMPARISON_OPERATORS.indexOf(relation));
 }
 
 function writeKeyRangeFields(

@@ -11,7 +11,7 @@ import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type KeyVersionWithValue, type Revision } from "../key-version.ts";
 import { exceedsLegacyResultLimit } from "../legacy/result-size.ts";
 import {
-  shouldReadLazily,
+  shouldDeferReadingRange,
   lazyRangeResult,
   readSingleKey,
   readRange,
@@ -171,7 +171,7 @@ function* valueComparisonHolds(
           ) ===
           (relation === "equal")
         );
-      yield damagedValueToAwait(run, error);
+      yield rethrowUnlessAwaitingRepair(run, error);
     }
   }
 }
@@ -181,7 +181,7 @@ function* valueComparisonHolds(
  * write transaction waits even if no intact copy was found, because failing on only this member would make the members
  * diverge.
  */
-function damagedValueToAwait({ writer }: TxnContext, error: unknown): DamagedValueError {
+function rethrowUnlessAwaitingRepair({ writer }: TxnContext, error: unknown): DamagedValueError {
   if (
     error instanceof DamagedValueError &&
     (error.isRepairStillPossible || (writer !== undefined && error.hasIntactCopySearchFailed))
@@ -301,7 +301,7 @@ function* executeBranch(
         if (operation.wantsFormer) former.push(id);
       };
       const [{ range }, changed] = [operation, requireWriter(run)];
-      if (!changed.deleteIfSingleKeyOrEmpty(range, deleted))
+      if (!changed.tryDeleteSingleKeyOrEmptyRange(range, deleted))
         yield* changed.deleteRange(range, workBudget, deleted);
       results.push({
         kind: "delete",
@@ -336,7 +336,7 @@ function executeRange(
     operation.revision > 0 ||
     present === store.revision ||
     all.findLastIndex(({ kind }) => kind !== "range") < all.indexOf(operation);
-  return writer !== undefined && shouldReadLazily(store, operation) && isFinal()
+  return writer !== undefined && shouldDeferReadingRange(store, operation) && isFinal()
     ? lazyRangeResult(store, operation, present, workBudget)
     : readRange(store, operation, present, workBudget);
 }
@@ -357,7 +357,7 @@ function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<O
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
         return yield* readRange(run.store, unsorted, requireWriter(run).revisionIfCommitted, run.workBudget);
       }
-      yield damagedValueToAwait(run, error);
+      yield rethrowUnlessAwaitingRepair(run, error);
     }
   }
 }

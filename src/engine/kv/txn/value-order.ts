@@ -8,7 +8,7 @@
  * Example: with the pivot "user/50", "user/42" becomes (below, 5, "42"), and "user/57" becomes (above, 6, "7").
  */
 import { asRepairableDamageOrRethrow, retryAfterRepair } from "../damaged-values.ts";
-import { radixSortArrayIndexes, sortedInSteps } from "../sorting.ts";
+import { radixSortIndexesByValue, sortedInSteps } from "../sorting.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
@@ -84,7 +84,7 @@ function* orderBySortKeys(
     direction *
     ((summaries[INT32S_PER_SORT_KEY * at] as number) * 2 ** 24 +
       ((summaries[INT32S_PER_SORT_KEY * at + 1] as number) >> 8));
-  const positions = yield* radixSortArrayIndexes(length, headOf, pace);
+  const positions = yield* radixSortIndexesByValue(length, headOf, pace);
   for (let first = 0, end = 1; first < Math.min(length, count); end++) {
     if (end % 64 === 0 && pace.chargeAndCheckExhausted(4)) yield;
     if (end < length && headOf(positions[end] as number) === headOf(positions[first] as number)) continue;
@@ -107,7 +107,7 @@ function* buildSortKeys(store: StoreReader, ids: VersionIds, pace: WorkBudget): 
   const inFileOrder =
     ids.length < ALGORITHM_THRESHOLDS.radixSortValues
       ? null
-      : yield* radixSortArrayIndexes(ids.length, fileOrderAt, pace);
+      : yield* radixSortIndexesByValue(ids.length, fileOrderAt, pace);
   for (let done = 0; done < ids.length;) {
     const at = inFileOrder?.[done] ?? done;
     const id = ids[at] as VersionId;

@@ -15,7 +15,7 @@ export function alarmMemberId(id: MemberId): string {
 }
 
 /** Returns the alarm changes to propose. `hashes` omits members that did not answer. Alarms set by clients are never cleared. */
-export function alarmChanges(
+export function alarmChangesToPropose(
   index: LogIndex,
   hashes: ReadonlyMap<MemberId, string>,
   configuration: Configuration,

@@ -12,13 +12,13 @@
 import type { Command } from "../../kv/commands/command.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { Timer } from "../../../base/clock.ts";
-import { alarmChanges, alarmMemberId } from "./corruption-alarms.ts";
+import { alarmChangesToPropose, alarmMemberId } from "./corruption-alarms.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashStateRequest, PeerReply } from "../peer-message.ts";
 import type { StateHasher } from "./state-hasher.ts";
 import { UNKNOWN_MEMBER_ID } from "../../kv/cluster-info.ts";
 
-const ROUND_POLL_INTERVAL_MS = 250;
+const PENDING_HASH_POLL_INTERVAL_MS = 250;
 const IDLE_POLL_INTERVAL_MS = 1000;
 /**
  * Keeps a slow member from blocking a corruption check. If the first hash arrives after time T, the check waits at most
@@ -31,7 +31,7 @@ const HASH_TIMEOUT_MS = 10_000;
  */
 const MAX_IMMEDIATE_RETRIES = 3;
 /** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */
-const DUMMY_HASH_REQUEST: HashStateRequest = { kind: "hashState", index: 0, round: 0 };
+const HASH_REQUEST_USED_AS_PING: HashStateRequest = { kind: "hashState", index: 0, round: 0 };
 
 interface HashComparisonRound {
   readonly request: HashStateRequest;
@@ -40,7 +40,7 @@ interface HashComparisonRound {
   readonly pendingMembers: Set<MemberId>;
   readonly hashes: Map<MemberId, string>;
   deadlineMs: number;
-  wasAnyMemberAskedTooLate: boolean;
+  wasAnyMemberPastIndexToHash: boolean;
 }
 
 export class CorruptionCheck {
@@ -65,9 +65,9 @@ export class CorruptionCheck {
   }
 
   start(): void {
-    const idleMs = Math.max(ROUND_POLL_INTERVAL_MS, Math.min(this.#intervalMs, IDLE_POLL_INTERVAL_MS));
+    const idleMs = Math.max(PENDING_HASH_POLL_INTERVAL_MS, Math.min(this.#intervalMs, IDLE_POLL_INTERVAL_MS));
     this.#pollTimer = this.#node.clock.setTimer(
-      this.#round === null ? idleMs : ROUND_POLL_INTERVAL_MS,
+      this.#round === null ? idleMs : PENDING_HASH_POLL_INTERVAL_MS,
       () => {
         this.#startOrAdvanceRound();
         this.start();
@@ -88,7 +88,8 @@ export class CorruptionCheck {
     if (round === null) {
       if (clock.nowMs() >= this.#nextCheckAtMs) this.#beginRound();
       else this.#probeAlarmedMembers();
-    } else if (round.pendingMembers.size > 0 && clock.nowMs() < round.deadlineMs) this.#requestHashes(round);
+    } else if (round.pendingMembers.size > 0 && clock.nowMs() < round.deadlineMs)
+      this.#askPendingMembersForHashes(round);
     else this.#finishRound(round);
   }
 
@@ -104,12 +105,12 @@ export class CorruptionCheck {
       pendingMembers: new Set(configuration.map(({ id }) => id)),
       hashes: new Map(),
       deadlineMs: Infinity,
-      wasAnyMemberAskedTooLate: false,
+      wasAnyMemberPastIndexToHash: false,
     };
-    this.#requestHashes(this.#round);
+    this.#askPendingMembersForHashes(this.#round);
   }
 
-  #requestHashes(round: HashComparisonRound): void {
+  #askPendingMembersForHashes(round: HashComparisonRound): void {
     const { transport, raftOptions } = this.#node;
     for (const id of round.pendingMembers) {
       if (id === raftOptions.id) this.#handleReply(round, id, this.#hasher.handleHashRequest(round.request));
@@ -119,7 +120,7 @@ export class CorruptionCheck {
 
   #handleReply(round: HashComparisonRound, id: MemberId, reply: PeerReply | null): void {
     if (reply?.kind !== "hashStateReply" || reply.isPast) {
-      if (round.pendingMembers.delete(id) && reply !== null) round.wasAnyMemberAskedTooLate = true;
+      if (round.pendingMembers.delete(id) && reply !== null) round.wasAnyMemberPastIndexToHash = true;
     } else if (reply.hash !== "") {
       round.pendingMembers.delete(id);
       round.hashes.set(id, reply.hash);
@@ -131,17 +132,22 @@ export class CorruptionCheck {
     }
   }
 
-  #finishRound({ request: { index }, hashes, wasAnyMemberAskedTooLate }: HashComparisonRound): void {
+  #finishRound({ request: { index }, hashes, wasAnyMemberPastIndexToHash }: HashComparisonRound): void {
     const { raft, machine, clock, onEvent } = this.#node;
     this.#round = null;
     this.#immediateRetryCount =
-      wasAnyMemberAskedTooLate && this.#immediateRetryCount < MAX_IMMEDIATE_RETRIES
+      wasAnyMemberPastIndexToHash && this.#immediateRetryCount < MAX_IMMEDIATE_RETRIES
         ? this.#immediateRetryCount + 1
         : 0;
     this.#nextCheckAtMs = clock.nowMs() + (this.#immediateRetryCount > 0 ? 0 : this.#intervalMs);
     const kind = new Set(hashes.values()).size > 1 ? "statesDiffer" : "statesEqual";
     onEvent({ kind, index, hashes: Array.from(hashes, ([id, hash]) => `${id}=${hash}`) });
-    const changes = alarmChanges(index, hashes, raft.status().configuration, machine.clusterInfo.alarms);
+    const changes = alarmChangesToPropose(
+      index,
+      hashes,
+      raft.status().configuration,
+      machine.clusterInfo.alarms,
+    );
     // Failed proposals need no retry, because the next corruption check computes the same alarm changes.
     for (const change of changes) this.#propose({ kind: "clusterInfo", change, request: null, routed: null });
   }
@@ -158,7 +164,7 @@ export class CorruptionCheck {
       const named = configuration.find((each) => alarmMemberId(each.id) === member);
       if (named === undefined || named.id === id) this.#nextCheckAtMs = 0;
       else {
-        transport.send(named.id, DUMMY_HASH_REQUEST, (reply) => {
+        transport.send(named.id, HASH_REQUEST_USED_AS_PING, (reply) => {
           // The probe asks for the state hash at log index 0. A running member normally replies that it has already
           // applied later entries (`isPast`). But a member that was first probed while still empty did compute that
           // hash, and keeps returning it from its cache. Either reply shows that the member is running.

@@ -8,7 +8,7 @@ const STALL_THRESHOLD_MS = 3000;
 export class DiskStallDetector {
   readonly #tickMs: number;
   readonly #onChange: (isStalled: boolean) => void;
-  #writePendingMs = 0;
+  #pendingWriteAgeMs = 0;
 
   constructor(tickMs: number, onChange: (isStalled: boolean) => void) {
     this.#tickMs = tickMs;
@@ -16,18 +16,18 @@ export class DiskStallDetector {
   }
 
   tick(isWriting: boolean): void {
-    this.#setWritePendingMs(isWriting ? this.#writePendingMs + this.#tickMs : 0);
+    this.#setPendingWriteAgeMs(isWriting ? this.#pendingWriteAgeMs + this.#tickMs : 0);
   }
 
   /** Called when a write has succeeded. */
   recordWriteSuccess(): void {
-    this.#setWritePendingMs(0);
+    this.#setPendingWriteAgeMs(0);
   }
 
-  #setWritePendingMs(waitedMs: number): void {
-    const wasStalled = this.#writePendingMs >= STALL_THRESHOLD_MS;
+  #setPendingWriteAgeMs(waitedMs: number): void {
+    const wasStalled = this.#pendingWriteAgeMs >= STALL_THRESHOLD_MS;
     const isStalled = waitedMs >= STALL_THRESHOLD_MS;
-    this.#writePendingMs = waitedMs;
+    this.#pendingWriteAgeMs = waitedMs;
     if (isStalled !== wasStalled) this.#onChange(isStalled);
   }
 }

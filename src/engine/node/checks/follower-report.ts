@@ -25,7 +25,7 @@ const SLOW_WRITE_MS = 500;
 
 /**
  * Tracks the periodic requests by which a follower tests its connection to the leader of `term`. All times are measured
- * with `FollowerSelfCheck.#nowMs`.
+ * with `FollowerDiskAndNetworkCheck.#tickBasedClockMs`.
  */
 interface LeaderProbeState {
   readonly term: Term;
@@ -35,11 +35,11 @@ interface LeaderProbeState {
   unansweredSinceMs: number;
 }
 
-export class FollowerSelfCheck {
+export class FollowerDiskAndNetworkCheck {
   readonly #transport: Pick<Transport, "send">;
   readonly #leaderUnreachableAfterMs: number;
   /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
-  #nowMs = 0;
+  #tickBasedClockMs = 0;
   #leaderProbeState: LeaderProbeState | null = null;
   #durableIndex = 0;
   #lastDiskProgressAtMs = 0;
@@ -53,21 +53,22 @@ export class FollowerSelfCheck {
 
   checkDiskAndLeaderConnection(status: RaftStatus, elapsedMs: number): void {
     const { durableIndex, lastLogIndex } = status;
-    this.#nowMs += elapsedMs;
+    this.#tickBasedClockMs += elapsedMs;
     if (durableIndex === lastLogIndex || durableIndex !== this.#durableIndex)
-      this.#lastDiskProgressAtMs = this.#nowMs;
+      this.#lastDiskProgressAtMs = this.#tickBasedClockMs;
     this.#durableIndex = durableIndex;
-    this.#isWritingSlowly = this.#nowMs - this.#lastDiskProgressAtMs >= SLOW_WRITE_MS;
+    this.#isWritingSlowly = this.#tickBasedClockMs - this.#lastDiskProgressAtMs >= SLOW_WRITE_MS;
     this.#probeLeaderIfDue(status);
     this.#cannotCallLeader =
-      this.#nowMs - (this.#leaderProbeState?.unansweredSinceMs ?? Infinity) >= this.#leaderUnreachableAfterMs;
+      this.#tickBasedClockMs - (this.#leaderProbeState?.unansweredSinceMs ?? Infinity) >=
+      this.#leaderUnreachableAfterMs;
   }
 
   get isWritingSlowly(): boolean {
     return this.#isWritingSlowly;
   }
 
-  cannotCallLeaderOf(term: Term): boolean {
+  cannotCallLeaderInTerm(term: Term): boolean {
     return this.#cannotCallLeader && term === this.#leaderProbeState?.term;
   }
 
@@ -76,10 +77,10 @@ export class FollowerSelfCheck {
     if (leaderId === null || leaderId === id) return;
     const calls = (this.#leaderProbeState ??= {
       term,
-      nextProbeAtMs: this.#nowMs + LEADER_PROBE_INTERVAL_MS,
+      nextProbeAtMs: this.#tickBasedClockMs + LEADER_PROBE_INTERVAL_MS,
       unansweredSinceMs: Infinity,
     });
-    if (this.#nowMs < calls.nextProbeAtMs) return;
+    if (this.#tickBasedClockMs < calls.nextProbeAtMs) return;
     calls.nextProbeAtMs = Infinity;
     // ReadIndex is the call that this follower's reads depend on. Use it as the probe where it is cheap: if this
     // follower and the leader form a majority, the leader needs no heartbeats to answer.
@@ -91,10 +92,11 @@ export class FollowerSelfCheck {
       voters.length > 0 &&
       hasMajority(voters, new Set([id, leaderId]));
     const request: PeerRequest = isCheap ? { kind: "readIndex", asker: { id, term } } : { kind: "versions" };
-    calls.unansweredSinceMs = Math.min(calls.unansweredSinceMs, this.#nowMs);
+    calls.unansweredSinceMs = Math.min(calls.unansweredSinceMs, this.#tickBasedClockMs);
     this.#transport.send(leaderId, request, (reply) => {
       const isAnswered = reply?.kind === "readIndexReply" ? reply.readIndex !== null : reply !== null;
-      calls.nextProbeAtMs = this.#nowMs + (isAnswered ? LEADER_PROBE_INTERVAL_MS : PROBE_RETRY_DELAY_MS);
+      calls.nextProbeAtMs =
+        this.#tickBasedClockMs + (isAnswered ? LEADER_PROBE_INTERVAL_MS : PROBE_RETRY_DELAY_MS);
       if (isAnswered) calls.unansweredSinceMs = Infinity;
     });
   }

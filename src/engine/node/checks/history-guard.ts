@@ -36,7 +36,7 @@ export class LogDivergenceGuard {
    * Wraps the node's transport. It adds a summary of this member's log and the id of this process to outgoing requests,
    * so that peers can detect diverged logs.
    */
-  readonly transport: Transport;
+  readonly wrappingTransport: Transport;
   readonly #node: NodeContext;
   readonly #execute: (command: Command) => Promise<CommandOutcome>;
   readonly #logSummaryReader: LogSummaryReader;
@@ -45,13 +45,13 @@ export class LogDivergenceGuard {
    * same member can lead the same term again with a different log.
    */
   readonly #processRunId: number;
-  #leaderWithConsistentLog: {
+  #leaderKnownNotToDiverge: {
     readonly leaderId: MemberId;
     readonly term: Term;
     readonly runId: number;
   } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
-  readonly #termOfPassedLogCheckByFollower = new Map<MemberId, Term>();
+  readonly #termWhenEachFollowerLogMatched = new Map<MemberId, Term>();
   /**
    * The log checksum of each member whose log has diverged. The leader sends the checksum back to the member, which
    * makes the member exit. That must wait until the CORRUPT alarm has committed, so until then the value is undefined.
@@ -65,7 +65,7 @@ export class LogDivergenceGuard {
     this.#execute = execute;
     this.#logSummaryReader = new LogSummaryReader(node);
     this.#processRunId = node.runId ?? 0;
-    this.transport = {
+    this.wrappingTransport = {
       send: (to, request, settle) => this.#send(to, request, settle),
       flush: () => transport.flush?.(),
       setPeers: (peers) => transport.setPeers(peers),
@@ -101,7 +101,7 @@ export class LogDivergenceGuard {
   }
 
   isFromVerifiedLeader({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
-    const known = this.#leaderWithConsistentLog;
+    const known = this.#leaderKnownNotToDiverge;
     return (
       runId === undefined || (known?.runId === runId && known.term === term && known.leaderId === leaderId)
     );
@@ -111,7 +111,7 @@ export class LogDivergenceGuard {
     const own = this.#logSummaryReader.read();
     if (history !== undefined && !conflictsWithLeaderLog(own, history)) {
       // Do not record a leader of an earlier term as accepted: the Raft core will reject its request.
-      if (term >= own.term) this.#leaderWithConsistentLog = { leaderId, term, runId };
+      if (term >= own.term) this.#leaderKnownNotToDiverge = { leaderId, term, runId };
       this.#divergenceSeenAtMsByPeer.delete(leaderId);
       return null;
     }
@@ -134,15 +134,15 @@ export class LogDivergenceGuard {
       transport.send(to, { ...request, runId: this.#processRunId }, settle);
     else if (request.kind === "requestVote")
       transport.send(to, { ...request, history: this.#logSummaryReader.read() }, settle);
-    else if (request.kind === "readIndex" && this.#leaderWithConsistentLog?.leaderId === to)
-      transport.send(to, { ...request, runId: this.#leaderWithConsistentLog.runId }, settle);
+    else if (request.kind === "readIndex" && this.#leaderKnownNotToDiverge?.leaderId === to)
+      transport.send(to, { ...request, runId: this.#leaderKnownNotToDiverge.runId }, settle);
     else transport.send(to, request, settle);
   }
 
   #sendEntries(to: MemberId, request: AppendEntries, settle: ReplyCallback): void {
     const { kind, term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, round } = request;
     const history =
-      this.#termOfPassedLogCheckByFollower.get(to) === term
+      this.#termWhenEachFollowerLogMatched.get(to) === term
         ? undefined
         : { ...this.#logSummaryReader.read(), term, outvoted: this.#checksumByDivergedMember.get(to) };
     // Copy the fields one by one, because an object spread is several times slower.
@@ -162,12 +162,12 @@ export class LogDivergenceGuard {
     this.#node.transport.send(to, guarded, (reply) => {
       const refusing = reply?.kind === "appendEntriesReply" ? reply.history : undefined;
       if (reply === null || refusing !== undefined) {
-        this.#termOfPassedLogCheckByFollower.delete(to);
+        this.#termWhenEachFollowerLogMatched.delete(to);
         if (refusing !== undefined) this.#raiseAlarmIfDiverged(to, refusing);
         return settle(null);
       }
       if (history !== undefined) {
-        this.#termOfPassedLogCheckByFollower.set(to, term);
+        this.#termWhenEachFollowerLogMatched.set(to, term);
         this.#checksumByDivergedMember.delete(to);
         this.#divergenceSeenAtMsByPeer.delete(to);
       }

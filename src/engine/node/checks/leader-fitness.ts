@@ -19,10 +19,10 @@ import type { AppendEntriesReply } from "../../raft/message.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { RaftStatus } from "../../raft/status.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { FollowerSelfCheck } from "./follower-report.ts";
+import { FollowerDiskAndNetworkCheck } from "./follower-report.ts";
 import type { ResignationReason } from "../node-event.ts";
 
-const CHECK_EVERY_MS = 100;
+const FITNESS_CHECK_INTERVAL_MS = 100;
 /**
  * How long replication may stall before the leader steps down. The election that follows takes up to 2 s, so the whole
  * outage lasts less than 5 s.
@@ -59,7 +59,7 @@ type LeaderFitnessDependencies = Pick<
 
 export class LeaderFitnessCheck {
   /** The health information that this server sends to its leader while it is a follower. */
-  readonly followerHealth: FollowerSelfCheck;
+  readonly selfCheckAsFollower: FollowerDiskAndNetworkCheck;
   readonly #dependencies: LeaderFitnessDependencies;
   readonly #replicationStallTimeoutMs: number;
   /** The latest reply of each follower to a heartbeat. */
@@ -70,7 +70,7 @@ export class LeaderFitnessCheck {
   /** For how long this term has had a leader without a known fault. */
   #leaderHealthyForMs = 0;
   /** The remaining cooldown before this member may give up leadership again. */
-  #resignCooldownMs = 0;
+  #remainingResignCooldownMs = 0;
   #msSinceDiskReadFailed = Infinity;
   /** For how long the attempts to read the snapshot or the log for a follower have kept failing. */
   #diskReadsFailingForMs = 0;
@@ -81,7 +81,7 @@ export class LeaderFitnessCheck {
     this.#dependencies = parts;
     this.#replicationStallTimeoutMs = Math.max(REPLICATION_STALL_TIMEOUT_MS, electionTimeoutMs);
     this.#fileRepairTimeoutMs = FILE_REPAIR_TIMEOUT_MULTIPLIER * this.#replicationStallTimeoutMs;
-    this.followerHealth = new FollowerSelfCheck(parts.transport, electionTimeoutMs);
+    this.selfCheckAsFollower = new FollowerDiskAndNetworkCheck(parts.transport, electionTimeoutMs);
   }
 
   recordHeartbeatReply(from: MemberId, reply: AppendEntriesReply): void {
@@ -95,14 +95,14 @@ export class LeaderFitnessCheck {
 
   tick(): void {
     this.#sinceLastCheckMs += this.#dependencies.tickMs;
-    if (this.#sinceLastCheckMs < CHECK_EVERY_MS) return;
+    if (this.#sinceLastCheckMs < FITNESS_CHECK_INTERVAL_MS) return;
     this.#resignIfUnfit(this.#dependencies.raft.status(), this.#sinceLastCheckMs);
     this.#sinceLastCheckMs = 0;
   }
 
   #resignIfUnfit(status: RaftStatus, elapsedMs: number): void {
     const { raft, onEvent, wake } = this.#dependencies;
-    this.followerHealth.checkDiskAndLeaderConnection(status, elapsedMs);
+    this.selfCheckAsFollower.checkDiskAndLeaderConnection(status, elapsedMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
       this.#leaderHealthyForMs = 0;
@@ -116,12 +116,12 @@ export class LeaderFitnessCheck {
     const why = status.role === "leader" ? this.#detectFault(status, elapsedMs) : null;
     this.#leaderHealthyForMs =
       why === null && status.leaderId !== null ? this.#leaderHealthyForMs + elapsedMs : 0;
-    this.#resignCooldownMs =
+    this.#remainingResignCooldownMs =
       this.#leaderHealthyForMs >= TIME_UNTIL_HEALTHY_MULTIPLIER * this.#replicationStallTimeoutMs
         ? 0
-        : this.#resignCooldownMs - elapsedMs;
-    if (why === null || this.#resignCooldownMs > 0) return;
-    this.#resignCooldownMs = RESIGN_COOLDOWN_MULTIPLIER * this.#replicationStallTimeoutMs;
+        : this.#remainingResignCooldownMs - elapsedMs;
+    if (why === null || this.#remainingResignCooldownMs > 0) return;
+    this.#remainingResignCooldownMs = RESIGN_COOLDOWN_MULTIPLIER * this.#replicationStallTimeoutMs;
     if (this.#diskReadsFailingForMs > 0) this.#fileRepairTimeoutMs *= FILE_REPAIR_TIMEOUT_GROWTH_FACTOR;
     onEvent({ kind: "givingWay", term: this.#term, why });
     raft.resignLeadership(why === "entriesDoNotArrive" ? "stepDown" : "transfer");
@@ -139,13 +139,13 @@ export class LeaderFitnessCheck {
 
   #detectFault(status: RaftStatus, elapsedMs: number): ResignationReason | null {
     const { configuration, lastLogIndex, commitIndex } = status;
-    const { isBlockedOnDescriptors } = this.#dependencies.diskSpace;
+    const { isOutOfFileDescriptors } = this.#dependencies.diskSpace;
     const isRepairOverdue = this.#diskReadsFailingForMs >= this.#fileRepairTimeoutMs;
     if (isRepairOverdue && this.#canAnotherVoterTakeOver(status)) return "diskBlocksFollower";
     let isAnyCutOff = false;
     for (const reply of this.#lastHeartbeatReplies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
     // If the whole log is committed, replication to a majority cannot be stalled.
-    if (commitIndex === lastLogIndex && !isAnyCutOff && !isBlockedOnDescriptors) {
+    if (commitIndex === lastLogIndex && !isAnyCutOff && !isOutOfFileDescriptors) {
       if (this.#stallsByFollower.size > 0) this.#stallsByFollower.clear();
       return null;
     }
@@ -169,7 +169,7 @@ export class LeaderFitnessCheck {
     // When a leader is unable to write, it usually waits for its followers to catch up, and then transfers its
     // leadership. If the leader has run out of file descriptors, that wait never ends, because it cannot read the
     // entries that the followers need.
-    if (isBlockedOnDescriptors && starved > 0 && this.#canAnotherVoterTakeOver(status))
+    if (isOutOfFileDescriptors && starved > 0 && this.#canAnotherVoterTakeOver(status))
       return "diskBlocksFollower";
     return cutOff >= needed ? "followersCannotCall" : null;
   }

@@ -30,7 +30,7 @@ interface CrashDetectorDependencies extends Pick<NodeContext, "raft" | "tickMs" 
   readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
   readonly transport: Pick<Transport, "connectToDetectPeerExit" | "send">;
   /** Runs the ticks that the node has skipped while it was idle, and requests a turn. */
-  readonly runSkippedTicks: () => void;
+  readonly runTicksSkippedWhileIdle: () => void;
 }
 
 export class LeaderCrashDetector {
@@ -87,7 +87,7 @@ export class LeaderCrashDetector {
   }
 
   #onConnectionEnd(watched: WatchedLeader, end: DisconnectReason): void {
-    this.#dependencies.runSkippedTicks();
+    this.#dependencies.runTicksSkippedWhileIdle();
     if (this.#watchedLeader !== watched) return;
     watched.closeConnection = null;
     if (end === "refused" && this.#isLeaderCrashSuspected(watched)) this.#reportLeaderGone(watched);

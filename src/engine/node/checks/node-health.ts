@@ -39,10 +39,7 @@ export class NodeHealth {
     return new Map(
       raft
         .silenceByFollower()
-        .map(({ id, leaderSilenceTicks, hasReplied }) => [
-          id,
-          { silentMs: leaderSilenceTicks * tickMs, hasReplied },
-        ]),
+        .map(({ id, silentTicks, hasReplied }) => [id, { silentMs: silentTicks * tickMs, hasReplied }]),
     );
   }
 

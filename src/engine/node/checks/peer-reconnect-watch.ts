@@ -22,7 +22,7 @@ interface ReconnectDetectorDependencies extends Pick<NodeContext, "raft" | "tick
 
 export class PeerReconnectDetector {
   readonly #dependencies: ReconnectDetectorDependencies;
-  #term: Term;
+  #lastSeenTerm: Term;
   #hasVoted: boolean;
   /**
    * The number of reachable peers at the last poll. An increase triggers an early election. Setting this to Infinity
@@ -38,7 +38,7 @@ export class PeerReconnectDetector {
 
   constructor(parts: ReconnectDetectorDependencies) {
     this.#dependencies = parts;
-    this.#term = parts.raft.status().currentTerm;
+    this.#lastSeenTerm = parts.raft.status().currentTerm;
     this.#hasVoted = parts.raft.status().votedFor !== null;
     this.#campaignDelayTicks = Math.floor(STARTUP_CAMPAIGN_DELAY_MS / parts.tickMs);
   }
@@ -46,7 +46,7 @@ export class PeerReconnectDetector {
   tick(): void {
     const { raft, raftOptions, transport, wake } = this.#dependencies;
     const { leaderId, currentTerm, votedFor, configuration } = raft.status();
-    if (currentTerm !== this.#term) this.#giveOtherCandidateTimeToWin(currentTerm);
+    if (currentTerm !== this.#lastSeenTerm) this.#giveOtherCandidateTimeToWin(currentTerm);
     if (votedFor !== null && !this.#hasVoted) {
       // After voting, give the candidate a full election timeout, because disks may be slow.
       this.#campaignDelayTicks = raftOptions.electionTimeoutMinTicks;
@@ -78,7 +78,7 @@ export class PeerReconnectDetector {
    * and the candidate may lose, so the delay stays short.
    */
   #giveOtherCandidateTimeToWin(term: Term): void {
-    this.#term = term;
+    this.#lastSeenTerm = term;
     this.#hasVoted = false;
     this.#campaignDelayTicks = 3 * this.#dependencies.raftOptions.heartbeatTicks;
     this.#reachablePeerCount = this.#mayInterruptOngoingElection ? 0 : Infinity;

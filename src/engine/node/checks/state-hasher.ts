@@ -3,7 +3,7 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashStateRequest, HashStateReply } from "../peer-message.ts";
 
-/** How long `hashWithoutKeys` waits for the requested log index to be applied. */
+/** How long `hashAllStateExceptKeys` waits for the requested log index to be applied. */
 const MAX_WAIT_FOR_APPLY_MS = 250;
 
 export interface StateHashAtIndex {
@@ -56,7 +56,7 @@ export class StateHasher {
    * Hashes all state except the keys, once `index` is applied. If the member is already past `index`, or does not reach
    * it in time, the current state is hashed instead. Resolves to null if hashing is cancelled.
    */
-  hashWithoutKeys(index: LogIndex): Promise<StateHashAtIndex | null> {
+  hashAllStateExceptKeys(index: LogIndex): Promise<StateHashAtIndex | null> {
     return new Promise((resolve) => {
       const waiter: HashWaiter = { index, hashInProgress: null, resolve };
       this.#waiters.add(waiter);

@@ -25,7 +25,7 @@ type WallClockDependencies = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
 };
 
 export class ClusterWallClock {
-  readonly #node: WallClockDependencies;
+  readonly #dependencies: WallClockDependencies;
   /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #peerClockOffsetsMs = new Map<MemberId, number>();
   /**
@@ -37,10 +37,10 @@ export class ClusterWallClock {
   #upperMedianPeerClockOffsetMs = Infinity;
   /** The configuration for which the median was last computed. */
   #configuration: RaftStatus["configuration"] = [];
-  #usesMedianClock = false;
+  #usesMedianOfMemberClocks = false;
 
   constructor(node: WallClockDependencies) {
-    this.#node = node;
+    this.#dependencies = node;
   }
 
   /**
@@ -48,10 +48,10 @@ export class ClusterWallClock {
    * member has no wall clock.
    */
   nowEpochMs(): number | null {
-    const { timeOfDay, clock, onEvent } = this.#node;
+    const { timeOfDay, clock, onEvent } = this.#dependencies;
     if (timeOfDay === undefined) return null;
     // Recompute the median, so that the clock of a removed member stops counting.
-    if (this.#usesMedianClock) this.#updateMedianOffsets();
+    if (this.#usesMedianOfMemberClocks) this.#updateMedianOffsets();
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
     const medianMs = Math.min(
@@ -59,31 +59,31 @@ export class ClusterWallClock {
       steadyMs + this.#upperMedianPeerClockOffsetMs,
     );
     const isOverruled = Math.abs(ownMs - medianMs) > MAX_CLOCK_SKEW_MS;
-    if (isOverruled && !this.#usesMedianClock)
+    if (isOverruled && !this.#usesMedianOfMemberClocks)
       onEvent({ kind: "clockDiffers", aheadMs: Math.round(ownMs - medianMs) });
-    this.#usesMedianClock = isOverruled;
+    this.#usesMedianOfMemberClocks = isOverruled;
     return Math.max(1, Math.floor(isOverruled ? medianMs : ownMs));
   }
 
   /** This machine's uncorrected wall-clock time, for replies and statuses. */
   get localWallClockMs(): number | undefined {
-    const { timeOfDay } = this.#node;
+    const { timeOfDay } = this.#dependencies;
     return timeOfDay === undefined ? undefined : Math.floor(timeOfDay());
   }
 
   /** Records a peer's wall-clock time. Peers of earlier releases send none. */
   recordPeerTime(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
-    const offset = timeMs - this.#node.clock.nowMs();
+    const offset = timeMs - this.#dependencies.clock.nowMs();
     const isSame =
       Math.abs(offset - (this.#peerClockOffsetsMs.get(from) ?? Infinity)) < CLOCK_JITTER_TOLERANCE_MS;
-    if (isSame && this.#node.raft.status().configuration === this.#configuration) return;
+    if (isSame && this.#dependencies.raft.status().configuration === this.#configuration) return;
     this.#peerClockOffsetsMs.set(from, offset);
     this.#updateMedianOffsets();
   }
 
   #updateMedianOffsets(): void {
-    this.#configuration = this.#node.raft.status().configuration;
+    this.#configuration = this.#dependencies.raft.status().configuration;
     const latestFirst = this.#configuration
       .flatMap(({ id, voter }) => (voter ? (this.#peerClockOffsetsMs.get(id) ?? []) : []))
       .toSorted((a, b) => b - a);

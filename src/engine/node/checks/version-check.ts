@@ -71,7 +71,7 @@ export class ClusterVersionMonitor {
     const { role, leaderId, noopIndex } = status;
     if (role !== "leader") {
       if (!this.#hasCheckedVersionWithLeader && leaderId !== null)
-        this.#runPollIfDue(() => this.#fetchClusterVersion(leaderId));
+        this.#runPollIfDue(() => this.#fetchVersionAndStopIfUnsupported(leaderId));
     } else if (version < this.#supportedVersion && noopIndex !== null && machine.appliedIndex >= noopIndex) {
       this.#runPollIfDue(() => this.#tryRaiseVersion(status, noopIndex));
     }
@@ -85,7 +85,7 @@ export class ClusterVersionMonitor {
     step().then(() => (this.#isPollInFlight = false), fail);
   }
 
-  async #fetchClusterVersion(leaderId: MemberId): Promise<void> {
+  async #fetchVersionAndStopIfUnsupported(leaderId: MemberId): Promise<void> {
     const reply = await this.#requestClusterVersionInfo(leaderId);
     this.#hasCheckedVersionWithLeader = reply !== null && !this.stopIfUnsupported(reply.cluster);
   }

@@ -13,7 +13,7 @@ import type { Clock } from "../../../base/clock.ts";
 const AGENT_REPORT_EXPIRY_MS = 30_000;
 /** If several backup agents send progress reports for one archive within this time, the worst status counts. */
 const MERGE_AGENT_REPORTS_WITHIN_MS = 1000;
-const MAX_AGENTS = 128;
+const MAX_TRACKED_BACKUP_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
 /**
  * An operator can accept that data in a backup will not be restored. That decision is stored in the replicated list of
@@ -30,7 +30,7 @@ const LAG_RESOLUTION_MS = 100;
 const MAX_UNARCHIVED_WRITE_PERIODS = 1024;
 
 /** The progress report that a backup agent sends to the members (ReportArchivedArgs in raft.proto). */
-export interface ArchiveReport {
+export interface BackupAgentProgressReport {
   readonly agentId: string;
   readonly archivedIndex: LogIndex;
   readonly neededIndex: LogIndex;
@@ -74,7 +74,7 @@ export interface ArchiveStatus {
   readonly proofAgeMs?: number;
 }
 
-type TimedReport = ArchiveReport & { readonly atMs: number };
+type AgentReportWithArrivalTime = BackupAgentProgressReport & { readonly atMs: number };
 
 interface PeriodOfUnarchivedWrites {
   readonly startMs: number;
@@ -93,7 +93,7 @@ interface TrackedArchive {
   firstIndexNeededByAgents: LogIndex;
   /** The periods during which the writes after `archivedIndex` were applied, oldest first. */
   unarchivedWritePeriods: PeriodOfUnarchivedWrites[];
-  report?: TimedReport;
+  report?: AgentReportWithArrivalTime;
   /**
    * The agents' description of the points in time to which the archive cannot restore the cluster. Backup agents of
    * release 0.5 do not report this.
@@ -102,7 +102,7 @@ interface TrackedArchive {
   lastVerifiedAtMs?: number;
 }
 
-function decodeArchiveName(name: string): string {
+function decodeUtf8ArchiveName(name: string): string {
   return Buffer.from(name, "latin1").toString();
 }
 
@@ -112,7 +112,7 @@ export class ArchiveProgress {
   readonly #archives = new Map<string, TrackedArchive>();
   #registeredArchiveNames: ClusterInfo["archives"] = [];
   /** The latest report of each agent, oldest first. */
-  #latestAgentReports: readonly TimedReport[] = [];
+  #latestAgentReports: readonly AgentReportWithArrivalTime[] = [];
   #lastUserWriteIndex: LogIndex = 0;
 
   constructor(clock: Clock) {
@@ -157,17 +157,17 @@ export class ArchiveProgress {
   }
 
   isRegistered(name: string): boolean {
-    return this.#registeredArchiveNames.some((each) => decodeArchiveName(each) === name);
+    return this.#registeredArchiveNames.some((each) => decodeUtf8ArchiveName(each) === name);
   }
 
   /** Updates the tracked archives to match the replicated list of names. */
   setRegisteredArchives(names: ClusterInfo["archives"]): void {
     if (names === this.#registeredArchiveNames) return;
     for (const name of this.#registeredArchiveNames)
-      if (!names.includes(name)) this.#stopTrackingArchive(decodeArchiveName(name));
+      if (!names.includes(name)) this.#stopTrackingArchive(decodeUtf8ArchiveName(name));
     for (const name of names)
       if (!name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS))
-        this.#getOrCreateArchive(decodeArchiveName(name));
+        this.#getOrCreateArchive(decodeUtf8ArchiveName(name));
     this.#registeredArchiveNames = names;
   }
 
@@ -194,7 +194,7 @@ export class ArchiveProgress {
   }
 
   /** Records an agent's report. Returns false if the report names a new archive, and there are already MAX_ARCHIVES archives. */
-  tryRecordAgentReport(report: ArchiveReport): boolean {
+  tryRecordAgentReport(report: BackupAgentProgressReport): boolean {
     const { archive: name = "", agentId, proofAgeMs } = report;
     if (!this.#archives.has(name) && this.#archives.size >= MAX_ARCHIVES) return false;
     const atMs = this.#clock.nowMs();
@@ -202,7 +202,7 @@ export class ArchiveProgress {
     const others = this.#latestAgentReports.filter(
       (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_REPORT_EXPIRY_MS,
     );
-    this.#latestAgentReports = [...others, timed].slice(-MAX_AGENTS);
+    this.#latestAgentReports = [...others, timed].slice(-MAX_TRACKED_BACKUP_AGENTS);
     const recent = this.#latestAgentReports.filter(
       (each) => atMs - each.atMs < MERGE_AGENT_REPORTS_WITHIN_MS,
     );

@@ -18,7 +18,7 @@ import { changesUserData } from "../../kv/commands/declarations.ts";
 const MAX_STATE_SUMMARIES = 4096;
 
 /** A summary of the state machine after one log entry. `timeMs` is the latest entry timestamp, or 0 if no entry has one. */
-export interface StateSummary {
+export interface StateMachineSummary {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly timeMs: number;
@@ -27,26 +27,26 @@ export interface StateSummary {
   readonly runningChecksum: number;
 }
 
-export interface FeedBatch {
+export interface AppliedEntryBatch {
   readonly entries: readonly Entry[];
   /** A summary of the state after the batch's last entry. Summaries are saved only at some indexes, so this may be null. */
-  readonly stateSummary: StateSummary | null;
+  readonly stateSummary: StateMachineSummary | null;
 }
 
-const EMPTY_FEED_BATCH: FeedBatch = { entries: [], stateSummary: null };
+const EMPTY_APPLIED_ENTRY_BATCH: AppliedEntryBatch = { entries: [], stateSummary: null };
 
-export class LogFeed {
+export class LogFeedForBackups {
   readonly archiveProgress: ArchiveProgress;
   readonly #node: NodeContext;
   /** Summaries of the state at past log indexes, in ascending order. */
-  readonly #stateSummaries: StateSummary[] = [];
+  readonly #stateSummaries: StateMachineSummary[] = [];
   /** The last log index at startup. */
   readonly #lastIndexAtStartup: LogIndex;
   #bytesAppliedSinceStateSummary = 0;
   /** The log index of this turn's last user write, or 0. */
   #lastUserWriteIndexThisTurn: LogIndex = 0;
   readonly #waitersForNextApply = new Set<() => void>();
-  #appliedClusterTimeMs = 0;
+  #clusterTimeAtLastApplyMs = 0;
   #isStopped = false;
 
   constructor(node: NodeContext) {
@@ -55,14 +55,14 @@ export class LogFeed {
     this.archiveProgress.recordWrite(node.machine.appliedIndex);
     this.archiveProgress.setRegisteredArchives(node.machine.clusterInfo.archives);
     this.#lastIndexAtStartup = node.raft.status().lastLogIndex;
-    this.saveStateSummary();
+    this.rememberCurrentStateSummary();
   }
 
   /** The state after the last applied entry. */
-  get currentStateSummary(): StateSummary {
+  get currentStateSummary(): StateMachineSummary {
     const { appliedIndex, revision, keyCount, lineage, isApplying } = this.#node.machine;
     // A partly applied entry has already advanced the state machine's time, so use the time from before it.
-    const timeMs = isApplying ? this.#appliedClusterTimeMs : this.#node.machine.clusterTimeMs;
+    const timeMs = isApplying ? this.#clusterTimeAtLastApplyMs : this.#node.machine.clusterTimeMs;
     return { index: appliedIndex, revision, timeMs, keys: keyCount, runningChecksum: lineage.checksum };
   }
 
@@ -81,9 +81,10 @@ export class LogFeed {
   /** Accounts for an applied entry, and saves a summary of the state after every `feedMarkBytes` of entries. */
   onEntryApplied(entry: Entry, command: Command | null): void {
     if (command !== null && changesUserData(command)) this.#lastUserWriteIndexThisTurn = entry.index;
-    this.#appliedClusterTimeMs = this.#node.machine.clusterTimeMs;
+    this.#clusterTimeAtLastApplyMs = this.#node.machine.clusterTimeMs;
     this.#bytesAppliedSinceStateSummary += entryByteLength(entry);
-    if (this.#bytesAppliedSinceStateSummary >= ALGORITHM_THRESHOLDS.feedMarkBytes) this.saveStateSummary();
+    if (this.#bytesAppliedSinceStateSummary >= ALGORITHM_THRESHOLDS.feedMarkBytes)
+      this.rememberCurrentStateSummary();
   }
 
   /** Called when a leader's snapshot has replaced the state. */
@@ -91,7 +92,7 @@ export class LogFeed {
     const { appliedIndex } = this.#node.machine;
     this.archiveProgress.recordWrite(appliedIndex, true);
     this.archiveProgress.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
-    this.saveStateSummary();
+    this.rememberCurrentStateSummary();
   }
 
   /** Updates the archive lag and wakes waiting readers, after a turn that applied entries. */
@@ -110,21 +111,21 @@ export class LogFeed {
    * Saves a summary of the current state, which `stateSummaryAt` can later return. Called after every `feedMarkBytes`
    * of applied entries, and for each snapshot.
    */
-  saveStateSummary(): void {
-    this.#appliedClusterTimeMs = this.currentStateSummary.timeMs;
+  rememberCurrentStateSummary(): void {
+    this.#clusterTimeAtLastApplyMs = this.currentStateSummary.timeMs;
     this.#bytesAppliedSinceStateSummary = 0;
     if (this.#stateSummaries.at(-1)?.index === this.#node.machine.appliedIndex) return;
     if (this.#stateSummaries.push(this.currentStateSummary) > MAX_STATE_SUMMARIES)
       this.#stateSummaries.shift();
   }
 
-  stateSummaryAt(index: LogIndex): StateSummary | null {
+  stateSummaryAt(index: LogIndex): StateMachineSummary | null {
     const mark = this.#stateSummaryAtOrAfter(index);
     return mark.index === index ? mark : null;
   }
 
   /** Returns whether a reader at `from` is close enough to get all remaining applied entries with one `read`. */
-  doesRestFitInOneRead(from: LogIndex): boolean {
+  canReaderCatchUpInOneRead(from: LogIndex): boolean {
     return this.#stateSummaryAtOrAfter(from).index === this.#node.machine.appliedIndex;
   }
 
@@ -146,7 +147,7 @@ export class LogFeed {
    * Resolves to a batch of applied entries that starts at index `from`, or to null if this member has discarded the
    * entry at `from`. Rejects with RaftKvError.
    */
-  async read(from: LogIndex): Promise<FeedBatch | null> {
+  async read(from: LogIndex): Promise<AppliedEntryBatch | null> {
     const { raft, storage, machine } = this.#node;
     if (this.#isStopped) throw stoppingError();
     if (from > machine.appliedIndex) return { entries: [], stateSummary: this.stateSummaryAt(from - 1) };
@@ -155,13 +156,13 @@ export class LogFeed {
     const { firstCachedIndex, durableIndex } = raft.status();
     // Take the in-memory entries first, because they may be evicted while the files are read.
     const recent = this.#readInMemoryEntries(Math.max(from, firstCachedIndex), mark.index, maxBytes);
-    if (from >= firstCachedIndex) return createFeedBatch(recent, mark);
+    if (from >= firstCachedIndex) return createAppliedEntryBatch(recent, mark);
     // Beyond the durable index, the files may still hold entries that a newer leader has overwritten.
     const through = Math.min(mark.index, firstCachedIndex - 1, durableIndex);
-    if (from > through) return EMPTY_FEED_BATCH;
+    if (from > through) return EMPTY_APPLIED_ENTRY_BATCH;
     const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes });
     if (old === null) return null;
-    return createFeedBatch(
+    return createAppliedEntryBatch(
       from + old.entries.length === firstCachedIndex ? old.entries.concat(recent) : old.entries,
       mark,
     );
@@ -206,7 +207,7 @@ export class LogFeed {
   }
 
   /** Returns the first saved state summary at or after `index`, or else a summary of the current state. */
-  #stateSummaryAtOrAfter(index: LogIndex): StateSummary {
+  #stateSummaryAtOrAfter(index: LogIndex): StateMachineSummary {
     const marks = this.#stateSummaries;
     return (
       marks[binarySearchFirst(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ??
@@ -215,6 +216,6 @@ export class LogFeed {
   }
 }
 
-function createFeedBatch(entries: readonly Entry[], mark: StateSummary): FeedBatch {
+function createAppliedEntryBatch(entries: readonly Entry[], mark: StateMachineSummary): AppliedEntryBatch {
   return { entries, stateSummary: entries.at(-1)?.index === mark.index ? mark : null };
 }

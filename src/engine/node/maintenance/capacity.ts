@@ -5,7 +5,7 @@
 import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE_ALARM } from "../../kv/cluster-info.ts";
 import type { Command } from "../../kv/commands/command.ts";
-import type { StandbyStep } from "../../kv/standby/standby-step.ts";
+import type { StandbyUpdate } from "../../kv/standby/standby-step.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
 import type { MemberId } from "../../raft/entry.ts";
@@ -47,7 +47,7 @@ export class StoreCapacity {
   #pendingAlarmProposal: Promise<unknown> | null = null;
   #resources: HostResources | null = null;
   /** How large the segments and the history could grow on this disk, as last measured. Null if unknown. */
-  #diskCapacityBytes: { readonly segments: number; readonly history: number } | null = null;
+  #maxBytesThatFitOnDisk: { readonly segments: number; readonly history: number } | null = null;
 
   constructor(
     id: MemberId,
@@ -70,7 +70,7 @@ export class StoreCapacity {
     const { freeDiskBytes: free } = resources;
     const { segments, history } = this.#machine.store;
     this.#resources = resources;
-    this.#diskCapacityBytes =
+    this.#maxBytesThatFitOnDisk =
       free === null ? null : { segments: segments.totalBytes + free, history: history.retainedBytes + free };
   }
 
@@ -87,12 +87,12 @@ export class StoreCapacity {
    * the store is.
    */
   get quotaBytes(): number {
-    return this.#config.space.quotaBytes ?? this.#diskCapacityBytes?.segments ?? Number.MAX_SAFE_INTEGER;
+    return this.#config.space.quotaBytes ?? this.#maxBytesThatFitOnDisk?.segments ?? Number.MAX_SAFE_INTEGER;
   }
 
   /** The history's current size plus the free disk space. */
   get historyPlusFreeDiskBytes(): number {
-    return this.#diskCapacityBytes?.history ?? Infinity;
+    return this.#maxBytesThatFitOnDisk?.history ?? Infinity;
   }
 
   /**
@@ -110,7 +110,7 @@ export class StoreCapacity {
    * Returns whether a standby's storage quota allows a replication command. History does not count, because it can be
    * compacted. A full copy is always allowed, because it replaces all keys.
    */
-  quotaAllowsStandbyStep({ action }: StandbyStep): boolean {
+  quotaAllowsStandbyUpdate({ action }: StandbyUpdate): boolean {
     return action !== "apply" || this.quotaBytesLeftOnStandby >= 0;
   }
 
@@ -137,7 +137,7 @@ export class StoreCapacity {
     const { store } = this.#machine;
     if (store.keys.bufferCount >= KEY_BUFFER_COUNT_SOFT_LIMIT) return "keyBuffers";
     return store.memoryBytes >= this.maxIndexBytes &&
-      this.#indexBytesMinusJustDeletedKeys() >= this.maxIndexBytes
+      this.#indexBytesIgnoringJustDeletedKeys() >= this.maxIndexBytes
       ? "memory"
       : null;
   }
@@ -151,7 +151,7 @@ export class StoreCapacity {
     // retry of a write that has already succeeded. The state machine recognizes such a retry, and does not refuse it.
     if ((quotaBytes === null && shortage === null) || clusterInfo.hasOutOfSpaceAlarm || !mayAddData(command))
       return null;
-    if (command.kind === "standby") return this.quotaAllowsStandbyStep(command.step) ? null : "quota";
+    if (command.kind === "standby") return this.quotaAllowsStandbyUpdate(command.step) ? null : "quota";
     const puts = possiblePuts(command);
     let bytes = 0;
     for (const put of puts) bytes += put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0);
@@ -168,7 +168,9 @@ export class StoreCapacity {
    * it, unless it is a retry of a write that has already taken effect. The result is "quota" only if raising the alarm
    * failed.
    */
-  async freeSpaceOrRefuse(command: Command): Promise<"quota" | { readonly message: string } | null> {
+  async reclaimSpaceOrRefuseCommand(
+    command: Command,
+  ): Promise<"quota" | { readonly message: string } | null> {
     if (this.limitThatCommandWouldExceed(command) !== null) await this.#actions.freeCompactedVersions();
     const shortage = this.limitThatCommandWouldExceed(command);
     if (shortage === null) return null;
@@ -196,7 +198,7 @@ export class StoreCapacity {
    * changes of the latest revision, so those keys can be freed only after another write. If they were counted, a full
    * store would refuse that write, and stay full forever even though all its keys were deleted.
    */
-  #indexBytesMinusJustDeletedKeys(): number {
+  #indexBytesIgnoringJustDeletedKeys(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;
     const endsWithDeletion =
       history.length > 0 && !versions.versionHasValue(history.versionIdOf(history.end - 1));

@@ -30,10 +30,10 @@ const MIN_HISTORY_FRACTION_TO_COMPACT = 1 / 32;
 export const KEY_INDEX_BYTES_PER_CHANGE = 72;
 /**
  * History is compacted when the index uses more than this fraction of its memory limit. History may always use the
- * fraction `MIN_HISTORY_SHARE_OF_INDEX_LIMIT`, so that watches keep working.
+ * fraction `MEMORY_FRACTION_KEPT_FOR_HISTORY`, so that watches keep working.
  */
 const COMPACT_AT_MEMORY_FRACTION = 0.9;
-const MIN_HISTORY_SHARE_OF_INDEX_LIMIT = 0.05;
+const MEMORY_FRACTION_KEPT_FOR_HISTORY = 0.05;
 
 /** How often revision-based retention compacts. Compacting at every revision would cancel lagging watches. */
 const COMPACT_BY_REVISION_INTERVAL_MS = 5000;
@@ -71,7 +71,7 @@ export class Compactor implements HistoryLimits {
       history.length + (COMPACT_AT_MEMORY_FRACTION * max - memoryBytes) / KEY_INDEX_BYTES_PER_CHANGE;
     return Math.min(
       this.#configuredLimit("revisions"),
-      Math.max(fitting, (MIN_HISTORY_SHARE_OF_INDEX_LIMIT * max) / KEY_INDEX_BYTES_PER_CHANGE),
+      Math.max(fitting, (MEMORY_FRACTION_KEPT_FOR_HISTORY * max) / KEY_INDEX_BYTES_PER_CHANGE),
     );
   }
 

@@ -12,22 +12,26 @@ import { mayAddData, possiblePuts } from "../../kv/commands/declarations.ts";
 import {
   WRITE_AMPLIFICATION,
   FREE_DISK_SHARE_FOR_WRITES_IN_FLIGHT,
-  MAX_NEW_KEY_BYTES_ON_FULL_DISK,
-  MAX_UPDATE_BYTES_ON_FULL_DISK,
-  MIN_FREE_BYTES_FOR_LEADER_TRANSFER,
+  MAX_BYTES_PER_INSERT_ON_FULL_DISK,
+  MAX_BYTES_PER_UPDATE_ON_FULL_DISK,
+  MIN_FREE_DISK_BYTES_ON_NEXT_LEADER,
   RESERVE_SHARE_FOR_EXISTING_KEYS,
-  smallWriteReserveBytes,
+  bytesReservedForSmallWrites,
 } from "./disk-policy.ts";
 
 /**
  * The leader computes how much space is free on a majority of the disks. It leaves out a follower that has been silent
  * for this many election timeouts.
  */
-const ELECTION_TIMEOUTS_UNTIL_REPORT_STALE = 2;
+const DISK_REPORT_TTL_IN_ELECTION_TIMEOUTS = 2;
 /** Kubernetes must write this key before it compacts, so that write is admitted periodically even on a full disk. */
-const KUBERNETES_COMPACTION_EXEMPTION = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
+const KUBERNETES_PUT_ALLOWED_ON_FULL_DISK = {
+  key: "compact_rev_key",
+  maxBytes: 512,
+  pauseMs: 10_000,
+} as const;
 
-type DiskAdmissionContext = Pick<
+type LowDiskWriteGuardContext = Pick<
   NodeContext,
   "raft" | "machine" | "diskSpace" | "clock" | "tickMs" | "raftOptions"
 >;
@@ -37,8 +41,8 @@ interface FreeSpaceReport {
   atMs: number;
 }
 
-export class DiskAdmission {
-  readonly #node: DiskAdmissionContext;
+export class LowDiskWriteGuard {
+  readonly #node: LowDiskWriteGuardContext;
   readonly #transferLeadership: (to: MemberId) => void;
   readonly #freeSpaceReports = new Map<MemberId, FreeSpaceReport>();
   /** Whether any follower reports low disk space. */
@@ -53,15 +57,15 @@ export class DiskAdmission {
    * followers that have enough free space form a majority of the voters.
    */
   #nextLeaderIfDiskFills: MemberId | null = null;
-  #nextLeaderTransferAtMs = 0;
+  #nextLeaderTransferAllowedAtMs = 0;
   /**
    * The bytes that small writes have taken from the emergency disk reserve. The leader counts them itself, because
    * followers with full disks only report 0 free bytes.
    */
   #usedReserveBytes = 0;
-  #nextKubernetesExemptionAtMs = 0;
+  #nextKubernetesPutAllowedAtMs = 0;
 
-  constructor(node: DiskAdmissionContext, transfer: (to: MemberId) => void) {
+  constructor(node: LowDiskWriteGuardContext, transfer: (to: MemberId) => void) {
     this.#node = node;
     this.#transferLeadership = transfer;
   }
@@ -85,16 +89,16 @@ export class DiskAdmission {
     if (this.#isAnyFollowerLowOnDisk || diskSpace.isNearlyFull) this.#evaluateFreeSpaceReports();
     if (
       Math.min(diskSpace.availableBytes, this.#bytesFreeOnMajorityOfDisks) >
-      WRITE_AMPLIFICATION * MAX_UPDATE_BYTES_ON_FULL_DISK
+      WRITE_AMPLIFICATION * MAX_BYTES_PER_UPDATE_ON_FULL_DISK
     )
       this.#usedReserveBytes = 0;
     if (
       this.#nextLeaderIfDiskFills === null ||
       !diskSpace.isNearlyFull ||
-      clock.nowMs() < this.#nextLeaderTransferAtMs
+      clock.nowMs() < this.#nextLeaderTransferAllowedAtMs
     )
       return;
-    this.#nextLeaderTransferAtMs = clock.nowMs() + this.#maxFreeSpaceReportAgeMs;
+    this.#nextLeaderTransferAllowedAtMs = clock.nowMs() + this.#maxFreeSpaceReportAgeMs;
     this.#transferLeadership(this.#nextLeaderIfDiskFills);
   }
 
@@ -128,13 +132,13 @@ export class DiskAdmission {
     const { machine, diskSpace, clock } = this.#node;
     const { store } = machine;
     const puts = possiblePuts(command);
-    if (puts.length === 0 || bytes > MAX_UPDATE_BYTES_ON_FULL_DISK) return false;
+    if (puts.length === 0 || bytes > MAX_BYTES_PER_UPDATE_ON_FULL_DISK) return false;
     const isOfCompactor =
-      bytes <= KUBERNETES_COMPACTION_EXEMPTION.maxBytes &&
-      puts.every(({ key }) => key === KUBERNETES_COMPACTION_EXEMPTION.key);
+      bytes <= KUBERNETES_PUT_ALLOWED_ON_FULL_DISK.maxBytes &&
+      puts.every(({ key }) => key === KUBERNETES_PUT_ALLOWED_ON_FULL_DISK.key);
     const addsKeys = !isOfCompactor && puts.some(({ key }) => store.get(key) === null);
-    if (addsKeys && bytes > MAX_NEW_KEY_BYTES_ON_FULL_DISK) return false;
-    const shareBytes = smallWriteReserveBytes(store.segments.totalBytes);
+    if (addsKeys && bytes > MAX_BYTES_PER_INSERT_ON_FULL_DISK) return false;
+    const shareBytes = bytesReservedForSmallWrites(store.segments.totalBytes);
     const leftBytes = Math.min(diskSpace.bytesLeftForSmallWrites, shareBytes - this.#usedReserveBytes);
     if (
       WRITE_AMPLIFICATION * bytes <=
@@ -143,14 +147,14 @@ export class DiskAdmission {
       this.#usedReserveBytes += WRITE_AMPLIFICATION * bytes;
       return true;
     }
-    if (!isOfCompactor || clock.nowMs() < this.#nextKubernetesExemptionAtMs) return false;
-    this.#nextKubernetesExemptionAtMs = clock.nowMs() + KUBERNETES_COMPACTION_EXEMPTION.pauseMs;
+    if (!isOfCompactor || clock.nowMs() < this.#nextKubernetesPutAllowedAtMs) return false;
+    this.#nextKubernetesPutAllowedAtMs = clock.nowMs() + KUBERNETES_PUT_ALLOWED_ON_FULL_DISK.pauseMs;
     return true;
   }
 
   get #maxFreeSpaceReportAgeMs(): number {
     return (
-      ELECTION_TIMEOUTS_UNTIL_REPORT_STALE *
+      DISK_REPORT_TTL_IN_ELECTION_TIMEOUTS *
       this.#node.raftOptions.electionTimeoutMaxTicks *
       this.#node.tickMs
     );
@@ -174,7 +178,7 @@ export class DiskAdmission {
       );
     const needed = majority(voters.length);
     this.#bytesFreeOnMajorityOfDisks = others[needed - 2]?.availableBytes ?? Infinity;
-    if ((others[needed - 1]?.availableBytes ?? 0) >= MIN_FREE_BYTES_FOR_LEADER_TRANSFER)
+    if ((others[needed - 1]?.availableBytes ?? 0) >= MIN_FREE_DISK_BYTES_ON_NEXT_LEADER)
       this.#nextLeaderIfDiskFills = others[0]?.id ?? null;
   }
 }

@@ -21,17 +21,17 @@ export const FREE_DISK_SHARE_FOR_WRITES_IN_FLIGHT = 1 / 4;
  * A leader with a full disk transfers leadership only if followers have this much free space. Otherwise leadership
  * would keep moving between members whose disks are equally full.
  */
-export const MIN_FREE_BYTES_FOR_LEADER_TRANSFER = 8 * MIB;
+export const MIN_FREE_DISK_BYTES_ON_NEXT_LEADER = 8 * MIB;
 /**
  * On a full disk, updates up to this size may use the emergency disk reserve. Programs such as Kubernetes update a key
  * before they delete it, so refusing the update would also block the deletion that frees space.
  */
-export const MAX_UPDATE_BYTES_ON_FULL_DISK = 64 * 1024;
+export const MAX_BYTES_PER_UPDATE_ON_FULL_DISK = 64 * 1024;
 /**
  * On a full disk, new keys up to this size may use the emergency disk reserve. Small writes therefore keep succeeding
  * if the disk is full only briefly.
  */
-export const MAX_NEW_KEY_BYTES_ON_FULL_DISK = 1024;
+export const MAX_BYTES_PER_INSERT_ON_FULL_DISK = 1024;
 /**
  * On a full disk, small writes get a budget from the emergency disk reserve. This fraction of the budget is only for
  * updates of existing keys, so that new keys cannot use up all of it.
@@ -40,7 +40,7 @@ export const RESERVE_SHARE_FOR_EXISTING_KEYS = 3 / 4;
 /** Low disk space never shrinks the history below this size, so that watches survive when another program fills the disk. */
 export const HISTORY_BYTES_KEPT_ON_FULL_DISK = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */
-export const FREE_DISK_SHARE_FOR_DAMAGED_FILE = 0.1;
+export const FREE_DISK_SHARE_TO_COPY_DAMAGED_FILE = 0.1;
 /** `raftkv check` warns when a member has less free disk space than this. */
 export const LOW_DISK_WARNING_BYTES = 16 * MIB;
 
@@ -54,10 +54,10 @@ const MAX_BYTES_RESERVED_FOR_COMPACTION = 256 * MIB;
 const SAFETY_MARGIN_IN_RESERVE_UNITS = 1;
 /**
  * The disk counts as nearly full when fewer than this many units (1 MiB each on a real disk) are available, because the
- * largest put then no longer fits. To avoid flapping, the state ends only at FREE_UNITS_TO_EXIT_NEARLY_FULL.
+ * largest put then no longer fits. To avoid flapping, the state ends only at HIGH_WATERMARK_IN_RESERVE_UNITS.
  */
-const FREE_UNITS_TO_ENTER_NEARLY_FULL = 3;
-const FREE_UNITS_TO_EXIT_NEARLY_FULL = 5;
+const LOW_WATERMARK_IN_RESERVE_UNITS = 3;
+const HIGH_WATERMARK_IN_RESERVE_UNITS = 5;
 
 export interface DiskMeasurement {
   /** The free disk space, or Infinity if the file system reports no size. */
@@ -73,9 +73,9 @@ export interface DiskMeasurement {
 }
 
 export interface DiskBudget {
-  /** The target size of the reserve file. `allocatableReserveBytes` is the part of it for which the disk has space now. */
+  /** The target size of the reserve file. `reserveBytesThatFitOnDisk` is the part of it for which the disk has space now. */
   readonly reserveBytes: number;
-  readonly allocatableReserveBytes: number;
+  readonly reserveBytesThatFitOnDisk: number;
   readonly availableBytes: number;
   /** The bytes of the emergency disk reserve that small writes may still use. */
   readonly bytesLeftForSmallWrites: number;
@@ -93,12 +93,12 @@ export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget
     MAX_BYTES_RESERVED_FOR_COMPACTION,
     reserveUnitBytes * (FIXED_RESERVE_UNITS + Math.round(bytes / reserveUnitBytes)),
   );
-  const reserveBytes = cleanupBytes + smallWriteReserveBytes(disk.totalSegmentBytes, reserveUnitBytes);
+  const reserveBytes = cleanupBytes + bytesReservedForSmallWrites(disk.totalSegmentBytes, reserveUnitBytes);
   const marginBytes = SAFETY_MARGIN_IN_RESERVE_UNITS * reserveUnitBytes;
   const availableBytes = Math.max(0, freeBytes + bytesInReserveFile - reserveBytes - marginBytes);
   return {
     reserveBytes,
-    allocatableReserveBytes: Math.min(
+    reserveBytesThatFitOnDisk: Math.min(
       reserveBytes,
       bytesInReserveFile + Math.max(0, freeBytes - marginBytes),
     ),
@@ -106,15 +106,15 @@ export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget
     bytesLeftForSmallWrites: Math.max(0, freeBytes + bytesInReserveFile - cleanupBytes),
     isNearlyFull:
       availableBytes <
-      reserveUnitBytes * (wasShort ? FREE_UNITS_TO_EXIT_NEARLY_FULL : FREE_UNITS_TO_ENTER_NEARLY_FULL),
+      reserveUnitBytes * (wasShort ? HIGH_WATERMARK_IN_RESERVE_UNITS : LOW_WATERMARK_IN_RESERVE_UNITS),
   };
 }
 
 /**
- * Returns how much of the reserve is for the small writes that a full disk still admits (MAX_UPDATE_BYTES_ON_FULL_DISK,
- * MAX_NEW_KEY_BYTES_ON_FULL_DISK). `segmentBytes` is the total size of all segments.
+ * Returns how much of the reserve is for the small writes that a full disk still admits (MAX_BYTES_PER_UPDATE_ON_FULL_DISK,
+ * MAX_BYTES_PER_INSERT_ON_FULL_DISK). `segmentBytes` is the total size of all segments.
  */
-export function smallWriteReserveBytes(segmentBytes: number, unitBytes: number = MIB): number {
+export function bytesReservedForSmallWrites(segmentBytes: number, unitBytes: number = MIB): number {
   return unitBytes * Math.min(32, 1 + Math.floor(segmentBytes / (32 * unitBytes)));
 }
 
@@ -127,7 +127,7 @@ export function maxLogBytesOnLowDisk(availableBytes: number): number {
  * Returns the size of one log file for a small disk, or undefined if the default size applies. A small disk needs
  * smaller files, because log space is freed only in whole files.
  */
-export function logFileBytesForSmallDisk(diskBytes: number): number | undefined {
+export function bytesPerLogFileOnSmallDisk(diskBytes: number): number | undefined {
   return diskBytes > 0 && diskBytes < 1024 * MIB ? Math.ceil(diskBytes / 64) : undefined;
 }
 

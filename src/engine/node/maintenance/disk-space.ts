@@ -4,7 +4,7 @@ import { isOutOfDescriptors } from "../../storage/fs/reserve.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
 import { LOW_DISK_SPACE_THRESHOLD_BYTES } from "./disk-policy.ts";
 
-const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
+const FAILED_WRITE_BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 
 /** Tracks whether the disk is full, based on failed writes, and schedules their retries. */
 export class DiskSpace {
@@ -41,7 +41,7 @@ export class DiskSpace {
    * Whether writes are blocked because the process has run out of file descriptors. This is handled like a full disk,
    * but it also blocks reads of old entries.
    */
-  get isBlockedOnDescriptors(): boolean {
+  get isOutOfFileDescriptors(): boolean {
     return this.#isFull && this.#lacksDescriptors;
   }
 
@@ -70,7 +70,7 @@ export class DiskSpace {
     this.#setFull(true, refusal.message);
     if (this.#pendingRetryAfterFullDisk !== null) return this.#pendingRetryAfterFullDisk.retry.promise;
     this.#failedWriteCount += 1;
-    const delayMs = backoffMs(BACKOFF, this.#failedWriteCount);
+    const delayMs = backoffMs(FAILED_WRITE_BACKOFF, this.#failedWriteCount);
     const retry = Promise.withResolvers<void>();
     const timer = this.#clock.setTimer(delayMs, () => {
       this.#pendingRetryAfterFullDisk = null;

@@ -36,7 +36,7 @@ const DEFAULT_FILE_RETENTION: FileRetentionOptions = {
  * The budget for held files is this fraction of the store's size, or the configured budget if that is larger. A large
  * store needs a larger budget, because sending or copying the store takes longer.
  */
-const HELD_BYTES_PER_SNAPSHOT_BYTE = 1 / 4;
+const HELD_FILE_BUDGET_AS_SHARE_OF_STORE = 1 / 4;
 /** A follower up to this many checkpoints behind catches up from the log, even if a snapshot would be smaller. */
 const MAX_FOLLOWER_LAG_IN_CHECKPOINTS = 4;
 
@@ -50,11 +50,11 @@ const RETENTION_BUDGET_SHARE_FOR_REPAIR = 1 / 2;
  * Obsolete files are kept briefly in case an external tool is copying the data directory. A member cannot tell whether
  * a copy is running, so it spends little space on these files:
  *
- * - Each kind of file (checkpoint, log, segment) may use FREE_DISK_SHARE_FOR_DIR_COPY of the free disk space.
- * - The log files are also limited to RETENTION_BUDGET_SHARE_FOR_DIR_COPY of the retention budget.
+ * - Each kind of file (checkpoint, log, segment) may use FREE_DISK_SHARE_FOR_EXTERNAL_COPY of the free disk space.
+ * - The log files are also limited to RETENTION_BUDGET_SHARE_FOR_EXTERNAL_COPY of the retention budget.
  */
-const RETENTION_BUDGET_SHARE_FOR_DIR_COPY = 1 / 4;
-const FREE_DISK_SHARE_FOR_DIR_COPY = 1 / 16;
+const RETENTION_BUDGET_SHARE_FOR_EXTERNAL_COPY = 1 / 4;
+const FREE_DISK_SHARE_FOR_EXTERNAL_COPY = 1 / 16;
 const ASSUMED_COPY_BYTES_PER_MS = 20_000;
 
 const FILE_CLEANUP_INTERVAL_MS = 1000;
@@ -77,7 +77,7 @@ export class FileRetention implements RetentionPolicy {
    * The consumers (followers, backups and repairs) that still needed a log file when it was deleted. Maps each
    * consumer's name to the first log index that it needed.
    */
-  readonly #neededButDeletedIndexByConsumer = new Map<string, LogIndex>();
+  readonly #deletedLogIndexEachConsumerNeeded = new Map<string, LogIndex>();
   /** The log index up to which values have been verified by reading them back from the segment files. */
   #segmentsVerifiedThroughIndex: LogIndex = 0;
   #isSegmentVerificationDue = false;
@@ -101,17 +101,20 @@ export class FileRetention implements RetentionPolicy {
 
   selectFilesToDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[] {
     const budgetBytes = this.#retentionBudgetBytes();
-    const others = [...this.#retentionForLogReaders(), ...this.#retentionForExternalDirCopy(budgetBytes)];
+    const others = [
+      ...this.#retentionRequestsForLogReaders(),
+      ...this.#retentionRequestsForExternalCopy(budgetBytes),
+    ];
     const { toDelete, unmetRequests } = chooseFilesToDelete(
       files,
-      [...this.#retentionForRepairs(budgetBytes), ...others],
+      [...this.#retentionRequestsForRepairs(budgetBytes), ...others],
       budgetBytes,
     );
     for (const hold of unmetRequests) this.#reportUnmetRetentionRequest(hold, budgetBytes);
     // A sole voter can repair a damaged segment only from its own log. It must therefore verify new segments before it
     // deletes the log files with the same values. Verification is put off until those log files are needed for nothing
     // else, or use too much of the retention budget.
-    const unchecked = files.filter((file) => file.lastIndex > this.#segmentsVerifiedThroughIndex);
+    const unchecked = files.filter((file) => file.lastLogIndex > this.#segmentsVerifiedThroughIndex);
     const withoutRepair = chooseFilesToDelete(files, others, budgetBytes);
     this.#isSegmentVerificationDue =
       this.#clusterHasOneVoter &&
@@ -152,7 +155,7 @@ export class FileRetention implements RetentionPolicy {
     if (lacksSpaceForWritesOrSnapshot) return 0;
     return Math.min(
       availableBytes,
-      Math.max(this.#options.budgetBytes, HELD_BYTES_PER_SNAPSHOT_BYTE * this.#snapshotBytes),
+      Math.max(this.#options.budgetBytes, HELD_FILE_BUDGET_AS_SHARE_OF_STORE * this.#snapshotBytes),
     );
   }
 
@@ -160,7 +163,7 @@ export class FileRetention implements RetentionPolicy {
    * Returns which old log files to keep for repairing damaged values. A repair needs the entry that wrote the value.
    * That entry is older than the damage, so the oldest files are preferred.
    */
-  #retentionForRepairs(budgetBytes: number): readonly RetentionRequest[] {
+  #retentionRequestsForRepairs(budgetBytes: number): readonly RetentionRequest[] {
     // A sole voter cannot fetch values from peers. Its repairs may therefore use the whole budget, even if none is left
     // for backups.
     const maxBytes = this.#clusterHasOneVoter ? Infinity : RETENTION_BUDGET_SHARE_FOR_REPAIR * budgetBytes;
@@ -181,7 +184,7 @@ export class FileRetention implements RetentionPolicy {
    * Returns which old log files to keep for the readers of the log: backup archives and followers. Readers whose log
    * position is known have priority. For the other readers, the newest files are kept as far as the budget allows.
    */
-  #retentionForLogReaders(): readonly RetentionRequest[] {
+  #retentionRequestsForLogReaders(): readonly RetentionRequest[] {
     const { raft } = this.#node;
     const known: RetentionRequest[] = [];
     const unknown: RetentionRequest[] = [];
@@ -210,11 +213,11 @@ export class FileRetention implements RetentionPolicy {
     return [...known.filter((hold) => !this.#wasNeededFileDeleted(hold)), ...unknown];
   }
 
-  #retentionForExternalDirCopy(budgetBytes: number): readonly RetentionRequest[] {
+  #retentionRequestsForExternalCopy(budgetBytes: number): readonly RetentionRequest[] {
     const { keepForExternalDirCopyMs } = this.#options;
     const { isLowOnSpace, availableBytes } = this.#node.diskSpace;
     if (keepForExternalDirCopyMs === 0 || this.#isStopped || isLowOnSpace) return [];
-    const maxBytes = FREE_DISK_SHARE_FOR_DIR_COPY * availableBytes;
+    const maxBytes = FREE_DISK_SHARE_FOR_EXTERNAL_COPY * availableBytes;
     const needs = {
       afterMs: this.nowMs() - keepForExternalDirCopyMs - this.#snapshotBytes / ASSUMED_COPY_BYTES_PER_MS,
     };
@@ -226,7 +229,7 @@ export class FileRetention implements RetentionPolicy {
       {
         ...hold,
         fileKinds: ["log"],
-        maxBytes: Math.min(maxBytes, RETENTION_BUDGET_SHARE_FOR_DIR_COPY * budgetBytes),
+        maxBytes: Math.min(maxBytes, RETENTION_BUDGET_SHARE_FOR_EXTERNAL_COPY * budgetBytes),
       },
       { ...hold, fileKinds: ["segment"] },
     ];
@@ -235,14 +238,14 @@ export class FileRetention implements RetentionPolicy {
   #wasNeededFileDeleted(hold: RetentionRequest): boolean {
     return (
       hold.consumerName !== null &&
-      this.#neededButDeletedIndexByConsumer.get(hold.consumerName) === firstNeededIndex(hold)
+      this.#deletedLogIndexEachConsumerNeeded.get(hold.consumerName) === firstNeededIndex(hold)
     );
   }
 
   #reportUnmetRetentionRequest(hold: RetentionRequest, budgetBytes: number): void {
     const { consumerName, maxBytes } = hold;
     if (consumerName === null || this.#wasNeededFileDeleted(hold)) return;
-    this.#neededButDeletedIndexByConsumer.set(consumerName, firstNeededIndex(hold));
+    this.#deletedLogIndexEachConsumerNeeded.set(consumerName, firstNeededIndex(hold));
     this.#node.onEvent({
       kind: "holdDropped",
       holder: consumerName,

@@ -1,8 +1,8 @@
 /** The background work of a node on its files: snapshots, freeing space, the disk reserve, scrubbing and repair. */
 import type { RaftStatus } from "../../raft/status.ts";
-import type { LogFeed } from "../feed/log-feed.ts";
+import type { LogFeedForBackups } from "../feed/log-feed.ts";
 import { type LinearizableReads, requireReadyToRead } from "../linearizable-reads.ts";
-import type { Messenger } from "../messenger.ts";
+import type { RaftPeerMessenger } from "../messenger.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { ScrubScheduler } from "../repair/scrub-scheduler.ts";
 import { ValueRepair } from "../repair/value-repair.ts";
@@ -24,7 +24,12 @@ export class MaintenanceTasks {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
 
-  constructor(context: NodeContext, messenger: Messenger, feed: LogFeed, reads: LinearizableReads) {
+  constructor(
+    context: NodeContext,
+    messenger: RaftPeerMessenger,
+    feed: LogFeedForBackups,
+    reads: LinearizableReads,
+  ) {
     this.#context = context;
     this.#reads = reads;
     this.#reserveKeeper = context.reserve === undefined ? null : new ReserveKeeper(context, context.reserve);

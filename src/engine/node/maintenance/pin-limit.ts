@@ -24,7 +24,7 @@ const FREE_SPACE_SHARE_FOR_SLOW_READERS = 1 / 4;
  * The reader is not cancelled as soon as the limit is reached, because a single revision can exceed the limit, and
  * watches need time to send that revision.
  */
-const HISTORY_LIMIT_OVERSHOOT_FRACTION = 1 / 8;
+const EXTRA_HISTORY_SHARE_FOR_SLOW_READERS = 1 / 8;
 
 /**
  * The pause after a search finds no reader to evict, for example because the only slow reader is an active backup.
@@ -48,13 +48,16 @@ interface ChangeHistorySize {
 export class SlowReaderEvictor {
   readonly #node: SlowReaderEvictorContext;
   /** The pins of stores that a snapshot has replaced. */
-  #replacedStorePins: Pins[] = [];
+  #pinsOfStoresReplacedBySnapshot: Pins[] = [];
   /**
    * The size of the history, and how full the store was, when a slow reader first prevented compacted versions from
    * being freed. Null while no reader prevents that.
    */
-  #historySizeAtPinStart: (ChangeHistorySize & { readonly usedShare: number }) | null = null;
-  #versionsFreedWaiter: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
+  #historySizeWhenFirstBlocked: (ChangeHistorySize & { readonly usedShare: number }) | null = null;
+  #pendingRequestToFreeVersions: {
+    readonly freed: PromiseWithResolvers<void>;
+    readonly timer: Timer;
+  } | null = null;
   #nextEvictionAtMs = 0;
 
   constructor(node: SlowReaderEvictorContext) {
@@ -63,27 +66,27 @@ export class SlowReaderEvictor {
 
   /** Called before a snapshot replaces the store, so that slow readers of the old store can still be evicted. */
   trackReplacedStore(): void {
-    this.#replacedStorePins.push(this.#node.machine.store.segments.pins);
+    this.#pinsOfStoresReplacedBySnapshot.push(this.#node.machine.store.segments.pins);
   }
 
   /** Frees all compacted versions, evicting readers that still use them. Resolves when that is done, or after MAX_WAIT_FOR_FREED_SPACE_MS. */
   freeCompactedVersions(): Promise<void> {
     const { machine, clock, wake } = this.#node;
     if (!machine.store.spaceReclaimer.hasVersionsToFree) return Promise.resolve();
-    this.#versionsFreedWaiter ??= {
+    this.#pendingRequestToFreeVersions ??= {
       freed: Promise.withResolvers(),
       timer: clock.setTimer(MAX_WAIT_FOR_FREED_SPACE_MS, () => this.stop()),
     };
     this.#nextEvictionAtMs = 0;
     wake();
-    return this.#versionsFreedWaiter.freed.promise;
+    return this.#pendingRequestToFreeVersions.freed.promise;
   }
 
   /** Resolves all pending calls of `freeCompactedVersions`. */
   stop(): void {
-    this.#versionsFreedWaiter?.timer.cancel();
-    this.#versionsFreedWaiter?.freed.resolve();
-    this.#versionsFreedWaiter = null;
+    this.#pendingRequestToFreeVersions?.timer.cancel();
+    this.#pendingRequestToFreeVersions?.freed.resolve();
+    this.#pendingRequestToFreeVersions = null;
   }
 
   /** Evicts slow readers if the store is near a limit. Called after each step of store maintenance. */
@@ -92,20 +95,22 @@ export class SlowReaderEvictor {
     const { spaceReclaimer, compactedRevision, history, segments } = machine.store;
     if (!spaceReclaimer.hasVersionsToFree) this.stop();
     const isPinned = spaceReclaimer.hasVersionsToFree && segments.pins.oldestRevision < compactedRevision;
-    if (!isPinned) this.#historySizeAtPinStart = null;
+    if (!isPinned) this.#historySizeWhenFirstBlocked = null;
     else
-      this.#historySizeAtPinStart ??= {
+      this.#historySizeWhenFirstBlocked ??= {
         length: history.length,
         retainedBytes: history.retainedBytes,
         usedShare: limits.usedShare ?? 0,
       };
-    if (this.#replacedStorePins.length > 0)
-      this.#replacedStorePins = this.#replacedStorePins.filter(({ size }) => size > 0);
-    if (!isPinned && this.#replacedStorePins.length === 0) return;
+    if (this.#pinsOfStoresReplacedBySnapshot.length > 0)
+      this.#pinsOfStoresReplacedBySnapshot = this.#pinsOfStoresReplacedBySnapshot.filter(
+        ({ size }) => size > 0,
+      );
+    if (!isPinned && this.#pinsOfStoresReplacedBySnapshot.length === 0) return;
     const pressure = this.#storagePressure();
     if (pressure === null || clock.nowMs() < this.#nextEvictionAtMs) return;
     let readers = segments.pins.evictBefore(compactedRevision, pressure);
-    for (const pins of this.#replacedStorePins) readers += pins.evictBefore(Infinity, pressure);
+    for (const pins of this.#pinsOfStoresReplacedBySnapshot) readers += pins.evictBefore(Infinity, pressure);
     if (readers === 0) {
       this.#nextEvictionAtMs = clock.nowMs() + READER_EVICTION_RETRY_MS;
       return;
@@ -117,12 +122,12 @@ export class SlowReaderEvictor {
   #storagePressure(): StoreSizeLimitPressure | null {
     const { machine, history: limits, diskSpace } = this.#node;
     const { usedShare = 0 } = limits;
-    if (usedShare >= 1 || diskSpace.isFull || this.#versionsFreedWaiter !== null) return "reached";
+    if (usedShare >= 1 || diskSpace.isFull || this.#pendingRequestToFreeVersions !== null) return "reached";
     const { history } = machine.store;
-    const before = this.#historySizeAtPinStart ?? history;
+    const before = this.#historySizeWhenFirstBlocked ?? history;
     const isBeyond = (size: keyof ChangeHistorySize, limit: number): boolean =>
-      history[size] > Math.max(limit, before[size] + HISTORY_LIMIT_OVERSHOOT_FRACTION * limit);
-    const shareBefore = this.#historySizeAtPinStart?.usedShare ?? 0;
+      history[size] > Math.max(limit, before[size] + EXTRA_HISTORY_SHARE_FOR_SLOW_READERS * limit);
+    const shareBefore = this.#historySizeWhenFirstBlocked?.usedShare ?? 0;
     const nearShare = Math.max(
       STORE_FULLNESS_TO_EVICT_READERS,
       shareBefore + FREE_SPACE_SHARE_FOR_SLOW_READERS * (1 - shareBefore),

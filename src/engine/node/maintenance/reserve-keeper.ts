@@ -3,13 +3,13 @@ import type { DiskReserve } from "../../storage/fs/reserve.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-policy.ts";
 
-const MEASURE_INTERVAL_MS = 1000;
-const LOW_DISK_MEASURE_INTERVAL_MS = 100;
+const FREE_SPACE_CHECK_INTERVAL_MS = 1000;
+const LOW_FREE_SPACE_CHECK_INTERVAL_MS = 100;
 /**
  * A member cannot compute the free space from its own writes, because other members may fill the same disk. So it
  * measures the disk again early: once it has used this fraction of the space available for new data.
  */
-const FREE_SHARE_USED_BEFORE_REMEASURING = 1 / 16;
+const FREE_DISK_SHARE_USED_BEFORE_RECHECK = 1 / 16;
 
 type ReserveKeeperContext = Pick<
   NodeContext,
@@ -36,7 +36,7 @@ export class ReserveKeeper {
   }
 
   tick(): void {
-    if (this.#node.clock.nowMs() >= this.#nextMeasurementAtMs) this.#startMeasurement();
+    if (this.#node.clock.nowMs() >= this.#nextMeasurementAtMs) this.#startDiskCheckAndReserveResize();
   }
 
   /** Subtracts newly written data from the available space. Called during housekeeping. */
@@ -48,10 +48,10 @@ export class ReserveKeeper {
     diskSpace.availableBytes = Math.max(0, this.#lastMeasuredAvailableBytes - takenBytes);
     if (
       takenBytes >
-      FREE_SHARE_USED_BEFORE_REMEASURING *
-        Math.max(this.#reserve.sizingUnitBytes, this.#lastMeasuredAvailableBytes)
+      FREE_DISK_SHARE_USED_BEFORE_RECHECK *
+        Math.max(this.#reserve.reserveUnitBytes, this.#lastMeasuredAvailableBytes)
     )
-      this.#startMeasurement();
+      this.#startDiskCheckAndReserveResize();
   }
 
   /** Resolves when this object no longer uses the disk. */
@@ -75,11 +75,11 @@ export class ReserveKeeper {
       checkpointBytes: storage.snapshotFile?.size ?? 0,
       freeBytes: (await this.#reserve.measureFreeDiskBytes()) ?? Infinity,
       bytesInReserveFile: this.#reserve.size,
-      reserveUnitBytes: this.#reserve.sizingUnitBytes,
+      reserveUnitBytes: this.#reserve.reserveUnitBytes,
     };
   }
 
-  #startMeasurement(): void {
+  #startDiskCheckAndReserveResize(): void {
     if (this.#isStopped) return;
     this.#measurementInProgress ??= this.#resizeReserve()
       .catch(this.#node.fail)
@@ -96,7 +96,7 @@ export class ReserveKeeper {
       // Recompute the budget, because a write may have drawn on the reserve since the measurement.
       await reserve.resize((heldBytes) => {
         budget = diskBudget({ ...disk, bytesInReserveFile: heldBytes }, diskSpace.isNearlyFull);
-        return budget.allocatableReserveBytes;
+        return budget.reserveBytesThatFitOnDisk;
       });
     }
     const { reserveBytes, isNearlyFull } = budget;
@@ -106,7 +106,7 @@ export class ReserveKeeper {
     this.deductWritesFromAvailableSpace();
     const isHurried = diskSpace.isLowOnSpace || reserve.size < reserveBytes;
     this.#nextMeasurementAtMs =
-      clock.nowMs() + (isHurried ? LOW_DISK_MEASURE_INTERVAL_MS : MEASURE_INTERVAL_MS);
+      clock.nowMs() + (isHurried ? LOW_FREE_SPACE_CHECK_INTERVAL_MS : FREE_SPACE_CHECK_INTERVAL_MS);
     if (isNearlyFull !== diskSpace.isNearlyFull)
       onEvent({ kind: isNearlyFull ? "diskShort" : "diskHasRoom", reserveBytes });
     diskSpace.isNearlyFull = isNearlyFull;

@@ -10,19 +10,19 @@ import type { NodeContext } from "../node-parts.ts";
 import { SlowReaderEvictor } from "./pin-limit.ts";
 
 /** The pause between two garbage-collected chunks, which limits collection to 128 MB/s. */
-const SEGMENT_GC_PAUSE_MS = 2;
+const DELAY_BETWEEN_SEGMENT_GC_STEPS_MS = 2;
 /** The retry delay after a write fails on a full disk. */
 const DISK_FULL_RETRY_MS = 500;
 /**
  * Writeback of a segment file starts when its dirty data reaches this multiple of the write buffer size
  * (`tuning.chunkBytes`). A larger backlog of dirty pages could delay the log's fsync.
  */
-const DIRTY_CHUNKS_BEFORE_WRITEBACK = 1.5;
+const WRITEBACK_THRESHOLD_IN_WRITE_BUFFERS = 1.5;
 /**
  * A put with `ignore_value` copies the key's old value into a write buffer (a chunk). To bound that memory, the node
  * stops applying entries if the copies fill more than this many chunks during one segment write.
  */
-const MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE = 16;
+const MAX_BUFFERS_FOR_COPIED_OLD_VALUES = 16;
 
 export class StoreMaintenance {
   readonly slowReaderEvictor: SlowReaderEvictor;
@@ -33,7 +33,7 @@ export class StoreMaintenance {
   #segmentsOfStoreBeingLoaded: SegmentSet | null = null;
   #segmentWriteInProgress: Promise<void> | null = null;
   /** The value of the store's `bytesCopiedByIgnoreValuePuts` counter when the current segment write began. */
-  #rewrittenBytesBeforeSegmentWrite = 0;
+  #oldValueBytesCopiedBeforeWrite = 0;
   #dirtyPageFlushInProgress: Promise<void> | null = null;
   /** While set, `#writeRetryTimer` suspends segment writes, and `#gcPauseTimer` suspends garbage collection. */
   #writeRetryTimer: Timer | null = null;
@@ -68,7 +68,7 @@ export class StoreMaintenance {
       } else meter?.recordCompactionEnd();
       if (done === "recorded") wake();
       if (done === "collected") {
-        this.#gcPauseTimer = clock.setTimer(SEGMENT_GC_PAUSE_MS, () => {
+        this.#gcPauseTimer = clock.setTimer(DELAY_BETWEEN_SEGMENT_GC_STEPS_MS, () => {
           this.#gcPauseTimer = null;
           wake();
         });
@@ -93,26 +93,26 @@ export class StoreMaintenance {
    * memory when a standby loads a full copy of its source, or when `ignore_value` puts copy many old values.
    */
   get mustPauseApplying(): boolean {
-    if (this.#haveIgnoreValuePutsCopiedTooMuch) return true;
+    if (this.#hasBufferedTooManyOldValues) return true;
     return (
-      this.#node.machine.storeBeingLoaded?.segments.hasPendingIo === true &&
+      this.#node.machine.storeBeingCopiedFromSource?.segments.hasPendingIo === true &&
       (this.#segmentWriteInProgress !== null || this.#writeRetryTimer !== null)
     );
   }
 
   /**
    * Whether applying must wait for the running segment write, because puts with `ignore_value` have copied more than
-   * MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE chunks of values into memory.
+   * MAX_BUFFERS_FOR_COPIED_OLD_VALUES chunks of values into memory.
    *
    * If the segment write fails on a full disk, applying continues until the write is retried, because later entries may
    * free space.
    */
-  get #haveIgnoreValuePutsCopiedTooMuch(): boolean {
+  get #hasBufferedTooManyOldValues(): boolean {
     if (this.#segmentWriteInProgress === null) return false;
     const { counts, segments } = this.#node.machine.store;
     return (
-      counts.bytesCopiedByIgnoreValuePuts - this.#rewrittenBytesBeforeSegmentWrite >
-      MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE * segments.tuning.chunkBytes
+      counts.bytesCopiedByIgnoreValuePuts - this.#oldValueBytesCopiedBeforeWrite >
+      MAX_BUFFERS_FOR_COPIED_OLD_VALUES * segments.tuning.chunkBytes
     );
   }
 
@@ -134,8 +134,8 @@ export class StoreMaintenance {
    * if the state machine rejected the copy, or installed a snapshot instead.
    */
   #trackStoreBeingLoaded(): void {
-    const { store, storeBeingLoaded } = this.#node.machine;
-    const next = storeBeingLoaded?.segments ?? null;
+    const { store, storeBeingCopiedFromSource } = this.#node.machine;
+    const next = storeBeingCopiedFromSource?.segments ?? null;
     if (
       this.#segmentsOfStoreBeingLoaded !== null &&
       this.#segmentsOfStoreBeingLoaded !== next &&
@@ -156,13 +156,13 @@ export class StoreMaintenance {
 
   async #writeSegmentsToDisk(segments: SegmentSet): Promise<void> {
     const { storage, clock, wake, machine } = this.#node;
-    this.#rewrittenBytesBeforeSegmentWrite = machine.store.counts.bytesCopiedByIgnoreValuePuts;
+    this.#oldValueBytesCopiedBeforeWrite = machine.store.counts.bytesCopiedByIgnoreValuePuts;
     try {
       await storage.writeBufferedSegmentData(segments);
       if (!this.#isStopped) this.#dirtyPageFlushInProgress ??= this.#flushDirtyPages(segments);
     } catch (error) {
       // The unwritten values stay in memory. Few more can accumulate, because the full disk also blocks log appends.
-      if (this.#allowRetryOrFailNode(error))
+      if (this.#failNodeUnlessRetryable(error))
         this.#writeRetryTimer = clock.setTimer(DISK_FULL_RETRY_MS, () => {
           this.#writeRetryTimer = null;
           if (this.#segmentsOfStoreBeingLoaded !== null) wake();
@@ -171,7 +171,7 @@ export class StoreMaintenance {
     this.#replacedStoreSegments = this.#replacedStoreSegments.filter(
       ({ hasSegmentsAwaitingClose }) => hasSegmentsAwaitingClose,
     );
-    if (this.#haveIgnoreValuePutsCopiedTooMuch) wake();
+    if (this.#hasBufferedTooManyOldValues) wake();
     this.#segmentWriteInProgress = null;
     if (
       this.#gcPauseTimer === null &&
@@ -183,12 +183,14 @@ export class StoreMaintenance {
 
   async #flushDirtyPages({ tuning }: SegmentSet): Promise<void> {
     const { storage, fail } = this.#node;
-    await storage.flushDirtySegmentPages(DIRTY_CHUNKS_BEFORE_WRITEBACK * tuning.chunkBytes).catch(fail);
+    await storage
+      .flushDirtySegmentPages(WRITEBACK_THRESHOLD_IN_WRITE_BUFFERS * tuning.chunkBytes)
+      .catch(fail);
     this.#dirtyPageFlushInProgress = null;
   }
 
   /** Returns whether to retry a failed write. Stops the node unless the cause is a lack of disk space or file descriptors. */
-  #allowRetryOrFailNode(error: unknown): boolean {
+  #failNodeUnlessRetryable(error: unknown): boolean {
     if (error instanceof RaftKvError && error.code === "diskFull") return !this.#isStopped;
     this.#node.fail(error);
     return false;

@@ -27,7 +27,7 @@ export class RepairTracker {
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #counts = new Map<RepairKind, number>();
   /** The times of the most recent repairs. */
-  #recentRepairTimesMs: readonly number[] = [];
+  #recentRepairTimestampsMs: readonly number[] = [];
 
   constructor(log: Pick<Logger, "warn" | "error">, clock: Pick<Clock, "nowMs">) {
     this.#log = log;
@@ -43,14 +43,14 @@ export class RepairTracker {
   get indicatesFailingDisk(): boolean {
     if (this.countOf("rebuild") >= REPAIRS_TO_SUSPECT_DISK_FAILURE) return true;
     return (
-      this.#recentRepairTimesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >=
+      this.#recentRepairTimestampsMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >=
       REPAIRS_TO_SUSPECT_DISK_FAILURE
     );
   }
 
   /** Whether there was a repair within a day. */
   get hasRecentRepair(): boolean {
-    return this.#recentRepairTimesMs.some((atMs) => this.#clock.nowMs() - atMs < DAY_MS);
+    return this.#recentRepairTimestampsMs.some((atMs) => this.#clock.nowMs() - atMs < DAY_MS);
   }
 
   countOf(kind: RepairKind): number {
@@ -65,7 +65,7 @@ export class RepairTracker {
   /** Counts and logs a repair. */
   record({ what, why, count = 1 }: Repair): void {
     this.#counts.set(what, this.countOf(what) + count);
-    this.#recentRepairTimesMs = [...this.#recentRepairTimesMs, this.#clock.nowMs()].slice(
+    this.#recentRepairTimestampsMs = [...this.#recentRepairTimestampsMs, this.#clock.nowMs()].slice(
       -REPAIRS_TO_SUSPECT_DISK_FAILURE,
     );
     const fields = { what, count, why };

@@ -11,12 +11,12 @@ import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /** The pause between two scrubbed chunks, which limits scrubbing to 4 MB/s. */
-const SEGMENT_CHUNK_PAUSE_MS = 250;
+const SEGMENT_SCRUB_PAUSE_MS = 250;
 /**
  * The pause for files other than segments. They are scrubbed in smaller chunks, so a shorter pause gives the same bytes
  * per second.
  */
-const CHUNK_PAUSE_FOR_OTHER_FILES_MS = SEGMENT_CHUNK_PAUSE_MS / 8;
+const NON_SEGMENT_SCRUB_PAUSE_MS = SEGMENT_SCRUB_PAUSE_MS / 8;
 /** The pause between two passes is IDLE_MS_PER_MS_OF_SCRUBBING times the last pass's duration, and at least MIN_PAUSE_BETWEEN_PASSES_MS. */
 const MIN_PAUSE_BETWEEN_PASSES_MS = 10_000;
 const IDLE_MS_PER_MS_OF_SCRUBBING = 5;
@@ -48,12 +48,12 @@ export class ScrubScheduler {
     const scrubber = node.storage.fileScrubber;
     this.#scrubber = scrubber;
     this.#scrubPasses = [
-      { scrubNextChunk: () => node.storage.scrubNextChunk(), chunkPauseMs: SEGMENT_CHUNK_PAUSE_MS },
+      { scrubNextChunk: () => node.storage.scrubNextChunk(), chunkPauseMs: SEGMENT_SCRUB_PAUSE_MS },
     ];
     if (scrubber === undefined) return;
     this.#scrubPasses.push({
       scrubNextChunk: () => scrubber.checkNextChunk(),
-      chunkPauseMs: CHUNK_PAUSE_FOR_OTHER_FILES_MS,
+      chunkPauseMs: NON_SEGMENT_SCRUB_PAUSE_MS,
     });
     scrubber.onDamage = ({ path }) => {
       node.onEvent({ kind: "fileDamaged", path });
@@ -83,7 +83,7 @@ export class ScrubScheduler {
 
   #scheduleWake(): void {
     if (this.#isStopped) return;
-    this.#wakeTimer ??= this.#node.clock.setTimer(SEGMENT_CHUNK_PAUSE_MS, () => {
+    this.#wakeTimer ??= this.#node.clock.setTimer(SEGMENT_SCRUB_PAUSE_MS, () => {
       this.#wakeTimer = null;
       this.#node.wake();
     });

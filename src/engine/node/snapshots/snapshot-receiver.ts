@@ -32,7 +32,7 @@ const COOLDOWN_AFTER_DISK_FULL_MS = 2000;
 interface SnapshotInProgress {
   readonly file: IncomingSnapshot;
   /** The latest term in which a leader has sent this snapshot. */
-  term: Term;
+  leaderTerm: Term;
 }
 
 export class SnapshotReceiver {
@@ -134,15 +134,15 @@ export class SnapshotReceiver {
     const incoming = this.#incoming;
     if (incoming !== null) {
       if (isSameSnapshot(incoming.file.info, info)) {
-        incoming.term = Math.max(incoming.term, term);
+        incoming.leaderTerm = Math.max(incoming.leaderTerm, term);
         return incoming.file;
       }
       const isOlder = info.position.index < incoming.file.info.position.index;
-      if (term < incoming.term || (term === incoming.term && isOlder)) return null;
+      if (term < incoming.leaderTerm || (term === incoming.leaderTerm && isOlder)) return null;
       await this.#discardPartialSnapshot();
     }
     const file = await storage.receiveSnapshot(info);
-    this.#incoming = { file, term };
+    this.#incoming = { file, leaderTerm: term };
     onEvent({ kind: "snapshotReceiving", from: leaderId, index: info.position.index });
     return file;
   }
@@ -167,7 +167,7 @@ export class SnapshotReceiver {
     const snapshot = info.position;
     const request = { kind: "installSnapshot", term, leaderId, snapshot, configuration } as const;
     const reply = await this.#waits.waitForCallback<Reply>(
-      (done) => void this.#submitWithCallback(request, done),
+      (done) => void this.#submitToRaftWithCallback(request, done),
     );
     if (reply === null) throw stoppingError();
     assert(reply.kind === "installSnapshotReply", "a reply of another kind");
@@ -179,7 +179,7 @@ export class SnapshotReceiver {
     };
   }
 
-  async #submitWithCallback(request: InstallSnapshot, done: (reply: Reply) => void): Promise<void> {
+  async #submitToRaftWithCallback(request: InstallSnapshot, done: (reply: Reply) => void): Promise<void> {
     done(await this.#submitToRaft(request));
   }
 

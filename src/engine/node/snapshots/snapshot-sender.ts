@@ -18,7 +18,7 @@ import type { MemberId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { TransferRateLimiter } from "./transfer-rate.ts";
+import type { CatchUpBandwidthLimiter } from "./transfer-rate.ts";
 import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 import type { SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 
@@ -37,7 +37,7 @@ const MIN_CHUNKS_PER_SECOND = 32;
 
 const NO_DATA = new Uint8Array(0);
 
-interface Transfer {
+interface SnapshotTransfer {
   readonly to: MemberId;
   readonly request: InstallSnapshot;
   done: Promise<void>;
@@ -47,11 +47,11 @@ export class SnapshotSender {
   readonly #node: NodeContext;
   readonly #waits = new CancellableWaits();
   /** The latest snapshot transfer to each follower. It may still be waiting for the previous transfer to end. */
-  readonly #transfers = new Map<MemberId, Transfer>();
-  readonly #rateLimiter: TransferRateLimiter;
+  readonly #transfers = new Map<MemberId, SnapshotTransfer>();
+  readonly #rateLimiter: CatchUpBandwidthLimiter;
   readonly #onDiskReadFailed: () => void;
 
-  constructor(node: NodeContext, rate: TransferRateLimiter, onUnreadable: () => void) {
+  constructor(node: NodeContext, rate: CatchUpBandwidthLimiter, onUnreadable: () => void) {
     this.#onDiskReadFailed = onUnreadable;
     this.#rateLimiter = rate;
     this.#node = node;
@@ -63,7 +63,7 @@ export class SnapshotSender {
    */
   send(to: MemberId, request: InstallSnapshot, settle: (reply: InstallSnapshotReply | null) => void): void {
     const previous = this.#transfers.get(to)?.done;
-    const transfer: Transfer = { to, request, done: Promise.resolve() };
+    const transfer: SnapshotTransfer = { to, request, done: Promise.resolve() };
     transfer.done = this.#runAfterPrevious(transfer, previous).then(settle);
     this.#transfers.set(to, transfer);
   }
@@ -76,7 +76,7 @@ export class SnapshotSender {
 
   /** Runs a transfer after the previous one to the same follower has ended. Never rejects. */
   async #runAfterPrevious(
-    transfer: Transfer,
+    transfer: SnapshotTransfer,
     previous: Promise<void> | undefined,
   ): Promise<InstallSnapshotReply | null> {
     await previous;
@@ -96,7 +96,7 @@ export class SnapshotSender {
     }
   }
 
-  async #openAndSendSnapshot(transfer: Transfer): Promise<InstallSnapshotReply | null> {
+  async #openAndSendSnapshot(transfer: SnapshotTransfer): Promise<InstallSnapshotReply | null> {
     const { request } = transfer;
     if (!this.#isStillLeaderFor(request)) return null;
     const source = await this.#node.storage.openSnapshot();
@@ -113,7 +113,7 @@ export class SnapshotSender {
   }
 
   /** Sends a snapshot that is fully written but not yet current, because a full disk blocks the switch to it. */
-  async #sendPreparedSnapshot(transfer: Transfer): Promise<InstallSnapshotReply | null> {
+  async #sendPreparedSnapshot(transfer: SnapshotTransfer): Promise<InstallSnapshotReply | null> {
     const source = await this.#node.storage.openPreparedSnapshot();
     if (source === null) return null;
     try {
@@ -123,7 +123,10 @@ export class SnapshotSender {
     }
   }
 
-  async #sendChunks(transfer: Transfer, source: SnapshotSource): Promise<InstallSnapshotReply | null> {
+  async #sendChunks(
+    transfer: SnapshotTransfer,
+    source: SnapshotSource,
+  ): Promise<InstallSnapshotReply | null> {
     const { to, request } = transfer;
     const { term, leaderId, snapshot } = request;
     this.#node.onEvent({ kind: "snapshotSending", to, index: snapshot.index });
@@ -141,7 +144,7 @@ export class SnapshotSender {
       const sentAtMs = clock.nowMs();
       const reply = await this.#sendChunk(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (!isProbing)
-        chunkBytes = Math.min(maxChunkBytes, nextChunkBytes(data.length, clock.nowMs() - sentAtMs));
+        chunkBytes = Math.min(maxChunkBytes, nextChunkSizeBytes(data.length, clock.nowMs() - sentAtMs));
       if (reply !== null && reply.term > term) return createInstallSnapshotReply(reply.term, false);
       if (reply?.installed === true) {
         this.#node.onEvent({ kind: "snapshotSent", to, index: snapshot.index });
@@ -154,7 +157,7 @@ export class SnapshotSender {
         failedAttempts = 0;
         furthest = offset;
         progressedAtMs = clock.nowMs();
-      } else if (reply === null && this.#mayWaitForFollower(transfer, progressedAtMs)) {
+      } else if (reply === null && this.#shouldRetryUnansweredChunk(transfer, progressedAtMs)) {
         await this.#pause(backoffMs(BACKOFF, failedAttempts + 1));
         failedAttempts = Math.min(failedAttempts + 1, MAX_FAILED_ATTEMPTS - 2);
       } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
@@ -169,7 +172,7 @@ export class SnapshotSender {
     return null;
   }
 
-  #mayWaitForFollower(transfer: Transfer, progressedAtMs: number): boolean {
+  #shouldRetryUnansweredChunk(transfer: SnapshotTransfer, progressedAtMs: number): boolean {
     const { clock, raft, diskSpace } = this.#node;
     return (
       clock.nowMs() - progressedAtMs < MAX_FOLLOWER_SILENCE_MS &&
@@ -214,7 +217,7 @@ function isRequestedSnapshot({ info: { position } }: SnapshotSource, { snapshot 
 }
 
 /** Returns the size of the next chunk, given the previous chunk's size (`bytes`) and transfer time (`ms`). */
-function nextChunkBytes(bytes: number, ms: number): number {
+function nextChunkSizeBytes(bytes: number, ms: number): number {
   return Math.max(MIN_CHUNK_BYTES, Math.floor(bytes * Math.min(2, TARGET_CHUNK_DURATION_MS / ms)));
 }
 

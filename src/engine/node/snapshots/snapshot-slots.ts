@@ -19,7 +19,7 @@ const MAX_STAGGER_SHARE_OF_THRESHOLD = 1 / 8;
 export interface LogGrowth {
   readonly appliedIndex: LogIndex;
   /** How many entries were applied since the last snapshot. */
-  readonly newEntries: number;
+  readonly newEntryCount: number;
   /** The log growth since the last snapshot, as a fraction of the snapshot threshold. */
   readonly fractionOfSnapshotThreshold: number;
 }
@@ -27,7 +27,7 @@ export interface LogGrowth {
 /** Returns whether this member's slot has come, so that it should take its snapshot slightly ahead of schedule. */
 export function isStaggeredSnapshotDue(
   { id, configuration }: Pick<RaftStatus, "id" | "configuration">,
-  { appliedIndex, newEntries, fractionOfSnapshotThreshold }: LogGrowth,
+  { appliedIndex, newEntryCount, fractionOfSnapshotThreshold }: LogGrowth,
 ): boolean {
   if (fractionOfSnapshotThreshold < 1 - MAX_STAGGER_SHARE_OF_THRESHOLD) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
@@ -35,13 +35,14 @@ export function isStaggeredSnapshotDue(
   // The slots repeat every `roundEntries` log indexes. Each member derives that length from its own log growth, which
   // differs slightly between members. Rounding down to a power of two makes them agree.
   const roundEntries =
-    2 ** Math.floor(Math.log2((MAX_STAGGER_SHARE_OF_THRESHOLD * newEntries) / fractionOfSnapshotThreshold));
+    2 **
+    Math.floor(Math.log2((MAX_STAGGER_SHARE_OF_THRESHOLD * newEntryCount) / fractionOfSnapshotThreshold));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);
 }
 
 /** Returns this member's position among the voters as a fraction from 0 to 1, to stagger work by time. */
-export function relativePositionAmongVoters({
+export function fractionalRankAmongVoters({
   id,
   configuration,
 }: Pick<RaftStatus, "id" | "configuration">): number {

@@ -20,8 +20,8 @@ import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
 import { maxLogBytesOnLowDisk } from "../maintenance/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
-import { isStaggeredSnapshotDue, relativePositionAmongVoters } from "./snapshot-slots.ts";
-import type { LogFeed } from "../feed/log-feed.ts";
+import { isStaggeredSnapshotDue, fractionalRankAmongVoters } from "./snapshot-slots.ts";
+import type { LogFeedForBackups } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
 import type { SnapshotInfo } from "../../storage/snapshot/snapshot-stream.ts";
@@ -67,7 +67,7 @@ interface SnapshotWaiter {
 
 export class SnapshotTaker {
   readonly #node: NodeContext;
-  readonly #logFeed: LogFeed;
+  readonly #logFeed: LogFeedForBackups;
   readonly #waits = new CancellableWaits();
   #snapshotInProgress: Promise<void> | null = null;
   /** The state that is being written, or null if there is none or the snapshot was abandoned. */
@@ -103,13 +103,13 @@ export class SnapshotTaker {
   #segmentRepairCount = 0;
   #segmentRepairsAtSnapshot = 0;
 
-  constructor(node: NodeContext, feed: LogFeed) {
+  constructor(node: NodeContext, feed: LogFeedForBackups) {
     this.#logFeed = feed;
     this.#node = node;
   }
 
   /** Called for every entry that was applied, with the size of its command. */
-  recordApplied(byteLength: number): void {
+  recordAppliedBytes(byteLength: number): void {
     this.#appliedBytes += byteLength + ENTRY_OVERHEAD_BYTES;
   }
 
@@ -152,11 +152,11 @@ export class SnapshotTaker {
     if (machine.store.keyDeleter.hasDeferredTombstones) return;
     const share =
       nowMs - this.#lastApplyAtMs < IDLE_AFTER_MS ? LOG_TO_SNAPSHOT_RATIO : IDLE_LOG_TO_SNAPSHOT_RATIO;
-    const dropsLog = this.#shouldDropLogIfQuiet(status, nowMs) || this.#shouldDropLogForSpace(status, nowMs);
+    const dropsLog = this.#shouldDropLogIfQuiet(status, nowMs) || this.#shouldTrimLogForSpace(status, nowMs);
     const isWanted = dropsLog || this.#snapshotWaiters.length > 0;
     if (
       !isWanted &&
-      !this.#hasLogGrownEnough(status, share) &&
+      !this.#isSnapshotDueByLogGrowth(status, share) &&
       !this.#isDueForSpaceReclaim(status, nowMs) &&
       !this.#wouldSnapshotRepairFile(nowMs)
     )
@@ -246,7 +246,7 @@ export class SnapshotTaker {
    * Returns whether the log has grown enough for a snapshot. `share` is the required growth, as a fraction of the
    * snapshot's size.
    */
-  #hasLogGrownEnough(status: RaftStatus, share: number): boolean {
+  #isSnapshotDueByLogGrowth(status: RaftStatus, share: number): boolean {
     const { snapshots, machine, storage } = this.#node;
     const { appliedIndex } = machine;
     const newEntries = appliedIndex - status.snapshotIndex;
@@ -260,7 +260,11 @@ export class SnapshotTaker {
     return (
       newEntries > 0 &&
       (progress >= 1 ||
-        isStaggeredSnapshotDue(status, { appliedIndex, newEntries, fractionOfSnapshotThreshold: progress }))
+        isStaggeredSnapshotDue(status, {
+          appliedIndex,
+          newEntryCount: newEntries,
+          fractionOfSnapshotThreshold: progress,
+        }))
     );
   }
 
@@ -280,7 +284,7 @@ export class SnapshotTaker {
     const isBusy = nowMs < this.#lastApplyAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS;
     const turnMs =
       (this.#checkpointNeededSinceMs ?? -Infinity) +
-      relativePositionAmongVoters(status) * MIN_GC_CHECKPOINT_INTERVAL_MS;
+      fractionalRankAmongVoters(status) * MIN_GC_CHECKPOINT_INTERVAL_MS;
     // Do not wait after a repair, because a repaired value is durable only once the checkpoint is taken.
     const isUrgent = diskSpace.isLowOnSpace || storage.hasDamagedValues;
     if (isBusy && !isUrgent && nowMs < turnMs) return false;
@@ -291,7 +295,7 @@ export class SnapshotTaker {
    * Returns whether low disk space calls for a checkpoint that shortens the log. A checkpoint keeps the entries that
    * followers still need. So it is repeated even without new entries, in case the followers have caught up.
    */
-  #shouldDropLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
+  #shouldTrimLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isLowOnSpace || !this.#takesCheckpoints) return false;
     const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : LOG_DROP_DELAY_MS;
@@ -364,7 +368,7 @@ export class SnapshotTaker {
     const { segments } = machine.store;
     const { garbageCollectedBytes } = segments;
     this.#lastSnapshotAtMs = clock.nowMs();
-    this.#logFeed.saveStateSummary();
+    this.#logFeed.rememberCurrentStateSummary();
     const frozen = machine.openFrozenView();
     this.#frozenState = frozen;
     try {

@@ -1,7 +1,7 @@
 import type { NodeContext } from "../node-parts.ts";
 
 /** Limits the combined rate at which a leader sends snapshots and old entries to `transferBytesPerSecond`. */
-export class TransferRateLimiter {
+export class CatchUpBandwidthLimiter {
   readonly #node: Pick<NodeContext, "clock" | "snapshots">;
   #nextSendAtMs = 0;
 

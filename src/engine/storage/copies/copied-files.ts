@@ -22,7 +22,7 @@ import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { CORRUPT_MARKER_FILE, END_MARK_FILE, STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { encodeStateFile, type StateFileContent } from "../state-file.ts";
 import { recoverableFileSets, type RecoverableFileSet } from "./recovery-candidate.ts";
-import { provenanceOf, type DataFilesProvenance } from "./origin.ts";
+import { provenanceOfDataFiles, type DataFilesProvenance } from "./origin.ts";
 
 export interface CopiedFiles extends DataFilesProvenance {
   readonly stateFileContent: StateFileContent;
@@ -41,7 +41,7 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
     return null;
   const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
-  const provenance = provenanceOf(fs, files.directory, mark.origin);
+  const provenance = provenanceOfDataFiles(fs, files.directory, mark.origin);
   // "touched" is ambiguous: either `cp -a` overwrote the files, or chown or chmod ran on the originals. Copying does
   // not damage a state file, so a damaged one points to originals. The member may then have forgotten its term and
   // vote, and only the recovery of damaged originals guards against that.
@@ -64,7 +64,7 @@ export async function findRecoverableFileSetInCopy(
   for await (const found of recoverableFileSets(fs, directory, copy.stateFileContent)) {
     if (
       isLessUpToDate(found.lastPosition, copy.endMark) &&
-      !canCopyingExplainShortLog(fs, directory, copy, found)
+      !mayLogBeCopiedBeforeEndMark(fs, directory, copy, found)
     )
       continue;
     // A gap in the log is harmless if it extends beyond the end mark's index. The file that follows the gap was created
@@ -80,7 +80,7 @@ export async function findRecoverableFileSetInCopy(
  * Returns whether the order of copying can explain a log that is shorter than its end mark file says. That happens if
  * the member appended entries after the log was copied, but before the end mark was.
  */
-function canCopyingExplainShortLog(
+function mayLogBeCopiedBeforeEndMark(
   fs: FileSystem,
   directory: string,
   copy: CopiedFiles,
@@ -107,7 +107,7 @@ function canCopyingExplainShortLog(
  * The end mark is rewritten last, because its mismatched fingerprint is what identifies the directory as a copy
  * (origin.ts). If a crash interrupts this function, the next start therefore repeats the recovery.
  */
-export async function adoptFileSet(
+export async function switchToRecoveredFiles(
   fs: FileSystem,
   files: ServerPaths,
   { stateFileContent, lastPosition, logEndOffset, firstKnownMissingIndex }: RecoverableFileSet,

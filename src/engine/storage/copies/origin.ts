@@ -20,7 +20,7 @@ import { checksumText } from "../text-record.ts";
  * An end mark without a fingerprint counts as a copy if it was last modified less than this long after its creation. A
  * copy tool is assumed to write a small file within this time, even on a busy machine.
  */
-const MAX_SMALL_FILE_COPY_MS = 250;
+const COPY_DETECTION_THRESHOLD_MS = 250;
 
 export interface DataFilesProvenance {
   readonly kind: "original" | "copy" | "touched";
@@ -47,14 +47,14 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
  * long after creating the file. A copied end mark has an mtime just after its creation time, or even before it if
  * timestamps were preserved, as with `cp -a`.
  */
-export function provenanceOf(
+export function provenanceOfDataFiles(
   fs: FileSystem,
   directory: string,
   recorded: string | undefined,
 ): DataFilesProvenance {
   if (recorded === undefined) {
     const { createdAtMs = 0, modifiedAtMs = 0 } = fs.metadataOf(`${directory}/${END_MARK_FILE}`) ?? {};
-    const isCopy = createdAtMs > 0 && modifiedAtMs < createdAtMs + MAX_SMALL_FILE_COPY_MS;
+    const isCopy = createdAtMs > 0 && modifiedAtMs < createdAtMs + COPY_DETECTION_THRESHOLD_MS;
     return { kind: isCopy ? "copy" : "original", isOriginalDirectory: !isCopy };
   }
   const present = directoryFingerprint(fs, directory).split(" ");

@@ -17,7 +17,7 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { isPossibleLogFileSize } from "../log/disk-log.ts";
 import { readIntactPart, SECTOR_BYTES } from "../log/log-file.ts";
 import { RECORD_TERMINATOR } from "../log/log-record.ts";
-import { clusterUpgradeIndexesAfterAppend, withClusterUpgradeAt } from "../raised-format.ts";
+import { clusterUpgradeIndexesAfterAppend, extendClusterUpgradeIndexes } from "../raised-format.ts";
 import { readRequiredFile } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
 import {
@@ -71,7 +71,7 @@ interface FileSetSearchContext {
   readonly stopsAtDamage: boolean;
 }
 
-interface LogChain extends Pick<
+interface ConsecutiveLogFiles extends Pick<
   RecoverableFileSet,
   "entries" | "lastPosition" | "logEndOffset" | "hasTornWrite" | "isLastLogFileTruncated" | "hasHoleInLog"
 > {
@@ -125,7 +125,7 @@ async function readFileSetForCheckpoint(
   const snapshot = name === null ? null : await readSnapshotFile(fs, `${path}/${name}`);
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
-  const { logFileNames: log, entries, ...chain } = await readLogChainAfter(directory, base);
+  const { logFileNames: log, entries, ...chain } = await readConsecutiveLogFilesAfter(directory, base);
   // A file set may have no log files, because a member deletes a log file that a checkpoint covers completely. But
   // files are missing if the state file pairs this checkpoint with a log file that starts at or before it, or if the
   // set has no checkpoint although the state file names one.
@@ -136,9 +136,12 @@ async function readFileSetForCheckpoint(
     : undefined;
   if (segments === null) return null;
   const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
-  const raisedAt = clusterUpgradeIndexesAfterAppend(withClusterUpgradeAt(version, base.index), entries);
-  const forced = await findForcedClusterCheckpoint(directory, chain.lastPosition);
-  const proven = fileNames.filter((each) => each !== forced).map(lastIndexImpliedBy);
+  const raisedAt = clusterUpgradeIndexesAfterAppend(
+    extendClusterUpgradeIndexes(version, base.index),
+    entries,
+  );
+  const forced = await findCheckpointOfForceNewCluster(directory, chain.lastPosition);
+  const proven = fileNames.filter((each) => each !== forced).map(lastIndexImpliedByName);
   return {
     ...chain,
     snapshot,
@@ -153,7 +156,7 @@ async function readFileSetForCheckpoint(
  * An interrupted --force-new-cluster may leave a checkpoint of the new cluster at the index after `last`. Resolves to
  * that checkpoint's file name, or to null if there is none.
  */
-async function findForcedClusterCheckpoint(
+async function findCheckpointOfForceNewCluster(
   { fs, directory, fileNames, stateFileContent }: FileSetSearchContext,
   last: LogPosition,
 ): Promise<string | null> {
@@ -167,7 +170,7 @@ async function findForcedClusterCheckpoint(
  * Returns the log index that the member must have reached to create the log file or checkpoint `name`. Returns 0 for
  * other files.
  */
-function lastIndexImpliedBy(name: string): LogIndex {
+function lastIndexImpliedByName(name: string): LogIndex {
   return isLogFile(name) ? fileNumberOf(name) - 1 : (snapshotIndexOf(name) ?? 0);
 }
 
@@ -175,9 +178,12 @@ function lastIndexImpliedBy(name: string): LogIndex {
  * Reads the log files that follow the entry `base` without a gap. Rejects if a record is damaged. A record that was
  * copied while the member was still writing it does not count as damaged.
  */
-async function readLogChainAfter(directory: FileSetSearchContext, base: LogPosition): Promise<LogChain> {
+async function readConsecutiveLogFilesAfter(
+  directory: FileSetSearchContext,
+  base: LogPosition,
+): Promise<ConsecutiveLogFiles> {
   const { fs, directory: path, fileNames, stateFileContent, stopsAtDamage } = directory;
-  let chain: LogChain = {
+  let chain: ConsecutiveLogFiles = {
     logFileNames: [],
     entries: [],
     lastPosition: base,
@@ -186,11 +192,11 @@ async function readLogChainAfter(directory: FileSetSearchContext, base: LogPosit
     isLastLogFileTruncated: false,
     hasHoleInLog: false,
   };
-  let name = fileNames.findLast((each) => isLogFile(each) && lastIndexImpliedBy(each) <= base.index);
+  let name = fileNames.findLast((each) => isLogFile(each) && lastIndexImpliedByName(each) <= base.index);
   while (name !== undefined && fileNames.includes(name) && !chain.logFileNames.includes(name)) {
     const bytes = await readRequiredFile(fs, `${path}/${name}`);
     // An empty log file is not damage: it was copied just after the member created it. The log ends here.
-    if (bytes.length === 0 && lastIndexImpliedBy(name) === chain.lastPosition.index) break;
+    if (bytes.length === 0 && lastIndexImpliedByName(name) === chain.lastPosition.index) break;
     let part: ReturnType<typeof readIntactPart>;
     try {
       part = readIntactPart(`${path}/${name}`, bytes, stateFileContent.identity);
@@ -201,7 +207,7 @@ async function readLogChainAfter(directory: FileSetSearchContext, base: LogPosit
     }
     const { header, entries, entryOffsets, entriesEndOffset, damage, tornBytes } = part;
     if (damage !== null && !stopsAtDamage && !wasCopiedMidWrite(bytes, entriesEndOffset)) throw damage;
-    const known = chain.lastPosition.index - lastIndexImpliedBy(name);
+    const known = chain.lastPosition.index - lastIndexImpliedByName(name);
     const previousTerm = known === 0 ? header.previousTerm : entries[known - 1]?.term;
     if (header.firstIndex !== fileNumberOf(name) || previousTerm !== chain.lastPosition.term) break;
     const { index, term } = entries.at(-1) ?? chain.lastPosition;

@@ -11,7 +11,7 @@ const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
  * A large file that is written in the background under a temporary name. The caller renames it after `finish`. Calls
  * must not overlap. After a call has failed, only `abandon` may be called.
  */
-export class DraftFile {
+export class TempFileWriter {
   readonly path: string;
   readonly #fs: FileSystem;
   readonly #file: AppendableFile;
@@ -25,9 +25,9 @@ export class DraftFile {
   }
 
   /** Creates the file. Replaces one that an interrupted attempt has left at `path`. */
-  static async create(fs: FileSystem, path: string): Promise<DraftFile> {
+  static async create(fs: FileSystem, path: string): Promise<TempFileWriter> {
     await removeFile(fs, path, "neverUsed");
-    return new DraftFile(fs, path, await fs.openAppend(path));
+    return new TempFileWriter(fs, path, await fs.openAppend(path));
   }
 
   /** The number of bytes written so far. */

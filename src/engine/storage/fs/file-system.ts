@@ -89,9 +89,9 @@ export interface ReadableFile {
 }
 
 /** Bytes, a string as UTF-8, or several buffers in a row. */
-export type AppendData = Uint8Array | string | readonly Uint8Array[];
+export type DataToAppend = Uint8Array | string | readonly Uint8Array[];
 
-export function toBufferList(data: AppendData): readonly Uint8Array[] {
+export function toBufferList(data: DataToAppend): readonly Uint8Array[] {
   if (typeof data === "string") return [Buffer.from(data)];
   return data instanceof Uint8Array ? [data] : data;
 }
@@ -104,7 +104,7 @@ export interface AppendableFile {
    * Appends the data to the page cache. The caller must not modify `data` until this resolves. After a rejection, the
    * file may contain a part of it.
    */
-  append(data: AppendData): Promise<void>;
+  append(data: DataToAppend): Promise<void>;
   /**
    * Preallocates space by writing NULs after the data. Later appends overwrite this padding, readers see it, and
    * `truncate` removes it. On a full disk, the padding may be shorter than requested.

@@ -22,7 +22,7 @@ import { restrictUmask } from "../../../base/process/umask.ts";
 import {
   toBufferList,
   VanishedFileError,
-  type AppendData,
+  type DataToAppend,
   type AppendableFile,
   type FileSystem,
   type FileLock,
@@ -31,7 +31,7 @@ import {
 } from "./file-system.ts";
 import { DescriptorPool, ReopenableFile } from "./reopened-file.ts";
 
-export interface FileMeter {
+export interface FileIoMeter {
   recordAppend(byteLength: number, durationMs: number): void;
   recordSync(durationMs: number): void;
 }
@@ -40,13 +40,13 @@ export interface FileMeter {
 const MAX_LOCK_ATTEMPTS = 10;
 
 /** Errors that may be temporary: no free space, quota exceeded, or no free descriptor in this process or the system. */
-const RESOURCE_ERRNOS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
+const EXHAUSTION_ERRNOS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
 
 /**
  * The minimum time between checks that an open file is still at its path. A check in every sync would cost 3 % of a
  * busy follower's CPU time.
  */
-const STILL_AT_PATH_CHECK_INTERVAL_MS = 5;
+const UNLINK_CHECK_INTERVAL_MS = 5;
 
 /** Appends up to this size are synchronous, because using the thread pool costs more than writing to the page cache. */
 const MAX_BLOCKING_WRITE_BYTES = 64 * 1024;
@@ -69,10 +69,10 @@ let zeroBuffer = Buffer.alloc(0);
 let descriptorPool: DescriptorPool | null = null;
 
 export class OsFileSystem implements FileSystem {
-  readonly #meterForPath: (path: string) => FileMeter | null;
+  readonly #meterForPath: (path: string) => FileIoMeter | null;
 
   /** `meterOf` returns the recorder of write and sync durations for a file that is opened for appending. */
-  constructor(meterOf: (path: string) => FileMeter | null = () => null) {
+  constructor(meterOf: (path: string) => FileIoMeter | null = () => null) {
     this.#meterForPath = meterOf;
     // Other users of the machine must not be able to read the data files or the server logs.
     restrictUmask();
@@ -96,7 +96,7 @@ export class OsFileSystem implements FileSystem {
   }
 
   metadataOf(path: string): FileMetadata | null {
-    const stats = statsAt(path);
+    const stats = statIfExists(path);
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
     // Prefer the creation time as the id: device numbers change at a reboot, and a restore often reuses inodes.
@@ -196,11 +196,11 @@ class OsAppendableFile implements AppendableFile {
   readonly #inode: string;
   #size: number;
   /** When a sync last checked that the path still leads to this file. */
-  #lastStillAtPathCheckMs = -Infinity;
+  #lastUnlinkCheckAtMs = -Infinity;
   #pendingSync: Promise<unknown> | null = null;
-  readonly #meter: FileMeter | null;
+  readonly #meter: FileIoMeter | null;
 
-  constructor(path: string, handle: FileHandle, size: number, inode: string, meter: FileMeter | null) {
+  constructor(path: string, handle: FileHandle, size: number, inode: string, meter: FileIoMeter | null) {
     this.#path = path;
     this.#meter = meter;
     this.#handle = handle;
@@ -212,7 +212,7 @@ class OsAppendableFile implements AppendableFile {
     return this.#size;
   }
 
-  async append(data: AppendData): Promise<void> {
+  async append(data: DataToAppend): Promise<void> {
     let buffers = toBufferList(data);
     let byteLength = 0;
     for (const { length } of buffers) byteLength += length;
@@ -263,11 +263,11 @@ class OsAppendableFile implements AppendableFile {
     flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
     this.#meter?.recordSync(endMs - startMs);
-    if (endMs - this.#lastStillAtPathCheckMs < STILL_AT_PATH_CHECK_INTERVAL_MS) return;
+    if (endMs - this.#lastUnlinkCheckAtMs < UNLINK_CHECK_INTERVAL_MS) return;
     if (deviceAndInodeOf(this.#path) !== this.#inode) {
       throw new VanishedFileError(this.#path);
     }
-    this.#lastStillAtPathCheckMs = endMs;
+    this.#lastUnlinkCheckAtMs = endMs;
   }
 
   readIfDeleted(): Promise<Uint8Array | null> {
@@ -432,11 +432,11 @@ function flushDriveCache(handle: FileHandle, path: string): void {
 
 /** Implements FileSystem.uniqueFileIdOf. */
 function deviceAndInodeOf(path: string): string | null {
-  const stats = statsAt(path);
+  const stats = statIfExists(path);
   return stats === undefined ? null : `${stats.dev}:${stats.ino}`;
 }
 
-function statsAt(path: string): Stats | undefined {
+function statIfExists(path: string): Stats | undefined {
   try {
     return statSync(path, { throwIfNoEntry: false });
   } catch (error) {
@@ -489,7 +489,7 @@ async function nullOnErrno<T>(
  * retrying an fsync is unsafe.
  */
 function asRaftKvError(what: string, error: unknown): RaftKvError {
-  return RESOURCE_ERRNOS.has(errnoOf(error))
+  return EXHAUSTION_ERRNOS.has(errnoOf(error))
     ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })
     : ioError(what, error);
 }

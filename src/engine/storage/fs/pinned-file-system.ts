@@ -21,7 +21,7 @@ export interface DirectoryBoundFileSystem extends FileSystem {
  * Returns a view of `fs` that is bound to `directories`. Once one of them is replaced, for example by a mount, all
  * asynchronous operations that take a path reject. Open files stay usable, because they still belong to the member.
  */
-export function directoryBoundFileSystem(
+export function guardAgainstReplacedDirectories(
   fs: FileSystem,
   directories: readonly string[],
 ): DirectoryBoundFileSystem {

@@ -32,7 +32,7 @@ const DATA_FILE_PATTERN =
 
 /** Deletes a file, if it exists. The deletion is not durable until the directory is synced. */
 export function removeFile(fs: FileSystem, path: string, evidence: SafeRemovalReason): Promise<void> {
-  assertRemovalReasonApplies(path, evidence);
+  assertRemovalReasonFitsFile(path, evidence);
   return fs.removeFile(path);
 }
 
@@ -43,7 +43,7 @@ export function renameOver(
   path: string,
   evidence: SafeRemovalReason,
 ): Promise<void> {
-  assertRemovalReasonApplies(path, evidence);
+  assertRemovalReasonFitsFile(path, evidence);
   return fs.rename(from, path);
 }
 
@@ -63,6 +63,6 @@ export function truncateOpenFile(
   return file.truncate(size);
 }
 
-function assertRemovalReasonApplies(path: string, evidence: SafeRemovalReason): void {
+function assertRemovalReasonFitsFile(path: string, evidence: SafeRemovalReason): void {
   assert(evidence !== "noData" || !DATA_FILE_PATTERN.test(basename(path)), `${path} has data`);
 }

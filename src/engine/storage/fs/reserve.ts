@@ -11,7 +11,7 @@ import { truncateOpenFile, removeFile } from "./removal.ts";
 const RESERVE_FILE_NAME = "reserve";
 const MIB = 1024 * 1024;
 /**
- * The reserve shrinks in steps of `sizingUnitBytes` divided by this number. The steps are small because another program
+ * The reserve shrinks in steps of `reserveUnitBytes` divided by this number. The steps are small because another program
  * may take any freed space that the member does not use.
  */
 const SHRINK_STEPS_PER_RESERVE_UNIT = 4;
@@ -27,7 +27,7 @@ const MAX_BYTES_ADDED_PER_RESIZE = 4 * MIB;
  */
 const MAX_UNSYNCED_BYTES = 4 * MIB;
 
-let incompressibleBytes: Uint8Array | null = null;
+let incompressibleFiller: Uint8Array | null = null;
 
 export class DiskReserve {
   /** Resolves to the free space on the disk; null if that is not known. */
@@ -35,18 +35,18 @@ export class DiskReserve {
   /** Called when a write has found the disk full. */
   onReserveUsed: () => void = () => {};
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
-  readonly sizingUnitBytes: number;
+  readonly reserveUnitBytes: number;
   /**
    * The file operations that have failed on a full disk and are being retried. The reserve does not grow while there
    * are any. An operation may keep failing however much space is freed, as when the disk is out of inodes. It would
    * drain each refill of the reserve, in an endless loop.
    */
-  readonly callsAwaitingSpace = new Set<object>();
+  readonly operationsAwaitingSpace = new Set<object>();
   readonly #fs: FileSystem;
   readonly #path: string;
-  #size = 0;
+  #sizeBytes = 0;
   #timesSpaceFreed = 0;
-  #queueTail: Promise<unknown> = Promise.resolve();
+  #operationQueueTail: Promise<unknown> = Promise.resolve();
 
   constructor(
     fs: FileSystem,
@@ -54,7 +54,7 @@ export class DiskReserve {
     freeBytes: DiskReserve["measureFreeDiskBytes"],
     unitBytes: number = MIB,
   ) {
-    this.sizingUnitBytes = unitBytes;
+    this.reserveUnitBytes = unitBytes;
     this.#fs = fs;
     this.#path = `${directory}/${RESERVE_FILE_NAME}`;
     this.measureFreeDiskBytes = freeBytes;
@@ -62,7 +62,7 @@ export class DiskReserve {
 
   /** The file's size after the last change; 0 if it was deleted since. */
   get size(): number {
-    return this.#fs.exists(this.#path) ? this.#size : 0;
+    return this.#fs.exists(this.#path) ? this.#sizeBytes : 0;
   }
 
   /** If this count has grown since a failed write began, a retry of that write may succeed. */
@@ -76,20 +76,23 @@ export class DiskReserve {
     const before = this.#timesSpaceFreed;
     if (!this.#fs.exists(this.#path)) {
       // A concurrent call may be deleting the reserve file. Wait for it, because that frees space too.
-      await this.#queueTail;
+      await this.#operationQueueTail;
       return this.#timesSpaceFreed > before;
     }
     this.onReserveUsed();
     await this.#queueFileChange(async (file) => {
       if (file.size === 0) return;
-      await this.#shrink(file, Math.max(0, file.size - this.sizingUnitBytes / SHRINK_STEPS_PER_RESERVE_UNIT));
+      await this.#shrink(
+        file,
+        Math.max(0, file.size - this.reserveUnitBytes / SHRINK_STEPS_PER_RESERVE_UNIT),
+      );
       this.#timesSpaceFreed += 1;
     });
     return this.#timesSpaceFreed > before;
   }
 
   /** Wraps `fs` so that a write on a full disk takes space from the reserve. The write fails only when the reserve is used up. */
-  wrapFileSystem(fs: FileSystem): FileSystem {
+  wrapToUseReserveWhenFull(fs: FileSystem): FileSystem {
     const drawOrFail = async (error: RaftKvError): Promise<void> => {
       if (!(await this.tryFreeSpaceAfterError(error))) throw error;
     };
@@ -104,9 +107,9 @@ export class DiskReserve {
     return this.#queueFileChange(async (file) => {
       const size = Math.min(sizeFor(file.size), file.size + MAX_BYTES_ADDED_PER_RESIZE);
       if (size < file.size) return this.#shrink(file, size);
-      if (size === file.size || this.callsAwaitingSpace.size > 0) return;
+      if (size === file.size || this.operationsAwaitingSpace.size > 0) return;
       while (file.size < size)
-        await file.append((incompressibleBytes ??= makeIncompressibleBytes()).subarray(0, size - file.size));
+        await file.append((incompressibleFiller ??= makeIncompressibleBytes()).subarray(0, size - file.size));
       // Nothing depends on this sync, so it may fail.
       if (size > MAX_UNSYNCED_BYTES) await this.#fs.syncFile(this.#path).catch(nullIfRaftKvError);
     });
@@ -126,14 +129,14 @@ export class DiskReserve {
     const run = async (): Promise<void> => {
       const file = await this.#fs.openAppend(this.#path);
       await work(file).finally(() => {
-        this.#size = file.size;
+        this.#sizeBytes = file.size;
         return file.close();
       });
     };
-    const done = this.#queueTail.then(run).catch((error: unknown) => {
+    const done = this.#operationQueueTail.then(run).catch((error: unknown) => {
       if (!isDiskFull(error)) throw error;
     });
-    this.#queueTail = done.catch(() => {});
+    this.#operationQueueTail = done.catch(() => {});
     return done;
   }
 }

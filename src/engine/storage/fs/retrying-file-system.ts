@@ -9,7 +9,7 @@ interface SpaceReserve {
   /** How many times the reserve has freed space. A failed call is retried at once if this count has grown while it ran. */
   readonly timesSpaceFreed: number;
   /** The calls that have failed with "diskFull" and are still being retried. */
-  readonly callsAwaitingSpace: Set<object>;
+  readonly operationsAwaitingSpace: Set<object>;
 }
 
 type RunWithRetries = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
@@ -83,12 +83,12 @@ async function retryWhileDiskFull<T>(
         return await call();
       } catch (error) {
         if (!isDiskFull(error)) throw error;
-        source?.callsAwaitingSpace.add(call);
+        source?.operationsAwaitingSpace.add(call);
         if (undo !== undefined) await undo();
         if (source?.timesSpaceFreed === before) await whenFull(error);
       }
     }
   } finally {
-    source?.callsAwaitingSpace.delete(call);
+    source?.operationsAwaitingSpace.delete(call);
   }
 }

@@ -43,7 +43,7 @@ const headerShape = lazyZodSchema((z) =>
   }),
 );
 const scalarArrayShape = lazyZodSchema((z) => z.array(z.union([z.string(), z.int()])));
-const sectionShape = lazyZodSchema((z) =>
+const snapshotSectionShape = lazyZodSchema((z) =>
   z
     .strictObject({
       retryCapacity: z.int().min(1),
@@ -79,7 +79,7 @@ export async function readFormat1Snapshot(
       begun = { header, loader: new KvStateLoader(header.index) };
       return;
     }
-    const section = sectionShape().safeParse(fields).data;
+    const section = snapshotSectionShape().safeParse(fields).data;
     if (section === undefined) throw corruptFileError(path, offset, "not a section of a state");
     const { retryCapacity, sessionCapacity, expiredSessions } = section;
     if (retryCapacity !== undefined)
@@ -119,7 +119,7 @@ function* convertSectionToCurrentFormat({
   retryCapacity,
   data,
   requests,
-}: InferShape<typeof sectionShape>): Generator<object> {
+}: InferShape<typeof snapshotSectionShape>): Generator<object> {
   if (retryCapacity !== undefined) yield* [{ retryCapacity }, { revisions: [1, 0] }];
   if (data !== undefined)
     yield {
@@ -140,7 +140,7 @@ function* convertSectionToCurrentFormat({
 
 function loadRetryState(
   retries: Format1DuplicateFilter,
-  { requests = [], routedCalls = [], sessions = [] }: InferShape<typeof sectionShape>,
+  { requests = [], routedCalls = [], sessions = [] }: InferShape<typeof snapshotSectionShape>,
 ): void {
   for (const [name, fingerprint] of splitIntoRows(3, requests))
     retries.requestFingerprints.set(`${name}`, `${LEGACY_FINGERPRINT_PREFIX}${fingerprint}`);

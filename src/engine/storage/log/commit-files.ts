@@ -33,8 +33,8 @@ export class CommitIndexFiles {
    * The position that COMMIT_HINT_FILE should contain, against which the file is checked for damage. Null disables the
    * check while the file may be torn: during a write, or after startup has found no valid position in it.
    */
-  #commitHintPosition: LogPosition | null = null;
-  #pendingRewrite: Promise<boolean> | null = null;
+  #expectedPositionInHintFile: LogPosition | null = null;
+  #pendingHintFileRewrite: Promise<boolean> | null = null;
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
     this.#fs = fs;
@@ -47,19 +47,19 @@ export class CommitIndexFiles {
     return {
       path,
       isDamaged: async () => {
-        const hinted = this.#commitHintPosition;
+        const hinted = this.#expectedPositionInHintFile;
         if (hinted === null) return false;
         let isIntact = false;
         await canReadIntact(async () => {
           const bytes = await this.#fs.readFile(path);
           isIntact = bytes === null || firstRecordOf(bytes) !== null;
         });
-        return !isIntact && this.#commitHintPosition === hinted;
+        return !isIntact && this.#expectedPositionInHintFile === hinted;
       },
-      rewrite: async () => {
-        if (this.#commitHintPosition === null) return true;
-        this.#pendingRewrite = this.#writeCommitHintFile(this.#commitHintPosition);
-        return this.#pendingRewrite.finally(() => (this.#pendingRewrite = null));
+      tryRewrite: async () => {
+        if (this.#expectedPositionInHintFile === null) return true;
+        this.#pendingHintFileRewrite = this.#writeCommitHintFile(this.#expectedPositionInHintFile);
+        return this.#pendingHintFileRewrite.finally(() => (this.#pendingHintFileRewrite = null));
       },
     };
   }
@@ -68,28 +68,30 @@ export class CommitIndexFiles {
    * Reads the commit index from the clean-stop file, or else from the commit hint, and deletes the clean-stop file. The
    * caller must sync the directory before serving requests, to make the deletion durable.
    */
-  async consumeSavedCommitIndex(terms: TermsByLogIndex): Promise<Pick<RecoveredStorage, "committed">> {
-    const marked = await this.#readPosition(CLEAN_STOP_FILE, terms);
+  async readIndexAndDeleteCleanStopFile(
+    terms: TermsByLogIndex,
+  ): Promise<Pick<RecoveredStorage, "committed">> {
+    const marked = await this.#loadCommitPosition(CLEAN_STOP_FILE, terms);
     const mark = `${this.#directory}/${CLEAN_STOP_FILE}`;
     if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");
-    this.#commitHintPosition = await this.#readPosition(COMMIT_HINT_FILE, terms);
-    const index = (marked ?? this.#commitHintPosition)?.index ?? null;
+    this.#expectedPositionInHintFile = await this.#loadCommitPosition(COMMIT_HINT_FILE, terms);
+    const index = (marked ?? this.#expectedPositionInHintFile)?.index ?? null;
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
   }
 
   /** Implements Storage.saveCommitIndex. */
   async save(position: LogPosition, coversServed: boolean): Promise<void> {
-    if (this.#pendingRewrite !== null) await this.#pendingRewrite;
+    if (this.#pendingHintFileRewrite !== null) await this.#pendingHintFileRewrite;
     await this.#writeCommitHintFile(position);
-    if (!coversServed || !(await this.#writePosition(CLEAN_STOP_FILE, position))) return;
+    if (!coversServed || !(await this.#tryWriteCommitPosition(CLEAN_STOP_FILE, position))) return;
     await this.#fs.syncFile(`${this.#directory}/${CLEAN_STOP_FILE}`);
     await this.#fs.syncDirectory(this.#directory);
   }
 
   async #writeCommitHintFile({ index, term }: LogPosition): Promise<boolean> {
-    this.#commitHintPosition = null;
-    const isWritten = await this.#writePosition(COMMIT_HINT_FILE, { index, term });
-    if (isWritten) this.#commitHintPosition = { index, term };
+    this.#expectedPositionInHintFile = null;
+    const isWritten = await this.#tryWriteCommitPosition(COMMIT_HINT_FILE, { index, term });
+    if (isWritten) this.#expectedPositionInHintFile = { index, term };
     return isWritten;
   }
 
@@ -97,7 +99,7 @@ export class CommitIndexFiles {
    * Writes a committed position to the file `name`. Resolves to false on a disk error, and leaves it to the next log
    * write to report the failing disk.
    */
-  async #writePosition(name: string, { index, term }: LogPosition): Promise<boolean> {
+  async #tryWriteCommitPosition(name: string, { index, term }: LogPosition): Promise<boolean> {
     const record = encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, index, term }));
     try {
       await this.#fs.writeFile(`${this.#directory}/${name}`, record);
@@ -108,7 +110,7 @@ export class CommitIndexFiles {
     }
   }
 
-  async #readPosition(name: string, terms: TermsByLogIndex): Promise<LogPosition | null> {
+  async #loadCommitPosition(name: string, terms: TermsByLogIndex): Promise<LogPosition | null> {
     const position = await readCommitHint(this.#fs, this.#directory, this.#clusterId, name);
     return position !== null && terms.termAt(position.index) === position.term ? position : null;
   }

@@ -17,7 +17,7 @@
 import { assert, requireDefined } from "../../../base/assert.ts";
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
-import type { LogReadLimits, FetchedEntries } from "../../raft/batch.ts";
+import type { LogReadLimits, EntriesFromDisk } from "../../raft/batch.ts";
 import { TermsByLogIndex } from "../../raft/term-runs.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { closeOnError, VanishedFileError, type AppendableFile, type FileSystem } from "../fs/file-system.ts";
@@ -40,7 +40,7 @@ const MAX_PADDING_BYTES = 128 * 1024;
  * Padding is worth its cost only if several later appends fit into it. So a log file is padded only if the padding
  * would be at least this many times as large as the latest append.
  */
-const MIN_APPENDS_TO_FIT_IN_PADDING = 8;
+const MIN_APPENDS_PER_PREALLOCATION = 8;
 /**
  * An intact log file may end at a disk block boundary, or at the maximum log file size. Both are multiples of this
  * number, so `isPossibleLogFileSize` covers both cases with one test.
@@ -97,7 +97,7 @@ export class DiskLog {
   #base: LogPosition;
   #logFiles: readonly LogFile[];
   /** The last log file, which takes the appends; null if there is none. */
-  #lastFileHandle: AppendableFile | null;
+  #handleOfLastLogFile: AppendableFile | null;
   /** Whether entries were appended since the last sync. */
   #hasUnsyncedWrites = false;
   /** The offset at which the last log file's padding ends, or 0 if it has not been padded since it was opened or truncated. */
@@ -120,7 +120,7 @@ export class DiskLog {
     this.#dependencies = parts;
     this.#base = base;
     this.#logFiles = logFiles;
-    this.#lastFileHandle = file;
+    this.#handleOfLastLogFile = file;
     this.#maxLogFileBytes = maxLogFileBytes;
   }
 
@@ -154,7 +154,7 @@ export class DiskLog {
   }
 
   /** The index of the last entry that is safe to read from the files. Excludes entries that are being appended or truncated. */
-  get writtenIndex(): LogIndex {
+  get lastReadableIndex(): LogIndex {
     return Math.min(this.lastIndex, this.#firstIndexBeingWritten - 1);
   }
 
@@ -196,14 +196,14 @@ export class DiskLog {
   }
 
   /** Implements Storage.readLog. */
-  async read(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null> {
+  async read(from: LogIndex, limits: LogReadLimits): Promise<EntriesFromDisk | null> {
     const { fs, readingFs = fs, replacedFiles } = this.#dependencies;
     const logFile = this.#logFiles.find(
       ({ firstIndex, terms }) => firstIndex <= from && from <= terms.lastIndex,
     );
     if (logFile === undefined) return replacedFiles.readLogEntries(from, limits);
     const truncations = this.#truncationCount;
-    const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.writtenIndex;
+    const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.lastReadableIndex;
     const read = await readEntries(readingFs, pathOf(this.#dependencies, logFile), logFile, from, limits);
     if (read === null && isWritten && truncations === this.#truncationCount) await this.markDamaged(logFile);
     return read;
@@ -247,7 +247,7 @@ export class DiskLog {
     if (this.lastIndex < from) return;
     const last = requireDefined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - last.firstIndex;
-    const file = requireDefined(this.#lastFileHandle, "the last log file is open");
+    const file = requireDefined(this.#handleOfLastLogFile, "the last log file is open");
     await truncateOpenFile(
       file,
       requireDefined(last.entryOffsets[kept], "the log file has the entry"),
@@ -286,13 +286,13 @@ export class DiskLog {
   /** Makes the appended entries durable. */
   async sync(): Promise<void> {
     if (!this.#hasUnsyncedWrites) return;
-    await this.#lastFileHandle?.sync();
+    await this.#handleOfLastLogFile?.sync();
     this.#hasUnsyncedWrites = false;
   }
 
   async close(): Promise<void> {
     await this.#restoreDeletedFile().catch(nullIfRaftKvError);
-    await this.#lastFileHandle?.close();
+    await this.#handleOfLastLogFile?.close();
   }
 
   /**
@@ -300,7 +300,7 @@ export class DiskLog {
    * read its entries.
    */
   async #restoreDeletedFile(): Promise<void> {
-    const [last, bytes] = [this.logFiles.at(-1), await this.#lastFileHandle?.readIfDeleted?.()];
+    const [last, bytes] = [this.logFiles.at(-1), await this.#handleOfLastLogFile?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
     const [fs, path] = [
       this.#dependencies.readingFs ?? this.#dependencies.fs,
@@ -314,10 +314,10 @@ export class DiskLog {
   }
 
   get #needsNewLogFile(): boolean {
-    if (this.#lastFileHandle === null) return true;
+    if (this.#handleOfLastLogFile === null) return true;
     const last = this.#logFiles.at(-1) as LogFile;
     return (
-      (this.#lastFileHandle.size >= this.#maxLogFileBytes || this.#damagedFiles.has(last)) &&
+      (this.#handleOfLastLogFile.size >= this.#maxLogFileBytes || this.#damagedFiles.has(last)) &&
       last.entryOffsets.length !== 0
     );
   }
@@ -327,7 +327,7 @@ export class DiskLog {
    * Returns the array index of the first entry that was not written.
    */
   async #appendOneBatch(entries: readonly Entry[], at: number): Promise<number> {
-    const file = requireDefined(this.#lastFileHandle, "the last log file is open");
+    const file = requireDefined(this.#handleOfLastLogFile, "the last log file is open");
     const last = requireDefined(this.#logFiles.at(-1), "there is a log file");
     const start = file.size;
     let next = at;
@@ -351,17 +351,17 @@ export class DiskLog {
 
   async #preallocate(file: AppendableFile, appendedBytes: number): Promise<void> {
     const byteLength = Math.min(MAX_PADDING_BYTES, file.size, this.#maxLogFileBytes - file.size);
-    if (byteLength < MIN_APPENDS_TO_FIT_IN_PADDING * appendedBytes) return;
+    if (byteLength < MIN_APPENDS_PER_PREALLOCATION * appendedBytes) return;
     this.#paddingEndOffset = file.size + byteLength;
     await file.pad(byteLength);
   }
 
   /** Begins a new log file after the last entry. */
   async #startNewLogFile(): Promise<void> {
-    if (this.#lastFileHandle !== null && this.#lastFileHandle.size < this.#maxLogFileBytes) {
+    if (this.#handleOfLastLogFile !== null && this.#handleOfLastLogFile.size < this.#maxLogFileBytes) {
       // The file is not full, so it is being closed early because of damage. Remove its padding, because only the last
       // log file may have padding.
-      await truncateOpenFile(this.#lastFileHandle, this.#lastFileHandle.size, "noData");
+      await truncateOpenFile(this.#handleOfLastLogFile, this.#handleOfLastLogFile.size, "noData");
       this.#hasUnsyncedWrites = true;
     }
     await this.sync();
@@ -378,9 +378,9 @@ export class DiskLog {
       const names = [...this.#logFiles, next].map(({ name }) => name);
       await saveLogFileNames(names, () => Promise.all([file.sync(), fs.syncDirectory(directory)]));
     });
-    await this.#lastFileHandle?.close();
+    await this.#handleOfLastLogFile?.close();
     this.#logFiles = [...this.#logFiles, next];
-    this.#lastFileHandle = file;
+    this.#handleOfLastLogFile = file;
     this.#paddingEndOffset = 0;
   }
 
@@ -396,10 +396,10 @@ export class DiskLog {
     const dropped = this.#logFiles.filter((logFile) => !kept.includes(logFile));
     const last = kept.at(-1);
     if (last !== this.#logFiles.at(-1)) {
-      await this.#lastFileHandle?.close();
-      this.#lastFileHandle = null;
+      await this.#handleOfLastLogFile?.close();
+      this.#handleOfLastLogFile = null;
       if (last !== undefined)
-        this.#lastFileHandle = await reopenLogFile(
+        this.#handleOfLastLogFile = await reopenLogFile(
           this.#dependencies,
           last,
           (size) => size > (last.entryOffsets.at(-1) ?? 0),

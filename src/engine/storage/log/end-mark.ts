@@ -77,7 +77,7 @@ export class EndMark {
   #bootId: string;
   #directoryFingerprint: string;
   #end: LogPosition;
-  #lastSync: Promise<void> = Promise.resolve();
+  #syncQueueTail: Promise<void> = Promise.resolve();
 
   private constructor(
     fs: FileSystem,
@@ -146,11 +146,11 @@ export class EndMark {
 
   /** Makes the mark durable, and recreates it if it was deleted. May be called at any time before `close`. */
   sync(): Promise<void> {
-    this.#lastSync = this.#lastSync.then(async () => {
+    this.#syncQueueTail = this.#syncQueueTail.then(async () => {
       if (!this.#fs.exists(this.#path)) await this.#recreateFile();
       return this.#file.sync();
     });
-    return this.#lastSync;
+    return this.#syncQueueTail;
   }
 
   /** Records a clean stop durably: the member acknowledges no further entries. */
@@ -161,7 +161,7 @@ export class EndMark {
   }
 
   async close(): Promise<void> {
-    await this.#lastSync.catch(() => {});
+    await this.#syncQueueTail.catch(() => {});
     await this.#file.close();
   }
 

@@ -1,7 +1,7 @@
 /** Reads log files in slices, and verifies each record. Used for replication, backups, scrubbing and recovery at startup. */
 import { isCorruptionError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
-import type { LogReadLimits, FetchedEntries } from "../../raft/batch.ts";
+import type { LogReadLimits, EntriesFromDisk } from "../../raft/batch.ts";
 import { TermsByLogIndex } from "../../raft/term-runs.ts";
 import type { FileSystem, ReadableFile } from "../fs/file-system.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";
@@ -29,18 +29,18 @@ export async function readEntries(
   { firstIndex, terms, entryOffsets, entriesEndOffset: fileEnd }: LogFile,
   from: LogIndex,
   limits: LogReadLimits,
-): Promise<FetchedEntries | null> {
+): Promise<EntriesFromDisk | null> {
   const first = from - firstIndex;
   const start = entryOffsets[first] ?? fileEnd;
   const limit = Math.min(entryOffsets.length, first + limits.maxEntries, limits.through + 1 - firstIndex);
   let end = first + 1;
   while (end < limit && (entryOffsets[end + 1] ?? fileEnd) - start <= limits.maxBytes) end += 1;
   const length = (entryOffsets[end] ?? fileEnd) - start;
-  const bytes = await withFile(fs, path, (file) => readBuffer(file, start, length)).catch(nullIfUnreadable);
+  const bytes = await withFile(fs, path, (file) => readAsBuffer(file, start, length)).catch(nullIfUnreadable);
   const previousTerm = terms.termAt(from - 1);
   if (bytes === null || previousTerm === null) return null;
   const entries: Entry[] = [];
-  const decodedBytes = decodeRecords(bytes, (entry) => {
+  const decodedBytes = visitRecordsAndCountBytes(bytes, (entry) => {
     entries.push(entry);
     return entry.index === from + entries.length - 1 && entry.term === terms.termAt(entry.index);
   });
@@ -73,7 +73,7 @@ async function scanOpenLogFile(
 ): Promise<LogFileContent | null> {
   const { header, headerEnd } = readHeaderAndCheckOwner(
     path,
-    await readBuffer(file, 0, MAX_LOG_HEADER_BYTES),
+    await readAsBuffer(file, 0, MAX_LOG_HEADER_BYTES),
     owner,
   );
   const terms = new TermsByLogIndex({ index: header.firstIndex - 1, term: header.previousTerm });
@@ -88,8 +88,8 @@ async function scanOpenLogFile(
     return true;
   };
   for (let sliceBytes = READ_SLICE_BYTES; ;) {
-    const bytes = await readBuffer(file, end, sliceBytes);
-    const decodedBytes = decodeRecords(bytes, add);
+    const bytes = await readAsBuffer(file, end, sliceBytes);
+    const decodedBytes = visitRecordsAndCountBytes(bytes, add);
     end += decodedBytes;
     const rest = bytes.subarray(decodedBytes);
     if (rest.includes(RECORD_TERMINATOR)) return null;
@@ -115,7 +115,10 @@ async function scanOpenLogFile(
  * Decodes records, and stops at the first one that is incomplete, damaged or refused by `accepts`. Returns the offset
  * at which it stopped.
  */
-function decodeRecords(bytes: Buffer, accepts: (entry: Entry, offset: number) => boolean): number {
+function visitRecordsAndCountBytes(
+  bytes: Buffer,
+  accepts: (entry: Entry, offset: number) => boolean,
+): number {
   for (let start = 0; ;) {
     const end = bytes.indexOf(RECORD_TERMINATOR, start);
     const record = end === -1 ? null : decodeLogRecord(bytes, start, end);
@@ -133,7 +136,7 @@ async function withFile<T>(
   return file === null ? null : read(file).finally(() => file.close());
 }
 
-async function readBuffer(file: ReadableFile, offset: number, maxBytes: number): Promise<Buffer> {
+async function readAsBuffer(file: ReadableFile, offset: number, maxBytes: number): Promise<Buffer> {
   const bytes = await file.read(offset, maxBytes);
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }

@@ -71,21 +71,21 @@ export interface LogRecord {
 export class LogRecordEncoder {
   #bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
   readonly #dataViewCache = new DataViewCache();
-  #size = 0;
+  #encodedByteLength = 0;
 
   /** The size of the encoded records, in bytes. */
   get size(): number {
-    return this.#size;
+    return this.#encodedByteLength;
   }
 
   /** The encoded records. The buffer is reused, so it is valid only until the next `add` or `clear`. */
   get bytes(): Buffer {
-    return this.#bytes.subarray(0, this.#size);
+    return this.#bytes.subarray(0, this.#encodedByteLength);
   }
 
   clear(): void {
     if (this.#bytes.length > MAX_REUSED_BUFFER_BYTES) this.#bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
-    this.#size = 0;
+    this.#encodedByteLength = 0;
   }
 
   add({ entry, wereEarlierRecordsSynced }: LogRecord): void {
@@ -109,18 +109,18 @@ export class LogRecordEncoder {
     this.#ensureRoomFor(2 * (writer.byteLength + (long?.length ?? 0)));
     this.#addEscaped(buffer, start, buffer.length - 1);
     if (long !== null) this.#addEscapedPreferringSimd(long);
-    this.#bytes[this.#size++] = RECORD_TERMINATOR;
+    this.#bytes[this.#encodedByteLength++] = RECORD_TERMINATOR;
   }
 
   #addEscapedPreferringSimd(command: Buffer): void {
     const vectors = getSimdEscaper();
     if (vectors === null) this.#addEscaped(command, 0, command.length);
-    else this.#size = vectors.escape(command, this.#bytes, this.#size);
+    else this.#encodedByteLength = vectors.escape(command, this.#bytes, this.#encodedByteLength);
   }
 
   #addEscaped(record: Buffer, start: number, end: number): void {
     const bytes = this.#bytes;
-    let size = this.#size;
+    let size = this.#encodedByteLength;
     const from = inputDataViewCache.viewOf(record);
     const to = this.#dataViewCache.viewOf(bytes);
     for (let at = start; at < end;) {
@@ -139,14 +139,14 @@ export class LogRecordEncoder {
         bytes[size++] = isSpecial ? byte ^ ESCAPE_XOR_MASK : byte;
       }
     }
-    this.#size = size;
+    this.#encodedByteLength = size;
   }
 
   #ensureRoomFor(byteLength: number): void {
-    const needed = this.#size + byteLength;
+    const needed = this.#encodedByteLength + byteLength;
     if (needed <= this.#bytes.length) return;
     const larger = Buffer.allocUnsafe(2 ** Math.ceil(Math.log2(needed)));
-    this.#bytes.copy(larger, 0, 0, this.#size);
+    this.#bytes.copy(larger, 0, 0, this.#encodedByteLength);
     this.#bytes = larger;
   }
 }

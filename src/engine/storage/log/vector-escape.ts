@@ -23,7 +23,7 @@ interface WasmExports {
   readonly memory: WebAssembly.Memory;
 }
 
-class SimdEscaper {
+class SimdRecordEscaper {
   readonly #exports: WasmExports;
   readonly #memory: Buffer;
 
@@ -79,16 +79,16 @@ class SimdEscaper {
   }
 }
 
-let sharedSimdEscaper: SimdEscaper | null | undefined;
+let sharedSimdEscaper: SimdRecordEscaper | null | undefined;
 
 /**
  * Returns the shared SIMD implementation, or null if WebAssembly cannot run for lack of executable memory, address
  * space or vector instructions.
  */
-export function getSimdEscaper(): SimdEscaper | null {
+export function getSimdEscaper(): SimdRecordEscaper | null {
   if (sharedSimdEscaper !== undefined) return sharedSimdEscaper;
   try {
-    sharedSimdEscaper = new SimdEscaper();
+    sharedSimdEscaper = new SimdRecordEscaper();
   } catch {
     sharedSimdEscaper = null;
   }

@@ -18,15 +18,15 @@ import { scanForRecordHeaders } from "./key-records.ts";
  * A lost value is located through its neighbours in the file. This many on each side are used, because the nearest one
  * may be damaged too.
  */
-const NEIGHBOURS_ON_EACH_SIDE = 2;
+const NEIGHBOURING_VALUES_PER_SIDE = 2;
 /** Each offset tried risks an accidental checksum match. These two limits bound the offsets tried per value and file. */
 const MAX_NEIGHBOURS_PER_LOST_VALUE = 16;
 const MAX_MATCHES_PER_CHECKSUM = 8;
 /** For values of up to this many bytes, the length and the CRC-32 identify the value uniquely. */
-const MAX_BYTES_WITHOUT_CRC_COLLISION = 4;
+const MAX_VALUE_BYTES_IDENTIFIED_BY_CRC = 4;
 /** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
-const CHECKSUM_FILTER_MASK = 0xffff;
+const BLOOM_FILTER_INDEX_MASK = 0xffff;
 
 type LengthAndChecksum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
 
@@ -49,7 +49,7 @@ export class LostValueSearch {
     this.#lostValuesByChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
     this.#neighboursByLostValue = new Map(names.map((name) => [name, new Map()]));
     for (const name of names)
-      if (name.valueLength <= MAX_BYTES_WITHOUT_CRC_COLLISION) this.#addNeighbour(name, name, 0);
+      if (name.valueLength <= MAX_VALUE_BYTES_IDENTIFIED_BY_CRC) this.#addNeighbour(name, name, 0);
   }
 
   getFoundValue(name: ValueIdentity): Uint8Array | null {
@@ -68,7 +68,7 @@ export class LostValueSearch {
           this.#addNeighbour(head, earlier, distance);
           this.#addNeighbour(earlier, head, -distance);
         }
-        if (recent.unshift(head) > NEIGHBOURS_ON_EACH_SIDE) recent.pop();
+        if (recent.unshift(head) > NEIGHBOURING_VALUES_PER_SIDE) recent.pop();
       }
     }
   }
@@ -87,7 +87,7 @@ export class LostValueSearch {
     for (const [length, anchors] of Map.groupBy(all, ({ valueLength }) => valueLength)) {
       const needed = anchors.filter(
         (each) =>
-          this.getFoundValue(each.lostValue) === null && !failedAnchors.has(uniqueKeyOfNeighbour(each)),
+          this.getFoundValue(each.lostValue) === null && !failedAnchors.has(idOfNeighbouringValue(each)),
       );
       if (needed.length === 0 || length > file.size) continue;
       const offsets = await findOffsetsMatchingChecksums(
@@ -99,7 +99,7 @@ export class LostValueSearch {
         for (const offset of offsets.get(valueChecksum) ?? [])
           await this.#lookForValueAtOffset(file, lostValue, offset + relativeOffsetOfLostValue, bySum);
       for (const each of needed)
-        if (this.getFoundValue(each.lostValue) === null) failedAnchors.add(uniqueKeyOfNeighbour(each));
+        if (this.getFoundValue(each.lostValue) === null) failedAnchors.add(idOfNeighbouringValue(each));
     }
   }
 
@@ -146,7 +146,7 @@ function lengthAndChecksumKey({ valueLength, valueChecksum }: LengthAndChecksum)
   return `${valueLength} ${valueChecksum}`;
 }
 
-function uniqueKeyOfNeighbour(anchor: NeighbourOfLostValue): string {
+function idOfNeighbouringValue(anchor: NeighbourOfLostValue): string {
   return `${lengthAndChecksumKey(anchor)} ${anchor.relativeOffsetOfLostValue} ${lengthAndChecksumKey(anchor.lostValue)}`;
 }
 
@@ -161,14 +161,14 @@ async function findOffsetsMatchingChecksums(
 ): Promise<ReadonlyMap<number, readonly number[]>> {
   const offsets = new Map(checksums.map((checksum): [number, number[]] => [checksum, []]));
   // Most offsets match no checksum. This filter rules them out without a map lookup.
-  const filter = new Uint8Array(CHECKSUM_FILTER_MASK + 1);
-  for (const checksum of checksums) filter[checksum & CHECKSUM_FILTER_MASK] = 1;
+  const filter = new Uint8Array(BLOOM_FILTER_INDEX_MASK + 1);
+  for (const checksum of checksums) filter[checksum & BLOOM_FILTER_INDEX_MASK] = 1;
   const window = new RollingCrc32(await file.read(0, length));
   offsets.get(window.checksum)?.push(0);
   const scan = (start: number, leaving: Uint8Array, entering: Uint8Array): void => {
     for (let at = 0; at < entering.length; at++) {
       window.roll(leaving[at] as number, entering[at] as number);
-      if (filter[window.checksum & CHECKSUM_FILTER_MASK] === 0) continue;
+      if (filter[window.checksum & BLOOM_FILTER_INDEX_MASK] === 0) continue;
       const known = offsets.get(window.checksum);
       if (known !== undefined && known.length < MAX_MATCHES_PER_CHECKSUM) known.push(start + at + 1);
     }

@@ -11,7 +11,7 @@ import { ChecksumVerifier } from "../values/segment-reading.ts";
 import {
   readSourceChunks,
   readFileAsFarAsPossible,
-  STATE_FILE_NAME_IN_REQUESTS,
+  STATE_FILE_NAME_FOR_CHUNK_READER,
   type FileChunkReader,
 } from "./file-source.ts";
 import { decodeKeyRecords } from "./key-records.ts";
@@ -26,8 +26,8 @@ export async function findDamagedValues(
   verifiedSegments: Set<string> = new Set(),
 ): Promise<readonly ValueIdentity[]> {
   const { snapshot, segments: numbers = [] } = decodeStateFile(
-    STATE_FILE_NAME_IN_REQUESTS,
-    await readFileAsFarAsPossible(source, STATE_FILE_NAME_IN_REQUESTS),
+    STATE_FILE_NAME_FOR_CHUNK_READER,
+    await readFileAsFarAsPossible(source, STATE_FILE_NAME_FOR_CHUNK_READER),
   );
   if (snapshot === null) return [];
   const { segmentList } = await loadSnapshot(snapshot, readSourceChunks(source, snapshot));
@@ -74,7 +74,7 @@ async function* readVerifiedChunks(
 ): AsyncGenerator<Uint8Array> {
   for (const check = new ChecksumVerifier(name, sum); check.remainingBytes > 0;) {
     const chunk = (await source(name, check.consumedBytes)).subarray(0, check.remainingBytes);
-    check.add(chunk);
+    check.addChunk(chunk);
     yield chunk;
   }
 }

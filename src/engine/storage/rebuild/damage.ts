@@ -21,7 +21,7 @@ import {
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { decodeStateFile, encodeStateFile } from "../state-file.ts";
 import { tryRead } from "../read-outcome.ts";
-import { pathOfFileError } from "../refusal.ts";
+import { filePathFromError } from "../refusal.ts";
 import { removeFile } from "../fs/removal.ts";
 
 /**
@@ -82,7 +82,7 @@ export async function findDamage(
   );
   if (found.kind === "intact" || found.kind === "unreadable") return null;
   const { error } = found;
-  const name = names?.find((each) => pathOfFileError(error) === `${files.directory}/${each}`);
+  const name = names?.find((each) => filePathFromError(error) === `${files.directory}/${each}`);
   const path = name === undefined ? files.stateFile : `${files.directory}/${name}`;
   const lacksDirectory = names === null && fs.exists(files.stateFile);
   return found.kind === "damaged" || lacksDirectory || (await hasDamagedStateFile(fs, files))

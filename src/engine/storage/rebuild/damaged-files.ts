@@ -9,14 +9,14 @@ import type { FileSystem } from "../fs/file-system.ts";
 import {
   damagedCopyName,
   damagedCopyNumber,
-  type DamagedCopyPrefix,
+  type DamagedCopyNamePrefix,
   type ServerPaths,
 } from "../server-files.ts";
 import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { removeFile } from "../fs/removal.ts";
 
 const MAX_KEPT_DAMAGED_COPIES = 3;
-const MAX_DAMAGED_COPY_BYTES = 32 * 1024 * 1024;
+const MAX_BYTES_COPIED_PER_DAMAGED_FILE = 32 * 1024 * 1024;
 
 export interface DamagedFile {
   readonly name: string;
@@ -27,7 +27,7 @@ export interface DamagedFile {
 export async function readDamagedFile(fs: FileSystem, path: string): Promise<DamagedFile> {
   const read = async (): Promise<Uint8Array | undefined> => {
     const file = await fs.openRead(path);
-    return file?.read(0, MAX_DAMAGED_COPY_BYTES).finally(() => file.close());
+    return file?.read(0, MAX_BYTES_COPIED_PER_DAMAGED_FILE).finally(() => file.close());
   };
   return { name: basename(path), bytes: (await read().catch(nullIfRaftKvError)) ?? new Uint8Array() };
 }
@@ -68,7 +68,7 @@ export async function copyDamagedFileWithoutSync(
 async function highestDamagedCopyNumber(
   fs: FileSystem,
   directory: string,
-  series: DamagedCopyPrefix,
+  series: DamagedCopyNamePrefix,
 ): Promise<number> {
   const names = (await fs.listDirectory(directory)) ?? [];
   return Math.max(0, ...names.map((name) => damagedCopyNumber(name, series) ?? 0));
@@ -78,7 +78,7 @@ async function writeCopyOfDamagedFile(
   fs: FileSystem,
   directory: string,
   { name, bytes }: DamagedFile,
-  series: DamagedCopyPrefix,
+  series: DamagedCopyNamePrefix,
 ): Promise<string> {
   const number = (await highestDamagedCopyNumber(fs, directory, series)) + 1;
   for (const each of (await fs.listDirectory(directory)) ?? []) {

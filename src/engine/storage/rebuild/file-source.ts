@@ -8,7 +8,7 @@ import { isServerDataFile, type ServerPaths, STATE_COPY_FILE } from "../server-f
 import { decodeStateFileOrNull, isStateOlderThanItsCopy, type StateFileContent } from "../state-file.ts";
 
 /** The name by which the state file is requested from a `FileChunkReader`. */
-export const STATE_FILE_NAME_IN_REQUESTS = "state";
+export const STATE_FILE_NAME_FOR_CHUNK_READER = "state";
 /**
  * The name of a virtual file. A member that starts from a copied directory serves its last log position to peers under
  * this name.
@@ -25,9 +25,11 @@ export type FileChunkReader = (name: string, offset: number) => Promise<Uint8Arr
 
 export function localFileChunkReader(fs: FileSystem, { stateFile, directory }: ServerPaths): FileChunkReader {
   return async (name, offset) => {
-    if (name !== STATE_FILE_NAME_IN_REQUESTS && name !== STATE_COPY_FILE && !isServerDataFile(name))
+    if (name !== STATE_FILE_NAME_FOR_CHUNK_READER && name !== STATE_COPY_FILE && !isServerDataFile(name))
       throw new RaftKvError("invalidArgument", `${JSON.stringify(name)} is no file of a member`);
-    const file = await fs.openRead(name === STATE_FILE_NAME_IN_REQUESTS ? stateFile : `${directory}/${name}`);
+    const file = await fs.openRead(
+      name === STATE_FILE_NAME_FOR_CHUNK_READER ? stateFile : `${directory}/${name}`,
+    );
     return file === null ? new Uint8Array() : file.read(offset, CHUNK_BYTES).finally(() => file.close());
   };
 }
@@ -56,7 +58,7 @@ export async function readFileAsFarAsPossible(
  */
 export async function readNewestStateFile(source: FileChunkReader): Promise<StateFileContent | null> {
   const readBoth = async (): Promise<StateFileContent | null> => {
-    const state = await readStateFileIfIntact(source, STATE_FILE_NAME_IN_REQUESTS);
+    const state = await readStateFileIfIntact(source, STATE_FILE_NAME_FOR_CHUNK_READER);
     const copy = await readStateFileIfIntact(source, STATE_COPY_FILE);
     return state === null || isStateOlderThanItsCopy(state, copy) ? copy : state;
   };

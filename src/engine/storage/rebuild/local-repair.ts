@@ -61,7 +61,7 @@ export async function truncateDamagedLogTail(
   const found = await tryRead(() => loadServerFilesExceptSegments(fs, files));
   if (found.kind !== "intact") return false;
   const { stateFileContent, log } = found.value;
-  if (log.lostTail?.canBeTruncated !== true) return false;
+  if (log.lostTail?.canStartAfterTruncating !== true) return false;
   const { lastAcknowledged } = log.lostTail;
   const isSmall = votersIn(found.value).length < 3;
   if (

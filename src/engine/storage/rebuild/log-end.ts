@@ -6,7 +6,7 @@ import { firstRecordOf } from "../text-record.ts";
 import { nullIfRaftKvError } from "../../../base/errors.ts";
 import {
   readStateFileIfIntact,
-  STATE_FILE_NAME_IN_REQUESTS,
+  STATE_FILE_NAME_FOR_CHUNK_READER,
   readWholeFile,
   type FileChunkReader,
 } from "./file-source.ts";
@@ -19,7 +19,7 @@ import { readFragment } from "./log-fragment.ts";
 export async function readLogEnd(source: FileChunkReader): Promise<LogPosition | null> {
   let end: LogPosition | null = null;
   // Read both the state file and its copy, because either may be damaged or outdated.
-  for (const name of [STATE_FILE_NAME_IN_REQUESTS, STATE_COPY_FILE]) {
+  for (const name of [STATE_FILE_NAME_FOR_CHUNK_READER, STATE_COPY_FILE]) {
     const state = await readStateFileIfIntact(source, name).catch(nullIfRaftKvError);
     if (state !== null) end = laterPosition(end ?? LOG_ORIGIN, await lastPositionInFiles(source, state));
   }

@@ -9,7 +9,7 @@
  * the peer's file also has entry 42 of term 7.
  *
  * A misdirected disk write can put valid but obsolete records into a file, which would break these rules.
- * `withoutMisplacedEntries` filters such records out first.
+ * `withoutOverlapsOrConflicts` filters such records out first.
  */
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
@@ -92,7 +92,7 @@ function couldBeFromOneLog(positions: readonly LogPosition[]): boolean {
  * Removes misplaced entries from the fragments of one log, which must be in log order. A file is dropped entirely if it
  * mixes records of different logs. An entry is dropped if its index is at or after the start of the next file.
  */
-export function withoutMisplacedEntries(log: readonly LogFragment[]): readonly SparseLog[] {
+export function withoutOverlapsOrConflicts(log: readonly LogFragment[]): readonly SparseLog[] {
   return log.flatMap(({ entries, terms, hasConflictingEntries }, at) => {
     const end = log[at + 1]?.firstIndex ?? Infinity;
     const within = <Value>(all: Map<LogIndex, Value>): Map<LogIndex, Value> =>

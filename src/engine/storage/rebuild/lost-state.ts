@@ -6,7 +6,7 @@ import type { Term } from "../../raft/entry.ts";
 import { hardStateAfterForgottenVotes } from "../../raft/hard-state.ts";
 import { isLessUpToDate } from "../../raft/snapshot-position.ts";
 import { recoverableFileSets } from "../copies/recovery-candidate.ts";
-import { adoptFileSet } from "../copies/copied-files.ts";
+import { switchToRecoveredFiles } from "../copies/copied-files.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readEndMark } from "../log/end-mark.ts";
@@ -48,7 +48,7 @@ export async function replaceLostStateFile(
       lacksFile
     )
       continue;
-    await adoptFileSet(fs, files, found, hardState);
+    await switchToRecoveredFiles(fs, files, found, hardState);
     return true;
   }
   // The log or the checkpoint is damaged too. Restore only the state file. Leave the recorded end of the log

@@ -22,7 +22,7 @@ import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
 import { LogRecordEncoder } from "../log/log-record.ts";
-import { clusterUpgradeIndexesAfterAppend, withClusterUpgradeAt } from "../raised-format.ts";
+import { clusterUpgradeIndexesAfterAppend, extendClusterUpgradeIndexes } from "../raised-format.ts";
 import {
   isSegmentFile,
   logFileName,
@@ -41,13 +41,13 @@ import { isMarkedDamaged } from "./damage.ts";
 import {
   localFileChunkReader,
   readFileAsFarAsPossible,
-  STATE_FILE_NAME_IN_REQUESTS,
+  STATE_FILE_NAME_FOR_CHUNK_READER,
   type FileChunkReader,
 } from "./file-source.ts";
 import {
   reconstructLogSuffix,
   readFragment,
-  withoutMisplacedEntries,
+  withoutOverlapsOrConflicts,
   type SparseLog,
   type LogFragment,
   type LogSuffix,
@@ -88,19 +88,19 @@ export async function rebuildFiles(
   recoverable: RecoverableState,
   others: readonly FileChunkReader[],
 ): Promise<boolean> {
-  const { state, logFragments, snapshotPosition, syncedLogEnd } = recoverable;
-  if (state === null) return false;
-  const own = { readChunk: localFileChunkReader(fs, files), stateFileContent: state };
+  const { stateFileContent, logFragments, snapshotPosition, syncedLogEnd } = recoverable;
+  if (stateFileContent === null) return false;
+  const own = { readChunk: localFileChunkReader(fs, files), stateFileContent };
   const found = await Promise.all(
     others.map((source) =>
-      openSourceMember(source, STATE_FILE_NAME_IN_REQUESTS, state)
-        .catch(() => openSourceMember(source, STATE_COPY_FILE, state))
+      openSourceMember(source, STATE_FILE_NAME_FOR_CHUNK_READER, stateFileContent)
+        .catch(() => openSourceMember(source, STATE_COPY_FILE, stateFileContent))
         .catch(nullIfRaftKvError),
     ),
   );
   const donors = [own, ...found.filter((donor) => donor !== null)];
   const fragments = (await Promise.all(donors.slice(1).map(readLogFragments))).flatMap(
-    withoutMisplacedEntries,
+    withoutOverlapsOrConflicts,
   );
   const lastIndex = lastIndexBeforeDamage(recoverable);
   if (lastIndex === null) return false;
@@ -110,7 +110,7 @@ export async function rebuildFiles(
   ];
   const suffix = reconstructLogSuffix(
     lastIndex,
-    [...withoutMisplacedEntries(logFragments), ...anchors],
+    [...withoutOverlapsOrConflicts(logFragments), ...anchors],
     fragments,
   );
   // If the member stopped because of a damaged value, keeping that value would stop it again. In that case, first try
@@ -141,7 +141,7 @@ export async function resetFilesForRejoin(
   identity: ServerIdentity,
   hardState: HardState,
 ): Promise<void> {
-  const raisedAt = withClusterUpgradeAt(identity.firstVersion ?? FIRST_CLUSTER_VERSION, 0);
+  const raisedAt = extendClusterUpgradeIndexes(identity.firstVersion ?? FIRST_CLUSTER_VERSION, 0);
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
   await removeFile(fs, `${files.directory}/${EARLIER_INCARNATION_MARKER_FILE}`, "noData");
   await beginSetAside(fs, files, state);
@@ -247,7 +247,10 @@ async function rebuildFrom(
   }
   const log = await writeLog(rebuild, position, entries);
   const version = content?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
-  const raisedAt = clusterUpgradeIndexesAfterAppend(withClusterUpgradeAt(version, position.index), entries);
+  const raisedAt = clusterUpgradeIndexesAfterAppend(
+    extendClusterUpgradeIndexes(version, position.index),
+    entries,
+  );
   // Adopt the term of the member that supplied the snapshot, if it is higher. The current term must not be below the
   // snapshot's term.
   const { currentTerm } = donor.stateFileContent.hardState;

@@ -31,7 +31,7 @@ const MAX_HEADER_BYTES = 64 * 1024;
 
 export interface RecoverableState {
   /** The state file's content; null if it is lost or outdated. */
-  readonly state: StateFileContent | null;
+  readonly stateFileContent: StateFileContent | null;
   /** The cluster id; null if no readable file has it. */
   readonly clusterId: string | null;
   /** The latest readable membership; empty if there is none. */
@@ -47,16 +47,16 @@ export interface RecoverableState {
 }
 
 /** The first line of a log file, a snapshot, or the file that stores the commit index (COMMIT_HINT_FILE). */
-interface PartialFileHeader {
+interface OptionalHeaderFields {
   readonly clusterId?: string;
   readonly serverId?: MemberId;
   readonly position?: LogPosition;
   readonly configuration?: Configuration;
 }
 
-interface SnapshotSearchResult extends PartialFileHeader {
+interface SnapshotSearchResult extends OptionalHeaderFields {
   /** The snapshot's file name; null if there is no snapshot. */
-  readonly name: string | null;
+  readonly fileName: string | null;
 }
 
 /**
@@ -84,7 +84,7 @@ export async function readRecoverableState(
   const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT_FILE}`)) ?? []);
   let clusterId = state?.identity.clusterId ?? snapshot.clusterId ?? identity?.clusterId;
   const fragments = new Map<string, LogFragment>();
-  const later = logFilesFromIndex(snapshot.position?.index ?? 0, names);
+  const later = logFilesWithIndexOrLater(snapshot.position?.index ?? 0, names);
   for (const name of new Set([...later, ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
     // Read the file directly. `readFileAsFarAsPossible` hides read errors, so a partial read would be mistaken for the whole log.
@@ -106,7 +106,7 @@ export async function readRecoverableState(
   }
   if ((snapshot.clusterId ?? clusterId) !== clusterId)
     throw unusableFileError(
-      `${files.directory}/${snapshot.name}`,
+      `${files.directory}/${snapshot.fileName}`,
       `belongs to another cluster than ${clusterId}`,
     );
   const isLatest =
@@ -121,12 +121,12 @@ export async function readRecoverableState(
     .flatMap(({ entries }) => [...entries.values()])
     .filter(({ index }) => index > (snapshotPosition?.index ?? identity?.membersFrom ?? 0))
     .flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : []));
-  const content = snapshot.name
-    ? await readSnapshotFile(fs, `${files.directory}/${snapshot.name}`).catch(nullIfRaftKvError)
+  const content = snapshot.fileName
+    ? await readSnapshotFile(fs, `${files.directory}/${snapshot.fileName}`).catch(nullIfRaftKvError)
     : null;
   return {
     isAuthEnabledInSnapshot: content?.state.auth.isEnabled === true,
-    state: isLatest ? state : null,
+    stateFileContent: isLatest ? state : null,
     clusterId: clusterId ?? parseHeader(hint).clusterId ?? null,
     configuration: changes.at(-1) ?? snapshot.configuration ?? identity?.members ?? [],
     syncedLogEnd: synced,
@@ -139,7 +139,7 @@ export async function readRecoverableState(
  * Returns the log files that may have the entry `index` or later ones. Older log files are skipped, because they may
  * not fit into memory.
  */
-function logFilesFromIndex(index: LogIndex, names: readonly string[]): readonly string[] {
+function logFilesWithIndexOrLater(index: LogIndex, names: readonly string[]): readonly string[] {
   const all = names.filter(isLogFile);
   return all.slice(
     Math.max(
@@ -154,12 +154,12 @@ function logFilesFromIndex(index: LogIndex, names: readonly string[]): readonly 
  * followed the last readable one.
  */
 export function lastIndexBeforeDamage({
-  state,
+  stateFileContent,
   logFragments,
   syncedLogEnd,
 }: RecoverableState): LogIndex | null {
-  if (state === null) return null;
-  const [last, snapshotIndex] = [logFragments.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
+  if (stateFileContent === null) return null;
+  const [last, snapshotIndex] = [logFragments.at(-1), snapshotIndexOf(stateFileContent.snapshot ?? "") ?? 0];
   const lastIndex = Math.max(snapshotIndex, ...logFragments.map((fragment) => fragment.lastIndex));
   if (syncedLogEnd?.coversAllAckedEntries === true && syncedLogEnd.index >= lastIndex)
     return syncedLogEnd.index;
@@ -172,8 +172,8 @@ async function readSnapshotHeader(
   name: string | null,
 ): Promise<SnapshotSearchResult> {
   return name === null
-    ? { name }
-    : { ...parseHeader(await readFileAsFarAsPossible(source, name, MAX_HEADER_BYTES)), name };
+    ? { fileName: name }
+    : { ...parseHeader(await readFileAsFarAsPossible(source, name, MAX_HEADER_BYTES)), fileName: name };
 }
 
 /**
@@ -198,7 +198,7 @@ async function newestSnapshot(
     const expected = logged.clusterId ?? clusterId;
     if (expected === undefined || found.clusterId === expected) return found;
   }
-  return { name: null };
+  return { fileName: null };
 }
 
 /**
@@ -233,6 +233,6 @@ function sizeWithoutTornWrite(path: string, bytes: Buffer, clusterId: string, se
   }
 }
 
-function parseHeader(bytes: Buffer): PartialFileHeader {
+function parseHeader(bytes: Buffer): OptionalHeaderFields {
   return JSON.parse(decodeTextRecord(bytes, 0, bytes.indexOf("\n")) ?? "{}");
 }

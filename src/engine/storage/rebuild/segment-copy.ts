@@ -8,7 +8,7 @@ import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
  */
 const MAX_DIFF_RANGES = 6;
 /** When two copies of a file are compared, differences that are closer together than this are merged into one range. */
-const DIFF_MERGE_DISTANCE_BYTES = 8;
+const MIN_BYTES_BETWEEN_DIFF_RANGES = 8;
 
 /** A byte range in which two copies differ. */
 interface DifferingByteRange {
@@ -54,7 +54,7 @@ function belongsToPrecedingRange(
   base: Buffer,
   other: Buffer,
 ): boolean {
-  if (at < end + DIFF_MERGE_DISTANCE_BYTES) return true;
+  if (at < end + MIN_BYTES_BETWEEN_DIFF_RANGES) return true;
   return [base, other].some((copy) => copy.subarray(end - 1, at + 1).every((byte) => byte === 0));
 }
 

@@ -25,7 +25,7 @@ import {
 } from "../server-files.ts";
 import { encodeStateFile, type StateFileContent } from "../state-file.ts";
 
-const NEXT_STATE_FILE = "next-state";
+const REPLACEMENT_STATE_FILE = "next-state";
 const GARBAGE_COLLECTED_MARKER_FILE = "collected";
 
 /** Resolves to the directories of set-aside files, the oldest first. */
@@ -50,7 +50,7 @@ export async function beginSetAside(
 ): Promise<void> {
   const aside = await ensureSetAsideDirectory(fs, files);
   const contents: readonly (readonly [string, Uint8Array | null])[] = [
-    [nextStatePath(aside), encodeStateFile(next)],
+    [replacementStateFilePath(aside), encodeStateFile(next)],
     [aside.stateFile, await fs.readFile(files.stateFile)],
     [`${aside.directory}/${STATE_COPY_FILE}`, await fs.readFile(`${files.directory}/${STATE_COPY_FILE}`)],
     [`${aside.directory}/${COMMIT_HINT_FILE}`, await fs.readFile(`${files.directory}/${COMMIT_HINT_FILE}`)],
@@ -73,7 +73,7 @@ export async function hasUnfinishedSetAside(
   state: StateFileContent,
 ): Promise<boolean> {
   const newest = (await listSetAsideDirectories(fs, files)).at(-1);
-  const next = newest === undefined ? null : await fs.readFile(nextStatePath(newest));
+  const next = newest === undefined ? null : await fs.readFile(replacementStateFilePath(newest));
   return next !== null && Buffer.compare(next, encodeStateFile(state)) === 0;
 }
 
@@ -84,7 +84,7 @@ export async function setAside(fs: FileSystem, files: ServerPaths, names: readon
     await moveFile(fs, `${files.directory}/${name}`, `${aside.directory}/${name}`);
   await fs.syncDirectory(aside.directory);
   await fs.syncDirectory(files.directory);
-  await removeFile(fs, nextStatePath(aside), "noData");
+  await removeFile(fs, replacementStateFilePath(aside), "noData");
   await fs.syncDirectory(aside.stateDir);
 }
 
@@ -132,7 +132,7 @@ export async function deleteSetAsideDirectory(
 ): Promise<void> {
   for (const name of (await fs.listDirectory(aside.directory)) ?? [])
     await removeFile(fs, `${aside.directory}/${name}`, evidence);
-  for (const path of [aside.stateFile, nextStatePath(aside)]) await removeFile(fs, path, evidence);
+  for (const path of [aside.stateFile, replacementStateFilePath(aside)]) await removeFile(fs, path, evidence);
   for (const path of [aside.directory, aside.stateDir]) await fs.removeDirectory(path);
 }
 
@@ -147,7 +147,8 @@ async function ensureSetAsideDirectory(
 ): Promise<ServerPaths> {
   const newest = (await listSetAsideDirectories(fs, files)).at(-1) ?? pathsInSetAsideDirectory(files, 0);
   const isOpen =
-    fs.exists(nextStatePath(newest)) && !names.some((name) => fs.exists(`${newest.directory}/${name}`));
+    fs.exists(replacementStateFilePath(newest)) &&
+    !names.some((name) => fs.exists(`${newest.directory}/${name}`));
   const aside = isOpen
     ? newest
     : pathsInSetAsideDirectory(files, (parseSetAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
@@ -159,6 +160,6 @@ function pathsInSetAsideDirectory({ directory, serverId }: ServerPaths, number: 
   return serverPaths(`${directory}/${nameOfSetAsideDirectory(number)}`, serverId);
 }
 
-function nextStatePath({ stateDir }: ServerPaths): string {
-  return `${stateDir}/${NEXT_STATE_FILE}`;
+function replacementStateFilePath({ stateDir }: ServerPaths): string {
+  return `${stateDir}/${REPLACEMENT_STATE_FILE}`;
 }

@@ -22,7 +22,7 @@ const MAX_TOTAL_BYTES_OF_CACHED_VALUES = 16 * 1024 * 1024;
 const MAX_CACHED_MISSES = 1_000_000;
 
 /** The values to search for, by key. */
-type WantedValues = ReadonlyMap<ByteString, readonly ValueIdentity[]>;
+type ValuesToFindByKey = ReadonlyMap<ByteString, readonly ValueIdentity[]>;
 
 interface KeysFile {
   readonly readChunk: FileChunkReader;
@@ -114,7 +114,7 @@ export class IntactValueFinder {
   }
 
   /** Searches the log and the set-aside files for the wanted values. Resolves to whether every file was readable. */
-  async #trySearchAllFiles(aside: readonly ServerPaths[], wanted: WantedValues): Promise<boolean> {
+  async #trySearchAllFiles(aside: readonly ServerPaths[], wanted: ValuesToFindByKey): Promise<boolean> {
     const places = [this.#paths, ...aside];
     const withSegments = this.#searchesCurrentSegments ? places : aside;
     let hasReadAll = true;
@@ -155,7 +155,7 @@ export class IntactValueFinder {
    * Searches one segment through its keys file. Resolves to false if the search may have missed values, because the
    * lengths in the keys file do not add up to the size of the values file.
    */
-  async #searchSegment(keys: KeysFile, valuesPath: string, wanted: WantedValues): Promise<boolean> {
+  async #searchSegment(keys: KeysFile, valuesPath: string, wanted: ValuesToFindByKey): Promise<boolean> {
     const file = await this.#fs.openRead(valuesPath);
     if (file === null) return true;
     const byWrite = Map.groupBy(this.#valuesNotYetFound(wanted), revisionAndChecksumKey);
@@ -185,7 +185,7 @@ export class IntactValueFinder {
   async #searchByNeighbouringValues(
     keysFiles: readonly KeysFile[],
     valuesPaths: readonly string[],
-    wanted: WantedValues,
+    wanted: ValuesToFindByKey,
     failed: (error: unknown) => null,
   ): Promise<void> {
     const missing = this.#valuesNotYetFound(wanted);
@@ -210,11 +210,11 @@ export class IntactValueFinder {
     }
   }
 
-  #valuesNotYetFound(wanted: WantedValues): readonly ValueIdentity[] {
+  #valuesNotYetFound(wanted: ValuesToFindByKey): readonly ValueIdentity[] {
     return [...wanted.values()].flat().filter((name) => !this.#foundCopies.has(cacheKey(name)));
   }
 
-  async #searchLog(source: FileChunkReader, fileName: string, wanted: WantedValues): Promise<void> {
+  async #searchLog(source: FileChunkReader, fileName: string, wanted: ValuesToFindByKey): Promise<void> {
     let rest: Buffer | null = null;
     for await (const chunk of readSourceChunks(source, fileName)) {
       const bytes: Buffer = Buffer.concat(rest === null ? [chunk] : [rest, chunk]);

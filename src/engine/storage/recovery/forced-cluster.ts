@@ -37,12 +37,12 @@ import { requireServerFilesExist } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
 import type { SnapshotHeader } from "../snapshot/snapshot-file.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
-import { encodeStateFile, writeStateCopy } from "../state-file.ts";
-import { applyWholeLog, readStoppedServer, type StoppedServerData } from "./stopped-server.ts";
+import { encodeStateFile, writeCopyOfStateFile } from "../state-file.ts";
+import { applyWholeLog, readStoppedServerFiles, type StoppedServerData } from "./stopped-server.ts";
 import { saveUsers } from "../users-file.ts";
 import { ValueFiles } from "../values/value-files.ts";
 import { etcdIdsAfterForceNewCluster } from "../member-ids.ts";
-import { withClusterUpgradeAt } from "../raised-format.ts";
+import { extendClusterUpgradeIndexes } from "../raised-format.ts";
 import { repairStateFileBitFlip } from "../rebuild/damage.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
 import { clearLeftoverFiles, unreferencedFiles } from "./left-overs.ts";
@@ -77,7 +77,7 @@ export interface ForceNewClusterResult {
   /** Why the state file was not used; null if it was. */
   readonly stateFileDamage: string | null;
   /** One message for each transaction that was skipped during log replay, because it depends on a value that is lost. */
-  readonly skippedTransactionMessages: readonly string[];
+  readonly skippedTransactionWarnings: readonly string[];
   /** Whether the server was still catching up after it had started with an empty disk. */
   readonly wasCatchingUp: boolean;
   readonly keyCount: number;
@@ -105,7 +105,7 @@ export async function forceNewClusterOnDisk(
   try {
     await repairStateFileBitFlip(fs, files);
     await migrateFormat1(fs, files, id);
-    const server = await readStoppedServer(fs, stateDir, id, true);
+    const server = await readStoppedServerFiles(fs, stateDir, id, true);
     valueFiles = new ValueFiles(fs, files.directory, server.segments);
     return await rewriteAsNewCluster(fs, server, valueFiles, forcing);
   } finally {
@@ -141,7 +141,7 @@ async function rewriteAsNewCluster(
     DAMAGE_MARKER_FILE,
   ])
     await removeFile(fs, `${paths.directory}/${mark}`, "noData");
-  const { state: old, skippedTransactionMessages } = await applyWholeLog(fs, server, (segments) =>
+  const { state: old, skippedTransactionWarnings } = await applyWholeLog(fs, server, (segments) =>
     valueFiles.writeBufferedSegmentData(segments),
   );
   const state = stateForNewCluster(old, serverId, newClusterId, revisionBump);
@@ -164,14 +164,14 @@ async function rewriteAsNewCluster(
     hardState,
     ...named,
     log: [],
-    raisedAt: withClusterUpgradeAt(version, position.index),
+    raisedAt: extendClusterUpgradeIndexes(version, position.index),
   };
   const areCovered =
     lostLogTailMessage === null && server.segments.every(({ segment }) => segment.damage === null);
   if (!areCovered) await beginSetAside(fs, paths, content);
   await replaceFile(fs, paths.stateFile, encodeStateFile(content));
   if (!state.auth.hasNeverChanged) await saveUsers(fs, paths.stateDir, identity, state.auth);
-  await writeStateCopy(fs, paths.directory, content);
+  await writeCopyOfStateFile(fs, paths.directory, content);
   await clearLeftoverFiles(fs, paths, {
     names: await unreferencedFiles(fs, paths, content),
     areSafeToDelete: areCovered,
@@ -184,7 +184,7 @@ async function rewriteAsNewCluster(
     lastPosition,
     lostLogTailMessage,
     stateFileDamage,
-    skippedTransactionMessages,
+    skippedTransactionWarnings,
     wasCatchingUp,
     keyCount: keys,
     revision,
@@ -253,7 +253,7 @@ async function writeCheckpoint(
   const writer = await SnapshotFileWriter.create(fs, `${directory}/${snapshot}`, header);
   const frozen = freezeState(state);
   try {
-    await valueFiles.makeDurable(
+    await valueFiles.writeAndSyncSegments(
       requireDefined(frozen.segments, "a forced cluster has checkpoints"),
       segments,
     );

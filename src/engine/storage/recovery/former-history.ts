@@ -15,7 +15,7 @@ import { isServerDataFile, DIVERGED_MARKER_FILE, type ServerPaths } from "../ser
 import { loadServerFilesExceptSegments } from "./server-recovery.ts";
 import { hasLeftoverSnapshotAheadOfLog } from "./surviving-files.ts";
 
-export interface LineageOfUnusedFiles {
+export interface LineageOfSetAsideFiles {
   /**
    * If true, the files must be kept unless their lineage provably matches the running cluster's.
    *
@@ -36,11 +36,11 @@ export interface LineageOfUnusedFiles {
  * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. If it is null,
  * the files are treated like those of another cluster. Rejects with RaftKvError if the directory cannot be read.
  */
-export async function readLineageOfUnusedFiles(
+export async function readLineageOfSetAsideFiles(
   fs: FileSystem,
   files: ServerPaths,
   clusterId: string | null,
-): Promise<LineageOfUnusedFiles> {
+): Promise<LineageOfSetAsideFiles> {
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const owner = (await readNewestStateFile(localFileChunkReader(fs, files)))?.identity.clusterId ?? clusterId;
   const needsProof = clusterId === null || owner !== clusterId || names.includes(DIVERGED_MARKER_FILE);
@@ -78,7 +78,7 @@ export async function readLineageOfUnusedFiles(
  * operator discards them.
  */
 export function mayHaveWritesMissingFromCluster(
-  { requiresLineageMatch, lastIndexToCompareWithCluster, lineageSamples }: LineageOfUnusedFiles,
+  { requiresLineageMatch, lastIndexToCompareWithCluster, lineageSamples }: LineageOfSetAsideFiles,
   { appliedIndex, lineage }: Pick<StateReader, "appliedIndex" | "lineage">,
 ): boolean {
   if (lastIndexToCompareWithCluster === 0) return false;

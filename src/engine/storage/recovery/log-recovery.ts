@@ -17,7 +17,7 @@ import { readFragment } from "../rebuild/log-fragment.ts";
 import {
   corruptFileError,
   FileError,
-  pathOfFileError,
+  filePathFromError,
   missingFileError,
   withoutAdvice,
   LOST_LOG_TAIL_ADVICE,
@@ -33,7 +33,7 @@ export interface LostLogTail {
   /** The last entry that the member may have acknowledged; null if that is not known. */
   readonly lastAcknowledged: LogPosition | null;
   /** Whether the member could start if the last log file were cut off after its last readable entry. */
-  readonly canBeTruncated: boolean;
+  readonly canStartAfterTruncating: boolean;
 }
 
 export interface RecoveredLog extends LogContent {
@@ -106,10 +106,10 @@ export async function recoverLog(
   const acknowledged =
     synced?.coversAllAckedEntries === true && !isLessUpToDate(synced, log.lastPosition) ? synced : null;
   const lostEnd: LostLogTail = {
-    path: pathOfFileError(error) ?? path,
+    path: filePathFromError(error) ?? path,
     description: `${withoutAdvice(error.message)}${lack}`,
     lastAcknowledged: acknowledged && { index: acknowledged.index, term: acknowledged.term },
-    canBeTruncated: Boolean(tail?.content) && log.lastPosition.index >= snapshot.index,
+    canStartAfterTruncating: Boolean(tail?.content) && log.lastPosition.index >= snapshot.index,
   };
   return { ...log, lostTail: lostEnd };
 }

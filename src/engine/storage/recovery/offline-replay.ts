@@ -33,7 +33,7 @@ export async function applyOffline(
     for (; result === null; result = machine.resumeApply()) {
       // On a standby, a single entry can build a whole new store. Write its values to disk along the way, because they
       // may not fit into memory.
-      if (machine.storeBeingLoaded !== null) await spillValues();
+      if (machine.storeBeingCopiedFromSource !== null) await spillValues();
       const { damagedValueBlockingApply } = machine;
       if (damagedValueBlockingApply === null) continue;
       if (damagedValueBlockingApply.mayApplyLogWithoutRepair) {

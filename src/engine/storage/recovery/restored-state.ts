@@ -5,7 +5,7 @@ import { ClusterInfo } from "../../kv/cluster-info.ts";
 import {
   MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
   MIN_VERSION_FOR_SEGMENTS,
-  MIN_VERSION_FOR_NONMONOTONIC_TIME,
+  MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
   MIN_VERSION_FOR_LINEAGE,
 } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
@@ -45,7 +45,7 @@ export function restoredInitialState(
     firstVersion,
     isNew ? MIN_VERSION_FOR_64_BIT_MEMBER_IDS : MIN_VERSION_FOR_SEGMENTS,
     state.lineage?.checksum ? MIN_VERSION_FOR_LINEAGE : 0,
-    state.store.stamps.lastBackwardJump === null ? 0 : MIN_VERSION_FOR_NONMONOTONIC_TIME,
+    state.store.stamps.lastBackwardJump === null ? 0 : MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
   );
   const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
   return {

@@ -8,7 +8,7 @@ import {
   RESTORE_COPY_ADVICE,
   corruptFileError,
   missingFileError,
-  NoFilesError,
+  NoDataFilesError,
   unusableFileError,
 } from "../refusal.ts";
 import { isServerDataFile, type ServerPaths } from "../server-files.ts";
@@ -157,7 +157,7 @@ export async function requireServerFilesExist(
       `the state file is missing, but the server has other data files. ${RESTORE_COPY_ADVICE}`,
     );
   }
-  throw new NoFilesError(`${files.stateFile}: server ${serverId} has no files here`);
+  throw new NoDataFilesError(`${files.stateFile}: server ${serverId} has no files here`);
 }
 
 async function readState(fs: FileSystem, files: ServerPaths, serverId: MemberId): Promise<StateFileContent> {

@@ -7,7 +7,7 @@ import { AuthState } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
 import { programTooOldError } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
-import { RETRY_WINDOW_CAPACITY } from "../../kv/log-rules.ts";
+import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../../kv/log-rules.ts";
 import { RetryWindow } from "../../kv/retries/retry-window.ts";
 import { KvStateMachine } from "../../kv/state-machine.ts";
 import { RevisionStore } from "../../kv/store/revision-store.ts";
@@ -56,7 +56,7 @@ export interface StoppedServerData {
  * Reads a stopped server's files in any supported format, without changing them. Rejects with RaftKvError if no
  * consistent set of files exists.
  */
-export async function readStoppedServer(
+export async function readStoppedServerFiles(
   fs: FileSystem,
   stateDir: string,
   id: MemberId,
@@ -94,7 +94,7 @@ export async function readStoppedServer(
  * Returns the facts by which the best surviving member is chosen after a loss of quorum. `damagedValues` is only an
  * estimate here: it counts the damaged segments, not the values in them.
  */
-export function survivorRankCriteriaOf({
+export function criteriaForRankingSurvivor({
   lastPosition,
   segments,
   lostLogTailMessage,
@@ -111,7 +111,7 @@ export function survivorRankCriteriaOf({
 export interface LogReplayResult {
   readonly state: KvState;
   /** One message for each transaction that was skipped because it needed a lost value. */
-  readonly skippedTransactionMessages: readonly string[];
+  readonly skippedTransactionWarnings: readonly string[];
 }
 
 /**
@@ -127,7 +127,7 @@ export async function applyWholeLog(
   const machine = new KvStateMachine();
   machine.restore(snapshot?.state ?? emptyState(identity));
   const spillValues = async (): Promise<void> => {
-    const { segments } = machine.storeBeingLoaded ?? machine.store;
+    const { segments } = machine.storeBeingCopiedFromSource ?? machine.store;
     if (segments.hasPendingIo) await spill(segments);
   };
   const spares = new IntactValueFinder(fs, paths, false);
@@ -144,14 +144,14 @@ export async function applyWholeLog(
   // if it is intact and has a higher auth revision than the replayed log.
   const saved = await loadLatestUsers(fs, paths.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
-  return { state: { ...machine.state, auth }, skippedTransactionMessages: leftOut };
+  return { state: { ...machine.state, auth }, skippedTransactionWarnings: leftOut };
 }
 
 function emptyState({ firstVersion }: ServerIdentity): KvState {
   return {
     appliedIndex: 0,
     store: new RevisionStore(),
-    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY_IN_WRITES),
     auth: new AuthState(),
     clusterInfo: new ClusterInfo(new Map(), [], firstVersion),
   };
@@ -192,9 +192,9 @@ export async function findBestSurvivor(
   const unreadable: string[] = [];
   for (const id of ids) {
     try {
-      const server = await readStoppedServer(fs, stateDir, id, acceptsDamagedValues);
+      const server = await readStoppedServerFiles(fs, stateDir, id, acceptsDamagedValues);
       await closeSegments(server.segments);
-      found.push({ ...survivorRankCriteriaOf(server), identity: server.identity });
+      found.push({ ...criteriaForRankingSurvivor(server), identity: server.identity });
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       unreadable.push(error.message);

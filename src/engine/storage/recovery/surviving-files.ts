@@ -32,7 +32,7 @@ import {
   type LoadedServerFiles,
 } from "./server-recovery.ts";
 
-type ContentWithoutSegments = Omit<LoadedServerFiles, "segments">;
+type ServerFilesExceptSegments = Omit<LoadedServerFiles, "segments">;
 
 export interface SurvivingFiles extends LoadedServerFiles {
   /** Why the state file was not used; null if it was. */
@@ -49,7 +49,7 @@ export async function readSurvivingFiles(
   repairsValues: boolean,
 ): Promise<SurvivingFiles> {
   const load = async (
-    content: ContentWithoutSegments,
+    content: ServerFilesExceptSegments,
     stateDamage: string | null,
   ): Promise<SurvivingFiles> => ({
     ...(await loadServerSegments(fs, files, content, undefined, repairsValues)),
@@ -101,7 +101,7 @@ async function findRecoverableFileSet(
 async function readFromRecoverableFileSet(
   fs: FileSystem,
   files: ServerPaths,
-): Promise<ContentWithoutSegments | null> {
+): Promise<ServerFilesExceptSegments | null> {
   const candidate = await findRecoverableFileSet(fs, files);
   if (candidate === null) return null;
   const { directory } = files;
@@ -109,7 +109,7 @@ async function readFromRecoverableFileSet(
   const synced = (await readSyncedEnd(fs, directory, stateFileContent)) ?? LOG_ORIGIN;
   const what = `${directory}: the log is readable up to entry ${last.index}, but was synced up to entry ${synced.index}`;
   const lostEnd = isLessUpToDate(last, synced)
-    ? { path: files.directory, description: what, lastAcknowledged: null, canBeTruncated: false }
+    ? { path: files.directory, description: what, lastAcknowledged: null, canStartAfterTruncating: false }
     : null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   const currentTerm = Math.max(stateFileContent.hardState.currentTerm, last.term);
@@ -139,7 +139,7 @@ async function readFromRecoverableFileSet(
 async function readUsingStateFileCopy(
   fs: FileSystem,
   files: ServerPaths,
-): Promise<ContentWithoutSegments | null> {
+): Promise<ServerFilesExceptSegments | null> {
   const stateFile = `${files.directory}/${STATE_COPY_FILE}`;
   const content = await loadServerFilesExceptSegments(fs, { ...files, stateFile }).catch(nullIfRaftKvError);
   // Reject an outdated copy of the state file. It lists log files that were deleted since, which would look like lost
@@ -150,7 +150,7 @@ async function readUsingStateFileCopy(
 async function readNewestReadableFiles(
   fs: FileSystem,
   files: ServerPaths,
-): Promise<ContentWithoutSegments | null> {
+): Promise<ServerFilesExceptSegments | null> {
   const reading = loadServerFilesExceptSegments(fs, files, async (saved) => {
     const { stateFileContent, snapshotDamage } = await chooseLatestReadableFiles(fs, files.directory, saved);
     return snapshotDamage === null ? stateFileContent : saved;
@@ -163,14 +163,14 @@ async function readNewestReadableFiles(
  * Returns whether the directory has a snapshot that is ahead of the log, and that the state file does not list. A
  * snapshot exactly one entry ahead is ignored, because an interrupted --force-new-cluster leaves such a file.
  */
-export function hasLeftoverSnapshotAheadOfLog(content: ContentWithoutSegments): boolean {
+export function hasLeftoverSnapshotAheadOfLog(content: ServerFilesExceptSegments): boolean {
   return content.leftOvers.names.some(
     (name) => (snapshotIndexOf(name) ?? 0) > lastPosition(content).index + 1,
   );
 }
 
 /** Returns the position of the log's last entry, or the snapshot's position if a damaged log ends before it. */
-function lastPosition({ snapshot, log }: ContentWithoutSegments): LogPosition {
+function lastPosition({ snapshot, log }: ServerFilesExceptSegments): LogPosition {
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   return isLessUpToDate(log.lastPosition, base) ? base : log.lastPosition;
 }

@@ -2,10 +2,10 @@ import { crc32 } from "node:zlib";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError } from "../refusal.ts";
-import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
+import type { PathWithSizeAndChecksum } from "../snapshot/snapshot-stream.ts";
 import { openFileFromOffset, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 
-const EMPTY_FILE_CHECKSUM: SizeAndChecksum = { size: 0, checksum: 0 };
+const EMPTY_SIZE_AND_CHECKSUM: SizeAndChecksum = { size: 0, checksum: 0 };
 
 /**
  * Reads newly written segment bytes back once, and verifies their checksums. Until then, a one-member cluster needs its
@@ -30,7 +30,7 @@ export class ReadBackVerifier {
    * Verifies the next chunk. Resolves to true once every file is verified or marked as damaged. Rejects with file
    * system errors.
    */
-  async continueVerifying(files: readonly StreamedFile[]): Promise<boolean> {
+  async continueVerifying(files: readonly PathWithSizeAndChecksum[]): Promise<boolean> {
     const next = files.find(
       ({ path, sizeAndChecksum }) => this.#verifiedPortionOf(path).size < sizeAndChecksum.size,
     );
@@ -48,10 +48,10 @@ export class ReadBackVerifier {
   }
 
   #verifiedPortionOf(path: string): SizeAndChecksum {
-    return this.#verifiedPortionByPath.get(path) ?? EMPTY_FILE_CHECKSUM;
+    return this.#verifiedPortionByPath.get(path) ?? EMPTY_SIZE_AND_CHECKSUM;
   }
 
-  async #verifyNextChunk({ path, sizeAndChecksum }: StreamedFile): Promise<SizeAndChecksum> {
+  async #verifyNextChunk({ path, sizeAndChecksum }: PathWithSizeAndChecksum): Promise<SizeAndChecksum> {
     const before = this.#verifiedPortionOf(path);
     const size = Math.min(sizeAndChecksum.size, before.size + SEGMENT_CHUNK_BYTES);
     const { file } = await openFileFromOffset(this.#fs, path, sizeAndChecksum.size);

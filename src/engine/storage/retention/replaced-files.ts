@@ -5,7 +5,7 @@
  */
 import { isDiskFull, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { LogIndex } from "../../raft/entry.ts";
-import type { LogReadLimits, FetchedEntries } from "../../raft/batch.ts";
+import type { LogReadLimits, EntriesFromDisk } from "../../raft/batch.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { removeFile } from "../fs/removal.ts";
@@ -57,7 +57,7 @@ export class ReplacedFiles {
 
   /** Returns the total size of the log files that contain an entry with an index of at least `from`. */
   logBytesFrom(from: LogIndex): number {
-    return totalFileBytes(this.#files.filter(({ lastIndex }) => lastIndex >= from));
+    return totalFileBytes(this.#files.filter(({ lastLogIndex }) => lastLogIndex >= from));
   }
 
   /**
@@ -111,7 +111,7 @@ export class ReplacedFiles {
    */
   add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
     return this.#trackOrDelete([
-      { kind, path, bytes, replacedAtMs: this.retentionPolicy.nowMs(), lastIndex: 0 },
+      { kind, path, bytes, replacedAtMs: this.retentionPolicy.nowMs(), lastLogIndex: 0 },
     ]);
   }
 
@@ -127,13 +127,13 @@ export class ReplacedFiles {
   }
 
   /** Implements Storage.readLog for entries that were compacted out of the log, but are still in held files. */
-  async readLogEntries(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null> {
-    const file = this.#files.find(({ lastIndex }) => lastIndex >= from);
+  async readLogEntries(from: LogIndex, limits: LogReadLimits): Promise<EntriesFromDisk | null> {
+    const file = this.#files.find(({ lastLogIndex }) => lastLogIndex >= from);
     if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;
     file.scanned ??= this.#scanAndReportDamage(file);
     const logFile = await file.scanned;
     if (logFile === null) return null;
-    const through = Math.min(limits.through, file.lastIndex);
+    const through = Math.min(limits.through, file.lastLogIndex);
     return readEntries(this.#fs, file.path, logFile, from, { ...limits, through });
   }
 
@@ -198,7 +198,7 @@ export class ReplacedFiles {
       name,
       path: this.#pathOf(name),
       firstIndex,
-      lastIndex,
+      lastLogIndex: lastIndex,
       bytes,
       replacedAtMs: sinceMs,
     };

@@ -16,7 +16,7 @@ export interface ReplacedFile {
   /** When the file was replaced; -Infinity if that was before this process started. */
   readonly replacedAtMs: number;
   /** The index of the last entry in a log file; 0 for other kinds of files. */
-  readonly lastIndex: LogIndex;
+  readonly lastLogIndex: LogIndex;
 }
 
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
@@ -60,12 +60,14 @@ export function chooseFilesToDelete(
 }
 
 function isNeeded(
-  { kind, lastIndex, replacedAtMs }: ReplacedFile,
+  { kind, lastLogIndex, replacedAtMs }: ReplacedFile,
   { fileKinds, fileSelector }: RetentionRequest,
 ): boolean {
   return (
     fileKinds.includes(kind) &&
-    ("fromIndex" in fileSelector ? lastIndex >= fileSelector.fromIndex : replacedAtMs > fileSelector.afterMs)
+    ("fromIndex" in fileSelector
+      ? lastLogIndex >= fileSelector.fromIndex
+      : replacedAtMs > fileSelector.afterMs)
   );
 }
 

@@ -5,11 +5,11 @@ import type { FileSystem, ReadableFile } from "../fs/file-system.ts";
 import { corruptFileError } from "../refusal.ts";
 import {
   BlockingSegmentReader,
-  type FileFromOffset,
+  type OpenFileWithOffset,
   loadSegment,
   openFileFromOffset,
   backingFileReaderOf,
-  verifyPart,
+  verifyFileChecksum,
 } from "../values/segment-reading.ts";
 import { segmentFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
@@ -38,7 +38,7 @@ const MISSING_FILE_STUB: ReadableFile = {
 interface SegmentSource {
   /** Whether the keys files are closed after loading. Otherwise the store keeps reading them. */
   readonly closesKeysFilesAfterLoad: boolean;
-  openKeysFile(info: SegmentInfo, at: number): Promise<FileFromOffset>;
+  openKeysFile(info: SegmentInfo, at: number): Promise<OpenFileWithOffset>;
   /** Opens a segment's values. The source may verify them now, or leave that to later reads. */
   openValuesFile(info: SegmentInfo, at: number, segment: KeyValueSegment): Promise<MovableFile>;
 }
@@ -53,7 +53,7 @@ export async function loadSegments(
   const records = segments.reduce((sum, info) => sum + info.recordCount, 0);
   const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
   const unsorted = reader === null ? null : new KeyIndexBuilder(store.keys, records, seed);
-  const load = async (info: SegmentInfo, keys: FileFromOffset): Promise<KeyValueSegment> =>
+  const load = async (info: SegmentInfo, keys: OpenFileWithOffset): Promise<KeyValueSegment> =>
     reader?.load(new SegmentLoader(store, info, oldestChangeRevision, unsorted), keys, info.keys) ??
     loadSegment(store, info, oldestChangeRevision, keys);
   for (const [at, info] of segments.entries()) {
@@ -64,7 +64,7 @@ export async function loadSegments(
     if (!source.closesKeysFilesAfterLoad) segment.keys.file = backingFileReaderOf(keys);
     segment.values.file = await source.openValuesFile(info, at, segment);
   }
-  unsorted?.sortInto(store.index);
+  unsorted?.sortInto(store.keyIndex);
   store.setRevisionsAfterLoad(store.revision, store.compactedRevision);
 }
 
@@ -94,8 +94,8 @@ export async function loadCheckpoint(
     );
   }
   const reader = mayBlock ? new BlockingSegmentReader() : null;
-  const verify = async (part: FileFromOffset, sum: SizeAndChecksum): Promise<void> =>
-    reader === null ? verifyPart(part, sum) : reader.verify(part, sum);
+  const verify = async (part: OpenFileWithOffset, sum: SizeAndChecksum): Promise<void> =>
+    reader === null ? verifyFileChecksum(part, sum) : reader.verify(part, sum);
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
   const source: SegmentSource = {
@@ -114,7 +114,7 @@ export async function loadCheckpoint(
           if (!isCorruptionError(error)) throw error;
           mark(error);
           const rest = await fs.openRead(valuesPath, true);
-          return { path: valuesPath, file: rest ?? MISSING_FILE_STUB, start: 0 };
+          return { path: valuesPath, file: rest ?? MISSING_FILE_STUB, startOffset: 0 };
         },
       );
       opened.push({ fileNumber: number, segment, valuesFile: values });

@@ -4,7 +4,7 @@
  */
 import { crc32 } from "node:zlib";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
-import type { FrozenSegment } from "../../kv/store/frozen-store.ts";
+import type { PointInTimeSegment } from "../../kv/store/frozen-store.ts";
 import { SEGMENT_PARTS, type SegmentPart } from "../../kv/store/value-segment.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
@@ -14,7 +14,7 @@ import { unusableFileError } from "../refusal.ts";
 import { verifiedChunks, openFileFromOffset, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 import { serverPaths, segmentFileName } from "../server-files.ts";
 import { encodeSnapshotTrailer, encodeSection, encodeSnapshotHeader } from "./snapshot-file.ts";
-import { applyWholeLog, readStoppedServer, type StoppedServerData } from "../recovery/stopped-server.ts";
+import { applyWholeLog, readStoppedServerFiles, type StoppedServerData } from "../recovery/stopped-server.ts";
 
 export interface BackupOfStoppedServer extends AsyncDisposable {
   readonly clusterId: string;
@@ -29,7 +29,7 @@ export interface BackupOfStoppedServer extends AsyncDisposable {
 }
 
 /**
- * Opens a stopped server's files for a backup. Rejects like readStoppedServer, and with RaftKvError
+ * Opens a stopped server's files for a backup. Rejects like readStoppedServerFiles, and with RaftKvError
  * "failedPrecondition" if the server is running or has no data yet.
  */
 export async function openStoppedServerForBackup(
@@ -39,7 +39,7 @@ export async function openStoppedServerForBackup(
 ): Promise<BackupOfStoppedServer> {
   const lock = await lockIfPossible(fs, stateDir, id);
   const server = await closeOnError({ close: () => lock.release() }, () =>
-    readStoppedServer(fs, stateDir, id),
+    readStoppedServerFiles(fs, stateDir, id),
   );
   const close = (): Promise<void> => closeSegments(server.segments).finally(() => lock.release());
   return closeOnError({ close }, async () => {
@@ -114,7 +114,7 @@ async function* encodeBackupChunks(
 async function* segmentChunks(
   fs: FileSystem,
   { paths, segments }: StoppedServerData,
-  { segment, info }: FrozenSegment,
+  { segment, info }: PointInTimeSegment,
   part: SegmentPart,
 ): AsyncGenerator<Uint8Array> {
   const { size } = info[part];

@@ -2,12 +2,12 @@ import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { SEGMENT_PARTS, type SegmentInfo } from "../../kv/store/value-segment.ts";
 import { loadCheckpoint } from "./checkpoint-loading.ts";
-import { DraftFile } from "../fs/draft-file.ts";
+import { TempFileWriter } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError } from "../refusal.ts";
 import { ChecksumVerifier } from "../values/segment-reading.ts";
 import { readSnapshotFile, SnapshotEndDetector } from "./snapshot-file.ts";
-import type { StreamedFile, SnapshotInfo } from "./snapshot-stream.ts";
+import type { PathWithSizeAndChecksum, SnapshotInfo } from "./snapshot-stream.ts";
 import { isSameSnapshot, type IncomingSnapshot, type SnapshotContent } from "../storage.ts";
 import type { OpenSegment, ValueFiles } from "../values/value-files.ts";
 
@@ -19,7 +19,7 @@ export interface SnapshotDestination {
 }
 
 /** A file of a segment that has to be received, and where it begins in the stream. */
-interface ExpectedFile extends StreamedFile {
+interface SegmentFileToReceive extends PathWithSizeAndChecksum {
   readonly streamOffset: number;
 }
 
@@ -34,16 +34,16 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly segmentNumbers: number[] = [];
   readonly releaseSegments: () => Promise<void>;
   readonly #destination: SnapshotDestination;
-  readonly #file: DraftFile;
+  readonly #file: TempFileWriter;
   readonly #endDetector = new SnapshotEndDetector();
   /** The parsed snapshot file; null until it has been received completely. */
   #content: SnapshotContent | null = null;
   /** The files still to be received, as a stack with the next one at the end. */
-  readonly #remainingFiles: ExpectedFile[] = [];
-  #currentFile: { readonly file: DraftFile; readonly check: ChecksumVerifier } | null = null;
+  readonly #remainingFiles: SegmentFileToReceive[] = [];
+  #currentFile: { readonly file: TempFileWriter; readonly check: ChecksumVerifier } | null = null;
   #loadedSegments: readonly OpenSegment[] = [];
 
-  private constructor(to: SnapshotDestination, info: SnapshotInfo, file: DraftFile) {
+  private constructor(to: SnapshotDestination, info: SnapshotInfo, file: TempFileWriter) {
     this.info = info;
     this.#destination = to;
     this.#file = file;
@@ -56,7 +56,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     path: string,
     info: SnapshotInfo,
   ): Promise<IncomingSnapshotFile> {
-    return new IncomingSnapshotFile(to, info, await DraftFile.create(to.fs, path));
+    return new IncomingSnapshotFile(to, info, await TempFileWriter.create(to.fs, path));
   }
 
   get path(): string {
@@ -93,11 +93,11 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
       const from = this.nextOffset - start;
       if (from >= data.length && next.sizeAndChecksum.size > 0) return;
       const { file, check } = (this.#currentFile ??= {
-        file: await DraftFile.create(this.#destination.fs, next.path),
+        file: await TempFileWriter.create(this.#destination.fs, next.path),
         check: new ChecksumVerifier(next.path, next.sizeAndChecksum),
       });
       const bytes = data.subarray(from, from + check.remainingBytes);
-      check.add(bytes);
+      check.addChunk(bytes);
       if (bytes.length > 0) await file.append(bytes);
       if (check.remainingBytes > 0) return;
       await file.finish();
@@ -133,11 +133,11 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
       const [received, announced] = [content.info, this.info].map((info) => JSON.stringify(info));
       throw new RaftKvError("corruption", `${this.path}: received ${received} instead of ${announced}`);
     }
-    this.#planSegmentFiles(content.segmentList?.segments ?? []);
+    this.#chooseSegmentFilesToReceive(content.segmentList?.segments ?? []);
     this.#content = content;
   }
 
-  #planSegmentFiles(segments: readonly SegmentInfo[]): void {
+  #chooseSegmentFilesToReceive(segments: readonly SegmentInfo[]): void {
     const { valueFiles } = this.#destination;
     let start = this.#file.size;
     for (const info of segments) {

@@ -39,7 +39,7 @@ export interface SnapshotHeader {
   readonly version?: number;
 }
 
-const fileFormatFieldShape = lazyZodSchema((z) => z.object({ format: z.int() }));
+const headerWithFormatShape = lazyZodSchema((z) => z.object({ format: z.int() }));
 const headerShape = lazyZodSchema((z) =>
   z.object({
     clusterId: z.string(),
@@ -71,7 +71,7 @@ const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;
 const TRAILER_PREFIX = '{"end":';
 /** The offset of `TRAILER_PREFIX` in the last line, after the checksum and a space. */
-const TRAILER_PREFIX_OFFSET = 9;
+const TRAILER_PREFIX_OFFSET_IN_LINE = 9;
 
 export function encodeSnapshotHeader({
   clusterId,
@@ -174,7 +174,7 @@ export class SnapshotEndDetector {
         at,
         Math.min(
           end || chunk.length,
-          at + TRAILER_PREFIX_OFFSET + TRAILER_PREFIX.length - this.#currentLinePrefix.length,
+          at + TRAILER_PREFIX_OFFSET_IN_LINE + TRAILER_PREFIX.length - this.#currentLinePrefix.length,
         ),
       );
       if (end === 0) return chunk.length;
@@ -225,7 +225,7 @@ export async function* decodeSnapshot(
 /** Parses and fully validates the header, because any client that knows the protocol can send a snapshot. */
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = parseJsonOrNull(json);
-  const format = fileFormatFieldShape().safeParse(value).data?.format ?? CLUSTER_V1_FILE_FORMAT;
+  const format = headerWithFormatShape().safeParse(value).data?.format ?? CLUSTER_V1_FILE_FORMAT;
   if (format < CLUSTER_V1_FILE_FORMAT || format > NEWEST_FILE_FORMAT)
     throw wrongFormatError(path, format, NEWEST_FILE_FORMAT);
   const header = headerShape().safeParse(value);

@@ -8,7 +8,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../../kv/store/value-segment.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { openFileFromOffset, ChecksumVerifier, type FileFromOffset } from "../values/segment-reading.ts";
+import { openFileFromOffset, ChecksumVerifier, type OpenFileWithOffset } from "../values/segment-reading.ts";
 import { checksumText } from "../text-record.ts";
 
 /** Identifies a snapshot, including its segments. Two snapshots with equal info have the same content. */
@@ -27,7 +27,7 @@ export interface SnapshotSource {
   close(): Promise<void>;
 }
 
-export interface StreamedFile {
+export interface PathWithSizeAndChecksum {
   readonly path: string;
   readonly sizeAndChecksum: SizeAndChecksum;
 }
@@ -52,15 +52,15 @@ export function snapshotInfoOf(
 export class SnapshotStream implements SnapshotSource {
   readonly info: SnapshotInfo;
   readonly #fs: FileSystem;
-  readonly #snapshotFile: FileFromOffset;
-  readonly #filesInStreamOrder: readonly StreamedFile[];
+  readonly #snapshotFile: OpenFileWithOffset;
+  readonly #filesInStreamOrder: readonly PathWithSizeAndChecksum[];
   readonly #releaseSegments: () => Promise<void>;
   readonly #onSegmentReadError: (path: string, error: unknown) => void;
   readonly #onSnapshotFileDamaged: () => Promise<void>;
   readonly #snapshotFileVerifier: ChecksumVerifier;
   #currentFile: {
     readonly number: number;
-    readonly part: FileFromOffset;
+    readonly part: OpenFileWithOffset;
     readonly check: ChecksumVerifier;
   } | null = null;
   #readQueueTail: Promise<unknown> = Promise.resolve();
@@ -72,8 +72,8 @@ export class SnapshotStream implements SnapshotSource {
   constructor(
     fs: FileSystem,
     info: SnapshotInfo,
-    first: FileFromOffset,
-    files: readonly StreamedFile[],
+    first: OpenFileWithOffset,
+    files: readonly PathWithSizeAndChecksum[],
     release: () => Promise<void>,
     onDamage: (path: string, error: unknown) => void,
     onFirstDamaged: () => Promise<void>,
@@ -118,7 +118,7 @@ export class SnapshotStream implements SnapshotSource {
 
   async #readFile(
     number: number,
-    { path, sizeAndChecksum }: StreamedFile,
+    { path, sizeAndChecksum }: PathWithSizeAndChecksum,
     from: number,
     length: number,
   ): Promise<Uint8Array> {
@@ -134,7 +134,7 @@ export class SnapshotStream implements SnapshotSource {
       }
       const { part, check } = this.#currentFile;
       const bytes = await part.file.read(from, length);
-      if (check.consumedBytes === from) check.add(bytes);
+      if (check.consumedBytes === from) check.addChunk(bytes);
       return bytes;
     } catch (error) {
       this.#onSegmentReadError(path, error);
@@ -145,7 +145,7 @@ export class SnapshotStream implements SnapshotSource {
   async #readSnapshotFile(from: number, length: number): Promise<Uint8Array> {
     try {
       const bytes = await this.#snapshotFile.file.read(from, length);
-      if (this.#snapshotFileVerifier.consumedBytes === from) this.#snapshotFileVerifier.add(bytes);
+      if (this.#snapshotFileVerifier.consumedBytes === from) this.#snapshotFileVerifier.addChunk(bytes);
       return bytes;
     } catch (error) {
       if (error instanceof RaftKvError && error.code !== "diskFull") await this.#onSnapshotFileDamaged();

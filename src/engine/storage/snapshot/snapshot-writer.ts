@@ -1,7 +1,7 @@
 import { crc32 } from "node:zlib";
 
 import { requireDefined } from "../../../base/assert.ts";
-import { DraftFile } from "../fs/draft-file.ts";
+import { TempFileWriter } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 import {
@@ -13,19 +13,19 @@ import {
 
 /** Writes a snapshot file (snapshot-file.ts) of this server's own state. Its methods are those of SnapshotWriter. */
 export class SnapshotFileWriter {
-  readonly #file: DraftFile;
+  readonly #file: TempFileWriter;
   #sectionCount = 0;
   /** The CRC-32 of all bytes written so far. */
   #checksum = 0;
   #sizeAndChecksum: SizeAndChecksum | null = null;
 
-  private constructor(file: DraftFile) {
+  private constructor(file: TempFileWriter) {
     this.#file = file;
   }
 
   /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull", and then leaves no file. */
   static async create(fs: FileSystem, path: string, header: SnapshotHeader): Promise<SnapshotFileWriter> {
-    const writer = new SnapshotFileWriter(await DraftFile.create(fs, path));
+    const writer = new SnapshotFileWriter(await TempFileWriter.create(fs, path));
     try {
       await writer.#write(encodeSnapshotHeader(header));
     } catch (error) {

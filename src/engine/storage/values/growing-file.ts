@@ -1,4 +1,4 @@
-import { VanishedFileError, type AppendData, type AppendableFile } from "../fs/file-system.ts";
+import { VanishedFileError, type DataToAppend, type AppendableFile } from "../fs/file-system.ts";
 
 /** A segment file that is open for appending. Syncs may overlap appends, but only one sync runs at a time. */
 export class GrowingFile {
@@ -24,7 +24,7 @@ export class GrowingFile {
     return this.#isClosed ? 0 : this.size - this.#sizeAtLastSync;
   }
 
-  append(data: AppendData): Promise<void> {
+  append(data: DataToAppend): Promise<void> {
     return this.#file.append(data);
   }
 

@@ -14,11 +14,11 @@ import { ValueReadIoError } from "../../kv/damaged-values.ts";
 const KEYS_CHUNK_BYTES = 128 * 1024;
 export const SEGMENT_CHUNK_BYTES = 1024 * 1024;
 
-/** An open file, and the offset `start` at which the data to read begins. */
-export interface FileFromOffset {
+/** An open file, and the offset `startOffset` at which the data to read begins. */
+export interface OpenFileWithOffset {
   readonly path: string;
   readonly file: ReadableFile;
-  readonly start: number;
+  readonly startOffset: number;
 }
 
 /**
@@ -30,10 +30,10 @@ export async function openFileFromOffset(
   path: string,
   size: number,
   staysOnDisk = false,
-): Promise<FileFromOffset> {
+): Promise<OpenFileWithOffset> {
   const file = await fs.openRead(path, staysOnDisk);
   if (file === null) throw missingFileError(path);
-  if (file.size >= size) return { path, file, start: 0 };
+  if (file.size >= size) return { path, file, startOffset: 0 };
   await file.close();
   throw corruptFileError(path, file.size, `the file is cut short: the checkpoint names ${size} bytes`);
 }
@@ -59,7 +59,7 @@ export class ChecksumVerifier {
   }
 
   /** Adds the next chunk. Throws RaftKvError "corruption" if the file ends early, or if the final checksum is wrong. */
-  add(bytes: Uint8Array): void {
+  addChunk(bytes: Uint8Array): void {
     if (bytes.length === 0 && this.remainingBytes > 0)
       throw corruptFileError(this.#path, null, "the file is cut short");
     this.#consumedBytes += bytes.length;
@@ -72,19 +72,22 @@ export class ChecksumVerifier {
 
 /** Yields a file part in chunks. Throws RaftKvError "corruption" if it does not match `sum`. */
 export async function* verifiedChunks(
-  { path, file, start }: FileFromOffset,
+  { path, file, startOffset }: OpenFileWithOffset,
   sum: SizeAndChecksum,
   maxBytes: number,
 ): AsyncGenerator<Buffer> {
   for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
-    const chunk = await file.read(start + check.consumedBytes, Math.min(maxBytes, check.remainingBytes));
-    check.add(chunk);
+    const chunk = await file.read(
+      startOffset + check.consumedBytes,
+      Math.min(maxBytes, check.remainingBytes),
+    );
+    check.addChunk(chunk);
     yield Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length);
   }
 }
 
 /** Reads a file part, and rejects with RaftKvError "corruption" if it does not match `sum`. */
-export async function verifyPart(part: FileFromOffset, sum: SizeAndChecksum): Promise<void> {
+export async function verifyFileChecksum(part: OpenFileWithOffset, sum: SizeAndChecksum): Promise<void> {
   for await (const _ of verifiedChunks(part, sum, SEGMENT_CHUNK_BYTES));
 }
 
@@ -96,13 +99,13 @@ export async function loadSegment(
   store: RevisionStore,
   info: SegmentInfo,
   historyStart: Revision,
-  keys: FileFromOffset,
+  keys: OpenFileWithOffset,
 ): Promise<KeyValueSegment> {
   const loader = new SegmentLoader(store, info, historyStart);
   let rest: Buffer = Buffer.alloc(0);
   for await (const chunk of verifiedChunks(keys, info.keys, KEYS_CHUNK_BYTES)) {
     const bytes = rest.length === 0 ? chunk : Buffer.concat([rest, chunk]);
-    rest = bytes.subarray(loadCompleteRecords(loader, bytes, keys));
+    rest = bytes.subarray(loadWholeRecordsAndCountBytes(loader, bytes, keys));
   }
   return finishSegmentLoad(loader, rest.length, keys);
 }
@@ -115,7 +118,7 @@ export class BlockingSegmentReader {
   #buffer = Buffer.allocUnsafe(KEYS_CHUNK_BYTES);
 
   /** Loads a segment's keys: the synchronous form of `loadSegment`. */
-  load(loader: SegmentLoader, keys: FileFromOffset, sum: SizeAndChecksum): KeyValueSegment {
+  load(loader: SegmentLoader, keys: OpenFileWithOffset, sum: SizeAndChecksum): KeyValueSegment {
     let restBytes = 0;
     for (const check = new ChecksumVerifier(keys.path, sum); check.remainingBytes > 0;) {
       if (restBytes === this.#buffer.length) this.#buffer = Buffer.concat([this.#buffer], 2 * restBytes);
@@ -123,21 +126,21 @@ export class BlockingSegmentReader {
       restBytes = this.#buffer.copy(
         this.#buffer,
         0,
-        loadCompleteRecords(loader, this.#buffer.subarray(0, end), keys),
+        loadWholeRecordsAndCountBytes(loader, this.#buffer.subarray(0, end), keys),
         end,
       );
     }
     return finishSegmentLoad(loader, restBytes, keys);
   }
 
-  /** Verifies a checksum: the synchronous form of `verifyPart`. */
-  verify(part: FileFromOffset, sum: SizeAndChecksum): void {
+  /** Verifies a checksum: the synchronous form of `verifyFileChecksum`. */
+  verify(part: OpenFileWithOffset, sum: SizeAndChecksum): void {
     for (const check = new ChecksumVerifier(part.path, sum); check.remainingBytes > 0;)
       this.#fillBuffer(part, check, 0);
   }
 
   /** Reads the next bytes into the buffer from `at` on. Returns where they end. */
-  #fillBuffer({ file, start }: FileFromOffset, check: ChecksumVerifier, at: number): number {
+  #fillBuffer({ file, startOffset }: OpenFileWithOffset, check: ChecksumVerifier, at: number): number {
     const buffer = this.#buffer;
     const end =
       at +
@@ -145,43 +148,51 @@ export class BlockingSegmentReader {
         buffer,
         at,
         Math.min(buffer.length - at, check.remainingBytes),
-        start + check.consumedBytes,
+        startOffset + check.consumedBytes,
       );
-    check.add(buffer.subarray(at, end));
+    check.addChunk(buffer.subarray(at, end));
     return end;
   }
 }
 
 /** Loads the complete records in `bytes`. Returns how many bytes they take. */
-function loadCompleteRecords(loader: SegmentLoader, bytes: Buffer, keys: FileFromOffset): number {
-  const used = loader.loadRecordsAndCountBytes(bytes);
+function loadWholeRecordsAndCountBytes(
+  loader: SegmentLoader,
+  bytes: Buffer,
+  keys: OpenFileWithOffset,
+): number {
+  const used = loader.consumeKeysFileBytes(bytes);
   if (used === null) throw segmentMismatchError(keys);
   return used;
 }
 
-function finishSegmentLoad(loader: SegmentLoader, restBytes: number, keys: FileFromOffset): KeyValueSegment {
+function finishSegmentLoad(
+  loader: SegmentLoader,
+  restBytes: number,
+  keys: OpenFileWithOffset,
+): KeyValueSegment {
   if (restBytes > 0 || !loader.isComplete) throw segmentMismatchError(keys);
   return loader.segment;
 }
 
-function segmentMismatchError({ path }: FileFromOffset): RaftKvError {
+function segmentMismatchError({ path }: OpenFileWithOffset): RaftKvError {
   return corruptFileError(path, null, "the records of a segment do not fit its checkpoint");
 }
 
-export function backingFileReaderOf({ path, file, start }: FileFromOffset): BackingFileReader {
+export function backingFileReaderOf({ path, file, startOffset }: OpenFileWithOffset): BackingFileReader {
   return {
     readInto(target, at, length, offset) {
       let count: number;
       try {
-        count = file.readInto(target, at, length, start + offset);
+        count = file.readInto(target, at, length, startOffset + offset);
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        throw new ValueReadIoError(`${path}: byte ${start + offset}: ${error.message}`);
+        throw new ValueReadIoError(`${path}: byte ${startOffset + offset}: ${error.message}`);
       }
-      if (count < length) throw corruptFileError(path, start + offset + count, "the file is cut short");
+      if (count < length) throw corruptFileError(path, startOffset + offset + count, "the file is cut short");
     },
     throwCorruption(offset) {
-      throw corruptFileError(path, start + offset, "a value is damaged");
+      throw corruptFileError(path, startOffset + offset, "a value is damaged");
     },
   };
 }

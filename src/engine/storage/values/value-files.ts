@@ -7,7 +7,7 @@
  * in src/RULES.md).
  */
 import { assert } from "../../../base/assert.ts";
-import { keepSegmentsOpen, type FrozenSegment } from "../../kv/store/frozen-store.ts";
+import { keepSegmentsOpen, type PointInTimeSegment } from "../../kv/store/frozen-store.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { BackingFileReader } from "../../kv/store/spool.ts";
 import {
@@ -16,15 +16,15 @@ import {
   type SegmentPart,
   type KeyValueSegment,
 } from "../../kv/store/value-segment.ts";
-import { DraftFile } from "../fs/draft-file.ts";
+import { TempFileWriter } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { GrowingFile } from "./growing-file.ts";
 import {
   openFileFromOffset,
   SEGMENT_CHUNK_BYTES,
   backingFileReaderOf,
-  type FileFromOffset,
-  verifyPart,
+  type OpenFileWithOffset,
+  verifyFileChecksum,
 } from "./segment-reading.ts";
 import { segmentFileName } from "../server-files.ts";
 import { isDamagedOrUnreadable, tryRead } from "../read-outcome.ts";
@@ -35,12 +35,12 @@ import type { ReplacedFiles } from "../retention/replaced-files.ts";
 export interface OpenSegment {
   readonly fileNumber: number;
   readonly segment: KeyValueSegment;
-  readonly valuesFile: FileFromOffset;
+  readonly valuesFile: OpenFileWithOffset;
 }
 
 interface SegmentFiles {
   readonly fileNumber: number;
-  valuesFile: FileFromOffset | null;
+  valuesFile: OpenFileWithOffset | null;
   /**
    * The files stay open until the segment is sealed and synced, because fsync reliably reports a write error only on
    * the descriptor that did the write.
@@ -73,7 +73,7 @@ export class ValueFiles {
   #nextSegmentNumber: number;
   #needsDirectorySync = false;
   /** The tail of the queue that serializes file operations. It never rejects. */
-  #queueTail: Promise<unknown> = Promise.resolve();
+  #operationQueueTail: Promise<unknown> = Promise.resolve();
 
   /**
    * `named` holds the segments that the state file lists. The directory must contain no other segments.
@@ -171,9 +171,9 @@ export class ValueFiles {
     return this.#enqueue(async () => {
       await this.#closeSegments(segments.takeClosableSegments());
       try {
-        for (const segment of segments.claimSegmentsToFlush()) await this.#writeSegmentBuffers(segment, null);
+        for (const segment of segments.takeSegmentsToFlush()) await this.#writeSegmentBuffers(segment, null);
       } catch (error) {
-        segments.recordWriteFailure();
+        segments.markFlushStillNeeded();
         throw error;
       }
     });
@@ -192,7 +192,7 @@ export class ValueFiles {
    * Writes and syncs the segments up to the sizes that a checkpoint has captured, and appends their file numbers to
    * `numbers`. Rejects with file system errors.
    */
-  makeDurable(frozen: readonly FrozenSegment[], numbers: number[]): Promise<void> {
+  writeAndSyncSegments(frozen: readonly PointInTimeSegment[], numbers: number[]): Promise<void> {
     // Keep the segments open while this call is queued. If the checkpoint is abandoned meanwhile, an earlier queued
     // call could close them.
     const release = keepSegmentsOpen(frozen);
@@ -233,8 +233,8 @@ export class ValueFiles {
   }
 
   #enqueue<T>(step: () => Promise<T>): Promise<T> {
-    const result = this.#queueTail.then(step);
-    this.#queueTail = result.catch(() => null);
+    const result = this.#operationQueueTail.then(step);
+    this.#operationQueueTail = result.catch(() => null);
     return result;
   }
 
@@ -357,8 +357,8 @@ export class ValueFiles {
  * An unchanged file can still contain a value that was already damaged when it was written. The file never held the
  * correct bytes of that value, so the caller need not keep it for recovery.
  */
-async function isValuesFileIntact({ values }: KeyValueSegment, part: FileFromOffset): Promise<boolean> {
-  return (await tryRead(() => verifyPart(part, values))).kind === "intact";
+async function isValuesFileIntact({ values }: KeyValueSegment, part: OpenFileWithOffset): Promise<boolean> {
+  return (await tryRead(() => verifyFileChecksum(part, values))).kind === "intact";
 }
 
 /** A file of a sealed segment, which a restore has written for a new server. */
@@ -374,7 +374,7 @@ export interface MovableFile extends BackingFileReader {
 export async function copySegments(
   fs: FileSystem,
   directory: string,
-  frozen: readonly FrozenSegment[],
+  frozen: readonly PointInTimeSegment[],
 ): Promise<readonly number[]> {
   const chunk = Buffer.allocUnsafe(SEGMENT_CHUNK_BYTES);
   for (const [at, { segment, info }] of frozen.entries()) {
@@ -382,7 +382,7 @@ export async function copySegments(
       const path = `${directory}/${segmentFileName(at + 1, part)}`;
       const source: MovableFile | null = segment[part].file;
       if ((await source?.moveTo?.(path)) === true) continue;
-      const file = await DraftFile.create(fs, path);
+      const file = await TempFileWriter.create(fs, path);
       try {
         while (file.size < info[part].size) {
           const length = Math.min(chunk.length, info[part].size - file.size);

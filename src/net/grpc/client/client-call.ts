@@ -63,7 +63,7 @@ export class ClientCall implements StreamListener {
   readonly #options: GrpcCallOptions;
   readonly #maxMessageBytes: number;
   readonly #onTimeout: (call: ClientCall) => void;
-  readonly #deadlineMs: number;
+  readonly #deadlineAtMs: number;
   #deadlineTimer: ReturnType<typeof setTimeout> | null;
   /**
    * The connection's pacer, which limits unacknowledged bytes. The call's deadline is extended while the pacer sees the
@@ -74,7 +74,7 @@ export class ClientCall implements StreamListener {
    * The total number of bytes that the pacer had sent when this request's last byte left the send queue. Once that many
    * bytes are acknowledged, the server has read the whole request.
    */
-  #pacedBytesSentAtRequestEnd = Infinity;
+  #ackedBytesNeededToFinishUpload = Infinity;
   #stream: Stream | null = null;
   #sentAtMs = Infinity;
   #responseHeaders: readonly HeaderField[] = [];
@@ -96,7 +96,7 @@ export class ClientCall implements StreamListener {
     this.#options = options;
     this.#maxMessageBytes = maxMessageBytes;
     this.#onTimeout = onTimeout;
-    this.#deadlineMs = performance.now() + options.timeoutMs;
+    this.#deadlineAtMs = performance.now() + options.timeoutMs;
     this.#deadlineTimer =
       options.timeoutMs > MAX_TIMER_MS ? null : setTimeout(() => this.#expire(), options.timeoutMs);
   }
@@ -116,7 +116,7 @@ export class ClientCall implements StreamListener {
   }
 
   /** The metadata in the response headers. */
-  get metadata(): Metadata {
+  get responseMetadata(): Metadata {
     return metadataOf(this.#responseHeaders);
   }
 
@@ -166,7 +166,7 @@ export class ClientCall implements StreamListener {
     this.#pacer = connection.outbox.pacer;
     this.#sentAtMs = performance.now();
     const fields = metadataFields(this.#options.metadata ?? []);
-    const remainingMs = this.#deadlineMs - this.#sentAtMs;
+    const remainingMs = this.#deadlineAtMs - this.#sentAtMs;
     stream.sendHeaders(
       fixed,
       remainingMs === Infinity || this.#options.hidesTimeout === true
@@ -233,7 +233,7 @@ export class ClientCall implements StreamListener {
     if (end.kind === "complete" || this.#isOver) return;
     // If response headers have arrived, the server may have processed the call, even if it later refuses the stream.
     const isUnprocessed = end.kind === "refused" && this.#reader === null;
-    const isLate = performance.now() >= this.#deadlineMs;
+    const isLate = performance.now() >= this.#deadlineAtMs;
     const status = end.kind === "reset" ? statusOfReset(end.code, isLate) : STATUS.unavailable;
     this.#end({ error: new GrpcError(status, end.reason), isUnprocessed });
   }
@@ -253,21 +253,24 @@ export class ClientCall implements StreamListener {
    * Extends the deadline of a slow upload if the server has acknowledged data within the timeout. Returns whether the
    * deadline was extended.
    */
-  #extendDeadline(): boolean {
+  #tryExtendDeadlineForSlowUpload(): boolean {
     const pacer = this.#pacer;
     if (pacer === null) return false;
     const remainingMs = pacer.nextAckDueAtMs + this.#options.timeoutMs - performance.now();
     if (remainingMs <= 0) return false;
     if (this.isDrained) {
-      this.#pacedBytesSentAtRequestEnd = Math.min(this.#pacedBytesSentAtRequestEnd, pacer.pacedBytesSent);
-      if (pacer.isAcked(this.#pacedBytesSentAtRequestEnd)) this.#pacer = null;
+      this.#ackedBytesNeededToFinishUpload = Math.min(
+        this.#ackedBytesNeededToFinishUpload,
+        pacer.pacedBytesSent,
+      );
+      if (pacer.hasPeerReadUpTo(this.#ackedBytesNeededToFinishUpload)) this.#pacer = null;
     }
     this.#deadlineTimer = setTimeout(() => this.#expire(), remainingMs);
     return true;
   }
 
   #expire(): void {
-    if (this.#extendDeadline()) return;
+    if (this.#tryExtendDeadlineForSlowUpload()) return;
     this.#onTimeout(this);
     this.fail(new GrpcError(STATUS.deadlineExceeded, "no answer in time"));
   }

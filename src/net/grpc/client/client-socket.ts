@@ -6,12 +6,12 @@ import { describeSocketError, TlsError } from "../socket-problem.ts";
 import { connectTcp, isSocketPath, throwError, type ByteStream, type TcpSocket } from "../tcp-socket.ts";
 import {
   isForHost,
-  allowedNamesViolation,
+  reasonToRejectCertificateNames,
   describeValidHosts,
   type AllowedNames,
   type RevocationList,
 } from "../tls/tls-admission.ts";
-import { presentedChain, verifiedChain } from "../tls/tls-chain.ts";
+import { presentedChain, verifyCertificateChain } from "../tls/tls-chain.ts";
 import type { TlsCredentials } from "../tls/tls-credentials.ts";
 import {
   isTlsProtocolError,
@@ -46,7 +46,7 @@ const usePlaintextUntilMsByAddress = new Map<string, number>();
  * Opens a plaintext connection to "host:port". The host may be an IPv6 address in brackets, or a Unix socket path. Pass
  * the resolved `ip` for a host name, because Bun's own DNS lookup would block a thread that also syncs files.
  */
-export function openPlain(address: string, ip?: string): ByteStream {
+export function openPlaintextSocket(address: string, ip?: string): ByteStream {
   const { host, port } = hostAndPortToDial(address, ip);
   return connectTcp(host, port);
 }
@@ -54,7 +54,7 @@ export function openPlain(address: string, ip?: string): ByteStream {
 /** Opens a TLS connection to `address`, at `ip` if given. The server's certificate must match the host in `address`. */
 export function openTls(address: string, tls: ClientTls, ip?: string): ByteStream {
   if (tls.allowsPlain && performance.now() < (usePlaintextUntilMsByAddress.get(address) ?? 0))
-    return openPlain(address, ip);
+    return openPlaintextSocket(address, ip);
   const { host, port } = hostAndPortToDial(address, ip);
   const certified = expectedCertificateHost(address);
   const options = {
@@ -66,7 +66,10 @@ export function openTls(address: string, tls: ClientTls, ip?: string): ByteStrea
     // `serverCertificateError` verifies the certificate after the handshake instead.
     rejectUnauthorized: false,
   };
-  return connectTcp(host, port, { bunTlsOptions: options as TLSOptions, handler: tlsHandler(address, tls) });
+  return connectTcp(host, port, {
+    bunTlsOptions: options as TLSOptions,
+    handler: createTlsSocketHandler(address, tls),
+  });
 }
 
 function hostAndPortToDial(address: string, ip: string | undefined): ReturnType<typeof splitAddress> {
@@ -83,7 +86,7 @@ function expectedCertificateHost(address: string): string {
   return isSocketPath(host) ? (/^\.\/([^/]+):\d+$/.exec(host)?.[1] ?? "localhost") : host;
 }
 
-function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
+function createTlsSocketHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   const fail = (connection: TcpSocket, error: Error): void => {
     if (connection.destroyed) return;
     if (tls.allowsPlain && error.message.endsWith(":WRONG_VERSION_NUMBER"))
@@ -125,18 +128,20 @@ export function serverCertificateError(
 ): string | null {
   if (tls.trustsAnyServer === true) return null;
   const presented = presentedChain(certificate);
-  const chain = verifiedChain(presented, error, tls.credentials, "server");
+  const chain = verifyCertificateChain(presented, error, tls.credentials, "server");
   if (typeof chain === "string") return chain;
   const [leaf] = chain;
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return `the certificate does not match ${host}: ${describeValidHosts(leaf)}`;
-  // If `error` is set, the TLS library rejected the certificate and `verifiedChain` overruled it. In that case nothing
+  // If `error` is set, the TLS library rejected the certificate and `verifyCertificateChain` overruled it. In that case nothing
   // has checked the common name against the CAs' name constraints. `checkServerIdentity` may have matched only the
   // common name, so also require a matching subject alternative name.
   if (error !== null && !isForHost(leaf, host))
     return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
-  return allowedNamesViolation(leaf, tls.allowedNames) ?? tls.revoked?.revocationError(chain) ?? null;
+  return (
+    reasonToRejectCertificateNames(leaf, tls.allowedNames) ?? tls.revoked?.revocationError(chain) ?? null
+  );
 }
 
 /**

@@ -2,7 +2,7 @@
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
-import { openPlain } from "./client-socket.ts";
+import { openPlaintextSocket } from "./client-socket.ts";
 import type { ClientConnection, Connector } from "./connector.ts";
 import { socketConnector, type GrpcConnectionSettings } from "./socket-connection.ts";
 import type { Metadata } from "../metadata.ts";
@@ -41,14 +41,14 @@ export class GrpcClient {
   readonly #pathsOfCallsAwaitingStream = new Map<ClientCall, string>();
   readonly #onCallTimeout = (call: ClientCall): void => {
     this.#pathsOfCallsAwaitingStream.delete(call);
-    this.#replaceSilentConnection(call.sentAtMs);
+    this.#reconnectIfSilentSince(call.sentAtMs);
   };
   #isClosed = false;
 
   constructor(
     address: string,
     options: GrpcClientOptions,
-    connector: Connector = socketConnector(address, options, options.open ?? openPlain),
+    connector: Connector = socketConnector(address, options, options.open ?? openPlaintextSocket),
   ) {
     this.address = address;
     this.#options = options;
@@ -126,7 +126,7 @@ export class GrpcClient {
       metadata: this.#options.metadata?.(connection.address) ?? [],
       onStreamFreed: () => this.#startWaitingCalls(),
       onDraining: () => this.#retireConnection(connection),
-      onCallTimeout: (sentAtMs) => this.#replaceSilentConnection(sentAtMs),
+      onCallTimeout: (sentAtMs) => this.#reconnectIfSilentSince(sentAtMs),
     });
     this.#failedDialCount = 0;
     former?.drain();
@@ -173,7 +173,7 @@ export class GrpcClient {
    * backoff can stall the old connection for as long as the outage lasted, but a new connection works at once. The old
    * connection stays in use until the server responds on the new one.
    */
-  #replaceSilentConnection(sentAtMs: number): void {
+  #reconnectIfSilentSince(sentAtMs: number): void {
     if (this.#connection !== null && this.#connection.lastReceivedAtMs < sentAtMs) this.#connect();
   }
 }

@@ -26,19 +26,19 @@ const HEADER_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES + CALL_ID_BYTES);
 interface PendingCall {
   readonly id: number;
   readonly sentAtMs: number;
-  readonly deadlineMs: number;
+  readonly deadlineAtMs: number;
   readonly onDone: UnaryCallback;
 }
 
-export class Multiplexer implements ResponseHandler {
+export class UnaryCallMultiplexer implements ResponseHandler {
   readonly #connection: Http2Connection;
   readonly #stream: ClientCall;
   readonly #onCallTimeout: (sentAtMs: number) => void;
   readonly #pending = new SequentialIdMap<PendingCall>();
   #state: "offered" | "open" | "closing" | "ended" = "offered";
-  #wasAcceptedByServer = false;
+  #hasServerAcceptedStream = false;
   #isIdle = false;
-  #nextId = 0;
+  #nextCallId = 0;
   /**
    * One timer for the deadlines of all pending calls. It fires no later than the earliest deadline. It is not reset
    * when a call completes, so it may fire when no call is due.
@@ -68,7 +68,7 @@ export class Multiplexer implements ResponseHandler {
    * false if the server never accepted this stream.
    */
   get needsReplacement(): boolean {
-    return this.#wasAcceptedByServer && this.#state === "ended";
+    return this.#hasServerAcceptedStream && this.#state === "ended";
   }
 
   /**
@@ -77,15 +77,15 @@ export class Multiplexer implements ResponseHandler {
    */
   tryCall(request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
     if (this.#state !== "open") return false;
-    const id = this.#nextId;
+    const id = this.#nextCallId;
     this.#connection.refreshRttIfIdle();
     HEADER_SCRATCH.writeUInt32BE(CALL_ID_BYTES + request.length, 1);
     HEADER_SCRATCH.writeUInt32BE(id, LENGTH_PREFIX_BYTES);
     if (!this.#stream.trySendWithoutQueueing(HEADER_SCRATCH, request)) return false;
     const sentAtMs = performance.now();
     const deadlineMs = sentAtMs + timeoutMs;
-    this.#nextId = (id + 1) & CALL_ID_MASK;
-    this.#pending.set(id, { id, sentAtMs, deadlineMs, onDone: done });
+    this.#nextCallId = (id + 1) & CALL_ID_MASK;
+    this.#pending.set(id, { id, sentAtMs, deadlineAtMs: deadlineMs, onDone: done });
     this.#setIdle(false);
     if (deadlineMs < this.#timerFiresAtMs) this.#setDeadlineTimer(deadlineMs);
     return true;
@@ -99,7 +99,7 @@ export class Multiplexer implements ResponseHandler {
   }
 
   began(): void {
-    this.#wasAcceptedByServer = true;
+    this.#hasServerAcceptedStream = true;
     if (this.#state === "offered") this.#state = "open";
   }
 
@@ -135,7 +135,7 @@ export class Multiplexer implements ResponseHandler {
   }
 
   #setIdle(isIdle: boolean): void {
-    this.#connection.idleSharedStreamCount += Number(isIdle) - Number(this.#isIdle);
+    this.#connection.idleMultiplexerCount += Number(isIdle) - Number(this.#isIdle);
     this.#isIdle = isIdle;
   }
 
@@ -152,11 +152,11 @@ export class Multiplexer implements ResponseHandler {
     const nowMs = performance.now();
     for (const call of this.#pending.values()) {
       if (this.#state === "ended") return;
-      if (call.deadlineMs <= nowMs) {
+      if (call.deadlineAtMs <= nowMs) {
         this.#onCallTimeout(call.sentAtMs);
         const error = new GrpcError(STATUS.deadlineExceeded, "no answer in time");
         this.#finish(call, null, { error, isUnprocessed: false });
-      } else if (call.deadlineMs < this.#timerFiresAtMs) this.#setDeadlineTimer(call.deadlineMs);
+      } else if (call.deadlineAtMs < this.#timerFiresAtMs) this.#setDeadlineTimer(call.deadlineAtMs);
     }
   }
 }

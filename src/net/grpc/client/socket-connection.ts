@@ -16,7 +16,7 @@ import type {
   ConnectionOwner,
   Connector,
 } from "./connector.ts";
-import { Multiplexer } from "./multiplexer.ts";
+import { UnaryCallMultiplexer } from "./multiplexer.ts";
 
 export interface GrpcConnectionSettings {
   readonly maxMessageBytes: number;
@@ -49,7 +49,7 @@ export class SocketConnection implements ClientConnection {
   /** The constant request headers of each method, by path. */
   readonly #requestHeadersByPath = new Map<string, CacheableHeaders>();
   /** The shared stream of each multiplexed method, by path. */
-  readonly #multiplexers = new Map<string, Multiplexer>();
+  readonly #multiplexers = new Map<string, UnaryCallMultiplexer>();
   #owner: ConnectionOwner | null = null;
   #isDraining = false;
   /** The value of `lastReceivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
@@ -127,7 +127,7 @@ export class SocketConnection implements ClientConnection {
     this.#lastReceiveMsAtCallStart = this.lastReceivedAtMs;
     const multiplexer = this.#multiplexers.get(path);
     if (multiplexer?.needsReplacement === false) return multiplexer.tryCall(request, timeoutMs, done);
-    this.#offerSharedStream(path);
+    this.#tryOpenMultiplexedStream(path);
     return false;
   }
 
@@ -145,10 +145,10 @@ export class SocketConnection implements ClientConnection {
     this.#connection.close(reason);
   }
 
-  #offerSharedStream(path: string): void {
+  #tryOpenMultiplexedStream(path: string): void {
     if (!this.canOpenStream || this.#owner === null) return;
     const fields = this.#requestHeadersFor(path);
-    const multiplexer = new Multiplexer(
+    const multiplexer = new UnaryCallMultiplexer(
       this.#connection,
       fields,
       this.#maxMessageBytes,

@@ -87,7 +87,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       header,
       body: Buffer.concat(this.#body),
       connection: this.#connection,
-      exchange: this,
+      responseEvents: this,
       chargeMemory: (bytes: number) => this.#stream.chargeMemory(bytes),
     };
     const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;

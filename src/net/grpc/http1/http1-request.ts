@@ -11,7 +11,7 @@
 const MAX_HEAD_BYTES = 16 * 1024;
 
 /** Limits the chunks of a request body, because parsing millions of tiny ones would delay heartbeats. */
-const MAX_CHUNKS = 32 * 1024;
+const MAX_REQUEST_BODY_CHUNKS = 32 * 1024;
 
 /** The estimated memory overhead of each buffered body chunk. */
 export const CHUNK_OVERHEAD_BYTES = 128;
@@ -57,7 +57,7 @@ export class RequestReader {
   /** The beginning of a header section or line whose end has not arrived yet. */
   #partialLine = EMPTY_BUFFER;
   #chunks: Buffer[] = [];
-  #declaredBodyBytesSoFar = 0;
+  #totalDeclaredBodyBytes = 0;
   #bytesLeftInBodyOrChunk = 0;
   #chunkFramingLineCount = 0;
   readonly #maxBodyBytes: number;
@@ -75,7 +75,7 @@ export class RequestReader {
    * Parses newly received bytes. Returns null while the request is incomplete, and otherwise the bytes that follow it.
    * Throws BadRequest.
    */
-  read(arrived: Buffer): Buffer | null {
+  parseAndReturnLeftover(arrived: Buffer): Buffer | null {
     const bytes = this.#partialLine.length === 0 ? arrived : Buffer.concat([this.#partialLine, arrived]);
     this.estimatedMemoryBytes += arrived.length + CHUNK_OVERHEAD_BYTES;
     let at = 0;
@@ -125,7 +125,7 @@ export class RequestReader {
     } else {
       if (length !== null && !/^\d+$/.test(length))
         throw new BadRequest(400, "content-length must be one number");
-      this.#state = this.#expectBodyBytes(Number(length)) ? "body" : "complete";
+      this.#state = this.#startBodyOrChunkIfNonEmpty(Number(length)) ? "body" : "complete";
     }
   }
 
@@ -133,14 +133,17 @@ export class RequestReader {
     this.#chunkFramingLineCount += 1;
     this.estimatedMemoryBytes += CHUNK_OVERHEAD_BYTES;
     if (
-      this.#chunkFramingLineCount > 2 * MAX_CHUNKS ||
-      this.estimatedMemoryBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_OVERHEAD_BYTES
+      this.#chunkFramingLineCount > 2 * MAX_REQUEST_BODY_CHUNKS ||
+      this.estimatedMemoryBytes > 4 * this.#maxBodyBytes + 4 * MAX_REQUEST_BODY_CHUNKS * CHUNK_OVERHEAD_BYTES
     )
-      throw new BadRequest(413, `the body has more than ${MAX_CHUNKS} chunks, or too much between them`);
+      throw new BadRequest(
+        413,
+        `the body has more than ${MAX_REQUEST_BODY_CHUNKS} chunks, or too much between them`,
+      );
     if (this.#state === "size") {
       const size = /^([\da-f]+)[ \t]*(?:;.*)?$/i.exec(line)?.[1];
       if (size === undefined) throw new BadRequest(400, "a chunk must begin with its size");
-      this.#state = this.#expectBodyBytes(Number.parseInt(size, 16)) ? "chunk" : "trailers";
+      this.#state = this.#startBodyOrChunkIfNonEmpty(Number.parseInt(size, 16)) ? "chunk" : "trailers";
     } else if (this.#state === "chunkEnd") {
       if (line !== "") throw new BadRequest(400, "a chunk is longer than its size");
       this.#state = "size";
@@ -148,10 +151,10 @@ export class RequestReader {
   }
 
   /** Prepares to read `byteLength` body bytes, and enforces the size limit. Returns false if the length is 0. */
-  #expectBodyBytes(byteLength: number): boolean {
+  #startBodyOrChunkIfNonEmpty(byteLength: number): boolean {
     this.#bytesLeftInBodyOrChunk = byteLength;
-    this.#declaredBodyBytesSoFar += byteLength;
-    if (this.#declaredBodyBytesSoFar > this.#maxBodyBytes)
+    this.#totalDeclaredBodyBytes += byteLength;
+    if (this.#totalDeclaredBodyBytes > this.#maxBodyBytes)
       throw new BadRequest(413, `the body has more than ${this.#maxBodyBytes} bytes`);
     return byteLength > 0;
   }

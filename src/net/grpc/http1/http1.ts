@@ -20,7 +20,7 @@ export interface HttpRequest {
   readonly body: Buffer;
   readonly connection: ByteStream;
   /** Emits "close" when the response is complete or the client cancels the request. */
-  readonly exchange: BodySink;
+  readonly responseEvents: ResponseEventEmitter;
   /**
    * Calls `listener` if the client half-closes the connection before the response is complete, or has already done so.
    * In HTTP/1, a half-close can mean that the client is gone, or only that it has finished sending. This hook lets the
@@ -50,7 +50,7 @@ const IDLE_TIMEOUT_MS = 10 * 60_000;
 const MAX_PIPELINED_BYTES = 64 * 1024;
 
 export interface Http1Options {
-  readonly memory: MemoryAccount;
+  readonly memoryAccount: MemoryAccount;
   readonly handleRequest: HttpHandler;
   readonly maxBodyBytes: number;
   /** Cancels any scheduled close. Unless `delayMs` is null, schedules the connection to close after that delay. */
@@ -58,9 +58,9 @@ export interface Http1Options {
 }
 
 /** The state of one HTTP request while it is being served. */
-class Exchange extends EventEmitter {
+class InFlightRequest extends EventEmitter {
   destroyed = false;
-  heldBytes = 0;
+  chargedMemoryBytes = 0;
   /** Whether the response is being streamed. */
   isStreamingResponse = false;
 }
@@ -72,12 +72,12 @@ export class Http1Connection {
   /** Parses the request that is arriving. Null between requests. */
   #reader: RequestReader | null = null;
   /** The request being served, or null if there is none. */
-  #exchange: Exchange | null = null;
+  #inFlightRequest: InFlightRequest | null = null;
   /** Pipelined bytes that arrived behind the request being served. */
   readonly #pipelinedChunks: Buffer[] = [];
   #pipelinedBytes = 0;
   #unsentBytes = 0;
-  #isPaused = false;
+  #isReadingPaused = false;
   /** Whether the connection closes after the current request. */
   #isDraining = false;
   #hasEnded = false;
@@ -88,36 +88,36 @@ export class Http1Connection {
     this.#options = options;
     socket.on("data", (bytes: Buffer) => this.receive(bytes));
     socket.on("drain", () => {
-      options.memory.chargeUnsent(-this.#unsentBytes);
+      options.memoryAccount.chargeUnsent(-this.#unsentBytes);
       this.#unsentBytes = 0;
-      this.#exchange?.emit("drain");
+      this.#inFlightRequest?.emit("drain");
     });
     socket.once("end", () => this.#handleHalfClose());
     socket.once("close", () => {
-      options.memory.close();
+      options.memoryAccount.close();
       this.#closeExchange();
     });
   }
 
   receive(bytes: Buffer): void {
     if (this.#hasEnded || bytes.length === 0) return;
-    if (this.#exchange !== null) return this.#bufferPipelined(bytes);
+    if (this.#inFlightRequest !== null) return this.#queuePipelinedRequestBytes(bytes);
     if (this.#reader === null) this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
     const reader = (this.#reader ??= new RequestReader(this.#options.maxBodyBytes));
     const { estimatedMemoryBytes, head: earlierHead } = reader;
     let rest: Buffer | null;
     try {
-      rest = reader.read(bytes);
+      rest = reader.parseAndReturnLeftover(bytes);
     } catch (error) {
       if (!(error instanceof BadRequest)) throw error;
       return this.#refuse(error);
     }
-    this.#options.memory.charge(reader.estimatedMemoryBytes - estimatedMemoryBytes);
+    this.#options.memoryAccount.charge(reader.estimatedMemoryBytes - estimatedMemoryBytes);
     const { head } = reader;
     if (head === null) return;
     if (rest !== null) {
       this.#reader = null;
-      if (rest.length > 0) this.#bufferPipelined(rest);
+      if (rest.length > 0) this.#queuePipelinedRequestBytes(rest);
       void this.#serve(head, reader);
     } else if (earlierHead === null && !head.isHttp10 && headerHasToken(head, "expect", "100-continue")) {
       this.#write(Buffer.from("HTTP/1.1 100 Continue\r\n\r\n"));
@@ -129,42 +129,42 @@ export class Http1Connection {
     this.#isDraining = true;
     // Destroy an idle socket. A graceful `end` would leave it half-open, because clients do not close their side of an
     // idle connection.
-    if (this.#exchange === null && this.#reader === null && !this.#hasEnded) this.#socket.destroy();
+    if (this.#inFlightRequest === null && this.#reader === null && !this.#hasEnded) this.#socket.destroy();
   }
 
-  #bufferPipelined(bytes: Buffer): void {
+  #queuePipelinedRequestBytes(bytes: Buffer): void {
     this.#pipelinedChunks.push(bytes);
     this.#chargePipelinedBytes(bytes.length + CHUNK_OVERHEAD_BYTES);
   }
 
   #chargePipelinedBytes(bytes: number): void {
     this.#pipelinedBytes += bytes;
-    this.#options.memory.charge(bytes);
-    if (this.#isPaused === this.#pipelinedBytes > MAX_PIPELINED_BYTES) return;
-    this.#isPaused = !this.#isPaused;
-    if (this.#isPaused) this.#socket.pause?.();
+    this.#options.memoryAccount.charge(bytes);
+    if (this.#isReadingPaused === this.#pipelinedBytes > MAX_PIPELINED_BYTES) return;
+    this.#isReadingPaused = !this.#isReadingPaused;
+    if (this.#isReadingPaused) this.#socket.pause?.();
     else this.#socket.resume?.();
   }
 
   #handleHalfClose(): void {
     this.#isHalfClosedByClient = true;
-    this.#exchange?.emit("hangUp");
-    if (this.#exchange === null) this.#end();
+    this.#inFlightRequest?.emit("hangUp");
+    if (this.#inFlightRequest === null) this.#end();
     // Abort a streamed response: an idle watch writes nothing, so it would never notice that its client is gone.
-    else if (this.#exchange.isStreamingResponse) this.#socket.destroy();
+    else if (this.#inFlightRequest.isStreamingResponse) this.#socket.destroy();
     // A half-closed client may still be reading, so allow time for the response.
     else this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
   }
 
   async #serve(head: Http1RequestHead, reader: RequestReader): Promise<void> {
-    const { memory, handleRequest, setCloseTimeout } = this.#options;
-    const exchange = (this.#exchange = new Exchange());
+    const { memoryAccount, handleRequest, setCloseTimeout } = this.#options;
+    const exchange = (this.#inFlightRequest = new InFlightRequest());
     const hold = (bytes: number): void => {
       if (exchange.destroyed) return;
-      exchange.heldBytes += bytes;
-      memory.charge(bytes);
+      exchange.chargedMemoryBytes += bytes;
+      memoryAccount.charge(bytes);
     };
-    exchange.heldBytes = reader.estimatedMemoryBytes;
+    exchange.chargedMemoryBytes = reader.estimatedMemoryBytes;
     setCloseTimeout(this.#isHalfClosedByClient ? REQUEST_TIMEOUT_MS : null);
     const onHangUp = (listener: () => void): void =>
       this.#isHalfClosedByClient ? listener() : void exchange.once("hangUp", listener);
@@ -172,7 +172,7 @@ export class Http1Connection {
       ...head,
       body: reader.takeBody(),
       connection: this.#socket,
-      exchange,
+      responseEvents: exchange,
       onHangUp,
       chargeMemory: hold,
     };
@@ -193,15 +193,19 @@ export class Http1Connection {
   #serveNext(): void {
     if (this.#socket.destroyed) return;
     if (this.#isDraining) return this.#end();
-    this.#options.memory.charge(-this.#pipelinedBytes);
+    this.#options.memoryAccount.charge(-this.#pipelinedBytes);
     this.#pipelinedBytes = 0;
     for (const bytes of this.#pipelinedChunks.splice(0)) this.receive(bytes);
     this.#chargePipelinedBytes(0);
-    if (this.#isHalfClosedByClient && this.#exchange === null) this.#end();
+    if (this.#isHalfClosedByClient && this.#inFlightRequest === null) this.#end();
   }
 
   /** Sends the response. Resolves to whether the connection stays open for another request. */
-  async #sendResponse(head: Http1RequestHead, response: Response, exchange: Exchange): Promise<boolean> {
+  async #sendResponse(
+    head: Http1RequestHead,
+    response: Response,
+    exchange: InFlightRequest,
+  ): Promise<boolean> {
     const isOpenEnded = response.headers.has("transfer-encoding");
     const wantsMore = head.isHttp10
       ? headerHasToken(head, "connection", "keep-alive") && !isOpenEnded
@@ -230,11 +234,11 @@ export class Http1Connection {
   }
 
   #closeExchange(): void {
-    const exchange = this.#exchange;
+    const exchange = this.#inFlightRequest;
     if (exchange === null) return;
-    this.#exchange = null;
+    this.#inFlightRequest = null;
     exchange.destroyed = true;
-    this.#options.memory.charge(-exchange.heldBytes);
+    this.#options.memoryAccount.charge(-exchange.chargedMemoryBytes);
     exchange.emit("close");
   }
 
@@ -266,7 +270,7 @@ export class Http1Connection {
   #write(bytes: Uint8Array): boolean {
     if (this.#socket.destroyed || this.#socket.write(bytes)) return true;
     this.#unsentBytes += bytes.length;
-    this.#options.memory.chargeUnsent(bytes.length);
+    this.#options.memoryAccount.chargeUnsent(bytes.length);
     return false;
   }
 }
@@ -290,12 +294,12 @@ const REASON_PHRASES: Readonly<Record<number, string>> = {
 };
 
 /** The destination of a streamed body. It emits "drain" and "close" like a ByteStream. */
-type BodySink = EventEmitter & Pick<ByteStream, "destroyed">;
+type ResponseEventEmitter = EventEmitter & Pick<ByteStream, "destroyed">;
 
 /** Streams a body, and waits for "drain" whenever `send` returns false. Resolves to false only if reading the body fails. */
 export async function streamResponseBody(
   { body }: Response,
-  receiver: BodySink,
+  receiver: ResponseEventEmitter,
   send: (chunk: Uint8Array) => boolean,
 ): Promise<boolean> {
   if (body === null) return true;

@@ -49,14 +49,14 @@ const STREAM_OVERHEAD_BYTES = 1024;
 const EMPTY_GRPC_MESSAGE_BYTES = 5;
 
 /** How long the socket stays open after the connection closes, to flush unsent bytes. */
-const LINGER_MS = 1000;
+const FLUSH_ON_CLOSE_TIMEOUT_MS = 1000;
 
 export class Http2Connection implements StreamOwner {
   readonly receiveWindow: ReceiveWindow;
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
   /** How many open streams are idle multiplexer streams (client/multiplexer.ts). */
-  idleSharedStreamCount = 0;
+  idleMultiplexerCount = 0;
   readonly #socket: ByteStream;
   readonly #options: Http2ConnectionOptions;
   readonly #inbox: Inbox;
@@ -125,7 +125,7 @@ export class Http2Connection implements StreamOwner {
   /** Whether a client can open a new stream now. */
   get canOpenStream(): boolean {
     return (
-      !this.#isDraining && this.#streams.openOrStillHandledCount < this.#peerSettings.maxConcurrentStreams
+      !this.#isDraining && this.#streams.countTowardStreamLimit < this.#peerSettings.maxConcurrentStreams
     );
   }
 
@@ -139,7 +139,7 @@ export class Http2Connection implements StreamOwner {
   }
 
   refreshRttIfIdle(): void {
-    if (this.#streams.openOrStillHandledCount === this.idleSharedStreamCount) this.outbox.pacer?.refreshRtt();
+    if (this.#streams.countTowardStreamLimit === this.idleMultiplexerCount) this.outbox.pacer?.refreshRtt();
   }
 
   /** Refuses new streams, and closes the connection when the open ones have ended. */
@@ -172,7 +172,7 @@ export class Http2Connection implements StreamOwner {
     if (this.#isClosed) return bytes.length;
     const partialBytes = this.#partialFrameAndHeaderBytes;
     try {
-      const end = this.#reader.readSomeAndReturnOffset(
+      const end = this.#reader.parseBatchAndReturnOffset(
         bytes,
         this.#prefaceBytesLeft === 0 ? start : this.#readPreface(bytes),
       );
@@ -270,11 +270,11 @@ export class Http2Connection implements StreamOwner {
   }
 
   #handleData(frame: Frame): void {
-    const { streamId, byteLength } = frame;
+    const { streamId, payloadLength } = frame;
     const content = withoutFramePadding(frame);
     const isLast = hasFlag(frame, FLAG.endStream);
-    this.receiveWindow.onDataReceived(byteLength);
-    if (content.byteLength < EMPTY_GRPC_MESSAGE_BYTES && !isLast) this.#floodGuard.chargeUselessFrames();
+    this.receiveWindow.onDataReceived(payloadLength);
+    if (content.payloadLength < EMPTY_GRPC_MESSAGE_BYTES && !isLast) this.#floodGuard.chargeUselessFrames();
     const stream = this.#streams.get(streamId);
     if (stream === undefined) {
       this.#streams.checkWasOpened(streamId);
@@ -284,12 +284,12 @@ export class Http2Connection implements StreamOwner {
     if (stream === undefined || stream.isRemoteEnded) {
       throw new StreamError(ERROR_CODE.streamClosed, "data after the end of the stream");
     }
-    stream.receiveWindowBytes -= byteLength;
-    if (stream.receiveWindowBytes < -this.receiveWindow.allowedOverrunBytes) {
+    stream.receiveWindowBytes -= payloadLength;
+    if (stream.receiveWindowBytes < -this.receiveWindow.bytesAllowedBeyondWindow) {
       throw new StreamError(ERROR_CODE.flowControl, "more data than the window allows");
     }
     stream.isRemoteEnded = isLast;
-    stream.listener?.onData(content.bytes, content.start, content.end, isLast);
+    stream.listener?.onData(content.bytes, content.payloadStart, content.payloadEnd, isLast);
     this.#closeIfComplete(stream);
   }
 
@@ -299,16 +299,20 @@ export class Http2Connection implements StreamOwner {
     const { streamId } = block;
     const isLast = hasFlag(block, FLAG.endStream);
     // Decode even if the stream is refused: later header blocks depend on this one's changes to the HPACK table.
-    const { fields, byteLength, isValid } = this.#decoder.decode(block.bytes, block.start, block.end);
+    const { fields, hpackSizeBytes, isAllowedInHttp2 } = this.#decoder.decode(
+      block.bytes,
+      block.payloadStart,
+      block.payloadEnd,
+    );
     const stream = this.#streams.get(streamId) ?? this.#acceptPeerStream(streamId);
     if (stream === null) return;
     if (stream.isRemoteEnded)
       throw new StreamError(ERROR_CODE.streamClosed, "headers after the end of the stream");
-    if (byteLength > MAX_HEADER_LIST_BYTES)
+    if (hpackSizeBytes > MAX_HEADER_LIST_BYTES)
       throw new StreamError(ERROR_CODE.enhanceYourCalm, "the headers are too large");
-    if (!isValid) throw new StreamError(ERROR_CODE.protocol, "an invalid header field");
+    if (!isAllowedInHttp2) throw new StreamError(ERROR_CODE.protocol, "an invalid header field");
     stream.isRemoteEnded = isLast;
-    stream.chargeMemory(byteLength);
+    stream.chargeMemory(hpackSizeBytes);
     if (stream.listener === null) this.#options.accept?.(stream, fields, isLast);
     else stream.listener.onHeaders(fields, isLast);
     this.#closeIfComplete(stream);
@@ -322,18 +326,18 @@ export class Http2Connection implements StreamOwner {
     }
     this.#streams.claimPeerStreamId(streamId);
     if (this.#isDraining) throw new StreamError(ERROR_CODE.refusedStream, "the server is shutting down");
-    if (this.#streams.openOrStillHandledCount >= this.#options.maxStreams) {
+    if (this.#streams.countTowardStreamLimit >= this.#options.maxStreams) {
       throw new StreamError(ERROR_CODE.refusedStream, "too many calls at once");
     }
     this.#lastAcceptedStreamId = streamId;
     return this.#addStream(streamId);
   }
 
-  #handleResetStream({ streamId, bytes, start }: Frame): void {
+  #handleResetStream({ streamId, bytes, payloadStart }: Frame): void {
     this.#floodGuard.chargeUselessFrames();
     const stream = this.#streams.get(streamId);
     if (stream === undefined) return this.#streams.checkWasOpened(streamId);
-    const code = bytes.readUInt32BE(start);
+    const code = bytes.readUInt32BE(payloadStart);
     const reason = `the peer reset the stream with error code ${code}`;
     const isRefused = code === ERROR_CODE.refusedStream;
     this.#closeStream(stream, isRefused ? { kind: "refused", reason } : { kind: "reset", code, reason });
@@ -342,7 +346,7 @@ export class Http2Connection implements StreamOwner {
   #handleSettings(frame: Frame): void {
     this.#floodGuard.chargeUselessFrames();
     if (hasFlag(frame, FLAG.ack)) {
-      if (frame.byteLength === 0) return;
+      if (frame.payloadLength === 0) return;
       throw new ConnectionError(ERROR_CODE.frameSize, "an acknowledgement of SETTINGS with a payload");
     }
     const windowBefore = this.#peerSettings.initialWindowBytes;
@@ -353,7 +357,7 @@ export class Http2Connection implements StreamOwner {
     // The new window applies to open streams, too (RFC 9113 §6.9.2).
     const growth = this.#peerSettings.initialWindowBytes - windowBefore;
     if (growth !== 0) {
-      this.#floodGuard.chargeForUpdatingStreams(this.#streams.openOrStillHandledCount);
+      this.#floodGuard.chargeForResizingStreamWindows(this.#streams.countTowardStreamLimit);
       for (const stream of this.#streams) {
         stream.sendWindowBytes = grownWindow(stream.sendWindowBytes, growth);
       }
@@ -383,8 +387,8 @@ export class Http2Connection implements StreamOwner {
     }
   }
 
-  #handleWindowUpdate({ streamId, bytes, start }: Frame): void {
-    const increment = bytes.readUInt32BE(start) & 0x7fff_ffff;
+  #handleWindowUpdate({ streamId, bytes, payloadStart }: Frame): void {
+    const increment = bytes.readUInt32BE(payloadStart) & 0x7fff_ffff;
     if (increment < MIN_USEFUL_FRAME_BYTES) this.#floodGuard.chargeUselessFrames();
     if (streamId === 0) {
       if (increment === 0) throw new ConnectionError(ERROR_CODE.protocol, "WINDOW_UPDATE of 0");
@@ -481,7 +485,7 @@ export class Http2Connection implements StreamOwner {
     this.outbox.close();
     if (this.#socket.destroyed) return;
     // Destroy the socket after a delay, in case the peer never reads the remaining bytes or never closes.
-    const timer = setTimeout(() => this.#socket.destroy(), LINGER_MS);
+    const timer = setTimeout(() => this.#socket.destroy(), FLUSH_ON_CLOSE_TIMEOUT_MS);
     this.#socket.once("close", () => clearTimeout(timer));
   }
 }

@@ -12,13 +12,13 @@ const MAX_USELESS_FRAMES_PER_SECOND = 10_000;
  * Each time data is sent, the peer may send this many more control frames without counting as a flood. grpc-go answers
  * most data with a PING and a WINDOW_UPDATE.
  */
-const USELESS_FRAMES_ALLOWED_PER_SEND = 4;
+const PEER_FRAMES_ALLOWED_PER_OWN_SEND = 4;
 
 /**
  * A SETTINGS frame that changes the initial window size updates the window of every stream. Updating this many streams
  * takes about as long as handling one frame, so it counts as one frame towards the flood limit.
  */
-const STREAM_UPDATES_CHARGED_AS_ONE_FRAME = 16;
+const WINDOW_RESIZES_COUNTED_AS_ONE_FRAME = 16;
 
 /** For flood detection, a DATA frame or WINDOW_UPDATE below this size does not count as useful, unless it completes a message. */
 export const MIN_USEFUL_FRAME_BYTES = 1024;
@@ -31,11 +31,11 @@ export const MIN_USEFUL_FRAME_BYTES = 1024;
 export class FloodGuard {
   readonly #nowMs: () => number;
   #uselessFrameCount = 0;
-  #lastDecayAtMs: number;
+  #frameCountLastDecayedAtMs: number;
 
   constructor(nowMs: () => number = () => performance.now()) {
     this.#nowMs = nowMs;
-    this.#lastDecayAtMs = nowMs();
+    this.#frameCountLastDecayedAtMs = nowMs();
   }
 
   /**
@@ -48,9 +48,10 @@ export class FloodGuard {
     const nowMs = this.#nowMs();
     this.#uselessFrameCount = Math.max(
       0,
-      this.#uselessFrameCount - ((nowMs - this.#lastDecayAtMs) / 1000) * MAX_USELESS_FRAMES_PER_SECOND,
+      this.#uselessFrameCount -
+        ((nowMs - this.#frameCountLastDecayedAtMs) / 1000) * MAX_USELESS_FRAMES_PER_SECOND,
     );
-    this.#lastDecayAtMs = nowMs;
+    this.#frameCountLastDecayedAtMs = nowMs;
     if (this.#uselessFrameCount > MAX_USELESS_FRAME_BURST)
       throw new ConnectionError(ERROR_CODE.enhanceYourCalm, "too many useless frames");
   }
@@ -59,12 +60,12 @@ export class FloodGuard {
    * Counts the work of updating `streams` streams towards the flood limit. One SETTINGS frame can update every open
    * stream. Throws ConnectionError if the limit is exceeded.
    */
-  chargeForUpdatingStreams(streams: number): void {
-    this.chargeUselessFrames(streams / STREAM_UPDATES_CHARGED_AS_ONE_FRAME);
+  chargeForResizingStreamWindows(streams: number): void {
+    this.chargeUselessFrames(streams / WINDOW_RESIZES_COUNTED_AS_ONE_FRAME);
   }
 
   /** Lowers the flood count. Call it when the connection has sent useful data or finished sending on a stream. */
   allowMoreFramesAfterSend(): void {
-    this.#uselessFrameCount = Math.max(0, this.#uselessFrameCount - USELESS_FRAMES_ALLOWED_PER_SEND);
+    this.#uselessFrameCount = Math.max(0, this.#uselessFrameCount - PEER_FRAMES_ALLOWED_PER_OWN_SEND);
   }
 }

@@ -12,21 +12,21 @@ export function flushConnections(): void {
 }
 
 /** How many calls of `flushConnections` the event loop has queued. */
-let scheduledFlushCount = 0;
+let pendingFlushCount = 0;
 
 function runScheduledFlush(): void {
-  scheduledFlushCount -= 1;
+  pendingFlushCount -= 1;
   flushConnections();
 }
 
 /** Schedules a flush of all connections, after the `setImmediate` callbacks already queued and their promises have run. */
-export function flushAfterImmediates(): void {
-  scheduledFlushCount += 1;
+export function scheduleFlushOfAllConnections(): void {
+  pendingFlushCount += 1;
   setImmediate(runScheduledFlush);
 }
 
 /** Queues one connection's `flush` for the end of this turn of the event loop. */
 export function scheduleFlush(flush: () => void): void {
   pendingFlushes.push(flush);
-  if (scheduledFlushCount === 0) flushAfterImmediates();
+  if (pendingFlushCount === 0) scheduleFlushOfAllConnections();
 }

@@ -1,10 +1,10 @@
 import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR_CODE, Frame, FRAME_HEADER_BYTES } from "./frame.ts";
 import { LengthPrefixedRecordReader } from "./record-reader.ts";
 
-const HTTP1_RESPONSE_MESSAGE =
+const PEER_USES_HTTP1_ERROR_TEXT =
   "the port answers with HTTP/1: check the address, and that any proxy forwards TCP or HTTP/2";
 
-/** One call of `readSomeAndReturnOffset` parses about this many bytes at most, which is a few hundred small gRPC calls. */
+/** One call of `parseBatchAndReturnOffset` parses about this many bytes at most, which is a few hundred small gRPC calls. */
 const MAX_PARSE_STEP_BYTES = 32 * 1024;
 
 /** Cuts the bytes of a connection into frames. */
@@ -20,10 +20,10 @@ export class FrameReader extends LengthPrefixedRecordReader {
    * Parses up to about MAX_PARSE_STEP_BYTES from `start`, and returns the offset at which it stopped. It stops at a
    * frame boundary if possible, because a partial frame must be copied.
    */
-  readSomeAndReturnOffset(bytes: Buffer, start: number): number {
+  parseBatchAndReturnOffset(bytes: Buffer, start: number): number {
     let end = bytes.length;
     if (end - start > MAX_PARSE_STEP_BYTES) {
-      let at = start + this.missingBytes;
+      let at = start + this.recordBytesYetToArrive;
       while (at - start < MAX_PARSE_STEP_BYTES && at + FRAME_HEADER_BYTES <= end) {
         at += FRAME_HEADER_BYTES + Math.min(bytes.readUInt32BE(at) >>> 8, DEFAULT_MAX_FRAME_BYTES);
       }
@@ -39,7 +39,7 @@ export class FrameReader extends LengthPrefixedRecordReader {
       const isHttp1 = bytes.toString("latin1", at, at + 4) === "HTTP";
       throw new ConnectionError(
         ERROR_CODE.frameSize,
-        isHttp1 ? HTTP1_RESPONSE_MESSAGE : `a frame of ${payloadBytes} bytes`,
+        isHttp1 ? PEER_USES_HTTP1_ERROR_TEXT : `a frame of ${payloadBytes} bytes`,
       );
     }
     return FRAME_HEADER_BYTES + payloadBytes;

@@ -4,7 +4,7 @@ import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME_TYPE, FRAME_HEADER_BYTES } from "./frame.ts";
 
 /** The smallest write buffer, enough for a few small responses. Larger buffers take measurably longer to allocate. */
-const MIN_CAPACITY_BYTES = 256;
+const MIN_WRITE_BUFFER_BYTES = 256;
 
 /** The shared buffer of idle connections, so that they hold no memory. */
 const EMPTY_BUFFER = Buffer.alloc(0);
@@ -73,12 +73,12 @@ export class FrameWriter {
   }
 
   appendFrame(type: number, flags: number, streamId: number, payload: Uint8Array): void {
-    this.#copyIntoBuffer(payload, this.#writeHeader(type, flags, streamId, payload.length));
+    this.#copyIntoBuffer(payload, this.#startFrameAndGetPayloadOffset(type, flags, streamId, payload.length));
   }
 
   /** Writes a DATA frame whose payload has two parts. */
   appendData(streamId: number, head: Uint8Array, rest: Uint8Array | ByteChain): void {
-    const at = this.#writeHeader(FRAME_TYPE.data, 0, streamId, head.length + rest.length);
+    const at = this.#startFrameAndGetPayloadOffset(FRAME_TYPE.data, 0, streamId, head.length + rest.length);
     this.#copyIntoBuffer(head, at);
     if (rest instanceof ByteChain) rest.copy(this.#bytes, at + head.length, 0, rest.length);
     else this.#copyIntoBuffer(rest, at + head.length);
@@ -92,7 +92,7 @@ export class FrameWriter {
     start: number,
     end: number,
   ): void {
-    const at = this.#writeHeader(FRAME_TYPE.data, flags, streamId, end - start);
+    const at = this.#startFrameAndGetPayloadOffset(FRAME_TYPE.data, flags, streamId, end - start);
     if (content instanceof ByteChain) content.copy(this.#bytes, at, start, end);
     else this.#copyIntoBuffer(end - start === content.length ? content : content.subarray(start, end), at);
   }
@@ -122,7 +122,7 @@ export class FrameWriter {
 
   appendGoAway(lastStreamId: number, code: number, reason: string): void {
     const text = Buffer.from(reason);
-    const at = this.#writeHeader(FRAME_TYPE.goAway, 0, 0, 8 + text.length);
+    const at = this.#startFrameAndGetPayloadOffset(FRAME_TYPE.goAway, 0, 0, 8 + text.length);
     this.#bytes.writeUInt32BE(lastStreamId, at);
     this.#bytes.writeUInt32BE(code, at + 4);
     this.#bytes.set(text, at + 8);
@@ -130,7 +130,7 @@ export class FrameWriter {
 
   /** Each setting is an identifier and its value (RFC 9113 §6.5.1). */
   appendSettings(settings: readonly (readonly [id: number, value: number])[]): void {
-    let at = this.#writeHeader(FRAME_TYPE.settings, 0, 0, 6 * settings.length);
+    let at = this.#startFrameAndGetPayloadOffset(FRAME_TYPE.settings, 0, 0, 6 * settings.length);
     for (const [id, value] of settings) {
       this.#bytes.writeUInt16BE(id, at);
       this.#bytes.writeUInt32BE(value, at + 2);
@@ -146,12 +146,17 @@ export class FrameWriter {
   }
 
   #writeUint32Frame(type: number, streamId: number, value: number): void {
-    const at = this.#writeHeader(type, 0, streamId, 4);
+    const at = this.#startFrameAndGetPayloadOffset(type, 0, streamId, 4);
     this.#bytes.writeUInt32BE(value, at);
   }
 
   /** Appends a frame header and space for the payload. Returns the payload's offset. */
-  #writeHeader(type: number, flags: number, streamId: number, payloadBytes: number): number {
+  #startFrameAndGetPayloadOffset(
+    type: number,
+    flags: number,
+    streamId: number,
+    payloadBytes: number,
+  ): number {
     const at = this.#extendAndReturnOffset(FRAME_HEADER_BYTES + payloadBytes);
     const bytes = this.#bytes;
     bytes.writeUInt32BE(payloadBytes * 256 + type, at);
@@ -172,7 +177,7 @@ export class FrameWriter {
     const pool = poolFor(this.#length);
     const spare = this.#length <= pool.bytesPerBuffer ? pool.buffers.pop() : undefined;
     const larger =
-      spare ?? Buffer.allocUnsafe(Math.max(MIN_CAPACITY_BYTES, this.#length, 2 * this.#bytes.length));
+      spare ?? Buffer.allocUnsafe(Math.max(MIN_WRITE_BUFFER_BYTES, this.#length, 2 * this.#bytes.length));
     if (usedBytes > 0) this.#bytes.copy(larger, 0, 0, usedBytes);
     this.#replaceBuffer(larger, spare === undefined ? null : pool);
   }

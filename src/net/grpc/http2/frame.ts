@@ -73,25 +73,25 @@ export class Frame {
   /** The stream id, or 0 for a frame that concerns the whole connection. */
   readonly streamId: number;
   readonly bytes: Buffer;
-  readonly start: number;
-  readonly end: number;
+  readonly payloadStart: number;
+  readonly payloadEnd: number;
 
   constructor(type: number, flags: number, streamId: number, bytes: Buffer, start: number, end: number) {
     this.type = type;
     this.flags = flags;
     this.streamId = streamId;
     this.bytes = bytes;
-    this.start = start;
-    this.end = end;
+    this.payloadStart = start;
+    this.payloadEnd = end;
   }
 
-  get byteLength(): number {
-    return this.end - this.start;
+  get payloadLength(): number {
+    return this.payloadEnd - this.payloadStart;
   }
 
   /** A view of the payload. Hot paths use `start` and `end` instead, because a view costs as much as parsing the frame. */
   get payload(): Buffer {
-    return this.bytes.subarray(this.start, this.end);
+    return this.bytes.subarray(this.payloadStart, this.payloadEnd);
   }
 
   /** Returns the same frame with another payload. */
@@ -129,12 +129,12 @@ const FIXED_PAYLOAD_SIZES: ReadonlyMap<number, number> = new Map([
 ]);
 
 /** Throws ConnectionError if a frame of this type cannot have this stream id or payload size (RFC 9113 §6). */
-export function checkFrame({ type, streamId, byteLength }: Frame): void {
+export function checkFrame({ type, streamId, payloadLength }: Frame): void {
   if (streamId === 0 ? STREAM_FRAME_TYPES.has(type) : CONNECTION_FRAME_TYPES.has(type)) {
     throw new ConnectionError(ERROR_CODE.protocol, `frame type ${type} on stream ${streamId}`);
   }
-  if (byteLength !== (FIXED_PAYLOAD_SIZES.get(type) ?? byteLength)) {
-    throw new ConnectionError(ERROR_CODE.frameSize, `frame type ${type} with ${byteLength} bytes`);
+  if (payloadLength !== (FIXED_PAYLOAD_SIZES.get(type) ?? payloadLength)) {
+    throw new ConnectionError(ERROR_CODE.frameSize, `frame type ${type} with ${payloadLength} bytes`);
   }
 }
 
@@ -144,10 +144,10 @@ export function checkFrame({ type, streamId, byteLength }: Frame): void {
  */
 export function withoutFramePadding(frame: Frame): Frame {
   if (!hasFlag(frame, FLAG.padded)) return frame;
-  const { bytes, start, end, byteLength } = frame;
-  const padding = byteLength === 0 ? 0 : (bytes[start] ?? 0);
-  if (padding >= byteLength) throw new ConnectionError(ERROR_CODE.protocol, "more padding than payload");
-  return frame.withPayload(bytes, start + 1, end - padding);
+  const { bytes, payloadStart, payloadEnd, payloadLength } = frame;
+  const padding = payloadLength === 0 ? 0 : (bytes[payloadStart] ?? 0);
+  if (padding >= payloadLength) throw new ConnectionError(ERROR_CODE.protocol, "more padding than payload");
+  return frame.withPayload(bytes, payloadStart + 1, payloadEnd - padding);
 }
 
 /** Strips the padding and the priority fields from a HEADERS frame, so that its payload is only the header block. */
@@ -155,17 +155,21 @@ export function withoutPriority(frame: Frame): Frame {
   const content = withoutFramePadding(frame);
   if (!hasFlag(frame, FLAG.priority)) return content;
   checkPriority(content);
-  return content.withPayload(content.bytes, content.start + PRIORITY_FIELDS_SIZE_BYTES, content.end);
+  return content.withPayload(
+    content.bytes,
+    content.payloadStart + PRIORITY_FIELDS_SIZE_BYTES,
+    content.payloadEnd,
+  );
 }
 
 /**
  * Checks a priority, which is otherwise ignored: RFC 9113 §5.3 deprecates priorities.
  * Layout: the stream that this one depends on (4 bytes, of which the first bit is a flag), weight (1 byte).
  */
-export function checkPriority({ streamId, bytes, start, byteLength }: Frame): void {
-  if (byteLength < PRIORITY_FIELDS_SIZE_BYTES)
+export function checkPriority({ streamId, bytes, payloadStart, payloadLength }: Frame): void {
+  if (payloadLength < PRIORITY_FIELDS_SIZE_BYTES)
     throw new ConnectionError(ERROR_CODE.frameSize, "HEADERS with half a priority");
-  if ((bytes.readUInt32BE(start) & 0x7fff_ffff) === streamId) {
+  if ((bytes.readUInt32BE(payloadStart) & 0x7fff_ffff) === streamId) {
     throw new ConnectionError(ERROR_CODE.protocol, "a stream that depends on itself");
   }
 }

@@ -18,7 +18,7 @@ export class HeaderCollector {
 
   /** The number of bytes buffered for an incomplete header block. */
   get partialHeaderBlockBytes(): number {
-    return this.#partialBlock?.byteLength ?? 0;
+    return this.#partialBlock?.payloadLength ?? 0;
   }
 
   /** Throws ConnectionError if the frame is an unexpected CONTINUATION, or if it interrupts an incomplete header block. */
@@ -50,7 +50,7 @@ export class HeaderCollector {
 }
 
 function appendContinuation(partial: Frame, next: Frame): Frame {
-  if (partial.byteLength + next.byteLength > MAX_HEADER_LIST_BYTES) {
+  if (partial.payloadLength + next.payloadLength > MAX_HEADER_LIST_BYTES) {
     throw new ConnectionError(
       ERROR_CODE.enhanceYourCalm,
       `headers of more than ${MAX_HEADER_LIST_BYTES} bytes`,

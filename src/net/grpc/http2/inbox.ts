@@ -18,7 +18,7 @@ export class Inbox implements Task {
   readonly #unparsedBuffers: Buffer[] = [];
   /** The read offset in the first buffer of `#unparsedBuffers`. */
   #readOffset = 0;
-  #isPaused = false;
+  #isReadingPaused = false;
 
   /**
    * `turns` is the scheduler that shares CPU time between connections. If it is null, incoming bytes are parsed without
@@ -33,14 +33,14 @@ export class Inbox implements Task {
 
   receive(bytes: Buffer): void {
     if (this.#unparsedBuffers.length > 0) {
-      this.#bufferUnread(bytes);
-      if (!this.#isPaused) this.#socket.pause?.();
-      this.#isPaused = true;
+      this.#enqueueUnparsedBytes(bytes);
+      if (!this.#isReadingPaused) this.#socket.pause?.();
+      this.#isReadingPaused = true;
       return;
     }
     this.#readOffset = this.#parseWithinTimeSlice(bytes, 0);
     if (this.#readOffset === bytes.length) return;
-    this.#bufferUnread(bytes);
+    this.#enqueueUnparsedBytes(bytes);
     this.#scheduler?.add(this, this);
   }
 
@@ -54,11 +54,11 @@ export class Inbox implements Task {
       this.#readOffset = 0;
     }
     if (this.#unparsedBuffers.length > 0) return this.#scheduler?.add(this, this);
-    if (this.#isPaused) this.#socket.resume?.();
-    this.#isPaused = false;
+    if (this.#isReadingPaused) this.#socket.resume?.();
+    this.#isReadingPaused = false;
   }
 
-  #bufferUnread(bytes: Buffer): void {
+  #enqueueUnparsedBytes(bytes: Buffer): void {
     this.#unparsedBuffers.push(bytes);
     this.#memory.charge(bytes.length);
   }

@@ -35,7 +35,7 @@ export class MemoryBudget {
     reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
   });
   readonly maxBytes: number;
-  readonly stallTimeoutMs: number;
+  readonly stalledClientTimeoutMs: number;
   readonly #accounts = new Set<MemoryAccount>();
   #totalChargedBytes = 0;
   #isLimitCheckScheduled = false;
@@ -47,7 +47,7 @@ export class MemoryBudget {
    */
   constructor(maxBytes: number, stallMs = 10_000) {
     this.maxBytes = maxBytes;
-    this.stallTimeoutMs = stallMs;
+    this.stalledClientTimeoutMs = stallMs;
     this.requestMemory = new MemorySemaphore({
       totalBytes: maxBytes / 32,
       perClientBytes: MEBIBYTE,
@@ -120,7 +120,7 @@ export class MemoryBudget {
       this.#closeLargestConnections(stalled, this.maxBytes / 4, "the client does not read its answers");
       this.#isStallCheckScheduled = false;
       if (this.#isUnderPressure) this.#watchForStalls();
-    }, this.stallTimeoutMs).unref();
+    }, this.stalledClientTimeoutMs).unref();
   }
 
   /** Closes the connections of `accounts`, largest first, until the total memory in use is at most `maxBytes`. */

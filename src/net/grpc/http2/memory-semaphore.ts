@@ -70,7 +70,7 @@ export class MemorySemaphore {
       return;
     this.#isTimeoutCheckScheduled = true;
     setTimeout(() => {
-      for (const claim of this.reservationsWithTimeout.slice()) claim.releaseOrExemptIfTimedOut();
+      for (const claim of this.reservationsWithTimeout.slice()) claim.enforceSlowClientTimeout();
       this.#isTimeoutCheckScheduled = false;
       this.scheduleTimeoutCheck();
     }, reservationTimeoutMs).unref();
@@ -105,13 +105,13 @@ export class ClientMemoryQuota {
     } else {
       claim.markWaiting(onGranted);
       this.#waitingReservations.push(claim);
-      this.#enqueueIfEligible();
+      this.#joinSemaphoreQueueIfBelowLimit();
       this.semaphore.scheduleTimeoutCheck();
     }
     return claim;
   }
 
-  get isWaiting(): boolean {
+  get hasWaitingReservations(): boolean {
     return this.#waitingReservations.length > 0;
   }
 
@@ -120,7 +120,7 @@ export class ClientMemoryQuota {
    * count against `totalBytes`.
    */
   grantMemoryBeyondQuota(mayGrant: () => boolean): void {
-    while (this.isWaiting && mayGrant()) {
+    while (this.hasWaitingReservations && mayGrant()) {
       const claim = this.#waitingReservations.shift();
       claim?.grant();
       claim?.exemptFromTotalLimit();
@@ -131,12 +131,12 @@ export class ClientMemoryQuota {
   grantNext(): void {
     this.#isQueuedForGrant = false;
     if (this.#isBelowLimit) this.#waitingReservations.shift()?.grant();
-    this.#enqueueIfEligible();
+    this.#joinSemaphoreQueueIfBelowLimit();
   }
 
   /** Wakes waiters after one of this client's reservations was resized or released. */
   wakeWaiters(): void {
-    this.#enqueueIfEligible();
+    this.#joinSemaphoreQueueIfBelowLimit();
     this.semaphore.grantWaitingReservations();
   }
 
@@ -144,7 +144,7 @@ export class ClientMemoryQuota {
     return this.reservedBytes < this.semaphore.limits.perClientBytes;
   }
 
-  #enqueueIfEligible(): void {
+  #joinSemaphoreQueueIfBelowLimit(): void {
     while (this.#waitingReservations[0]?.isReleased === true) this.#waitingReservations.shift();
     if (this.#isQueuedForGrant || this.#waitingReservations.length === 0 || !this.#isBelowLimit) return;
     this.#isQueuedForGrant = true;
@@ -232,7 +232,7 @@ export class MemoryReservation {
    * reservation if its client has stopped reading. If the reservation is still held at the second check, it stops
    * counting against `totalBytes`, and counts only against its own client's limit.
    */
-  releaseOrExemptIfTimedOut(): void {
+  enforceSlowClientTimeout(): void {
     if (this.hasClientStoppedReading?.() === true) this.release();
     else if (this.#timesOutAtNextCheck) this.exemptFromTotalLimit();
     this.#timesOutAtNextCheck = true;

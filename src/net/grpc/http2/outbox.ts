@@ -21,7 +21,7 @@ import { scheduleFlush } from "./flush-queue.ts";
 const MAX_WRITE_BYTES = 256 * 1024;
 
 /** The bytes of data that a connection may put into one socket write without waiting for the fair scheduler. */
-const MAX_BYTES_WITHOUT_TIME_SLICE = 16 * 1024;
+const MAX_BYTES_BYPASSING_SCHEDULER = 16 * 1024;
 
 /** The memory reserved for a response chunk whose size is not known yet. */
 const CHUNK_RESERVATION_BYTES = 256 * 1024;
@@ -98,7 +98,7 @@ export class Outbox implements Task {
   /** The bytes of DATA frames that were buffered since the last flush. */
   #bytesSinceFlush = 0;
   /** 0 while the socket accepts more data. While the socket is full, the size of the write that filled it. */
-  #blockedWriteBytes = 0;
+  #bytesAwaitingSocketDrain = 0;
   #isClosed = false;
 
   constructor(
@@ -114,8 +114,8 @@ export class Outbox implements Task {
     this.#memory = memory;
     this.#listener = listener;
     socket.on("drain", () => {
-      this.#memory.chargeUnsent(-this.#blockedWriteBytes);
-      this.#blockedWriteBytes = 0;
+      this.#memory.chargeUnsent(-this.#bytesAwaitingSocketDrain);
+      this.#bytesAwaitingSocketDrain = 0;
       this.flushSoon();
       this.sendReadyStreams();
     });
@@ -154,7 +154,7 @@ export class Outbox implements Task {
     return (
       this.#readyStreams.length === 0 &&
       !this.#mustPause &&
-      this.#bytesSinceFlush < MAX_BYTES_WITHOUT_TIME_SLICE
+      this.#bytesSinceFlush < MAX_BYTES_BYPASSING_SCHEDULER
     );
   }
 
@@ -222,7 +222,7 @@ export class Outbox implements Task {
     while (
       this.#readyStreams.length > 0 &&
       !this.#mustPause &&
-      (this.#bytesSinceFlush < MAX_BYTES_WITHOUT_TIME_SLICE || this.#acquireTimeSlice())
+      (this.#bytesSinceFlush < MAX_BYTES_BYPASSING_SCHEDULER || this.#acquireTimeSlice())
     ) {
       const stream = this.#readyStreams.shift();
       if (stream === undefined) break;
@@ -303,7 +303,7 @@ export class Outbox implements Task {
   get #mustPause(): boolean {
     return (
       this.pacer?.mustPause === true ||
-      this.#blockedWriteBytes > 0 ||
+      this.#bytesAwaitingSocketDrain > 0 ||
       this.#bytesSinceFlush >= MAX_WRITE_BYTES ||
       this.#timeSliceState === "awaited" ||
       this.#isClosed
@@ -340,13 +340,13 @@ export class Outbox implements Task {
    */
   #tryReserveMemoryAndTimeSlice(
     stream: Stream,
-    { nextChunk, bytesInRemainingChunks, hasSentChunk }: OutgoingData,
+    { produceNextChunk, bytesInRemainingChunks, hasSentChunk }: OutgoingData,
   ): boolean {
     // Reserve memory only for a message's first chunk. Waiting for memory in the middle of a message could deadlock
     // with a peer that reads one message at a time.
     if (!hasSentChunk) {
       const bytes =
-        nextChunk === null
+        produceNextChunk === null
           ? CHUNK_RESERVATION_BYTES
           : Math.min(CHUNK_RESERVATION_BYTES, bytesInRemainingChunks);
       const claim = stream.ensureOutboundMemory(bytes, () => {
@@ -391,14 +391,14 @@ export class Outbox implements Task {
       if (!this.#tryReserveMemoryAndTimeSlice(stream, next)) return null;
       next.content = next.content();
       if (stream.isClosed) return null;
-      if (next.content.length === 0 && next.nextChunk !== null && this.#scheduler !== null) {
-        next.content = next.nextChunk;
+      if (next.content.length === 0 && next.produceNextChunk !== null && this.#scheduler !== null) {
+        next.content = next.produceNextChunk;
         this.#yieldToScheduler(stream, this.#scheduler);
         return null;
       }
       next.bytesInRemainingChunks -= next.content.length;
       stream.chargeUnsentBytes(next.content.length);
-      stream.outboundMemory?.growTo(next.content.length);
+      stream.outboundMemoryReservation?.growTo(next.content.length);
     }
     const { content, sentBytes } = next;
     const pacedBytes = this.pacer?.allowedFrameBytes(content.length - sentBytes) ?? windowBytes;
@@ -408,7 +408,7 @@ export class Outbox implements Task {
     );
     const isComplete = end === content.length;
     const isLast = isComplete && next.endsStream;
-    if (!isComplete && this.frames.length < MAX_BYTES_WITHOUT_TIME_SLICE)
+    if (!isComplete && this.frames.length < MAX_BYTES_BYPASSING_SCHEDULER)
       this.#growWriteBuffer(
         stream,
         Math.min(content.length - sentBytes, this.pacer === null ? Infinity : pacedBytes),
@@ -431,7 +431,7 @@ export class Outbox implements Task {
     this.#bytesSinceFlush += byteLength;
     this.#bytesSincePing += byteLength;
     if (!isComplete && byteLength < MIN_USEFUL_FRAME_BYTES) return;
-    stream.sentFrames += 1;
+    stream.sentDataFrameCount += 1;
     this.#memory.hasPeerReadDataSinceStallCheck = true;
     this.#listener.onSendProgress();
   }
@@ -455,14 +455,14 @@ export class Outbox implements Task {
    */
   #finishChunk(stream: Stream, next: OutgoingData, byteLength: number): void {
     stream.chargeUnsentBytes(-byteLength);
-    if (next.nextChunk !== null && next.bytesInRemainingChunks > 0) {
-      next.content = next.nextChunk;
+    if (next.produceNextChunk !== null && next.bytesInRemainingChunks > 0) {
+      next.content = next.produceNextChunk;
       next.sentBytes = 0;
       next.hasSentChunk = true;
       return;
     }
     stream.sendQueue.shift();
-    if (!stream.keepsOutboundMemoryUntilClose) stream.outboundMemory?.release();
+    if (!stream.keepsOutboundMemoryUntilClose) stream.outboundMemoryReservation?.release();
     if (next.endsStream) this.#listener.onStreamEndSent(stream);
     else if (stream.sendQueue.length === 0) stream.listener?.onDrained();
   }
@@ -472,7 +472,7 @@ export class Outbox implements Task {
     this.#bytesSinceFlush = 0;
     flushLastUsedOutbox = null;
     if (this.#isClosed || this.#socket.destroyed) return;
-    if (this.#blockedWriteBytes > 0) {
+    if (this.#bytesAwaitingSocketDrain > 0) {
       if (this.frames.length > MAX_FRAME_BACKLOG_BYTES) this.#listener.onBacklogOverflow();
       return;
     }
@@ -482,9 +482,10 @@ export class Outbox implements Task {
 
   #writeFrames(): void {
     const { length } = this.frames;
-    if (length === 0 || this.#isClosed || this.#socket.destroyed || this.#blockedWriteBytes > 0) return;
+    if (length === 0 || this.#isClosed || this.#socket.destroyed || this.#bytesAwaitingSocketDrain > 0)
+      return;
     if (this.frames.writeTo(this.#socket)) return;
-    this.#blockedWriteBytes = length;
+    this.#bytesAwaitingSocketDrain = length;
     this.#memory.chargeUnsent(length);
   }
 }

@@ -89,7 +89,7 @@ export interface PacedLink {
 
 interface Burst {
   /** The pacer's `sentBytes` when the burst began. */
-  readonly startOffset: number;
+  readonly pacedBytesSentAtStart: number;
   readonly maxBytes: number;
   readonly beganAtMs: number;
 }
@@ -110,7 +110,7 @@ interface AckDelaySpike {
    * How many round-trip probes, sent with no data in flight, were as slow as the late ack. Such probes show that
    * latency has risen, rather than that bandwidth has dropped.
    */
-  probesAsSlowAsLateAck: number;
+  probesShowingHigherLatency: number;
 }
 
 export class UploadPacer {
@@ -172,14 +172,14 @@ export class UploadPacer {
     if (this.#burst !== null) return false;
     if (this.#rttProbeState !== "none") return true;
     if (this.pacedBytesSent === this.#pacedBytesAcked) return false;
-    return this.#freeWindowBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
+    return this.#freeWindowBytes < Math.max(MIN_BURST_BYTES, this.#targetBurstBytes / 4);
   }
 
   get #freeWindowBytes(): number {
     return this.#windowBytes - (this.pacedBytesSent - this.#pacedBytesAcked);
   }
 
-  get #fullBurstBytes(): number {
+  get #targetBurstBytes(): number {
     return Math.max(
       MIN_BURST_BYTES,
       Math.floor((this.#windowBytes * TARGET_BURST_MS) / (TARGET_BURST_MS + this.#roundTripMs)),
@@ -199,7 +199,7 @@ export class UploadPacer {
   }
 
   /** Returns whether PING acks show that the peer has read the paced data up to the offset `sentBytes`. */
-  isAcked(sentBytes: number): boolean {
+  hasPeerReadUpTo(sentBytes: number): boolean {
     return this.#pacedBytesAcked >= Math.min(sentBytes, this.#pacedBytesSentAtLastPing);
   }
 
@@ -224,10 +224,10 @@ export class UploadPacer {
   allowedFrameBytes(restBytes: number): number {
     if (this.#burst === null) {
       if (this.#isSmallEnoughToSendUnpaced(restBytes)) return restBytes;
-      const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#freeWindowBytes));
-      this.#burst = { startOffset: this.pacedBytesSent, maxBytes, beganAtMs: this.#lastSendAtMs };
+      const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#targetBurstBytes, this.#freeWindowBytes));
+      this.#burst = { pacedBytesSentAtStart: this.pacedBytesSent, maxBytes, beganAtMs: this.#lastSendAtMs };
     }
-    return this.#burst.startOffset + this.#burst.maxBytes - this.pacedBytesSent;
+    return this.#burst.pacedBytesSentAtStart + this.#burst.maxBytes - this.pacedBytesSent;
   }
 
   /**
@@ -258,11 +258,11 @@ export class UploadPacer {
     const burst = this.#burst;
     if (burst === null) return void (this.#unpacedBytesSent += byteLength);
     this.pacedBytesSent += byteLength;
-    const bytes = this.pacedBytesSent - burst.startOffset;
+    const bytes = this.pacedBytesSent - burst.pacedBytesSentAtStart;
     if (isComplete || bytes >= burst.maxBytes) {
       const flightBytes = this.pacedBytesSent - this.#pacedBytesAcked;
       this.#burst = null;
-      this.#sendProgressPingPair((nowMs) => {
+      this.#sendProgressPingForPromptAck((nowMs) => {
         this.#resizeWindow(flightBytes, nowMs - burst.beganAtMs);
         this.#detectSlowLink(bytes, burst.beganAtMs, nowMs);
       });
@@ -274,7 +274,7 @@ export class UploadPacer {
   #sendRttProbe(): void {
     const sentAtMs = this.#nowMs();
     this.#rttProbeState = "sent";
-    this.#sendProgressPingPair((atMs) => {
+    this.#sendProgressPingForPromptAck((atMs) => {
       this.#recordRoundTrip(sentAtMs, atMs);
       this.#diagnoseAckDelaySpike(atMs - sentAtMs);
       this.#rttProbeState = this.#ackDelaySpike === null ? "none" : "due";
@@ -292,7 +292,7 @@ export class UploadPacer {
     if (delay === null) return;
     if (Math.abs(probeMs - delay.ackLatencyMs) <= TARGET_BURST_MS) {
       const isConfirmed =
-        ++delay.probesAsSlowAsLateAck === 2 || probeMs < this.#roundTripMs + TARGET_BURST_MS / 4;
+        ++delay.probesShowingHigherLatency === 2 || probeMs < this.#roundTripMs + TARGET_BURST_MS / 4;
       if (!isConfirmed) return;
       this.#windowBytes = Math.max(this.#windowBytes, delay.windowBytesBeforeSpike);
     }
@@ -319,7 +319,7 @@ export class UploadPacer {
    * Sends two PINGs. The ack of the first shows how much the peer has read. The second only makes that ack come
    * promptly, because a RaftKV peer delays an ack unless another PING follows (outbox.ts).
    */
-  #sendProgressPingPair(onAnswer: (nowMs: number) => void): void {
+  #sendProgressPingForPromptAck(onAnswer: (nowMs: number) => void): void {
     this.#sendProgressPing(onAnswer);
     this.#link.ping();
   }
@@ -354,7 +354,7 @@ export class UploadPacer {
       this.#ackDelaySpike = {
         ackLatencyMs: ms,
         windowBytesBeforeSpike: this.#windowBytes,
-        probesAsSlowAsLateAck: 0,
+        probesShowingHigherLatency: 0,
       };
     if (this.#ackDelaySpike !== null && this.#windowBytes < FAST_LINK_BYTES_PER_MS * ms)
       this.#rttProbeState = "due";

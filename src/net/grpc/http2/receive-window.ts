@@ -33,8 +33,8 @@ const PRIORITY_STREAM_WINDOW_BYTES = 2 * 1024 * 1024;
 const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 
 /** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
-const THROTTLE_AT_MEMORY_BYTES = 4 * 1024 * 1024;
-const THROTTLE_AT_MEMORY_BYTES_IF_SCARCE = 128 * 1024;
+const SHRINK_WINDOWS_AT_BYTES = 4 * 1024 * 1024;
+const SHRINK_WINDOWS_AT_BYTES_IF_MEMORY_LOW = 128 * 1024;
 
 /**
  * The fixed memory cost of an open stream. Shrinking the windows would not reduce it, so it is ignored when deciding
@@ -43,7 +43,7 @@ const THROTTLE_AT_MEMORY_BYTES_IF_SCARCE = 128 * 1024;
 const STREAM_BASELINE_MEMORY_BYTES = 2048;
 
 /** Smaller reservations are rounded up to this size, so that a quota cannot be split into thousands of tiny reservations. */
-const MIN_RESERVATION_BYTES = 16 * 1024;
+const MIN_MEMORY_RESERVATION_BYTES = 16 * 1024;
 
 export class ReceiveWindow {
   /** The current initial window of a stream. */
@@ -52,7 +52,7 @@ export class ReceiveWindow {
    * The bytes by which the peer may exceed a window that has shrunk. The peer may have sent them before it saw the
    * SETTINGS frame with the smaller size.
    */
-  allowedOverrunBytes = 0;
+  bytesAllowedBeyondWindow = 0;
   readonly deadlockBreaker: UploadDeadlockBreaker;
   readonly #outbox: Outbox;
   readonly #streams: StreamTable;
@@ -60,7 +60,7 @@ export class ReceiveWindow {
   readonly #defaultWindowBytes: number;
   readonly #isClient: boolean;
   /** The bytes that remain in the connection-level receive window. */
-  #windowBytes = DEFAULT_WINDOW_BYTES;
+  #remainingWindowBytes = DEFAULT_WINDOW_BYTES;
 
   constructor(
     outbox: Outbox,
@@ -86,23 +86,24 @@ export class ReceiveWindow {
     const isTrusted = this.#isClient || this.#memory.isHighPriorityConnection;
     const heldBytes = isTrusted
       ? 0
-      : this.#memory.chargedBytes - this.#streams.openOrStillHandledCount * STREAM_BASELINE_MEMORY_BYTES;
+      : this.#memory.chargedBytes - this.#streams.countTowardStreamLimit * STREAM_BASELINE_MEMORY_BYTES;
     if (
       heldBytes >
       (this.#memory.budget.needsSmallReceiveWindows
-        ? THROTTLE_AT_MEMORY_BYTES_IF_SCARCE
-        : THROTTLE_AT_MEMORY_BYTES)
+        ? SHRINK_WINDOWS_AT_BYTES_IF_MEMORY_LOW
+        : SHRINK_WINDOWS_AT_BYTES)
     )
       this.#resizeStreamWindows(THROTTLED_STREAM_WINDOW_BYTES);
     else if (heldBytes <= 0)
       this.#resizeStreamWindows(
         this.#memory.isHighPriorityConnection ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes,
       );
-    this.#windowBytes -= byteLength;
+    this.#remainingWindowBytes -= byteLength;
     const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW_BYTES : CLIENT_CONNECTION_WINDOW_BYTES;
-    if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : WINDOW_UPDATE_THRESHOLD_BYTES)) return;
-    this.sendWindowUpdate(0, fullBytes - this.#windowBytes);
-    this.#windowBytes = fullBytes;
+    if (fullBytes - this.#remainingWindowBytes < (isTrusted ? fullBytes / 2 : WINDOW_UPDATE_THRESHOLD_BYTES))
+      return;
+    this.sendWindowUpdate(0, fullBytes - this.#remainingWindowBytes);
+    this.#remainingWindowBytes = fullBytes;
   }
 
   sendWindowUpdate(streamId: number, increment: number): void {
@@ -114,7 +115,7 @@ export class ReceiveWindow {
   reserveForMessage(stream: Stream): void {
     if (this.#memory.isHighPriorityConnection)
       return stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
-    if (stream.inboundMemory?.isGranted === false) return;
+    if (stream.inboundMemoryReservation?.isGranted === false) return;
     // Release the previous message's reservation.
     stream.releaseInboundMemory();
     const open = (): void => {
@@ -122,12 +123,12 @@ export class ReceiveWindow {
       this.deadlockBreaker.recordProgress();
     };
     this.deadlockBreaker.resetRaisedMemoryLimitIfIdle();
-    stream.inboundMemory = this.#memory.requestMemory.reserve(
-      Math.max(stream.messageBytesYetToArrive, MIN_RESERVATION_BYTES),
+    stream.inboundMemoryReservation = this.#memory.requestMemory.reserve(
+      Math.max(stream.messageBytesYetToArrive, MIN_MEMORY_RESERVATION_BYTES),
       open,
     );
-    if (stream.inboundMemory.isGranted) open();
-    else this.deadlockBreaker.onMemoryWait();
+    if (stream.inboundMemoryReservation.isGranted) open();
+    else this.deadlockBreaker.onRequestWaitingForMemory();
   }
 
   /** Changes the windows of all streams (RFC 9113 §6.9.2). */
@@ -135,7 +136,7 @@ export class ReceiveWindow {
     const growth = windowBytes - this.streamWindowBytes;
     if (growth === 0) return;
     this.streamWindowBytes = windowBytes;
-    this.allowedOverrunBytes = Math.abs(growth);
+    this.bytesAllowedBeyondWindow = Math.abs(growth);
     this.#outbox.frames.appendSettings([[SETTING_ID.initialWindowBytes, windowBytes]]);
     this.#outbox.flushSoon();
     for (const stream of this.#streams) {
@@ -143,7 +144,7 @@ export class ReceiveWindow {
       stream.receiveWindowBytes += growth;
       if (stream.messageBytesYetToArrive === 0) {
         if (wasOpen && stream.receiveWindowBytes <= 0) stream.replenishWindow();
-      } else if (stream.inboundMemory?.isGranted === true)
+      } else if (stream.inboundMemoryReservation?.isGranted === true)
         stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
       else stream.openWindowForMessage(stream.messageBytesYetToArrive);
     }

@@ -2,7 +2,7 @@
  * The minimum buffer size for an incomplete frame or message, so that bytes arriving one by one do not each cause a
  * reallocation.
  */
-const MIN_CAPACITY_BYTES = 256;
+const MIN_PARTIAL_RECORD_BUFFER_BYTES = 256;
 
 /**
  * Splits a byte stream into records: HTTP/2 frames or gRPC messages. Each record begins with a fixed-size header that
@@ -17,7 +17,7 @@ export abstract class LengthPrefixedRecordReader {
   #partialRecord: Buffer | null = null;
   #partialRecordBytes = 0;
   /** The size of the partial record, or of its header while that is incomplete. */
-  #expectedBytes = 0;
+  #expectedHeaderOrRecordBytes = 0;
 
   constructor(headerBytes: number) {
     this.#headerSizeBytes = headerBytes;
@@ -29,8 +29,8 @@ export abstract class LengthPrefixedRecordReader {
   }
 
   /** How many bytes the partial record still needs; 0 between records. */
-  get missingBytes(): number {
-    return this.#partialRecord === null ? 0 : this.#expectedBytes - this.#partialRecordBytes;
+  get recordBytesYetToArrive(): number {
+    return this.#partialRecord === null ? 0 : this.#expectedHeaderOrRecordBytes - this.#partialRecordBytes;
   }
 
   /** Reads `bytes[start..end)`, and calls `onRecord` for each complete record. Errors of `lengthOfRecordAt` and `onRecord` propagate. */
@@ -43,7 +43,7 @@ export abstract class LengthPrefixedRecordReader {
       at = recordEnd;
     }
     if (at === end) return;
-    this.#expectedBytes =
+    this.#expectedHeaderOrRecordBytes =
       end - at < this.#headerSizeBytes ? this.#headerSizeBytes : this.lengthOfRecordAt(bytes, at);
     this.#append(bytes, at, end);
   }
@@ -72,31 +72,31 @@ export abstract class LengthPrefixedRecordReader {
     let at = start;
     while (this.#partialRecord !== null && at < end) {
       at += this.#append(bytes, at, end);
-      if (this.#partialRecordBytes < this.#expectedBytes) break;
-      if (this.#expectedBytes === this.#headerSizeBytes) {
-        this.#expectedBytes = this.lengthOfRecordAt(this.#partialRecord, 0);
-        if (this.#partialRecordBytes < this.#expectedBytes) continue;
+      if (this.#partialRecordBytes < this.#expectedHeaderOrRecordBytes) break;
+      if (this.#expectedHeaderOrRecordBytes === this.#headerSizeBytes) {
+        this.#expectedHeaderOrRecordBytes = this.lengthOfRecordAt(this.#partialRecord, 0);
+        if (this.#partialRecordBytes < this.#expectedHeaderOrRecordBytes) continue;
       }
       const complete = this.#partialRecord;
       this.#partialRecord = null;
       this.#partialRecordBytes = 0;
-      this.onRecord(complete, 0, this.#expectedBytes);
+      this.onRecord(complete, 0, this.#expectedHeaderOrRecordBytes);
     }
     return at;
   }
 
   /**
-   * Copies from `bytes[at..end)` to `#partialRecord`, and stops when the record has `#expectedBytes`. Returns the
+   * Copies from `bytes[at..end)` to `#partialRecord`, and stops when the record has `#expectedHeaderOrRecordBytes`. Returns the
    * number of bytes copied.
    */
   #append(bytes: Buffer, at: number, end: number): number {
-    const byteLength = Math.min(end - at, this.#expectedBytes - this.#partialRecordBytes);
+    const byteLength = Math.min(end - at, this.#expectedHeaderOrRecordBytes - this.#partialRecordBytes);
     const partialBytes = this.#partialRecordBytes + byteLength;
     if (this.#partialRecord === null || this.#partialRecord.length < partialBytes) {
       const wantedBytes = this.hasReservedMemory
-        ? this.#expectedBytes
-        : Math.min(2 * partialBytes, this.#expectedBytes);
-      const larger = this.allocate(Math.max(MIN_CAPACITY_BYTES, wantedBytes));
+        ? this.#expectedHeaderOrRecordBytes
+        : Math.min(2 * partialBytes, this.#expectedHeaderOrRecordBytes);
+      const larger = this.allocate(Math.max(MIN_PARTIAL_RECORD_BUFFER_BYTES, wantedBytes));
       this.#partialRecord?.copy(larger, 0, 0, this.#partialRecordBytes);
       this.#partialRecord = larger;
     }

@@ -28,14 +28,14 @@ const MAX_CHECKS_WITHOUT_PING_ACK = 100;
  * Each stall doubles the memory that a connection may reserve, up to this fraction of the server's budget. That is
  * enough for HAProxy to send 100 requests of 1.5 MiB on one connection.
  */
-const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
+const MAX_BUDGET_SHARE_PER_CONNECTION = 3 / 8;
 
 /**
  * A stalled connection gets memory beyond the normal limits. It gets none while the other connections together hold
  * this fraction of the budget beyond those limits. Without this rule, the budget could be spread over so many
  * connections that none had enough to finish its uploads.
  */
-const MAX_BUDGET_SHARE_EXEMPT_FOR_OTHERS = 1 / 4;
+const MAX_EXTRA_SHARE_OF_OTHER_CONNECTIONS = 1 / 4;
 
 const TOO_MANY_REQUESTS_MESSAGE =
   "too many large requests arrive at once on this connection: send fewer at a time";
@@ -46,7 +46,7 @@ interface SuspectedUploadStall {
   isPingAnswered: boolean;
   isStallConfirmed: boolean;
   /** The value of `MemorySemaphore.bytesExemptFromTotalLimit` at the last check. `exemptBytesUnchangedSinceMs` is when that value last changed. */
-  lastBytesExemptFromTotalLimit: number;
+  bytesExemptFromLimitAtLastCheck: number;
   exemptBytesUnchangedSinceMs: number;
 }
 
@@ -82,7 +82,7 @@ export class UploadDeadlockBreaker {
   }
 
   /** Called when a request has to wait for memory. */
-  onMemoryWait(): void {
+  onRequestWaitingForMemory(): void {
     this.#grantMemoryBeyondQuota(false);
     this.#scheduleCheck();
   }
@@ -95,7 +95,7 @@ export class UploadDeadlockBreaker {
 
   #grantMemoryBeyondQuota(isStalled: boolean): void {
     const share = this.#clientQuota;
-    const maxOthersBytes = MAX_BUDGET_SHARE_EXEMPT_FOR_OTHERS * this.#memory.budget.maxBytes;
+    const maxOthersBytes = MAX_EXTRA_SHARE_OF_OTHER_CONNECTIONS * this.#memory.budget.maxBytes;
     share.grantMemoryBeyondQuota(
       () =>
         share.reservedBytes < this.#bytesReservableWithoutWaiting &&
@@ -104,12 +104,12 @@ export class UploadDeadlockBreaker {
   }
 
   #scheduleCheck(): void {
-    if (this.#isCheckScheduled || !this.#clientQuota.isWaiting) return;
+    if (this.#isCheckScheduled || !this.#clientQuota.hasWaitingReservations) return;
     this.#isCheckScheduled = true;
     setTimeout(() => {
       this.#isCheckScheduled = false;
       this.#grantMemoryBeyondQuota(false);
-      if (this.#checkForStall()) this.#scheduleCheck();
+      if (this.#pollAndReturnWhetherToContinue()) this.#scheduleCheck();
       else this.#suspectedStall = null;
     }, CHECK_INTERVAL_MS).unref();
   }
@@ -118,9 +118,9 @@ export class UploadDeadlockBreaker {
    * Runs one round of stall detection. Returns false if polling can stop, because no request waits for memory or no
    * data is expected from the peer.
    */
-  #checkForStall(): boolean {
+  #pollAndReturnWhetherToContinue(): boolean {
     const silence = this.#suspectedStall;
-    if (!this.#clientQuota.isWaiting) return false;
+    if (!this.#clientQuota.hasWaitingReservations) return false;
     if (this.#hasProgressSinceCheck) {
       this.#hasProgressSinceCheck = false;
       this.#suspectedStall = null;
@@ -130,7 +130,7 @@ export class UploadDeadlockBreaker {
         checksSoFar: 0,
         isPingAnswered: false,
         isStallConfirmed: false,
-        lastBytesExemptFromTotalLimit: 0,
+        bytesExemptFromLimitAtLastCheck: 0,
         exemptBytesUnchangedSinceMs: performance.now(),
       };
       this.#suspectedStall = begun;
@@ -147,10 +147,10 @@ export class UploadDeadlockBreaker {
 
   #handleStall(silence: SuspectedUploadStall): void {
     const { reservedBytes, semaphore } = this.#clientQuota;
-    const { maxBytes, stallTimeoutMs } = this.#memory.budget;
+    const { maxBytes, stalledClientTimeoutMs } = this.#memory.budget;
     this.#bytesReservableWithoutWaiting = Math.min(
       2 * reservedBytes,
-      MAX_CONNECTION_MEMORY_FRACTION * maxBytes,
+      MAX_BUDGET_SHARE_PER_CONNECTION * maxBytes,
     );
     this.#grantMemoryBeyondQuota(true);
     if (this.#hasProgressSinceCheck) return;
@@ -158,22 +158,23 @@ export class UploadDeadlockBreaker {
     // countdown after which the waiting requests are refused.
     if (
       reservedBytes < this.#bytesReservableWithoutWaiting &&
-      semaphore.bytesExemptFromTotalLimit !== silence.lastBytesExemptFromTotalLimit
+      semaphore.bytesExemptFromTotalLimit !== silence.bytesExemptFromLimitAtLastCheck
     ) {
-      silence.lastBytesExemptFromTotalLimit = semaphore.bytesExemptFromTotalLimit;
+      silence.bytesExemptFromLimitAtLastCheck = semaphore.bytesExemptFromTotalLimit;
       silence.exemptBytesUnchangedSinceMs = performance.now();
     }
-    if (performance.now() - silence.exemptBytesUnchangedSinceMs < stallTimeoutMs / 5) return;
+    if (performance.now() - silence.exemptBytesUnchangedSinceMs < stalledClientTimeoutMs / 5) return;
     this.#suspectedStall = null;
     // The stall is a deadlock: requests that hold memory are stuck behind requests that wait for memory. If the client
     // has since cancelled the stuck requests, nothing needs to be refused.
     if (![...this.#streams].some(isReceivingMessage)) return;
     this.onRequestsRefused?.(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)
-      if (stream.inboundMemory?.isGranted === false) stream.listener?.refuse?.(TOO_MANY_REQUESTS_MESSAGE);
+      if (stream.inboundMemoryReservation?.isGranted === false)
+        stream.listener?.refuse?.(TOO_MANY_REQUESTS_MESSAGE);
   }
 }
 
-function isReceivingMessage({ inboundMemory, messageBytesYetToArrive }: Stream): boolean {
-  return inboundMemory?.isGranted === true && messageBytesYetToArrive > 0;
+function isReceivingMessage({ inboundMemoryReservation, messageBytesYetToArrive }: Stream): boolean {
+  return inboundMemoryReservation?.isGranted === true && messageBytesYetToArrive > 0;
 }

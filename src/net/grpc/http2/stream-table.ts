@@ -14,15 +14,15 @@ export class StreamTable {
   /** The highest stream id that the peer has used. */
   #lastPeerStreamId = 0;
   /** The number of closed streams whose handlers are still running. They count against the stream limit. */
-  #closedStreamsWithRunningHandler = 0;
+  #closedWithRunningHandlerCount = 0;
 
   constructor(isClient: boolean) {
     this.#isClient = isClient;
   }
 
   /** The number of streams that are open, or closed with a handler still running. */
-  get openOrStillHandledCount(): number {
-    return this.#openStreams.length + this.#closedStreamsWithRunningHandler;
+  get countTowardStreamLimit(): number {
+    return this.#openStreams.length + this.#closedWithRunningHandlerCount;
   }
 
   get isEmpty(): boolean {
@@ -77,11 +77,11 @@ export class StreamTable {
   remove(stream: Stream): void {
     if (this.#openStreams[0] === stream) this.#openStreams.shift();
     else this.#openStreams.splice(this.#indexOf(stream.id), 1);
-    if (stream.isHandlerRunning) this.#closedStreamsWithRunningHandler += 1;
+    if (stream.isHandlerRunning) this.#closedWithRunningHandlerCount += 1;
   }
 
   onHandlerFinishedAfterClose(): void {
-    this.#closedStreamsWithRunningHandler -= 1;
+    this.#closedWithRunningHandlerCount -= 1;
   }
 
   /** Throws ConnectionError if the stream was never opened (HTTP/2's "idle" state). */

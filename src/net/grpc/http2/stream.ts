@@ -43,7 +43,7 @@ export interface OutgoingData {
   sentBytes: number;
   readonly endsStream: boolean;
   /** Produces the message's next chunk. Null if `content` is the whole message. */
-  readonly nextChunk: (() => Uint8Array) | null;
+  readonly produceNextChunk: (() => Uint8Array) | null;
   /** The total size of the chunks not produced yet. */
   bytesInRemainingChunks: number;
   /** Whether the first chunk has been sent. */
@@ -119,16 +119,16 @@ export class Stream {
   /** The part of `chargedMemoryBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
   /** Counts the DATA frames that were sent. */
-  sentFrames = 0;
+  sentDataFrameCount = 0;
   /** The number of bytes of the incoming message that have not arrived yet. */
   messageBytesYetToArrive = 0;
   /** The memory reserved for an incoming message that is larger than the window. */
-  inboundMemory: MemoryReservation | null = null;
-  /** Whether `inboundMemory` is held until `releaseInboundMemory`, rather than only until the message is complete. */
+  inboundMemoryReservation: MemoryReservation | null = null;
+  /** Whether `inboundMemoryReservation` is held until `releaseInboundMemory`, rather than only until the message is complete. */
   keepsInboundMemoryAfterMessage = false;
   /** The memory reserved for an outgoing message that is produced as it is sent. */
-  outboundMemory: MemoryReservation | null = null;
-  /** Whether `outboundMemory` is held until the stream closes, rather than only until the message is sent. */
+  outboundMemoryReservation: MemoryReservation | null = null;
+  /** Whether `outboundMemoryReservation` is held until the stream closes, rather than only until the message is sent. */
   keepsOutboundMemoryUntilClose = false;
   trafficCounters: TrafficCounters | null = null;
   messageCounts: MessageCounts | null = null;
@@ -163,7 +163,7 @@ export class Stream {
       content,
       sentBytes: 0,
       endsStream: isLast,
-      nextChunk: null,
+      produceNextChunk: null,
       bytesInRemainingChunks: 0,
       hasSentChunk: false,
     });
@@ -185,7 +185,7 @@ export class Stream {
       content: nextChunk,
       sentBytes: 0,
       endsStream: false,
-      nextChunk,
+      produceNextChunk: nextChunk,
       bytesInRemainingChunks: byteLength,
       hasSentChunk: false,
     });
@@ -210,20 +210,20 @@ export class Stream {
    * the number of bytes still missing, which is 0 for a complete message.
    */
   openWindowForMessage(missingBytes: number): void {
-    if (this.inboundMemory?.isGranted === true && missingBytes !== this.messageBytesYetToArrive)
+    if (this.inboundMemoryReservation?.isGranted === true && missingBytes !== this.messageBytesYetToArrive)
       this.#owner.receiveWindow.deadlockBreaker.recordProgress();
     this.messageBytesYetToArrive = missingBytes;
     if (missingBytes === 0) {
-      if (this.inboundMemory?.isGranted === false || !this.keepsInboundMemoryAfterMessage)
+      if (this.inboundMemoryReservation?.isGranted === false || !this.keepsInboundMemoryAfterMessage)
         this.releaseInboundMemory();
     } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.reserveForMessage(this);
   }
 
   /** Returns the stream's reservation for outgoing data, and makes one if there is none. */
   ensureOutboundMemory(bytes: number, onGranted: () => void): MemoryReservation {
-    if (this.outboundMemory?.isReleased === false) return this.outboundMemory;
-    this.outboundMemory = this.reserveOutboundMemory(bytes, onGranted);
-    return this.outboundMemory;
+    if (this.outboundMemoryReservation?.isReleased === false) return this.outboundMemoryReservation;
+    this.outboundMemoryReservation = this.reserveOutboundMemory(bytes, onGranted);
+    return this.outboundMemoryReservation;
   }
 
   /**
@@ -234,17 +234,17 @@ export class Stream {
     const claim = this.memory.responseMemory.reserve(bytes, onGranted);
     let seenFrames = -1;
     claim.hasClientStoppedReading = () => {
-      const hasMoved = seenFrames !== this.sentFrames;
-      seenFrames = this.sentFrames;
+      const hasMoved = seenFrames !== this.sentDataFrameCount;
+      seenFrames = this.sentDataFrameCount;
       return !hasMoved && this.sendWindowBytes <= 0;
     };
     return claim;
   }
 
   releaseInboundMemory(): void {
-    const { inboundMemory } = this;
-    this.inboundMemory = null;
-    inboundMemory?.release();
+    const { inboundMemoryReservation } = this;
+    this.inboundMemoryReservation = null;
+    inboundMemoryReservation?.release();
   }
 
   /** Lets the peer send at least `byteLength` bytes from now on. */
@@ -277,7 +277,7 @@ export class Stream {
     this.isClosed = true;
     this.sendQueue.length = 0;
     this.releaseInboundMemory();
-    this.outboundMemory?.release();
+    this.outboundMemoryReservation?.release();
   }
 
   /**

@@ -1,10 +1,10 @@
 /**
  * Serves streams in which each request gets one response. These streams often carry only one request, and the general
- * `streamingMethod` has too much overhead for so short a stream.
+ * `createStreamingMethod` has too much overhead for so short a stream.
  */
 import { frameMessage } from "../message.ts";
 import { MESSAGE_OVERHEAD_BYTES } from "../message-stream.ts";
-import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { type CallHandler, type GrpcMethodImplementation, type ServerCall } from "./server-call.ts";
 import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
 import type { Task, FairScheduler } from "./turn-queue.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
@@ -28,7 +28,7 @@ export type RequestMessageHandler = (request: Buffer) => Promise<Buffer>;
 export function streamingMethodAnsweringInOrder(
   begin: (call: ServerCall, fail: (error: unknown) => void) => RequestMessageHandler,
   turns: FairScheduler,
-): Method {
+): GrpcMethodImplementation {
   return (call) => new RequestResponseHandler(call, begin, turns);
 }
 
@@ -41,9 +41,9 @@ class RequestResponseHandler implements CallHandler, Task {
   #receivedRequests: Buffer[] = [];
   #startedRequestCount = 0;
   /** One response slot for each request in flight, in request order. */
-  readonly #responseSlots: { response: Buffer | null }[] = [];
+  readonly #pendingResponsesInRequestOrder: { response: Buffer | null }[] = [];
   #awaitsScheduler = false;
-  #hasClientFinished = false;
+  #hasClientHalfClosed = false;
 
   constructor(
     call: ServerCall,
@@ -68,8 +68,8 @@ class RequestResponseHandler implements CallHandler, Task {
     this.#startQueuedRequests(false);
   }
 
-  onClientFinished(): void {
-    this.#hasClientFinished = true;
+  onClientHalfClosed(): void {
+    this.#hasClientHalfClosed = true;
     this.#startQueuedRequests(false);
   }
 
@@ -95,7 +95,7 @@ class RequestResponseHandler implements CallHandler, Task {
     for (let hasTime = isOwnTurn; !call.isOver && !this.#awaitsScheduler; hasTime = false) {
       const request = this.#receivedRequests[this.#startedRequestCount];
       if (request === undefined) return this.#readMoreOrFinish();
-      if (this.#responseSlots.length >= MAX_IN_FLIGHT_REQUESTS || !call.isDrained) return;
+      if (this.#pendingResponsesInRequestOrder.length >= MAX_IN_FLIGHT_REQUESTS || !call.isDrained) return;
       this.#awaitsScheduler = !hasTime && !this.#scheduler.canRunNow;
       if (this.#awaitsScheduler) this.#scheduler.add(this, call.connection);
       else this.#startRequest(request);
@@ -105,8 +105,8 @@ class RequestResponseHandler implements CallHandler, Task {
   #readMoreOrFinish(): void {
     if (this.#startedRequestCount > 0) this.#receivedRequests = [];
     this.#startedRequestCount = 0;
-    if (!this.#hasClientFinished) return this.#call.replenishWindow();
-    if (this.#responseSlots.length > 0) return;
+    if (!this.#hasClientHalfClosed) return this.#call.replenishWindow();
+    if (this.#pendingResponsesInRequestOrder.length > 0) return;
     this.#deadlineTimer?.cancel();
     this.#call.end();
   }
@@ -114,7 +114,7 @@ class RequestResponseHandler implements CallHandler, Task {
   #startRequest(request: Buffer): void {
     const answer: { response: Buffer | null } = { response: null };
     this.#startedRequestCount += 1;
-    this.#responseSlots.push(answer);
+    this.#pendingResponsesInRequestOrder.push(answer);
     this.#serveMessage(request).then((response) => {
       answer.response = response;
       return this.#sendReadyResponses(request.length);
@@ -124,8 +124,12 @@ class RequestResponseHandler implements CallHandler, Task {
   #sendReadyResponses(requestBytes: number): void {
     if (this.#call.isOver) return;
     this.#call.chargeMemory(-requestBytes - MESSAGE_OVERHEAD_BYTES);
-    for (let next = this.#responseSlots[0]?.response; next; next = this.#responseSlots[0]?.response) {
-      this.#responseSlots.shift();
+    for (
+      let next = this.#pendingResponsesInRequestOrder[0]?.response;
+      next;
+      next = this.#pendingResponsesInRequestOrder[0]?.response
+    ) {
+      this.#pendingResponsesInRequestOrder.shift();
       this.#call.send(frameMessage(next));
     }
     this.#startQueuedRequests(false);

@@ -65,7 +65,7 @@ export class CallMemory {
     return new Promise((resolve) => {
       this.#onResponseMemoryGranted = resolve;
       if (this.#hasCallEnded || this.#stream.ensureOutboundMemory(bytes, resolve).isGranted) resolve();
-      this.#stream.outboundMemory?.growTo(bytes);
+      this.#stream.outboundMemoryReservation?.growTo(bytes);
     });
   }
 
@@ -82,7 +82,7 @@ export class CallMemory {
     if (this.#hasCallEnded) return false;
     const stream = this.#stream;
     stream.keepsOutboundMemoryUntilClose = true;
-    const departure = (stream.outboundMemory ??= stream.memory.responseMemory.reserve(bytes, () =>
+    const departure = (stream.outboundMemoryReservation ??= stream.memory.responseMemory.reserve(bytes, () =>
       this.#onResponseMemoryGranted?.(),
     ));
     departure.resize(bytes);

@@ -19,9 +19,9 @@ export type CallerClass = "member" | "probe" | "client";
 export class ConnectionLimit {
   /** The connections that were refused or closed because of the limit. */
   refusedConnectionCount = 0;
-  readonly max: number;
-  readonly #maxOverLimitConnections: number;
-  readonly #ports = new Set<PortAdmissionControl>();
+  readonly maxConnections: number;
+  readonly #maxOverflowConnections: number;
+  readonly #portAdmissionControls = new Set<PortAdmissionControl>();
   readonly #sockets = new Set<ByteStream>();
   /** The connections that `#closeOldestUnverifiedTlsSocket` has not examined yet, oldest first. */
   readonly #evictionCandidates = new Set<ByteStream>();
@@ -31,30 +31,30 @@ export class ConnectionLimit {
    * among the open ports.
    */
   constructor(max: number, maxSpare: number) {
-    this.max = max;
-    this.#maxOverLimitConnections = maxSpare;
+    this.maxConnections = max;
+    this.#maxOverflowConnections = maxSpare;
   }
 
   /** The number of open connections, excluding the spare ones accepted beyond the limit. */
-  get openCountWithinLimit(): number {
+  get connectionCountWithoutOverflow(): number {
     return this.#sockets.size;
   }
 
-  get overLimitSlotsPerPort(): number {
-    return Math.floor(this.#maxOverLimitConnections / Math.max(1, this.#ports.size));
+  get maxOverflowConnectionsPerPort(): number {
+    return Math.floor(this.#maxOverflowConnections / Math.max(1, this.#portAdmissionControls.size));
   }
 
   addPort(port: PortAdmissionControl): void {
-    this.#ports.add(port);
+    this.#portAdmissionControls.add(port);
   }
 
   removePort(port: PortAdmissionControl): void {
-    this.#ports.delete(port);
+    this.#portAdmissionControls.delete(port);
   }
 
   /** Counts the connection until it closes. Returns false if the limit is reached. */
   tryAdd(socket: ByteStream): boolean {
-    if (this.#sockets.size >= this.max && !this.#closeOldestUnverifiedTlsSocket()) return false;
+    if (this.#sockets.size >= this.maxConnections && !this.#closeOldestUnverifiedTlsSocket()) return false;
     this.#sockets.add(socket);
     this.#evictionCandidates.add(socket);
     socket.once("close", () => {
@@ -84,7 +84,7 @@ export class PortAdmissionControl {
   readonly limit: ConnectionLimit;
   readonly #onRefused: (socket: ByteStream, reason: string) => void;
   /** The connections accepted beyond the limit, oldest first, each mapped to whether a member uses it. */
-  readonly #overLimitSocketsWithMemberFlag = new Map<ByteStream, boolean>();
+  readonly #overflowSocketToIsFromMember = new Map<ByteStream, boolean>();
 
   constructor(limit: ConnectionLimit, onRefused: (socket: ByteStream, reason: string) => void) {
     this.limit = limit;
@@ -92,7 +92,7 @@ export class PortAdmissionControl {
   }
 
   get refusalMessage(): string {
-    return `too many connections: the limit is ${this.limit.max}, and depends on the limit of open files (ulimit -n)`;
+    return `too many connections: the limit is ${this.limit.maxConnections}, and depends on the limit of open files (ulimit -n)`;
   }
 
   /**
@@ -102,30 +102,30 @@ export class PortAdmissionControl {
    */
   admit(socket: ByteStream): boolean {
     if (this.limit.tryAdd(socket)) return true;
-    this.#overLimitSocketsWithMemberFlag.set(socket, false);
-    socket.once("close", () => this.#overLimitSocketsWithMemberFlag.delete(socket));
-    if (this.#overLimitSocketsWithMemberFlag.size <= this.limit.overLimitSlotsPerPort) return true;
-    const [oldest] = this.#overLimitSocketsWithMemberFlag.entries().find(([, isMember]) => !isMember) ?? [
+    this.#overflowSocketToIsFromMember.set(socket, false);
+    socket.once("close", () => this.#overflowSocketToIsFromMember.delete(socket));
+    if (this.#overflowSocketToIsFromMember.size <= this.limit.maxOverflowConnectionsPerPort) return true;
+    const [oldest] = this.#overflowSocketToIsFromMember.entries().find(([, isMember]) => !isMember) ?? [
       socket,
     ];
-    this.#overLimitSocketsWithMemberFlag.delete(oldest);
+    this.#overflowSocketToIsFromMember.delete(oldest);
     this.#recordRefusal(oldest);
     oldest.destroy();
     return oldest !== socket;
   }
 
-  isOverLimit(socket: ByteStream): boolean {
-    return this.#overLimitSocketsWithMemberFlag.size > 0 && this.#overLimitSocketsWithMemberFlag.has(socket);
+  isOverflowSocket(socket: ByteStream): boolean {
+    return this.#overflowSocketToIsFromMember.size > 0 && this.#overflowSocketToIsFromMember.has(socket);
   }
 
   /**
    * Returns whether a call may be served on a connection that was accepted beyond the limit. The connection becomes an
    * ordinary one if a slot has been freed meanwhile.
    */
-  admitCall(socket: ByteStream, caller: CallerClass): boolean {
-    if (this.limit.tryAdd(socket)) return this.#overLimitSocketsWithMemberFlag.delete(socket);
-    if (caller === "member") this.#overLimitSocketsWithMemberFlag.set(socket, true);
-    if (caller !== "client" || this.#overLimitSocketsWithMemberFlag.get(socket) === true) return true;
+  tryAdmitCallOnOverflowSocket(socket: ByteStream, caller: CallerClass): boolean {
+    if (this.limit.tryAdd(socket)) return this.#overflowSocketToIsFromMember.delete(socket);
+    if (caller === "member") this.#overflowSocketToIsFromMember.set(socket, true);
+    if (caller !== "client" || this.#overflowSocketToIsFromMember.get(socket) === true) return true;
     this.#recordRefusal(socket);
     return false;
   }

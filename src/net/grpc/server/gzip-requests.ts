@@ -17,26 +17,31 @@ const MESSAGE_OVERHEAD_BYTES = 128;
  * The minimum memory reserved per compressed message. With 4 MiB of decompression memory per connection, at most 256
  * messages are queued for decompression.
  */
-const MIN_RESERVATION_BYTES = 16 * 1024;
+const MIN_MEMORY_RESERVATION_BYTES = 16 * 1024;
 
-interface Handler extends MessageReceiver {
-  onClientFinished(): void;
+interface RequestMessageReceiver extends MessageReceiver {
+  onClientHalfClosed(): void;
 }
 
 /** Decompresses a call's messages, and delivers them to the handler in order. */
-export class RequestDecompressor implements Handler {
+export class RequestDecompressor implements RequestMessageReceiver {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
-  readonly #handler: Handler;
+  readonly #handler: RequestMessageReceiver;
   readonly #fail: (error: GrpcError) => void;
   /** The undelivered messages. The first is being decompressed. */
   #pendingMessages: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
   #memoryReservation: MemoryReservation | null = null;
-  #hasClientFinished = false;
+  #hasClientHalfClosed = false;
   #isClosed = false;
 
   /** `fail` is called with errors that occur asynchronously, such as a failed decompression. */
-  constructor(stream: Stream, maxMessageBytes: number, handler: Handler, fail: (error: GrpcError) => void) {
+  constructor(
+    stream: Stream,
+    maxMessageBytes: number,
+    handler: RequestMessageReceiver,
+    fail: (error: GrpcError) => void,
+  ) {
     this.#stream = stream;
     this.#maxMessageBytes = maxMessageBytes;
     this.#handler = handler;
@@ -56,9 +61,9 @@ export class RequestDecompressor implements Handler {
     this.#add(bytes, true);
   }
 
-  onClientFinished(): void {
-    this.#hasClientFinished = true;
-    if (!this.isBusy) this.#handler.onClientFinished();
+  onClientHalfClosed(): void {
+    this.#hasClientHalfClosed = true;
+    if (!this.isBusy) this.#handler.onClientHalfClosed();
   }
 
   /** Releases the decompression memory, once all messages have been delivered. */
@@ -77,13 +82,13 @@ export class RequestDecompressor implements Handler {
   #add(bytes: Buffer, isCompressed: boolean): void {
     if (this.#isClosed) return;
     this.#stream.chargeMemory(bytes.length + MESSAGE_OVERHEAD_BYTES);
-    if (this.#pendingMessages.push({ bytes, isCompressed }) === 1) this.#reserveAndInflate(bytes);
+    if (this.#pendingMessages.push({ bytes, isCompressed }) === 1) this.#reserveMemoryAndInflate(bytes);
   }
 
-  #reserveAndInflate(bytes: Buffer): void {
+  #reserveMemoryAndInflate(bytes: Buffer): void {
     // The gzip trailer's last four bytes give the uncompressed size.
     const announced = bytes.length < 4 ? 0 : bytes.readUInt32LE(bytes.length - 4);
-    const claimed = Math.max(MIN_RESERVATION_BYTES, Math.min(announced, this.#maxMessageBytes));
+    const claimed = Math.max(MIN_MEMORY_RESERVATION_BYTES, Math.min(announced, this.#maxMessageBytes));
     const start = (): void => runSerially(() => this.#inflate(bytes));
     this.#memoryReservation?.release();
     this.#memoryReservation = this.#stream.memory.decompressionMemory.reserve(claimed, start);
@@ -102,8 +107,9 @@ export class RequestDecompressor implements Handler {
       this.#deliverOldestMessage(outcome);
       while (this.#pendingMessages[0]?.isCompressed === false)
         this.#deliverOldestMessage(this.#pendingMessages[0].bytes);
-      if (this.#pendingMessages[0] !== undefined) this.#reserveAndInflate(this.#pendingMessages[0].bytes);
-      else if (this.#hasClientFinished && !this.#isClosed) this.#handler.onClientFinished();
+      if (this.#pendingMessages[0] !== undefined)
+        this.#reserveMemoryAndInflate(this.#pendingMessages[0].bytes);
+      else if (this.#hasClientHalfClosed && !this.#isClosed) this.#handler.onClientHalfClosed();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       this.#fail(error);

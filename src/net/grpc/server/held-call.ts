@@ -1,12 +1,12 @@
 import { GrpcError } from "../status.ts";
-import type { CallHandler, Method, ServerCall } from "./server-call.ts";
+import type { CallHandler, GrpcMethodImplementation, ServerCall } from "./server-call.ts";
 
 /** Buffers a call's messages until its handler is known. The flow-control window is not replenished meanwhile. */
 export class DeferredCall implements CallHandler {
   readonly #call: ServerCall;
   readonly #onCancelled: () => void;
   readonly #messages: Buffer[] = [];
-  #hasClientFinished = false;
+  #hasClientHalfClosed = false;
   /** The real method's handler, or null until `dispatchTo` is called. */
   #handler: CallHandler | null = null;
 
@@ -21,7 +21,7 @@ export class DeferredCall implements CallHandler {
   }
 
   /** Serves the call with `method`, which may throw GrpcError. */
-  dispatchTo(method: Method): void {
+  dispatchTo(method: GrpcMethodImplementation): void {
     const call = this.#call;
     const messages = this.#messages.splice(0);
     if (call.isOver) return;
@@ -29,7 +29,7 @@ export class DeferredCall implements CallHandler {
     try {
       this.#handler = method(call);
       for (const message of messages) if (!call.isOver) this.#handler.onMessage(message);
-      if (this.#hasClientFinished && !call.isOver) this.#handler.onClientFinished();
+      if (this.#hasClientHalfClosed && !call.isOver) this.#handler.onClientHalfClosed();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
@@ -43,9 +43,9 @@ export class DeferredCall implements CallHandler {
     this.#call.chargeMemory(message.length);
   }
 
-  onClientFinished(): void {
-    this.#hasClientFinished = true;
-    this.#handler?.onClientFinished();
+  onClientHalfClosed(): void {
+    this.#hasClientHalfClosed = true;
+    this.#handler?.onClientHalfClosed();
   }
 
   onCancelled(): void {

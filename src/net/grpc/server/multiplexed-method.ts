@@ -4,7 +4,7 @@ import { LENGTH_PREFIX_BYTES } from "../message.ts";
 import { encodeErrorResponse, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
-import type { CallHandler, Method, ServerCall } from "./server-call.ts";
+import type { CallHandler, GrpcMethodImplementation, ServerCall } from "./server-call.ts";
 
 /**
  * Serves one multiplexed request, and calls `answer` exactly once. The request's metadata comes from the shared
@@ -24,7 +24,10 @@ const HEADER_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES + CALL_ID_BYTES + 1);
  * Wraps `method` so that it also accepts many calls multiplexed on one stream. Such calls bypass the fair scheduler, so
  * use this only for high-priority methods between members.
  */
-export function withMultiplexing(method: Method, serve: MultiplexedRequestHandler): Method {
+export function withMultiplexing(
+  method: GrpcMethodImplementation,
+  serve: MultiplexedRequestHandler,
+): GrpcMethodImplementation {
   return (call) =>
     call.header(MULTIPLEXED_HEADER) === null ? method(call) : new MultiplexedCalls(call, serve);
 }
@@ -33,7 +36,7 @@ class MultiplexedCalls implements CallHandler {
   readonly #stream: ServerCall;
   readonly #serve: MultiplexedRequestHandler;
   #inFlightCount = 0;
-  #hasClientFinished = false;
+  #hasClientHalfClosed = false;
 
   constructor(stream: ServerCall, serve: MultiplexedRequestHandler) {
     this.#stream = stream;
@@ -56,17 +59,17 @@ class MultiplexedCalls implements CallHandler {
       stream.chargeMemory(-heldBytes);
       if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeErrorResponse(outcome));
       else this.#send(id, STATUS.ok, outcome);
-      if (this.#hasClientFinished) this.onClientFinished();
+      if (this.#hasClientHalfClosed) this.onClientHalfClosed();
     });
   }
 
-  onClientFinished(): void {
-    this.#hasClientFinished = true;
+  onClientHalfClosed(): void {
+    this.#hasClientHalfClosed = true;
     if (this.#inFlightCount === 0) this.#stream.end();
   }
 
   onCancelled(): void {
-    this.onClientFinished();
+    this.onClientHalfClosed();
   }
 
   onDrained(): void {

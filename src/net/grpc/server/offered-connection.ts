@@ -3,7 +3,7 @@
  * sends a short preamble. From then on, A is the gRPC client on that connection, and B is the server.
  */
 import type { SocketHandler } from "bun";
-import { openPlain } from "../client/client-socket.ts";
+import { openPlaintextSocket } from "../client/client-socket.ts";
 import { TcpSocket, type ByteStream } from "../tcp-socket.ts";
 
 /** The leading zero byte distinguishes this preamble from HTTP and TLS, which can arrive on the same port. */
@@ -12,18 +12,18 @@ const REVERSE_CONNECTION_PREAMBLE = "\0offer ";
 type ReverseConnectionHandler = (connection: ByteStream, text: string) => void;
 
 /** The handler for reverse connections on each port. */
-const handlersByPort = new Map<number, ReverseConnectionHandler>();
+const reverseConnectionHandlersByPort = new Map<number, ReverseConnectionHandler>();
 
 /** Opens a reverse connection to `address`, and sends the short `text` in its preamble. */
 export function openReverseConnection(address: string, ip: string, text: string): ByteStream {
-  const connection = openPlain(address, ip);
+  const connection = openPlaintextSocket(address, ip);
   connection.write(Buffer.from(REVERSE_CONNECTION_PREAMBLE + text, "latin1"));
   return connection;
 }
 
 /** Registers `take` as the handler for reverse connections on a plaintext port. The handler is responsible for closing them. */
 export function acceptReverseConnections(port: number, take: ReverseConnectionHandler): void {
-  handlersByPort.set(port, take);
+  reverseConnectionHandlersByPort.set(port, take);
 }
 
 /**
@@ -38,7 +38,7 @@ export function withReverseConnections(plain: SocketHandler<TcpSocket>): SocketH
       const take =
         connection.hasReceivedBytes || bytes[0] !== 0
           ? undefined
-          : handlersByPort.get(connection.localPort ?? 0);
+          : reverseConnectionHandlersByPort.get(connection.localPort ?? 0);
       connection.hasReceivedBytes = true;
       if (
         take === undefined ||

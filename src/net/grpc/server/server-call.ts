@@ -30,7 +30,7 @@ import {
   isDataLoss,
 } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
-import { parseTimeout } from "../timeout.ts";
+import { parseGrpcTimeoutToMs } from "../timeout.ts";
 import { FairScheduler } from "./turn-queue.ts";
 import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
@@ -39,14 +39,14 @@ import { CallRecord } from "./call-record.ts";
  * Starts serving a call, and returns the handler for its messages. A method that calls `ServerCall.markHandlerRunning` must
  * later call `end` or `fail`, even if the client cancels. Until then, the call counts against its connection's limits.
  */
-export type Method = (call: ServerCall) => CallHandler;
+export type GrpcMethodImplementation = (call: ServerCall) => CallHandler;
 
-/** Receives a call's events. `onMessage` and `onClientFinished` may throw GrpcError, which ends the call with that error. */
+/** Receives a call's events. `onMessage` and `onClientHalfClosed` may throw GrpcError, which ends the call with that error. */
 export interface CallHandler extends MessageReceiver {
   /** Whether the call is unary. A draining server waits longer for unary calls than for streams, which may never end. */
   readonly isUnary?: boolean;
   /** Called after the client's last message. */
-  onClientFinished(): void;
+  onClientHalfClosed(): void;
   /** Called when the client cancels or the connection is lost. Later responses are discarded. */
   onCancelled(): void;
   /** Called when the call's send queue has become empty. */
@@ -104,7 +104,7 @@ export class ServerCall implements StreamListener {
   #bitsetOfHeaderNameLengths = 0;
   readonly #stream: Stream;
   /** The call's deadline as a `performance.now()` time, or null if it has none. */
-  readonly #deadlineMs: number | null;
+  readonly #deadlineAtMs: number | null;
   /** The method's handler. Null if the call was refused, in which case incoming data is ignored. */
   #handler: CallHandler | null = null;
   #reader: MessageReader | null = null;
@@ -130,8 +130,8 @@ export class ServerCall implements StreamListener {
     for (const { name } of fields) this.#bitsetOfHeaderNameLengths |= 1 << name.length;
     this.memory = new CallMemory(stream);
     const timeout = headerValue(fields, "grpc-timeout");
-    const timeoutMs = timeout === null ? null : parseTimeout(timeout);
-    this.#deadlineMs = timeoutMs === null ? null : performance.now() + timeoutMs;
+    const timeoutMs = timeout === null ? null : parseGrpcTimeoutToMs(timeout);
+    this.#deadlineAtMs = timeoutMs === null ? null : performance.now() + timeoutMs;
     const encoding = this.header("grpc-encoding") ?? "identity";
     this.#isRequestCompressed = encoding === "gzip";
     if (timeout !== null && timeoutMs === null) {
@@ -176,11 +176,11 @@ export class ServerCall implements StreamListener {
 
   /** The time left until the call's deadline, never negative. Null if the call has no deadline. */
   get remainingMs(): number | null {
-    return this.#deadlineMs === null ? null : Math.max(0, this.#deadlineMs - performance.now());
+    return this.#deadlineAtMs === null ? null : Math.max(0, this.#deadlineAtMs - performance.now());
   }
 
   /** Starts serving the call with `method`. Does nothing if the call has already been refused. */
-  dispatchTo(method: Method, maxMessageBytes: number): void {
+  dispatchTo(method: GrpcMethodImplementation, maxMessageBytes: number): void {
     if (this.#isOver) return;
     this.#handler = method(this);
     if (this.#isRequestCompressed && !this.#isOver)
@@ -380,7 +380,7 @@ export class ServerCall implements StreamListener {
       if (!isLast || this.#isOver) return;
       if (this.#reader?.partialRecordBytes !== 0)
         throw new GrpcError(STATUS.internal, "the call ended within a message");
-      (this.#decompressor ?? this.#handler)?.onClientFinished();
+      (this.#decompressor ?? this.#handler)?.onClientHalfClosed();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       this.#failAndCancelHandler(error);

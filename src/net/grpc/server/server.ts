@@ -18,7 +18,7 @@ import {
   type ConnectionLimit,
 } from "./connection-limit.ts";
 import { SocketListener } from "./listener.ts";
-import { ServerCall, type Method } from "./server-call.ts";
+import { ServerCall, type GrpcMethodImplementation } from "./server-call.ts";
 import { describeSocketError } from "../socket-problem.ts";
 import { GrpcError, HTTP2_REQUIRED_ERROR, STATUS } from "../status.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
@@ -26,7 +26,7 @@ import { FairScheduler } from "./turn-queue.ts";
 
 export interface GrpcServerOptions {
   /** The methods to serve, by path: "/package.Service/Method". */
-  readonly methods: Pick<ReadonlyMap<string, Method>, "get">;
+  readonly methods: Pick<ReadonlyMap<string, GrpcMethodImplementation>, "get">;
   /** Called before a method begins. May throw GrpcError to refuse the call. */
   readonly authorize?: (call: ServerCall, path: string) => void;
   /** Called when a call to a known method begins. May return a callback, which receives the gRPC status when the call ends. */
@@ -167,7 +167,7 @@ export class GrpcServer {
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
-      const isUnanswered = speaksLast && this.#defersHandshake && isHttp2BeforeFirstRequest(received);
+      const isUnanswered = speaksLast && this.#defersHandshake && hasHttp2PrefaceButNoRequest(received);
       if (isUnanswered) this.#deferredHandshakes.add(resume);
       if (isUnanswered && (socket.refusal ?? null) === null) clearTimeout(timer);
       if (received.length < HTTP2_PREFACE_PREFIX.length || isUnanswered) {
@@ -199,7 +199,7 @@ export class GrpcServer {
         });
         const handle = refusal === null ? this.#http1Handler(socket) : this.#httpHandler(refusal);
         const connection = new Http1Connection(socket, {
-          memory,
+          memoryAccount: memory,
           handleRequest: handle,
           setCloseTimeout: closeAfter,
           maxBodyBytes: this.#maxBodyBytes,
@@ -319,9 +319,9 @@ export class GrpcServer {
     try {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       const { maxMessageBytes: limit } = this.#options;
-      const method = findAuthorizedMethod(this.#options, call, head.path);
-      if (this.#admissionControl.isOverLimit(socket)) {
-        isAdmitted = this.#admissionControl.admitCall(
+      const method = routeObserveAndAuthorizeCall(this.#options, call, head.path);
+      if (this.#admissionControl.isOverflowSocket(socket)) {
+        isAdmitted = this.#admissionControl.tryAdmitCallOnOverflowSocket(
           socket,
           this.#options.classifyCaller?.(head.path) ?? "client",
         );
@@ -339,7 +339,11 @@ export class GrpcServer {
 }
 
 /** Returns the method for a call. Throws GrpcError if there is none, or the caller may not call it. */
-export function findAuthorizedMethod(options: GrpcServerOptions, call: ServerCall, path: string): Method {
+export function routeObserveAndAuthorizeCall(
+  options: GrpcServerOptions,
+  call: ServerCall,
+  path: string,
+): GrpcMethodImplementation {
   const method = options.methods.get(path);
   if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
   if (!call.isOver) call.onEnded = options.observe?.(path, call) ?? null;
@@ -357,7 +361,7 @@ function hasUnaryCall(connection: object): boolean {
 }
 
 /** Returns whether `received` is the start of an HTTP/2 connection that has not sent a HEADERS frame yet. */
-function isHttp2BeforeFirstRequest(received: Buffer): boolean {
+function hasHttp2PrefaceButNoRequest(received: Buffer): boolean {
   if (
     !received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX) ||
     received.length > 1024

@@ -1,6 +1,6 @@
 import { describeError } from "../../../base/errors.ts";
 import { MessageStream } from "../message-stream.ts";
-import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { type CallHandler, type GrpcMethodImplementation, type ServerCall } from "./server-call.ts";
 import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
 import { FairScheduler } from "./turn-queue.ts";
 import { throwError } from "../tcp-socket.ts";
@@ -18,10 +18,10 @@ export type ServerStreamHandler = (stream: ServerStream) => Promise<void>;
  * Returns a streaming method. Between messages it lets other work run, so that a flood of empty messages cannot stall
  * the server. `turns` schedules that work.
  */
-export function streamingMethod(
+export function createStreamingMethod(
   serve: ServerStreamHandler,
   turns: FairScheduler = DEFAULT_FAIR_SCHEDULER,
-): Method {
+): GrpcMethodImplementation {
   return (call) => {
     const stream = new ServerStream(call, turns);
     void runStreamHandler(serve, stream);
@@ -41,7 +41,7 @@ async function runStreamHandler(serve: ServerStreamHandler, stream: ServerStream
     // A bug must end the process, not hide behind a failed call.
     if (known === null) setImmediate(() => throwError(error));
   } finally {
-    stream.close();
+    stream.cancelDeadlineTimer();
   }
 }
 
@@ -89,7 +89,7 @@ export class ServerStream extends MessageStream implements CallHandler {
     super.onMessage(message);
   }
 
-  onClientFinished(): void {
+  onClientHalfClosed(): void {
     this.endInbound("complete");
   }
 
@@ -98,7 +98,7 @@ export class ServerStream extends MessageStream implements CallHandler {
     this.#cancellation.abort();
   }
 
-  close(): void {
+  cancelDeadlineTimer(): void {
     this.#deadlineTimer?.cancel();
   }
 

@@ -179,13 +179,15 @@ export class FairScheduler {
   }
 }
 
-let turnWaitersTail = Promise.resolve();
+let lastQueuedEventLoopYield = Promise.resolve();
 
 /**
  * Waits in a FIFO queue, from which each turn of the event loop releases one caller. Use it to throttle asynchronous
  * work, whose running time a FairScheduler cannot measure.
  */
 export function waitForOwnEventLoopTurn(): Promise<void> {
-  turnWaitersTail = turnWaitersTail.then(() => new Promise((resolve) => setImmediate(resolve)));
-  return turnWaitersTail;
+  lastQueuedEventLoopYield = lastQueuedEventLoopYield.then(
+    () => new Promise((resolve) => setImmediate(resolve)),
+  );
+  return lastQueuedEventLoopYield;
 }

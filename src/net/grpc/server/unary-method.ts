@@ -1,5 +1,5 @@
 import { requireDefined } from "../../../base/assert.ts";
-import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { type CallHandler, type GrpcMethodImplementation, type ServerCall } from "./server-call.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import type { Task, FairScheduler } from "./turn-queue.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
@@ -20,11 +20,11 @@ export type ResponseSizeEstimator = (request: Buffer) => number;
  * A method that waits for other calls to the same server must use `streaming` instead. Otherwise it could hold the
  * memory that those calls need in order to start.
  */
-export function unary(
+export function createUnaryMethod(
   serve: ServeUnary,
   queue: FairScheduler | null = null,
   answerSize: ResponseSizeEstimator | null = null,
-): Method {
+): GrpcMethodImplementation {
   return (call) => new UnaryCall(call, serve, queue, answerSize);
 }
 
@@ -66,7 +66,7 @@ class UnaryCall implements CallHandler, Task {
     this.#call.replenishWindow();
   }
 
-  onClientFinished(): void {
+  onClientHalfClosed(): void {
     if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
     const call = this.#call;
     const queue = this.#scheduler;

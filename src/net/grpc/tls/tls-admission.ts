@@ -3,7 +3,7 @@ import type { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { isIP } from "node:net";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import type { Chain } from "./tls-chain.ts";
+import type { CertificateList } from "./tls-chain.ts";
 import {
   parseCertificateFields,
   parseRevocationLists,
@@ -21,7 +21,7 @@ export interface AllowedNames {
 }
 
 /** Checks a certificate against the allowed names. Returns the reason to reject it, or null if it is accepted. */
-export function allowedNamesViolation(
+export function reasonToRejectCertificateNames(
   certificate: X509Certificate,
   names: AllowedNames | undefined,
 ): string | null {
@@ -70,7 +70,7 @@ export class RevocationList {
    * Returns an error message if any certificate of the chain is revoked or the revocation list is unreadable, and null
    * otherwise.
    */
-  revocationError(chain: Chain): string | null {
+  revocationError(chain: CertificateList): string | null {
     try {
       this.#reloadIfFileChanged();
     } catch {

@@ -45,7 +45,7 @@ const REFUSED_ALGORITHMS: Readonly<Record<string, RegExp>> = {
 const MIN_RSA_BITS = 1024;
 /** The largest accepted RSA key, because larger keys make a handshake expensive. The keys of trusted CAs are exempt. */
 const MAX_RSA_BITS = 8192;
-const MAX_EXPONENT_BITS = 31;
+const MAX_RSA_EXPONENT_BITS = 31;
 const UNCOMPRESSED_POINT_PREFIX = 4;
 
 /**
@@ -81,7 +81,7 @@ function whyPublicKeyIsNotAllowed(publicKey: DerElement | undefined, maxRsaBits:
     bitLength,
   );
   if (bits < MIN_RSA_BITS || bits > maxRsaBits) return `an RSA key of ${bits} bits`;
-  return exponentBits > MAX_EXPONENT_BITS ? `an RSA key with an exponent of ${exponentBits} bits` : null;
+  return exponentBits > MAX_RSA_EXPONENT_BITS ? `an RSA key with an exponent of ${exponentBits} bits` : null;
 }
 
 function bitLength({ content }: DerElement): number {

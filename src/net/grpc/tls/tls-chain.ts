@@ -14,7 +14,7 @@ import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import { MISSING_SIGNATURE_USAGE_MESSAGE, UNTRUSTED_CA_MESSAGE } from "../socket-problem.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
-import { hasIpNameConstraints, constraintProblem } from "./tls-constraints.ts";
+import { hasIpNameConstraints, findNameConstraintViolation } from "./tls-constraints.ts";
 import {
   parseDerChildren,
   EXTENSION_OID,
@@ -27,18 +27,18 @@ import {
 export type CertificatePurpose = "server" | "client";
 
 /** A certificate, followed by its issuers. */
-export type Chain = readonly X509Certificate[];
+export type CertificateList = readonly X509Certificate[];
 
-export interface ChainPolicy {
-  readonly trustedCaCertificates: Chain;
+export interface CertificateChainPolicy {
+  readonly trustedCaCertificates: CertificateList;
   /**
    * The intermediate CAs from this process's own certificate file. They are not trust anchors, but may complete the
    * peer's chain. For example, a peer may send both an expired CA and its renewal. The TLS library exposes only the
    * first of the two, so the renewal may have to come from this list.
    */
-  readonly intermediates?: Chain;
+  readonly intermediates?: CertificateList;
   /**
-   * Restores the lenient checks of releases up to 0.3: weak keys and signatures are accepted, and `verifiedChain` may
+   * Restores the lenient checks of releases up to 0.3: weak keys and signatures are accepted, and `verifyCertificateChain` may
    * overrule any rejection by the TLS library.
    */
   readonly allowsWeak: boolean;
@@ -78,11 +78,11 @@ const MAX_SIGNATURE_CHECKS = 32;
  * costs a tenth of a connection's CPU time, and its result never changes. The TLS library still verifies each
  * handshake.
  */
-const chainsWithStrongAlgorithms = new WeakMap<Chain, Set<string>>();
+const strongChainFingerprintsByCaList = new WeakMap<CertificateList, Set<string>>();
 const MAX_CACHED_CHAINS = 1024;
 
 /** Returns the peer's certificate, followed by the issuers that the TLS library has linked to it. */
-export function presentedChain(certificate: DetailedPeerCertificate | undefined): Chain {
+export function presentedChain(certificate: DetailedPeerCertificate | undefined): CertificateList {
   const links = new Set<DetailedPeerCertificate>();
   // A root certificate links to itself as its issuer, so stop at the first repeated certificate.
   for (let link = certificate; link?.raw !== undefined && !links.has(link); link = link.issuerCertificate)
@@ -94,17 +94,20 @@ export function presentedChain(certificate: DetailedPeerCertificate | undefined)
  * Returns the verified chain from the peer's certificate, `presented[0]`, to a trusted CA, or the reason why there is
  * none. `libraryError` is the TLS library's verification error, or null if the library accepted the certificate.
  */
-export function verifiedChain(
-  presented: Chain,
+export function verifyCertificateChain(
+  presented: CertificateList,
   libraryError: string | null,
-  { trustedCaCertificates, intermediates = [], allowsWeak }: ChainPolicy,
+  { trustedCaCertificates, intermediates = [], allowsWeak }: CertificateChainPolicy,
   purpose: CertificatePurpose,
-): Chain | string {
+): CertificateList | string {
   if (presented.length === 0) return "there was no certificate";
   const isAccepted = libraryError === null || libraryError === HOST_MISMATCH_CODE;
   if (isAccepted && allowsWeak) return presented;
   try {
-    const strong = chainsWithStrongAlgorithms.getOrInsertComputed(trustedCaCertificates, () => new Set());
+    const strong = strongChainFingerprintsByCaList.getOrInsertComputed(
+      trustedCaCertificates,
+      () => new Set(),
+    );
     const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
     if (isAccepted && strong.has(fingerprints)) return presented;
     const considered = isAccepted
@@ -122,9 +125,10 @@ export function verifiedChain(
     const problems = chains.map((chain) => chainProblem(chain, purpose));
     const valid = chains.filter((_, at) => problems[at] === null);
     if (!isAccepted && valid.length === 0) return problems[0] ?? deadEnd;
-    const isAllowed = (chain: Chain): boolean =>
+    const isAllowed = (chain: CertificateList): boolean =>
       algorithmProblem(chain) === null &&
-      (isAccepted || isFalseRejection(libraryError, chain, [...trustedCaCertificates, ...considered]));
+      (isAccepted ||
+        isWronglyRejectedByTlsLibrary(libraryError, chain, [...trustedCaCertificates, ...considered]));
     const cause =
       weakness ?? (isAccepted ? deadEnd : `the TLS library refuses the certificate (${libraryError})`);
     return valid.find((chain) => allowsWeak || isAllowed(chain)) ?? `${cause}; ${ALLOW_WEAK_HINT}`;
@@ -135,13 +139,13 @@ export function verifiedChain(
 
 /** Returns all correctly signed chains from `leaf` to a trusted CA. If there are none, `deadEnd` gives the reason. */
 function buildCandidateChains(
-  [leaf, ...intermediates]: Chain,
-  trusted: Chain,
-): { readonly chains: readonly Chain[]; readonly deadEnd: string } {
+  [leaf, ...intermediates]: CertificateList,
+  trusted: CertificateList,
+): { readonly chains: readonly CertificateList[]; readonly deadEnd: string } {
   let signatures = 0;
   let deadEnd = UNTRUSTED_CA_MESSAGE;
   const issuers = unionOf(trusted, intermediates);
-  const extend = (chain: Chain, last: X509Certificate): readonly Chain[] => {
+  const extend = (chain: CertificateList, last: X509Certificate): readonly CertificateList[] => {
     if (includesCertificate(trusted, last)) return [chain];
     return issuers.flatMap((issuer) => {
       // Like Bun's TLS library, `checkIssued` ignores letter case and spacing in names.
@@ -158,11 +162,11 @@ function buildCandidateChains(
   return { chains, deadEnd };
 }
 
-function unionOf(certificates: Chain, further: Chain): Chain {
+function unionOf(certificates: CertificateList, further: CertificateList): CertificateList {
   return [...certificates, ...further.filter((each) => !includesCertificate(certificates, each))];
 }
 
-function includesCertificate(certificates: Chain, { raw }: X509Certificate): boolean {
+function includesCertificate(certificates: CertificateList, { raw }: X509Certificate): boolean {
   return certificates.some((each) => each.raw.equals(raw));
 }
 
@@ -179,7 +183,11 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
  * Returns whether the TLS library's error matches one of the three kinds of valid chains that the library is known to
  * reject. The top of this file lists them.
  */
-function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boolean {
+function isWronglyRejectedByTlsLibrary(
+  libraryError: string,
+  chain: CertificateList,
+  known: CertificateList,
+): boolean {
   if (libraryError === "INVALID_PURPOSE")
     return chain.some(
       (each) => extendedKeyUsages(parseCertificateFields(each))?.has(ANY_KEY_USAGE_OID) === true,
@@ -192,7 +200,7 @@ function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boo
 }
 
 /** Checks the validity periods, usages and constraints of a chain whose signatures are verified. Returns the problem, or null. */
-function chainProblem(chain: Chain, purpose: CertificatePurpose): string | null {
+function chainProblem(chain: CertificateList, purpose: CertificatePurpose): string | null {
   const all = chain.map(parseCertificateFields);
   for (const [at, certificate] of chain.entries()) {
     const fields = parseCertificateFields(certificate);
@@ -202,7 +210,8 @@ function chainProblem(chain: Chain, purpose: CertificatePurpose): string | null 
       extensionProblem(fields, purpose) ??
       (at === 0
         ? null
-        : (issuerProblem(certificate, fields, at - 1) ?? constraintProblem(fields, all.slice(0, at))));
+        : (issuerProblem(certificate, fields, at - 1) ??
+          findNameConstraintViolation(fields, all.slice(0, at))));
     if (problem !== null) return problem;
   }
   return null;

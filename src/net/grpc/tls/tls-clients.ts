@@ -9,21 +9,21 @@ export interface ClientWithCertificate {
   readonly expiresAtMs: number;
 }
 
-const clients = new Set<ClientWithCertificate>();
+const connectedClientsWithCertificate = new Set<ClientWithCertificate>();
 
-/** Records a client's certificate for `clientsExpiringWithin`, until the connection closes. */
+/** Records a client's certificate for `clientsWithCertExpiringWithin`, until the connection closes. */
 export function trackClientCertificateExpiry(connection: TcpSocket, certificate: X509Certificate): void {
   if (connection.destroyed) return;
   const address = connection.remoteAddress?.replace(/^::ffff:/, "") ?? "";
   const client = { certificate, address, expiresAtMs: Date.parse(certificate.validTo) };
-  clients.add(client);
-  connection.once("close", () => clients.delete(client));
+  connectedClientsWithCertificate.add(client);
+  connection.once("close", () => connectedClientsWithCertificate.delete(client));
 }
 
 /** Returns the connected clients whose certificates expire within `durationMs`, sorted by expiry. */
-export function clientsExpiringWithin(durationMs: number): readonly ClientWithCertificate[] {
+export function clientsWithCertExpiringWithin(durationMs: number): readonly ClientWithCertificate[] {
   const timeMs = Date.now() + durationMs;
-  return [...clients]
+  return [...connectedClientsWithCertificate]
     .filter(({ expiresAtMs }) => expiresAtMs < timeMs)
     .toSorted((a, b) => a.expiresAtMs - b.expiresAtMs);
 }

@@ -20,7 +20,10 @@ const UNSUPPORTED_CONSTRAINT_MESSAGE =
   "the name constraints of a CA cannot be checked: constrain only host names and IP addresses";
 
 /** Checks the certificates `below` a CA against its name constraints. Returns the violation, or null if there is none. */
-export function constraintProblem(ca: CertificateFields, below: readonly CertificateFields[]): string | null {
+export function findNameConstraintViolation(
+  ca: CertificateFields,
+  below: readonly CertificateFields[],
+): string | null {
   const names = below.flatMap(({ extensions }) =>
     parseDerChildren(extensions.get(EXTENSION_OID.alternativeNames)?.value),
   );

@@ -4,7 +4,7 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { readPem } from "./tls-pem.ts";
 import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../socket-problem.ts";
 import { HANDSHAKE_SIGNATURE_ALGORITHMS } from "./tls-algorithms.ts";
-import type { Chain, ChainPolicy } from "./tls-chain.ts";
+import type { CertificateList, CertificateChainPolicy } from "./tls-chain.ts";
 import { lacksDigitalSignatureUsage } from "./tls-der.ts";
 
 /** The paths of PEM files. */
@@ -44,7 +44,7 @@ const PEM_CERTIFICATE_PATTERN = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTI
  * The certificate of this process and the CAs that it trusts. New connections use the present content of the files, so
  * renewed certificates and CAs need no restart.
  */
-export class TlsCredentials implements ChainPolicy {
+export class TlsCredentials implements CertificateChainPolicy {
   readonly allowsWeak: boolean;
   readonly #files: TlsFiles;
   readonly #onReloadFailed: (message: string) => void;
@@ -52,8 +52,8 @@ export class TlsCredentials implements ChainPolicy {
   #pemTexts: readonly string[];
   #context: SecureContext;
   /** These three are parsed on first use, and reset to null when the files change. */
-  #trustedCaCertificates: Chain | null = null;
-  #intermediates: Chain | null = null;
+  #trustedCaCertificates: CertificateList | null = null;
+  #intermediates: CertificateList | null = null;
   #expiries: readonly CertificateExpiry[] | null = null;
   #nextReloadAtMs: number;
   /** The number of consecutive failed attempts to reload the certificate files. */
@@ -93,12 +93,12 @@ export class TlsCredentials implements ChainPolicy {
   }
 
   /** The trusted CA certificates currently in use. */
-  get trustedCaCertificates(): Chain {
+  get trustedCaCertificates(): CertificateList {
     this.#trustedCaCertificates ??= certificatesIn(this.#pemTexts[0]);
     return this.#trustedCaCertificates;
   }
 
-  get intermediates(): Chain {
+  get intermediates(): CertificateList {
     this.#intermediates ??= certificatesIn(this.#pemTexts[1]).slice(1);
     return this.#intermediates;
   }
@@ -189,11 +189,11 @@ function expiryTimeMs({ validTo }: X509Certificate): number {
   return Date.parse(validTo);
 }
 
-function certificatesIn(text: string = ""): Chain {
+function certificatesIn(text: string = ""): CertificateList {
   return (text.match(PEM_CERTIFICATE_PATTERN) ?? []).flatMap(parseCertificateOrSkip);
 }
 
-function parseCertificateOrSkip(pem: string): Chain {
+function parseCertificateOrSkip(pem: string): CertificateList {
   try {
     return [new X509Certificate(pem)];
   } catch {

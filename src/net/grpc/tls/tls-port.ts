@@ -2,8 +2,8 @@
 import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, throwError, TcpSocket, type ByteStream } from "../tcp-socket.ts";
-import { allowedNamesViolation, type AllowedNames, type RevocationList } from "./tls-admission.ts";
-import { presentedChain, verifiedChain } from "./tls-chain.ts";
+import { reasonToRejectCertificateNames, type AllowedNames, type RevocationList } from "./tls-admission.ts";
+import { presentedChain, verifyCertificateChain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 import {
   isTlsProtocolError,
@@ -58,7 +58,7 @@ const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
  */
 const MAX_BYTES_FROM_REJECTED_CLIENT = 4096;
 
-const rejectedClientInputQueue = new FairScheduler();
+const schedulerForRejectedClients = new FairScheduler();
 
 /** Used to enforce MAX_BYTES_FROM_REJECTED_CLIENT. */
 const bytesReceivedPerRejectedClient = new WeakMap<TcpSocket, number>();
@@ -78,7 +78,7 @@ export function listenTls(
     accept(socket);
   };
   return listenTcp(host, port, acceptUnproven, (plain) => {
-    const encrypted = tlsHandler(plain, tls);
+    const encrypted = createTlsSocketHandler(plain, tls);
     return {
       ...plain,
       data(socket, bytes) {
@@ -107,7 +107,7 @@ function emitReceivedBytes(connection: TcpSocket, bytes: Buffer): void {
   if (before >= MAX_BYTES_FROM_REJECTED_CLIENT) return;
   bytesReceivedPerRejectedClient.set(connection, before + bytes.length);
   const start = Buffer.from(bytes.subarray(0, MAX_BYTES_FROM_REJECTED_CLIENT - before));
-  rejectedClientInputQueue.add({
+  schedulerForRejectedClients.add({
     run() {
       if (!connection.destroyed) connection.emit("data", start);
     },
@@ -162,7 +162,7 @@ function startTls(
   encrypted.data.hasReceivedBytes = true;
 }
 
-function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHandler<TcpSocket> {
+function createTlsSocketHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHandler<TcpSocket> {
   return {
     ...plain,
     open() {},
@@ -214,10 +214,15 @@ function clientCertificateOrRefusalReason(
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return "there was none";
   const error = tlsVerificationErrorCode(socket.authorized, socket.getAuthorizationError());
-  const verified = verifiedChain(presentedChain(peerCertificate(socket)), error, tls.credentials, "client");
+  const verified = verifyCertificateChain(
+    presentedChain(peerCertificate(socket)),
+    error,
+    tls.credentials,
+    "client",
+  );
   if (typeof verified === "string") return verified;
   return (
-    allowedNamesViolation(certificate, tls.allowedNames) ??
+    reasonToRejectCertificateNames(certificate, tls.allowedNames) ??
     tls.revoked?.revocationError(verified) ??
     certificate
   );

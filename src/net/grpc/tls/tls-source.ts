@@ -15,7 +15,7 @@ export interface NameService {
  * A wildcard such as *.example.com cannot be resolved, so it is compared with the address's reverse DNS names. Many
  * networks have no reverse DNS, so the `knownHosts` that match the wildcard are resolved as well.
  */
-export async function matchesSourceAddress(
+export async function certificateMatchesRemoteAddress(
   certificate: X509Certificate,
   source: string,
   knownHosts: readonly string[],

@@ -20,7 +20,7 @@ import type { Resolver } from "../../../net/dialing/resolver.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { Recipient } from "../../../net/wire/wire.ts";
 import type { IncidentTracker } from "../../recording/incidents.ts";
-import type { Intent } from "../model/intent.ts";
+import type { StartupIntent } from "../model/intent.ts";
 
 /**
  * A Raft message from an unknown cluster blocks a bootstrap for this long, so that the cluster has time to send a Claim
@@ -28,12 +28,12 @@ import type { Intent } from "../model/intent.ts";
  */
 const MAX_WAIT_FOR_CLAIM_RPC_MS = 12_000;
 
-export class IncomingClusterCalls {
+export class CallingClusterTracker {
   /**
    * Counts accepted Claim RPCs (see the top of this file) and Raft messages. Raft messages from the cluster that sent
    * the latest Claim are not counted, because that cluster is already known.
    */
-  countOfCallsAffectingStartup = 0;
+  recordedCallCount = 0;
   readonly #clock: Clock;
   readonly #resolver: Resolver;
   #lastRaftMessageArrival: { readonly clusterId: string; readonly atMs: number } | null = null;
@@ -47,7 +47,7 @@ export class IncomingClusterCalls {
   }
 
   /** The id of the last cluster that has sent a Raft message here; null if none has. */
-  get lastRaftSenderClusterId(): string | null {
+  get clusterIdOfLastRaftMessage(): string | null {
     return this.#lastRaftMessageArrival?.clusterId ?? null;
   }
 
@@ -59,7 +59,7 @@ export class IncomingClusterCalls {
    * one. The block has no time limit if this server is about to restore a backup as a one-member cluster. A mistake
    * would not correct itself in that case, because a restored cluster does not stop when a Claim arrives later.
    */
-  idOfClusterThatBlocksBootstrap(intent: Intent): string | null {
+  idOfClusterThatBlocksBootstrap(intent: StartupIntent): string | null {
     const call = this.#lastRaftMessageArrival;
     if (call === null || call.clusterId === this.#clusterIdOfLastClaimRequest) return null;
     const creation = intent.kind === "manual" ? intent.creationMethod : null;
@@ -91,18 +91,18 @@ export class IncomingClusterCalls {
       ownAddresses.length === 0 || ownAddresses.some((address) => splitAddress(address).host === host);
     if (!isOwn && !this.#resolver.needsNoLookup(host)) return false;
     this.#pendingClaimRequest = claim;
-    this.countOfCallsAffectingStartup += 1;
+    this.recordedCallCount += 1;
     return true;
   }
 
   /** Returns the RPC handlers of a member that is not serving yet. They only record which cluster has contacted it. */
-  handlers(
+  rpcHandlersWhileNotServing(
     ownAddresses: readonly string[],
   ): Pick<Handlers<"KeyValueStore">, "AppendEntries" | "RequestVote" | "Claim"> {
     const called = async ({ clusterId }: Recipient): Promise<never> => {
       if (clusterId !== "" && clusterId !== this.#clusterIdOfLastClaimRequest) {
         this.#lastRaftMessageArrival = { clusterId, atMs: this.#clock.nowMs() };
-        this.countOfCallsAffectingStartup += 1;
+        this.recordedCallCount += 1;
       }
       throw new RaftKvError("unavailable", "the server is being created");
     };
@@ -116,7 +116,7 @@ export class IncomingClusterCalls {
 
 interface ClaimRpcHandlerDependencies {
   readonly addresses: MemberAddressBook;
-  readonly incomingClusterCalls: IncomingClusterCalls;
+  readonly callingClusterTracker: CallingClusterTracker;
   readonly log: Logger;
   readonly incidents: Pick<IncidentTracker, "recordAddressConflict">;
 }
@@ -126,7 +126,7 @@ interface ClaimRpcHandlerDependencies {
  * `sender` is the caller's address.
  */
 export function createClaimRpcHandler(
-  { addresses, incomingClusterCalls, log, incidents }: ClaimRpcHandlerDependencies,
+  { addresses, callingClusterTracker, log, incidents }: ClaimRpcHandlerDependencies,
   identity: ServerIdentity,
   node: Pick<Node, "status">,
 ): (claim: ClaimArgs, sender: string) => Promise<void> {
@@ -142,7 +142,10 @@ export function createClaimRpcHandler(
     report(sender, `server ${id} of cluster ${clusterId}`);
     const self = findMemberById(node.status().configuration, identity.serverId);
     if (
-      incomingClusterCalls.acceptClaimRequest(claim, self === null ? [] : [addresses.advertisedAddress(self)])
+      callingClusterTracker.acceptClaimRequest(
+        claim,
+        self === null ? [] : [addresses.advertisedAddress(self)],
+      )
     )
       incidents.recordAddressConflict(claim);
   };

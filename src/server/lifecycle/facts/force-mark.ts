@@ -34,13 +34,13 @@ export class ForcedStartMarker {
   }
 
   /** Resolves to why --force-new-cluster was refused at an earlier start; "" if it was not. */
-  async loadSavedRefusalReason(): Promise<string> {
+  async readWhyForcedStartWasRefused(): Promise<string> {
     return this.exists ? Buffer.from((await this.#fs.readFile(this.path)) ?? []).toString() : "";
   }
 
   /** Rejects with RaftKvError "failedPrecondition" if the flag was refused at an earlier start. */
   async throwIfRefusedBefore(): Promise<void> {
-    const why = await this.loadSavedRefusalReason();
+    const why = await this.readWhyForcedStartWasRefused();
     if (why !== "")
       throw this.#refusalError(`it waits for an operator, because an earlier start found that ${why}`);
   }
@@ -58,7 +58,7 @@ export class ForcedStartMarker {
 
   async lastForceNewClusterOutcome(): Promise<"none" | "done" | "refused"> {
     if (!this.exists) return "none";
-    return (await this.loadSavedRefusalReason()) === "" ? "done" : "refused";
+    return (await this.readWhyForcedStartWasRefused()) === "" ? "done" : "refused";
   }
 
   warnFlagIgnored(log: Logger): void {
@@ -70,7 +70,7 @@ export class ForcedStartMarker {
    * Ignores --force-new-cluster on a member that has no data yet. Still writes the marker file at `path`, so that the
    * flag is also ignored at the next restart, when there is data. Rejects if the flag was refused at an earlier start.
    */
-  async ignoreFlagAtFirstStart(log: Logger): Promise<void> {
+  async ignoreForceFlagAtFirstStart(log: Logger): Promise<void> {
     await this.throwIfRefusedBefore();
     log.warn(`--force-new-cluster is ignored, because ${dirname(this.path)} has no data`);
     await this.write();

@@ -13,7 +13,7 @@ import {
   EMPTY_SURVEY,
   NO_REMEMBERED_FACTS,
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   type RememberedFacts,
   type PeerSurvey,
   type SurveyedPeer,
@@ -30,8 +30,8 @@ import {
   peersInOrdinalRange,
 } from "../model/platform.ts";
 import type { StartupStep } from "../model/step.ts";
-import { confirmLeader } from "../steps/joining.ts";
-import type { IncomingClusterCalls } from "./callers.ts";
+import { confirmLeadershipAndReadStatus } from "../steps/joining.ts";
+import type { CallingClusterTracker } from "./callers.ts";
 import { type SurveyQuery, type SurveyDependencies, surveyPeers } from "./survey.ts";
 
 const SURVEY_TIMEOUT_MS = 2000;
@@ -39,7 +39,7 @@ const SURVEY_TIMEOUT_MS = 2000;
 const PLATFORM_TIMEOUT_MS = 3000;
 const UNCACHED_READ: PlatformReadOptions = { maxCacheAgeMs: 0 };
 
-export interface Decision {
+export interface StartupDecision {
   readonly step: StartupStep;
   readonly facts: StartupFacts;
 }
@@ -52,7 +52,7 @@ type DesiredMembersLookupResult = Pick<
 export class StartupFactCollector {
   readonly #options: ServerOptionsWithoutId;
   readonly #getSurveyDependencies: () => SurveyDependencies;
-  readonly #incomingCalls: IncomingClusterCalls;
+  readonly #incomingCalls: CallingClusterTracker;
   readonly #clock: Clock;
   #rememberedFacts: RememberedFacts = NO_REMEMBERED_FACTS;
   #startupWaitBeganAtMs: number | null = null;
@@ -61,7 +61,7 @@ export class StartupFactCollector {
   constructor(
     options: ServerOptionsWithoutId,
     surveyor: () => SurveyDependencies,
-    callers: IncomingClusterCalls,
+    callers: CallingClusterTracker,
   ) {
     this.#options = options;
     this.#getSurveyDependencies = surveyor;
@@ -70,7 +70,7 @@ export class StartupFactCollector {
     this.#leaderSeenAtMs = this.#clock.nowMs();
   }
 
-  /** Starts the clock for `StartupFacts.startupWaitedMs`, unless it is already running. */
+  /** Starts the clock for `StartupFacts.waitedForPeersOrPlatformMs`, unless it is already running. */
   markStartupWaitBegun(): void {
     this.#startupWaitBeganAtMs ??= this.#clock.nowMs();
   }
@@ -81,7 +81,7 @@ export class StartupFactCollector {
   }
 
   /** Decides the next step, and surveys the peers first if the decision needs that. */
-  async decide(local: LocalState): Promise<Decision> {
+  async decide(local: LocalState): Promise<StartupDecision> {
     const unasked = this.decideFromSurvey(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
@@ -93,7 +93,7 @@ export class StartupFactCollector {
     return this.decideFromSurvey(local, await this.survey(local, wanted));
   }
 
-  decideFromSurvey(local: LocalState, survey: PeerSurvey | null): Decision {
+  decideFromSurvey(local: LocalState, survey: PeerSurvey | null): StartupDecision {
     const { intent } = this.#options;
     const nowMs = this.#clock.nowMs();
     if (survey !== null && intent.kind === "automatic")
@@ -104,7 +104,7 @@ export class StartupFactCollector {
       local,
       survey,
       rememberedFacts: this.#updateFactsFromIncomingCalls(),
-      startupWaitedMs: nowMs - (this.#startupWaitBeganAtMs ?? nowMs),
+      waitedForPeersOrPlatformMs: nowMs - (this.#startupWaitBeganAtMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
     // `ownAddressInOtherCluster` is set when another cluster reports that it lists this address (the Claim RPC). A
@@ -143,7 +143,7 @@ export class StartupFactCollector {
 
   /** Surveys the peers. The default query suits a member that is not serving yet. `changes` overrides fields of that query. */
   async survey(
-    local: NoFiles | OwnFiles,
+    local: NoFiles | OwnFilesState,
     wanted: DesiredMembersLookupResult,
     changes: Partial<SurveyQuery> = {},
   ): Promise<PeerSurvey> {
@@ -166,15 +166,15 @@ export class StartupFactCollector {
     };
   }
 
-  #buildSurveyQuery(local: NoFiles | OwnFiles, wanted: DesiredMembersLookupResult): SurveyQuery {
-    const { intent, contactAddresses } = this.#options;
+  #buildSurveyQuery(local: NoFiles | OwnFilesState, wanted: DesiredMembersLookupResult): SurveyQuery {
+    const { intent, peerAddressesFromFlags } = this.#options;
     const rememberedFacts = this.#updateFactsFromIncomingCalls();
     const own = local.kind === "files" && isActiveMembership(local) ? local : null;
     const query = { ownId: own?.id ?? null, timeoutMs: SURVEY_TIMEOUT_MS };
     if (intent.kind === "manual") {
       const all = [
         ...(intent.rejoinsIfListedByCluster ? intent.ownAddresses : []),
-        ...contactAddresses,
+        ...peerAddressesFromFlags,
         ...(rememberedFacts.lastSeenCluster?.addresses ?? []),
       ];
       const members = ownReplicaState(local)?.members ?? [];
@@ -209,7 +209,7 @@ export class StartupFactCollector {
    * Resolves to whether this member was removed from its cluster. The leader must first confirm its leadership with a
    * majority, because a deposed leader may have an outdated member list, and an uncommitted removal can be undone.
    */
-  async #isOwnRemovalConfirmed(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
+  async #isOwnRemovalConfirmed(local: OwnFilesState, peers: readonly SurveyedPeer[]): Promise<boolean> {
     const cluster = groupPeersByCluster(peers).find(({ clusterId }) => clusterId === local.clusterId);
     const leader = cluster?.members.find(({ address }) => address === cluster.leaderAddress);
     if (
@@ -219,7 +219,7 @@ export class StartupFactCollector {
       findMemberById(cluster.members, local.id) !== null
     )
       return false;
-    const confirmed = await confirmLeader(
+    const confirmed = await confirmLeadershipAndReadStatus(
       this.#getSurveyDependencies().authenticator,
       local.clusterId,
       leader.id,

@@ -30,7 +30,7 @@ import {
   type ServerPaths,
 } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import type { KnownCluster, OwnMembershipRecord } from "../model/facts.ts";
+import type { ClusterIdAndAddresses, OwnMembershipRecord } from "../model/facts.ts";
 
 const MEMBERSHIP_STATUS_FILE = "raftkv-standing.json";
 const MEMBER_FILE_PATTERN = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
@@ -83,7 +83,7 @@ export async function setMemberFilesAside(
   const isCovered =
     own?.standing === "removed" &&
     !fs.exists(`${serverPaths(stateDirectory, own.id).directory}/${DIVERGED_MARKER_FILE}`);
-  const prefix = setAsideDirectoryPrefix(isCovered ? "removed" : "replaced", own?.clusterId || "unknown");
+  const prefix = prefixOfSetAsideDirectory(isCovered ? "removed" : "replaced", own?.clusterId || "unknown");
   const number = 1 + ((await numbersOfSetAsideDirectories(location, prefix)).at(-1) ?? 0);
   const target = `${stateDirectory}/${prefix}${number}`;
   await moveMemberFiles(location, target);
@@ -97,7 +97,7 @@ export async function setMemberFilesAside(
 export async function findSetAsideCluster({
   fs,
   stateDirectory,
-}: StateLocation): Promise<KnownCluster | null> {
+}: StateLocation): Promise<ClusterIdAndAddresses | null> {
   let clusterId: string | null = null;
   const addresses: string[] = [];
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
@@ -144,7 +144,7 @@ export async function listRemovedMemberFiles(
   location: StateLocation,
   clusterId: string,
 ): Promise<readonly ServerPaths[]> {
-  const prefix = setAsideDirectoryPrefix("removed", clusterId);
+  const prefix = prefixOfSetAsideDirectory("removed", clusterId);
   const found: ServerPaths[] = [];
   for (const number of await numbersOfSetAsideDirectories(location, prefix)) {
     const directory = `${location.stateDirectory}/${prefix}${number}`;
@@ -164,7 +164,7 @@ export async function deleteRemovedMemberFiles(fs: FileSystem, files: ServerPath
   await deleteSetAsideDirectory(fs, files, "verifiedCopy");
 }
 
-function setAsideDirectoryPrefix(kind: "removed" | "replaced", clusterId: string): string {
+function prefixOfSetAsideDirectory(kind: "removed" | "replaced", clusterId: string): string {
   return `raftkv-${kind}-${encodeURIComponent(clusterId)}-`;
 }
 

@@ -25,8 +25,8 @@ import {
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
 import {
-  survivorRankCriteriaOf,
-  readStoppedServer,
+  criteriaForRankingSurvivor,
+  readStoppedServerFiles,
 } from "../../../engine/storage/recovery/stopped-server.ts";
 import {
   ADDRESS_CONFLICT_MARKER_FILE,
@@ -38,8 +38,8 @@ import {
 import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import { decodeStateFile, readIdentities } from "../../../engine/storage/state-file.ts";
 import { PeerAddressFile } from "../../peer-hint.ts";
-import type { FilesCondition, ReplicaState, NoFiles, OwnFiles } from "../model/facts.ts";
-import { type Intent, prefersExistingCluster } from "../model/intent.ts";
+import type { FilesCondition, ReplicaState, NoFiles, OwnFilesState } from "../model/facts.ts";
+import { type StartupIntent, prefersJoiningToBootstrapping } from "../model/intent.ts";
 import { ForcedStartMarker } from "./force-mark.ts";
 import { type StateLocation, findSetAsideCluster, readMembershipRecord } from "./own-files.ts";
 import { replicaStateFromStatus } from "./survey.ts";
@@ -50,7 +50,10 @@ export const REFUSED_RECOVERY_ORDER_FILE = "raftkv-refused-order";
  * Describes the data directory. Reads only small files, unless the state file is damaged. Rejects with RaftKvError if
  * the files cannot be read, or do not belong to this member.
  */
-export async function readLocalState(location: StateLocation, intent: Intent): Promise<NoFiles | OwnFiles> {
+export async function readLocalState(
+  location: StateLocation,
+  intent: StartupIntent,
+): Promise<NoFiles | OwnFilesState> {
   const { fs, stateDirectory } = location;
   const isAutomatic = intent.kind === "automatic";
   const refusedOrder = isAutomatic
@@ -92,11 +95,14 @@ export async function readLocalState(location: StateLocation, intent: Intent): P
 function detectFilesCondition(
   fs: FileSystem,
   files: ServerPaths,
-  intent: Intent,
+  intent: StartupIntent,
   isStateDamaged: boolean,
 ): FilesCondition {
   if (fs.exists(`${files.directory}/${DIVERGED_MARKER_FILE}`)) return "forked";
-  if (prefersExistingCluster(intent) && fs.exists(`${files.directory}/${ADDRESS_CONFLICT_MARKER_FILE}`))
+  if (
+    prefersJoiningToBootstrapping(intent) &&
+    fs.exists(`${files.directory}/${ADDRESS_CONFLICT_MARKER_FILE}`)
+  )
     return "claimed";
   if (isMarkedAsEarlierIncarnation(fs, files)) return "retired";
   return isStateDamaged || isMarkedDamaged(fs, files) ? "damaged" : "intact";
@@ -111,7 +117,11 @@ async function readIdentity(fs: FileSystem, { stateFile }: ServerPaths): Promise
  * Recovers the member's identity when the state file is damaged. This requires reading the whole log, so only a member
  * with --auto-join does it here. Other members get a blank identity until their files are repaired.
  */
-async function recoverIdentity(fs: FileSystem, files: ServerPaths, intent: Intent): Promise<ServerIdentity> {
+async function recoverIdentity(
+  fs: FileSystem,
+  files: ServerPaths,
+  intent: StartupIntent,
+): Promise<ServerIdentity> {
   const { serverId } = files;
   const found = intent.kind === "automatic" ? await readRecoverableState(fs, files, serverId) : null;
   return { serverId, clusterId: found?.clusterId ?? "", members: found?.configuration ?? [] };
@@ -126,11 +136,11 @@ export async function readTextOrEmpty(fs: FileSystem, path: string): Promise<str
  * Finds the log's end by reading all of the member's files. Resolves to "unreadable" if they are so damaged that even
  * --force-new-cluster could not use them. Rejects with RaftKvError for failures other than damage.
  */
-export async function readLogSummary(
+export async function readReplicaStateFromFiles(
   { fs, stateDirectory }: StateLocation,
-  { id, condition, startupPhase }: OwnFiles,
+  { id, condition, startupPhase }: OwnFilesState,
 ): Promise<ReplicaState | "unreadable"> {
-  const stopped = await readStoppedServer(fs, stateDirectory, id, true).catch(raftKvErrorOrRethrow);
+  const stopped = await readStoppedServerFiles(fs, stateDirectory, id, true).catch(raftKvErrorOrRethrow);
   if (stopped instanceof RaftKvError) {
     if (stopped.code === "corruption" || condition === "beyondRepair") return "unreadable";
     throw stopped;
@@ -150,7 +160,7 @@ export async function readLogSummary(
     // accurate enough until the files are open.
     configurationIndex: lastPosition.index,
   });
-  const rank = survivorRankCriteriaOf(stopped);
+  const rank = criteriaForRankingSurvivor(stopped);
   return {
     ...replica,
     ...rank,

@@ -1,7 +1,7 @@
 /** Surveys the peers: asks the known addresses for their state, and then the members that the answers list. Changes nothing. */
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { remoteFileChunkReader } from "../../../api/peer/member-files.ts";
-import { askIfAcceptedAsPeerWithAuth } from "../../../api/peer/peer-check.ts";
+import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { MemberAddressBook } from "../../../net/member-addresses.ts";
@@ -12,7 +12,7 @@ import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import {
   LAST_LOG_POSITION_PSEUDO_FILE,
   type FileChunkReader,
-  STATE_FILE_NAME_IN_REQUESTS,
+  STATE_FILE_NAME_FOR_CHUNK_READER,
   readNewestStateFile,
 } from "../../../engine/storage/rebuild/file-source.ts";
 import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
@@ -33,7 +33,7 @@ import {
  * A call that fails within this time counts as refused rather than timed out, because the connect timeout of one second
  * cannot have expired yet.
  */
-const MAX_CONNECTION_REFUSAL_DELAY_MS = 900;
+const REFUSED_VS_TIMED_OUT_CUTOFF_MS = 900;
 
 /**
  * Two file names for the ReadFile RPC that do not exist on disk. Under the first name, a member that is waiting to
@@ -107,7 +107,7 @@ export async function surveyPeers(
       .filter(
         ({ id, voter }) => (voter || detailLevel !== "votes") && (cluster !== clusterId || id !== ownId),
       )
-      .map((member) => addresses.dialAddress(member));
+      .map((member) => addresses.addressToDial(member));
   const visit = async (address: string): Promise<void> => {
     if (answers.has(address)) return;
     answers.set(address, null);
@@ -177,7 +177,7 @@ async function statusOrFailure(
     const status = await askStatus(dialer, address, timeoutMs);
     if (!(status instanceof RaftKvError)) return status;
     if (startupWaitReason(status) !== null) return "starting";
-    if (clock.nowMs() - askedMs < MAX_CONNECTION_REFUSAL_DELAY_MS) return "refused";
+    if (clock.nowMs() - askedMs < REFUSED_VS_TIMED_OUT_CUTOFF_MS) return "refused";
     if (detailLevel !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
   }
 }
@@ -195,7 +195,7 @@ async function peerStateFromStatus(
   }
   const replica = replicaStateFromStatus(status);
   if (status.clusterId !== clusterId || ownId === null) {
-    const peer = await askIfAcceptedAsPeerWithAuth(authenticator, address).catch(nullIfRaftKvError);
+    const peer = await askIfPeerAuthWouldSucceed(authenticator, address).catch(nullIfRaftKvError);
     return { ...replica, formerClusters: peer?.formerClusters ?? [] };
   }
   if (replica.last.term !== undefined || detailLevel !== "patiently") return replica;
@@ -223,7 +223,7 @@ async function peerStateFromFiles(
   const [replica, notice, stateFile] = await Promise.all([
     readPeerJsonFile<ReplicaState>(files, REPLICA_STATE_FILE),
     readPeerJsonFile<ForcedStartAnnouncement>(files, FORCED_START_ANNOUNCEMENT_FILE),
-    files(STATE_FILE_NAME_IN_REQUESTS, 0).catch(raftKvErrorOrRethrow),
+    files(STATE_FILE_NAME_FOR_CHUNK_READER, 0).catch(raftKvErrorOrRethrow),
   ]);
   if (replica !== null) return replica;
   if (notice !== null)

@@ -28,11 +28,15 @@
  */
 import { ADVISED_REVISION_BUMP, MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
-import { PRE_BOOTSTRAP_WAIT_MS, stepToDelayBootstrap, decideToServeUnlessSplitBrain } from "./clusters.ts";
+import {
+  PRE_BOOTSTRAP_WAIT_MS,
+  decideWhetherBootstrapMustWait,
+  decideToServeUnlessSplitBrain,
+} from "./clusters.ts";
 import {
   type ReplicaState,
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   peersWithData,
   isLeading,
   isOnlyVoter,
@@ -59,23 +63,23 @@ import {
  * How long a starting member waits for unreachable peers whose answers it needs for a recovery order. After this time
  * the member serves with its existing files, because the cluster may need it for a majority.
  */
-const RECOVERY_PEER_WAIT_MS = 10_000;
+const MAX_WAIT_FOR_PEERS_IN_RECOVERY_MS = 10_000;
 /**
  * How long a sole voter waits for the platform before it starts anyway. Its files may be an old copy from before the
  * cluster grew, and only the cluster record on the platform would reveal that.
  */
-const SOLE_VOTER_PLATFORM_WAIT_MS = 20_000;
+const SOLE_VOTER_WAIT_FOR_PLATFORM_MS = 20_000;
 
 export function decideForAutoJoin(context: DecisionContext): StartupStep {
   const { local } = context;
   if (local.kind === "empty") return decideWithoutFiles(context, local);
   const standing = reasonToAbandonFiles(context, local);
   if (standing !== null && standing !== local.standing) return { kind: "giveUp", standing };
-  if (local.standing === "pending") return decideForUnrecordedNewCluster(context, local);
+  if (local.standing === "pending") return decideWhilePlatformRecordIsPending(context, local);
   if (local.standing !== "replaced" && hasFilesOfOtherCluster(context, local))
     return waitStep("otherCluster");
   if (isActiveMembership(local)) return decideAsActiveMember(context, local);
-  const next = stepToEnterCluster(context);
+  const next = decideJoinOrRejoin(context);
   // Without a platform, a removal is always the operator's decision, so the member must not join again by itself.
   if (local.standing === "removed" && context.intent.platform === null && next?.kind !== "rejoin")
     return waitStep("removed");
@@ -86,7 +90,7 @@ export function decideForAutoJoin(context: DecisionContext): StartupStep {
 function decideWithoutFiles(context: DecisionContext, local: NoFiles): StartupStep {
   const { intent, survey, clusters, recoveryOrder, recoveryOrderText, self } = context;
   if (clusters.length > 0 || survey.platformState?.clusterRecord)
-    return stepToEnterCluster(context) ?? decideWhenNoLeaderToJoin(context);
+    return decideJoinOrRejoin(context) ?? decideWhenNoLeaderToJoin(context);
   const hasEvidence =
     local.clusterOfSetAsideFiles !== null ||
     context.rememberedFacts.lastSeenCluster !== null ||
@@ -122,7 +126,7 @@ function bootstrapStep(context: DecisionContext): StartupStep {
   const bump = intent.origin.revisionBump || (recoveryOrder?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
   const origin = { ...intent.origin, revisionBump: bump };
   return (
-    stepToDelayBootstrap(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
+    decideWhetherBootstrapMustWait(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
       kind: "bootstrap",
       id,
       members,
@@ -133,7 +137,7 @@ function bootstrapStep(context: DecisionContext): StartupStep {
 }
 
 /** Returns the next step for a member without files that wants to join or rejoin. Returns null if the cluster has no leader. */
-function stepToEnterCluster(context: DecisionContext): StartupStep | null {
+function decideJoinOrRejoin(context: DecisionContext): StartupStep | null {
   const { intent, clusters, self } = context;
   const { platformState } = context.survey;
   if (platformState !== null && !isDesiredMember(context, self)) return waitStep("notWanted");
@@ -151,7 +155,7 @@ function stepToEnterCluster(context: DecisionContext): StartupStep | null {
   return { kind: "apply", clusterId, leader: leaderAddress };
 }
 
-function decideForUnrecordedNewCluster(context: DecisionContext, local: OwnFiles): StartupStep {
+function decideWhilePlatformRecordIsPending(context: DecisionContext, local: OwnFilesState): StartupStep {
   const { platformState } = context.survey;
   if (platformState === null) return waitStep("noPlatform");
   if (platformState.clusterRecord?.clusterId === local.clusterId) return { kind: "record" };
@@ -182,7 +186,7 @@ function decideForUnrecordedNewCluster(context: DecisionContext, local: OwnFiles
     : { kind: "putAway" };
 }
 
-function decideAsActiveMember(context: DecisionContext, local: OwnFiles): StartupStep {
+function decideAsActiveMember(context: DecisionContext, local: OwnFilesState): StartupStep {
   const { intent, survey, recoveryOrder, self, members } = context;
   const isServing = local.startupPhase === "serving";
   const isLeaderless = context.leaderlessMs >= CONSIDERED_LEADERLESS_AFTER_MS;
@@ -202,7 +206,8 @@ function decideAsActiveMember(context: DecisionContext, local: OwnFiles): Startu
     return decideAsMemberDeclaredLost(context, recoveryOrder);
   if (intent.platform !== null && survey.platformState === null) {
     const mayBeOldCopy = local.startupPhase === "opened" && self.kind === "holder" && isOnlyVoter(self);
-    if (mayBeOldCopy && context.startupWaitedMs < SOLE_VOTER_PLATFORM_WAIT_MS) return waitStep("noPlatform");
+    if (mayBeOldCopy && context.waitedForPeersOrPlatformMs < SOLE_VOTER_WAIT_FOR_PLATFORM_MS)
+      return waitStep("noPlatform");
     return decideToServeUnlessSplitBrain(context, local);
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
@@ -216,7 +221,11 @@ function decideAsActiveMember(context: DecisionContext, local: OwnFiles): Startu
   return stepForRecoveryOrder(context) ?? decideWhenNoRecoveryCanRun(context, local);
 }
 
-function decideWhenLeaderExists(context: DecisionContext, local: OwnFiles, self: ReplicaState): StartupStep {
+function decideWhenLeaderExists(
+  context: DecisionContext,
+  local: OwnFilesState,
+  self: ReplicaState,
+): StartupStep {
   const { recoveryOrder, recoveryOrderText, survey, presumedOwnClusterId, whyRecoveryOrderIsInvalid } =
     context;
   if (recoveryOrder !== null && (survey.platformState === null || isLeading(self)))
@@ -233,7 +242,7 @@ function decideWhenLeaderExists(context: DecisionContext, local: OwnFiles, self:
 }
 
 /** Returns the next step for an active member whose cluster has no leader, and that has no recovery order to carry out now. */
-function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFiles): StartupStep {
+function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFilesState): StartupStep {
   const { intent, recoveryOrder, recoveryOrderText, self, members } = context;
   const objection = recoveryOrder && reasonToRefuseRecovery(recoveryOrder, context);
   const isSurvivor = recoveryOrder?.kind === "force" && recoveryOrder.survivorName === self.name;
@@ -246,7 +255,8 @@ function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFiles): 
     needsManualRecovery(local) || (local.logSummary === "unreadable" && recoveryOrder !== null);
   if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
   const wouldAct = recoveryOrder?.kind === "force" ? isSurvivor : intent.platform === null;
-  const mayStillWait = local.startupPhase === "closed" && context.startupWaitedMs < RECOVERY_PEER_WAIT_MS;
+  const mayStillWait =
+    local.startupPhase === "closed" && context.waitedForPeersOrPlatformMs < MAX_WAIT_FOR_PEERS_IN_RECOVERY_MS;
   if (wouldAct && mayStillWait && objection?.kind === "silence") return waitStep("noLeader", advice);
   return decideToServeUnlessSplitBrain(context, local, advice);
 }
@@ -345,7 +355,7 @@ function stepForRecoveryOrder(context: DecisionContext): StartupStep | null {
 
 function reasonToAbandonFiles(
   context: DecisionContext,
-  local: OwnFiles,
+  local: OwnFilesState,
 ): "replaced" | "removed" | "outdated" | null {
   if (context.replacedClusterIds.includes(local.clusterId)) return "replaced";
   if (!isActiveMembership(local)) return null;
@@ -361,7 +371,7 @@ function reasonToAbandonFiles(
  * current files: as leader, this member may have replicated the entry that adds the second voter, and crashed before it
  * synced that entry to its own disk.
  */
-function wronglyListsSelfAsOnlyVoter({ survey }: DecisionContext, local: OwnFiles): boolean {
+function wronglyListsSelfAsOnlyVoter({ survey }: DecisionContext, local: OwnFilesState): boolean {
   const log = ownReplicaState(local);
   if (log === null || !isOnlyVoter(log)) return false;
   const { clusterId, grownAt = 0 } = survey.platformState?.clusterRecord ?? {};
@@ -380,7 +390,7 @@ function wronglyListsSelfAsOnlyVoter({ survey }: DecisionContext, local: OwnFile
  */
 function hasFilesOfOtherCluster(
   { intent, survey, clusters }: DecisionContext,
-  { clusterId, formerClusters, startupPhase }: OwnFiles,
+  { clusterId, formerClusters, startupPhase }: OwnFilesState,
 ): boolean {
   if (clusterId === "") return false;
   if (survey.platformState?.clusterRecord) return survey.platformState.clusterRecord.clusterId !== clusterId;

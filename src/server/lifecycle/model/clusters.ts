@@ -5,13 +5,13 @@ import { rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking
 import {
   type StartupFacts,
   type ReplicaState,
-  type OwnFiles,
+  type OwnFilesState,
   type SurveyedPeer,
   peersWithData,
   isLeading,
   ownReplicaState,
 } from "./facts.ts";
-import { prefersExistingCluster } from "./intent.ts";
+import { prefersJoiningToBootstrapping } from "./intent.ts";
 import { type RecoveryAdvice, type StartupStep, type WaitStep, waitStep } from "./step.ts";
 
 /** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
@@ -49,12 +49,12 @@ export function groupPeersByCluster(peers: readonly SurveyedPeer[]): readonly Di
  * Returns a wait step that delays a bootstrap, or null when the wait is over. The delay lets an existing cluster
  * contact this member, even if the flags name none of that cluster's members.
  */
-export function stepToDelayBootstrap(
-  { rememberedFacts, startupWaitedMs }: StartupFacts,
+export function decideWhetherBootstrapMustWait(
+  { rememberedFacts, waitedForPeersOrPlatformMs }: StartupFacts,
   listenMs: number,
 ): WaitStep | null {
   if (rememberedFacts.idOfClusterThatBlocksBootstrap !== null) return waitStep("called");
-  return startupWaitedMs < listenMs ? waitStep("listening") : null;
+  return waitedForPeersOrPlatformMs < listenMs ? waitStep("listening") : null;
 }
 
 /**
@@ -64,7 +64,7 @@ export function stepToDelayBootstrap(
  */
 export function decideToServeUnlessSplitBrain(
   { intent, survey, rememberedFacts }: StartupFacts,
-  local: OwnFiles,
+  local: OwnFilesState,
   advice: RecoveryAdvice | null = null,
 ): StartupStep {
   if (local.condition === "forked") return { kind: "refuse", why: "forked" };
@@ -75,7 +75,7 @@ export function decideToServeUnlessSplitBrain(
   if (log?.members.length === 1) {
     if (
       local.yieldsToClaims &&
-      prefersExistingCluster(intent) &&
+      prefersJoiningToBootstrapping(intent) &&
       rememberedFacts.ownAddressInOtherCluster !== null
     )
       return { kind: "fence", why: "claimed", address: rememberedFacts.ownAddressInOtherCluster };
@@ -94,7 +94,7 @@ export function decideToServeUnlessSplitBrain(
  * this member's address is skipped, because it will contact this member and learn of the replacement.
  */
 function findMemberOfReplacedCluster(
-  local: OwnFiles,
+  local: OwnFilesState,
   peers: readonly SurveyedPeer[],
 ): ReplicaState | undefined {
   const log = ownReplicaState(local);
@@ -115,7 +115,7 @@ function findMemberOfReplacedCluster(
  * former cluster forces a new cluster while this member is unreachable.
  */
 function membersOfCompetingClusters(
-  { clusterId, formerClusters }: OwnFiles,
+  { clusterId, formerClusters }: OwnFilesState,
   peers: readonly SurveyedPeer[],
 ): readonly (SurveyedPeer & ReplicaState)[] {
   const own = new Set([...formerClusters, clusterId]);

@@ -4,7 +4,7 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { groupPeersByCluster } from "./clusters.ts";
 import {
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   type RememberedFacts,
   type PeerSurvey,
   peersWithData,
@@ -15,17 +15,17 @@ import { isActiveMembership } from "./own-peer-state.ts";
 import { type NamedPeer, addressForMemberName, peersInOrdinalRange } from "./platform.ts";
 
 /** How many peers to contact by a name pattern such as kv-{n}, if the cluster's size is unknown. */
-const PEERS_TO_TRY_IF_SIZE_UNKNOWN = 5;
+const PEER_NAMES_TO_GUESS_IF_SIZE_UNKNOWN = 5;
 /**
  * The minimum number of peer names to try beyond the initial members, because members may have been added while this
  * one was down.
  */
-const PEERS_TO_TRY_PAST_INITIAL_MEMBERS = 2;
+const MIN_EXTRA_PEER_NAMES_TO_GUESS = 2;
 
 /** Returns the addresses to survey first, in addition to the members in this member's own configuration. */
 export function addressesToSurvey(
   intent: AutoJoinIntent,
-  local: NoFiles | OwnFiles,
+  local: NoFiles | OwnFilesState,
   { platformState, desiredMembers }: Pick<PeerSurvey, "platformState" | "desiredMembers">,
   rememberedFacts: RememberedFacts,
 ): readonly string[] {
@@ -55,21 +55,21 @@ export function addressesToSurvey(
  */
 function guessPeersFromNamePattern(
   intent: AutoJoinIntent,
-  local: NoFiles | OwnFiles,
+  local: NoFiles | OwnFilesState,
   initialMembers: readonly NamedPeer[],
 ): readonly NamedPeer[] {
   const first = peersInOrdinalRange(
     intent.peers,
     0,
-    Math.max(PEERS_TO_TRY_IF_SIZE_UNKNOWN, initialMembers.length + PEERS_TO_TRY_PAST_INITIAL_MEMBERS),
+    Math.max(PEER_NAMES_TO_GUESS_IF_SIZE_UNKNOWN, initialMembers.length + MIN_EXTRA_PEER_NAMES_TO_GUESS),
   );
   const isInitialMember = initialMembers.some(({ address }) => address === intent.self.address);
   if (isInitialMember || (local.kind === "files" && isActiveMembership(local))) return first;
   const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;
   return [
     ...first,
-    ...peersInOrdinalRange(intent.peers, Math.max(0, ordinal - PEERS_TO_TRY_IF_SIZE_UNKNOWN), ordinal),
-    ...peersInOrdinalRange(intent.peers, ordinal, ordinal + PEERS_TO_TRY_IF_SIZE_UNKNOWN),
+    ...peersInOrdinalRange(intent.peers, Math.max(0, ordinal - PEER_NAMES_TO_GUESS_IF_SIZE_UNKNOWN), ordinal),
+    ...peersInOrdinalRange(intent.peers, ordinal, ordinal + PEER_NAMES_TO_GUESS_IF_SIZE_UNKNOWN),
   ];
 }
 

@@ -18,7 +18,7 @@
  */
 import { assert } from "../../../base/assert.ts";
 import { decideForAutoJoin } from "./automatic.ts";
-import type { StartupFacts, NoFiles, OwnFiles } from "./facts.ts";
+import type { StartupFacts, NoFiles, OwnFilesState } from "./facts.ts";
 import { decideForManualMembership } from "./manual.ts";
 import { isActiveMembership } from "./own-peer-state.ts";
 import { buildDecisionContext } from "./decision-context.ts";
@@ -33,7 +33,7 @@ export function decide(facts: StartupFacts): StartupStep {
   return assertValidStep(decideForAutoJoin(buildDecisionContext(intent, local, survey, facts)), local);
 }
 
-function assertValidStep(step: StartupStep, local: NoFiles | OwnFiles): StartupStep {
+function assertValidStep(step: StartupStep, local: NoFiles | OwnFilesState): StartupStep {
   switch (step.kind) {
     case "bootstrap":
     case "join":

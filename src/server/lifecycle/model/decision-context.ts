@@ -7,7 +7,7 @@ import { type DiscoveredCluster, groupPeersByCluster } from "./clusters.ts";
 import {
   type StartupFacts,
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   type PeerSurvey,
   type SurveyedPeer,
   peersWithData,
@@ -29,7 +29,7 @@ export const INVALIDATED_RECOVERY_ORDER_REASON =
 
 export interface DecisionContext extends StartupFacts {
   readonly intent: AutoJoinIntent;
-  readonly local: NoFiles | OwnFiles;
+  readonly local: NoFiles | OwnFilesState;
   readonly survey: PeerSurvey;
   /** The clusters that respond and have not been replaced. */
   readonly clusters: readonly DiscoveredCluster[];
@@ -56,7 +56,7 @@ export interface DecisionContext extends StartupFacts {
 
 export function buildDecisionContext(
   intent: AutoJoinIntent,
-  local: NoFiles | OwnFiles,
+  local: NoFiles | OwnFilesState,
   survey: PeerSurvey,
   facts: StartupFacts,
 ): DecisionContext {
@@ -81,9 +81,9 @@ export function buildDecisionContext(
   };
   const clusterId = view?.clusterRecord?.clusterId ?? inferOwnClusterId(base, parsed);
   const refused = view?.clusterRecord?.refused ?? local.refusedOrder;
-  const whyInvalid = given === "" ? "" : whyOrderInvalid(parsed, clusterId, refused);
+  const whyInvalid = given === "" ? "" : whyRecoveryOrderIsInvalid(parsed, clusterId, refused);
   const order = whyInvalid === "" ? parsed : null;
-  const members = collectMembers(base, clusterId, order);
+  const members = collectAllKnownMembers(base, clusterId, order);
   const self = requireDefined(
     members.find(({ address }) => address === intent.self.address),
     "a member counts itself",
@@ -125,7 +125,7 @@ function inferOwnClusterId(
   );
 }
 
-function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
+function whyRecoveryOrderIsInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
   if (order === null) return `it must be ${RECOVERY_ORDER_SYNTAX}`;
   if (order.clusterId !== clusterId)
     return clusterId === NO_CLUSTER_ID
@@ -139,7 +139,7 @@ function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused
  * peers' configurations. The survey also tries addresses that it guesses from a pattern such as kv-{n}. A guess alone
  * does not make an address a member.
  */
-function collectMembers(
+function collectAllKnownMembers(
   base: PartialDecisionContext,
   clusterId: string,
   order: RecoveryOrder | null,

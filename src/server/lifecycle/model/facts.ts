@@ -4,33 +4,33 @@ import type { ArchiveProgressReport } from "../../../health/archive-choice.ts";
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogEnd, SurvivorRankCriteria } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import type { Intent } from "./intent.ts";
+import type { StartupIntent } from "./intent.ts";
 import type { NamedPeer, PlatformState } from "./platform.ts";
 
 export interface StartupFacts {
-  readonly intent: Intent;
+  readonly intent: StartupIntent;
   readonly local: LocalState;
   /** The peers' answers; null if they have not been asked yet. */
   readonly survey: PeerSurvey | null;
   readonly rememberedFacts: RememberedFacts;
   /** The time since the starting member first began to wait, either for peers (with its ports open) or for the platform. */
-  readonly startupWaitedMs: number;
+  readonly waitedForPeersOrPlatformMs: number;
   /** The time since the process last saw a leader of its cluster, or since its start if it has seen none. */
   readonly leaderlessMs: number;
 }
 
 /** The content of the data directory: etcd's files, nothing, or a member's files. */
-export type LocalState = { readonly kind: "etcd" } | NoFiles | OwnFiles;
+export type LocalState = { readonly kind: "etcd" } | NoFiles | OwnFilesState;
 
 export interface NoFiles {
   readonly kind: "empty";
   /** The cluster whose files were set aside in this directory; null if there is none. */
-  readonly clusterOfSetAsideFiles: KnownCluster | null;
+  readonly clusterOfSetAsideFiles: ClusterIdAndAddresses | null;
   /** The text of the last recovery order that this member has permanently refused (the "refuseOrder" step); "" if none. */
   readonly refusedOrder: string;
 }
 
-export interface OwnFiles extends OwnMembershipRecord {
+export interface OwnFilesState extends OwnMembershipRecord {
   readonly kind: "files";
   readonly refusedOrder: string;
   readonly condition: FilesCondition;
@@ -161,7 +161,7 @@ export interface ReplicaState extends SurvivorRankCriteria {
 /** What the process remembers from earlier surveys and calls. It is not stored. */
 export interface RememberedFacts {
   /** The last cluster that has either answered a survey or sent this member a Claim RPC (facts/callers.ts). */
-  readonly lastSeenCluster: KnownCluster | null;
+  readonly lastSeenCluster: ClusterIdAndAddresses | null;
   /** Another cluster may report that it lists this member (facts/callers.ts). This is the address in that report, or null. */
   readonly ownAddressInOtherCluster: string | null;
   /** The id of a cluster that has recently sent Raft messages here, but has not yet sent its member list (Claim RPC). */
@@ -170,7 +170,7 @@ export interface RememberedFacts {
   readonly platformState: PlatformState | null;
 }
 
-export interface KnownCluster {
+export interface ClusterIdAndAddresses {
   readonly clusterId: string;
   /** Addresses at which the cluster's other members may be running. */
   readonly addresses: readonly string[];
@@ -235,7 +235,7 @@ export function isOnlyVoter({ id, mayVote, members }: ReplicaState): boolean {
 }
 
 /** Returns the member's files, and asserts that it has some. */
-export function requireOwnFiles({ local }: StartupFacts): OwnFiles {
+export function requireOwnFiles({ local }: StartupFacts): OwnFilesState {
   assert(local.kind === "files", "the member has files");
   return local;
 }

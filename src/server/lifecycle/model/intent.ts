@@ -5,7 +5,7 @@ import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { AutoJoinSettings } from "./platform.ts";
 
-export type Intent = ManualMembershipIntent | AutoJoinIntent;
+export type StartupIntent = ManualMembershipIntent | AutoJoinIntent;
 
 /** The intent of a member without --auto-join. The operator adds and removes members, and a member that cannot start exits. */
 export interface ManualMembershipIntent {
@@ -118,12 +118,12 @@ export const EXISTING_FILES_ONLY_INTENT: ManualMembershipIntent = {
 };
 
 /** Returns whether the member enters an existing cluster that lists its address, even if its flags say to create a new one. */
-export function prefersExistingCluster(intent: Intent): boolean {
+export function prefersJoiningToBootstrapping(intent: StartupIntent): boolean {
   return intent.kind === "automatic" || intent.rejoinsIfListedByCluster;
 }
 
 /** Returns the intent, and asserts that it is automatic. */
-export function asAutoJoinIntent(intent: Intent): AutoJoinIntent {
+export function asAutoJoinIntent(intent: StartupIntent): AutoJoinIntent {
   assert(intent.kind === "automatic", "the intent is automatic");
   return intent;
 }

@@ -24,25 +24,31 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
   PRE_BOOTSTRAP_WAIT_MS,
   type DiscoveredCluster,
-  stepToDelayBootstrap,
+  decideWhetherBootstrapMustWait,
   groupPeersByCluster,
   decideToServeUnlessSplitBrain,
 } from "./clusters.ts";
-import { type StartupFacts, type NoFiles, type OwnFiles, type PeerSurvey, peersWithData } from "./facts.ts";
+import {
+  type StartupFacts,
+  type NoFiles,
+  type OwnFilesState,
+  type PeerSurvey,
+  peersWithData,
+} from "./facts.ts";
 import type { JoinStep, ManualMembershipIntent, RejoinStep } from "./intent.ts";
 import { type StartupStep, waitStep } from "./step.ts";
 
 /** How long an empty member searches for its cluster. This is long enough for a running majority to elect a leader. */
 const CLUSTER_SEARCH_TIMEOUT_MS = 10_000;
 
-interface ClusterAndMemberId {
+interface MembershipInDiscoveredCluster {
   readonly cluster: DiscoveredCluster;
-  readonly id: MemberId;
+  readonly memberId: MemberId;
 }
 
 export function decideForManualMembership(
   intent: ManualMembershipIntent,
-  local: NoFiles | OwnFiles,
+  local: NoFiles | OwnFilesState,
   facts: StartupFacts,
 ): StartupStep {
   if (local.kind === "empty") return decideWithoutFiles(intent, facts);
@@ -60,14 +66,16 @@ export function decideForManualMembership(
 function decideWithoutFiles(intent: ManualMembershipIntent, facts: StartupFacts): StartupStep {
   const { creationMethod, rejoinsIfListedByCluster } = intent;
   if (creationMethod === null) return { kind: "refuse", why: "noFiles" };
-  const overruling = rejoinsIfListedByCluster ? stepToJoinIfListedByCluster(intent, facts) : null;
+  const overruling = rejoinsIfListedByCluster ? decideJoinIfListedByCluster(intent, facts) : null;
   if (overruling !== null) return overruling;
   switch (creationMethod.kind) {
     case "bootstrap": {
       // With several initial members, a survey of them reveals an existing cluster. A single member has no peers to
       // ask, so it waits in case such a cluster contacts it.
       const listenMs = creationMethod.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
-      return (rejoinsIfListedByCluster ? stepToDelayBootstrap(facts, listenMs) : null) ?? creationMethod;
+      return (
+        (rejoinsIfListedByCluster ? decideWhetherBootstrapMustWait(facts, listenMs) : null) ?? creationMethod
+      );
     }
     case "join":
     case "rejoin":
@@ -84,7 +92,7 @@ function decideWithoutFiles(intent: ManualMembershipIntent, facts: StartupFacts)
  * Returns the next step toward joining or rejoining a cluster that lists this member, or null if no such cluster is
  * known. Joins and rejoins check their own preconditions, so a wrong choice here fails safely.
  */
-function stepToJoinIfListedByCluster(
+function decideJoinIfListedByCluster(
   intent: ManualMembershipIntent,
   { survey, rememberedFacts }: StartupFacts,
 ): StartupStep | null {
@@ -99,45 +107,61 @@ function stepToJoinIfListedByCluster(
       survey.peers.find((peer) => peer.address === address)?.kind !== "empty";
     return rememberedFacts.lastSeenCluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
   }
-  const { cluster, id } = listing;
+  const { cluster, memberId } = listing;
   // Refuse to start if this member is already running on another machine. A free local port does not rule that out.
-  if (peersWithData(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
-    return { kind: "refuse", why: "duplicate", listedId: id };
-  if (intent.id !== null && intent.id !== id) return { kind: "refuse", why: "otherId", listedId: id };
-  return cluster.unstartedMemberIds.includes(id) ? buildJoinStep(listing, survey) : buildRejoinStep(listing);
+  if (
+    peersWithData(survey.peers).some((peer) => peer.id === memberId && peer.clusterId === cluster.clusterId)
+  )
+    return { kind: "refuse", why: "duplicate", listedId: memberId };
+  if (intent.id !== null && intent.id !== memberId)
+    return { kind: "refuse", why: "otherId", listedId: memberId };
+  return cluster.unstartedMemberIds.includes(memberId)
+    ? buildJoinStep(listing, survey)
+    : buildRejoinStep(listing);
 }
 
 function decideJoinWithoutMemberId(
   { ownAddresses }: ManualMembershipIntent,
   kind: "added" | "lost",
-  { survey, startupWaitedMs }: StartupFacts,
+  { survey, waitedForPeersOrPlatformMs }: StartupFacts,
 ): StartupStep {
   if (survey === null) return { kind: "survey" };
   const listing = findMembershipByAddress(survey, ownAddresses);
   if (listing !== null && kind === "lost") return buildRejoinStep(listing);
-  if (listing?.cluster.unstartedMemberIds.includes(listing.id)) return buildJoinStep(listing, survey);
+  if (listing?.cluster.unstartedMemberIds.includes(listing.memberId)) return buildJoinStep(listing, survey);
   const clusters = groupPeersByCluster(survey.peers);
   const isFinal = clusters.length > 0 && clusters.every(({ leaderAddress }) => leaderAddress !== null);
-  if (!isFinal && startupWaitedMs < CLUSTER_SEARCH_TIMEOUT_MS) return waitStep("searching");
+  if (!isFinal && waitedForPeersOrPlatformMs < CLUSTER_SEARCH_TIMEOUT_MS) return waitStep("searching");
   if (listing === null) return { kind: "refuse", why: "notListed" };
-  return { kind: "refuse", why: "hasRunBefore", listedId: listing.id };
+  return { kind: "refuse", why: "hasRunBefore", listedId: listing.memberId };
 }
 
 function findMembershipByAddress(
   { peers }: PeerSurvey,
   addresses: readonly string[],
-): ClusterAndMemberId | null {
+): MembershipInDiscoveredCluster | null {
   for (const cluster of groupPeersByCluster(peers)) {
     const member = cluster.members.find(({ address }) => addresses.includes(address));
-    if (member !== undefined) return { cluster, id: member.id };
+    if (member !== undefined) return { cluster, memberId: member.id };
   }
   return null;
 }
 
-function buildJoinStep({ cluster: { clusterId }, id }: ClusterAndMemberId, { peers }: PeerSurvey): JoinStep {
-  return { kind: "join", id, clusterId, contacts: peersWithData(peers).map(({ address }) => address) };
+function buildJoinStep(
+  { cluster: { clusterId }, memberId }: MembershipInDiscoveredCluster,
+  { peers }: PeerSurvey,
+): JoinStep {
+  return {
+    kind: "join",
+    id: memberId,
+    clusterId,
+    contacts: peersWithData(peers).map(({ address }) => address),
+  };
 }
 
-function buildRejoinStep({ cluster: { clusterId, members }, id }: ClusterAndMemberId): RejoinStep {
-  return { kind: "rejoin", id, clusterId, members: members.filter(({ voter }) => voter) };
+function buildRejoinStep({
+  cluster: { clusterId, members },
+  memberId,
+}: MembershipInDiscoveredCluster): RejoinStep {
+  return { kind: "rejoin", id: memberId, clusterId, members: members.filter(({ voter }) => voter) };
 }

@@ -17,20 +17,20 @@ export const RECOVERY_ORDER_SYNTAX =
 
 const RECOVERY_ORDER_PATTERN = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::([^:]+))?)$/;
 
-export interface RecoveryOrderScope {
+export interface RecoveryOrderPreconditions {
   readonly clusterId: string;
   /** The last term in which the order is valid: a leader of a later term invalidates it. */
   readonly lastValidTerm: number | null;
 }
 
-export interface OrderToForceNewCluster extends RecoveryOrderScope {
+export interface OrderToForceNewCluster extends RecoveryOrderPreconditions {
   readonly kind: "force";
   readonly survivorName: string;
   readonly lostMemberNames: readonly string[];
 }
 
 export type RecoveryOrder =
-  OrderToForceNewCluster | (RecoveryOrderScope & { readonly kind: "restore" | "empty" });
+  OrderToForceNewCluster | (RecoveryOrderPreconditions & { readonly kind: "restore" | "empty" });
 
 /** Parses a recovery order. Returns null if the syntax is wrong. */
 export function parseRecoveryOrder(text: string): RecoveryOrder | null {
@@ -57,7 +57,7 @@ export function minTermForNextRecoveryOrder(clusterId: string, refused: string):
 }
 
 export function isRecoveryOrderInvalidated(
-  { clusterId, lastValidTerm }: RecoveryOrderScope,
+  { clusterId, lastValidTerm }: RecoveryOrderPreconditions,
   refused: string,
 ): boolean {
   return (lastValidTerm ?? 0) < minTermForNextRecoveryOrder(clusterId, refused);

@@ -7,13 +7,13 @@ import {
   type StartupFacts,
   type OwnMembershipRecord,
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   type PeerState,
   replicaStateFromLogEnd,
   ownReplicaState,
 } from "./facts.ts";
 import type { AutoJoinIntent } from "./intent.ts";
-import { type PeerList, type PlatformState, peerNamed } from "./platform.ts";
+import { type PeerAddressSource, type PlatformState, peerNamed } from "./platform.ts";
 import type { WaitStep } from "./step.ts";
 
 /** Returns whether the files belong to a member of a cluster that has not been replaced. */
@@ -22,7 +22,7 @@ export function isActiveMembership({ standing }: OwnMembershipRecord): boolean {
 }
 
 /** Returns whether the files cannot be used again without an operator's action. */
-export function needsManualRecovery({ condition }: OwnFiles): boolean {
+export function needsManualRecovery({ condition }: OwnFilesState): boolean {
   return condition === "beyondRepair" || condition === "forked" || condition === "claimed";
 }
 
@@ -33,7 +33,7 @@ export function needsManualRecovery({ condition }: OwnFiles): boolean {
  *
  * The files of a single member with a non-pod address, such as a converted etcd at localhost, never count as a copy.
  */
-export function isFromOtherInstallation({ platform, peers }: AutoJoinIntent, local: OwnFiles): boolean {
+export function isFromOtherInstallation({ platform, peers }: AutoJoinIntent, local: OwnFilesState): boolean {
   const listed = ownReplicaState(local)?.members.map(({ address }) => address) ?? local.savedMemberAddresses;
   const mayBeCopy = listed.length > 1 || listed.some((address) => /^([^.]+\.){3}svc[.:]/.test(address));
   return platform !== null && mayBeCopy && !listed.some((address) => isAddressInInstallation(peers, address));
@@ -43,7 +43,7 @@ export function isFromOtherInstallation({ platform, peers }: AutoJoinIntent, loc
  * Returns whether an address belongs to this installation, that is, to one of the pods that `peers` describes. In
  * POD.SERVICE.NAMESPACE.svc.DOMAIN, only POD and NAMESPACE have to match.
  */
-function isAddressInInstallation(peers: PeerList, address: string): boolean {
+function isAddressInInstallation(peers: PeerAddressSource, address: string): boolean {
   if (peers.ordinalOf(address) !== null) return true;
   const [pod = "", , namespace] = splitAddress(address).host.split(".");
   const own = peerNamed(peers, pod);
@@ -54,7 +54,7 @@ function isAddressInInstallation(peers: PeerList, address: string): boolean {
 
 export function stateToReportToPeers(
   intent: AutoJoinIntent,
-  local: NoFiles | OwnFiles,
+  local: NoFiles | OwnFilesState,
   view: PlatformState | null,
 ): PeerState {
   if (local.kind === "empty") return { kind: "empty" };

@@ -16,7 +16,7 @@ export interface NamedPeer {
 }
 
 /** The source of peer addresses: a list, a name pattern, or SRV records. */
-export interface PeerList {
+export interface PeerAddressSource {
   /**
    * Resolves to the members that bootstrap the cluster when there is no platform. Every member gets them in the same
    * order. Rejects with RaftKvError if a lookup fails.
@@ -76,13 +76,13 @@ export interface PlatformReadOptions {
 
 /**
  * The orchestrator, such as Kubernetes. Each call finishes within seconds, or rejects with RaftKvError "unavailable".
- * `compareAndSwapRecord` may have taken effect even if it rejects.
+ * `compareAndSwapClusterRecord` may have taken effect even if it rejects.
  */
 export interface Platform {
   /** Reads the platform's state. Without `poll`, the answer is always fresh. With `poll`, it may come from a cache. */
   read(poll?: PlatformReadOptions): Promise<PlatformState>;
   /** Replaces the cluster record by compare-and-swap. Resolves to false if the stored record is no longer `former`. */
-  compareAndSwapRecord(
+  compareAndSwapClusterRecord(
     former: PlatformClusterRecord | null,
     next: Omit<PlatformClusterRecord, "version">,
   ): Promise<boolean>;
@@ -90,7 +90,7 @@ export interface Platform {
 
 export interface AutoJoinSettings {
   readonly self: NamedPeer;
-  readonly peers: PeerList;
+  readonly peers: PeerAddressSource;
   /** The orchestrator. If null, a bootstrap needs all initial members, and only an operator removes members. */
   readonly platform: Platform | null;
   /** The recovery order from --replace-cluster (order.ts); "" if there is none. */
@@ -98,13 +98,17 @@ export interface AutoJoinSettings {
 }
 
 /** Returns `peers.at(n)` for each n from `first` up to, but excluding, `end`. Null results are left out. */
-export function peersInOrdinalRange(peers: PeerList, first: number, end: number): readonly NamedPeer[] {
+export function peersInOrdinalRange(
+  peers: PeerAddressSource,
+  first: number,
+  end: number,
+): readonly NamedPeer[] {
   const length = Math.min(end - first, MAX_MEMBERS);
   return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
 }
 
 /** Returns the peer called `name`, such as kv-2, if the peers are configured as a matching pattern, such as kv-{n}; else null. */
-export function peerNamed(peers: PeerList, name: string): NamedPeer | null {
+export function peerNamed(peers: PeerAddressSource, name: string): NamedPeer | null {
   const candidates = possibleOrdinalsIn(name).map((ordinal) => peers.at(ordinal));
   return candidates.find((peer) => peer?.name === name) ?? null;
 }

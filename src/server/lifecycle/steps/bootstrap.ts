@@ -38,7 +38,7 @@ import {
   eraseServer,
   type InitialServerState,
 } from "../../../engine/storage/server-storage.ts";
-import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
+import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../../engine/storage/storage.ts";
 import { callMemberOnce } from "../../../net/probe.ts";
 import { reportRestoredBackup, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
 import { whileHoldingPort, type MemberSetupContext, checkDiskIsWritable } from "./new-server.ts";
@@ -50,7 +50,7 @@ import {
 } from "../../../engine/kv/cluster-version.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
-import { NoFilesError } from "../../../engine/storage/refusal.ts";
+import { NoDataFilesError } from "../../../engine/storage/refusal.ts";
 import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";
 import type { BootstrapArgs, ServerStatus } from "../../../../proto/raft.ts";
 import { NO_CLUSTER_TOKEN_OR_BACKUP, type NewClusterSpec } from "../model/intent.ts";
@@ -134,7 +134,7 @@ export async function absentMembers(
   const others = members.filter(({ id }) => id !== server.id);
   return (await askStatuses(server, others)).flatMap(({ member, answer }) => {
     const { id } = member;
-    const address = server.addresses.dialAddress(member);
+    const address = server.addresses.addressToDial(member);
     if (answer instanceof RaftKvError)
       return { id, why: `${address} does not respond (${answer.message.replace(`${address}: `, "")})` };
     const isOther = isUnrelatedServer(server, members, answer);
@@ -168,16 +168,16 @@ function askStatuses(
   members: Configuration,
 ): Promise<readonly MemberCallOutcome<Member, ServerStatus>[]> {
   return askAll(members, (member) =>
-    callMemberOnce(authenticator.dialer, addresses.dialAddress(member), "Status", {}, STATUS_TIMEOUT_MS),
+    callMemberOnce(authenticator.dialer, addresses.addressToDial(member), "Status", {}, STATUS_TIMEOUT_MS),
   );
 }
 
 type NewClusterIdentity = Omit<BootstrapArgs, "peers">;
 
 class BootstrappingServer {
-  readonly #server: MemberSetupContext;
+  readonly #setupContext: MemberSetupContext;
   readonly #members: Configuration;
-  readonly #cluster: NewClusterSpec;
+  readonly #clusterSpec: NewClusterSpec;
   readonly #backup: RestoreSource | null;
   /** A text that describes the member list, the cluster token and the backup. All initial members must have the same text. */
   readonly #bootstrapSettingsText: string;
@@ -192,7 +192,7 @@ class BootstrappingServer {
    * When this server first found itself listed in a running cluster. Reset to null whenever the coordinator (the server
    * with the lowest id) is still waiting to bootstrap, because the coordinator may yet send the cluster id.
    */
-  #existingClusterSeenAtMs: number | null = null;
+  #existingClusterFirstSeenAtMs: number | null = null;
   #adviceWhileWaiting: string = ALL_MEMBERS_NEEDED_ADVICE;
 
   constructor(
@@ -202,7 +202,7 @@ class BootstrappingServer {
     calls: ExistingClusterDetector | null,
   ) {
     const { members, origin: { token, revisionBump } = NO_CLUSTER_TOKEN_OR_BACKUP } = cluster;
-    this.#server = server;
+    this.#setupContext = server;
     this.#members = members;
     this.#bootstrapSettingsText = [
       formatPeers(members),
@@ -214,14 +214,14 @@ class BootstrappingServer {
       // token signing key, and so start with a different state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
-    this.#cluster = cluster;
+    this.#clusterSpec = cluster;
     this.#existingClusterDetector = calls;
     this.#backup = backup;
     this.#log = server.system.createLogger("server", String(server.id));
   }
 
   async runUntilFilesCreated(stop: AbortSignal, clusterId: string): Promise<void> {
-    const { id, system } = this.#server;
+    const { id, system } = this.#setupContext;
     const isLowest = this.#members[0]?.id === id;
     // The server with the lowest member id is the coordinator, and the others poll only the coordinator. The
     // coordinator starts serving last, after it has sent the cluster id to everyone. If it is serving, this server has
@@ -230,10 +230,10 @@ class BootstrappingServer {
     const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
     let logAtMs = system.clock.nowMs();
     for (;;) {
-      const outcomes = await askStatuses(this.#server, polled);
+      const outcomes = await askStatuses(this.#setupContext, polled);
       if (this.#filesCreatedPromise !== null) return this.#filesCreatedPromise;
       const missing = outcomes.filter(({ member, answer }) => !this.#isPeerReadyToBootstrap(member, answer));
-      if (isLowest || missing.length === 0) this.#existingClusterSeenAtMs = null;
+      if (isLowest || missing.length === 0) this.#existingClusterFirstSeenAtMs = null;
       else await this.#throwIfAlreadyMember();
       if (this.#filesCreatedPromise !== null) return this.#filesCreatedPromise;
       if (isLowest && missing.length === 0 && this.#existingClusterDetector?.isBootstrapPaused() !== true) {
@@ -263,21 +263,21 @@ class BootstrappingServer {
    * So an initial member rejects only after `BOOTSTRAP_RPC_TIMEOUT_MS`.
    */
   async #throwIfAlreadyMember(): Promise<void> {
-    const { id, addresses } = this.#server;
-    const { clock } = this.#server.system;
+    const { id, addresses } = this.#setupContext;
+    const { clock } = this.#setupContext.system;
     if (clock.nowMs() < this.#nextClusterSearchAtMs) return;
     const own = addresses.advertisedAddress(
       requireDefined(findMemberById(this.#members, id), "a server is a first member"),
     );
     const isOwn = (member: Member): boolean => addresses.advertisedAddress(member) === own;
     const others = this.#members.slice(1).filter((member) => member.id !== id);
-    const listing = (await askStatuses(this.#server, others)).flatMap(({ member, answer }) =>
+    const listing = (await askStatuses(this.#setupContext, others)).flatMap(({ member, answer }) =>
       answer instanceof RaftKvError || !answer.members.some(isOwn) ? [] : { member, status: answer },
     );
     this.#nextClusterSearchAtMs = clock.nowMs() + CLUSTER_SEARCH_INTERVAL_MS;
     if (this.#filesCreatedPromise !== null || listing.length === 0) return;
-    this.#existingClusterSeenAtMs ??= clock.nowMs();
-    const isOverdue = clock.nowMs() > this.#existingClusterSeenAtMs + BOOTSTRAP_RPC_TIMEOUT_MS;
+    this.#existingClusterFirstSeenAtMs ??= clock.nowMs();
+    const isOverdue = clock.nowMs() > this.#existingClusterFirstSeenAtMs + BOOTSTRAP_RPC_TIMEOUT_MS;
     const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
     if (found !== undefined) throw this.#missedBootstrapError(found.status.clusterId, found.member);
   }
@@ -293,11 +293,11 @@ class BootstrappingServer {
   }
 
   async #logMissingMembers(stop: AbortSignal): Promise<void> {
-    const absent = await absentMembers(this.#server, this.#members);
+    const absent = await absentMembers(this.#setupContext, this.#members);
     this.#missingMemberReasons = absent.map(({ id, why }) => `server ${id} at ${why}`);
-    const { id: own } = this.#server;
+    const { id: own } = this.#setupContext;
     const running = absent.flatMap(({ runsAt }) => runsAt ?? []);
-    const situation = await surveyRunningCluster(this.#server, running, own);
+    const situation = await surveyRunningCluster(this.#setupContext, running, own);
     this.#adviceWhileWaiting =
       situation === null
         ? ALL_MEMBERS_NEEDED_ADVICE
@@ -311,28 +311,29 @@ class BootstrappingServer {
 
   /** Returns whether a member is waiting to bootstrap. Throws if the cluster is already running, or the flags differ. */
   #isPeerReadyToBootstrap(member: Member, status: ServerStatus | RaftKvError): boolean {
-    if (status instanceof RaftKvError || isUnrelatedServer(this.#server, this.#members, status)) return false;
+    if (status instanceof RaftKvError || isUnrelatedServer(this.#setupContext, this.#members, status))
+      return false;
     // A member that reports `waitingAt` is still looking for a running cluster, so it is not ready to bootstrap.
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);
-    const flags = this.#cluster.flagNamesForMismatchError;
+    const flags = this.#clusterSpec.flagNamesForMismatchError;
     if (peers === this.#bootstrapSettingsText) return id === member.id;
     throw this.#bootstrapError(
       `server ${id} was started with other ${flags}: ${peers}${restorePointMismatchAdvice(this.#backup, peers)}`,
     );
   }
 
-  #missedBootstrapError(clusterId: string, running: Member): NoFilesError {
-    const { id, addresses } = this.#server;
-    return new NoFilesError(
-      `server ${id} cannot bootstrap: cluster ${clusterId} is running at ${addresses.dialAddress(running)}, but this server has no files`,
+  #missedBootstrapError(clusterId: string, running: Member): NoDataFilesError {
+    const { id, addresses } = this.#setupContext;
+    return new NoDataFilesError(
+      `server ${id} cannot bootstrap: cluster ${clusterId} is running at ${addresses.addressToDial(running)}, but this server has no files`,
     );
   }
 
   async #createCluster(others: Configuration, ids: NewClusterIdentity): Promise<void> {
     const { clusterId } = ids;
-    this.#server.system.secretFileOperations.create(this.#server.secretPath);
+    this.#setupContext.system.secretFileOperations.create(this.#setupContext.clusterSecretPath);
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, ids)));
     return this.#createOwnFiles(ids);
@@ -344,10 +345,10 @@ class BootstrappingServer {
    * forgotten.
    */
   async #sendClusterId(member: Member, ids: NewClusterIdentity): Promise<void> {
-    const { addresses, authenticator, system } = this.#server;
+    const { addresses, authenticator, system } = this.#setupContext;
     const client = new RpcClient(
       "KeyValueStore",
-      addresses.dialAddress(member),
+      addresses.addressToDial(member),
       authenticator.privilegedDialer,
     );
     const deadlineMs = system.clock.nowMs() + BOOTSTRAP_RPC_TIMEOUT_MS;
@@ -377,27 +378,27 @@ class BootstrappingServer {
     hasLongIds,
     firstVersion = MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
   }: NewClusterIdentity): Promise<void> {
-    const { id, addresses } = this.#server;
+    const { id, addresses } = this.#setupContext;
     const lowest = requireDefined(this.#members[0], "a cluster has members");
     const identity: ServerIdentity = {
       clusterId,
       serverId: id,
       members: this.#members,
-      ...(hasLongIds ? { ...NEW_CLUSTER_IDENTITY_FIELDS, firstVersion } : {}),
+      ...(hasLongIds ? { ...NEW_CLUSTER_IDENTITY_DEFAULTS, firstVersion } : {}),
       ...(this.#willStopIfListedByOtherCluster ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredInitialState(this.#backup, identity);
-    this.#filesCreatedPromise = fetchSecret(this.#server, addresses.dialAddress(lowest)).then(() =>
-      createFilesOrRollBack(this.#server, identity, beginning),
+    this.#filesCreatedPromise = fetchSecret(this.#setupContext, addresses.addressToDial(lowest)).then(() =>
+      createFilesOrRollBack(this.#setupContext, identity, beginning),
     );
     return this.#filesCreatedPromise;
   }
 
   handlers(): Partial<Handlers<"KeyValueStore">> {
-    const { id, secretPath } = this.#server;
+    const { id, clusterSecretPath } = this.#setupContext;
     return {
       ...this.#existingClusterDetector?.handlers,
-      CheckPeer: async () => ({ secretPath }),
+      CheckPeer: async () => ({ secretPath: clusterSecretPath }),
       Status: async () => ({
         id,
         role: "waiting",
@@ -419,6 +420,6 @@ class BootstrappingServer {
   }
 
   #bootstrapError(why: string): RaftKvError {
-    return new RaftKvError("failedPrecondition", `server ${this.#server.id} cannot bootstrap: ${why}`);
+    return new RaftKvError("failedPrecondition", `server ${this.#setupContext.id} cannot bootstrap: ${why}`);
   }
 }

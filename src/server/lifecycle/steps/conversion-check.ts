@@ -45,7 +45,7 @@ export interface ConversionFindings {
 
 export interface ConversionPlan {
   /** The members after the conversion; null if etcd's files could not be read. */
-  readonly cluster: ConvertedMembers | null;
+  readonly convertedMembers: ConvertedMembers | null;
   /** The amount of data to convert; null if the keys could not be read. */
   readonly data: { readonly revision: number; readonly keys: number; readonly bytes: number } | null;
   /** Whether a check was skipped because etcd kept writing to its files. */
@@ -85,7 +85,7 @@ class EtcdConversionCheck {
         this.#findings.warnings.push("etcd is fenced; RaftKV would drop the fence, and accept writes");
       return { cluster: convertedMembers(etcd, forcesNewCluster), isAuthEnabled: etcd.isAuthEnabled };
     });
-    if (found === null) return { cluster: null, data: null, isIncomplete: this.#hasSkippedCheck };
+    if (found === null) return { convertedMembers: null, data: null, isIncomplete: this.#hasSkippedCheck };
     try {
       if (found.isAuthEnabled && this.#directory.provesMembers !== true)
         requireMembersOnOneMachine(this.#directory, found.cluster.members);
@@ -104,7 +104,7 @@ class EtcdConversionCheck {
       return { revision: store.revision, keys: store.keyCount, bytes: store.segments.totalBytes };
     });
     if (data !== null) await this.#checkSpace(data.bytes);
-    return { cluster: found.cluster, data, isIncomplete: this.#hasSkippedCheck };
+    return { convertedMembers: found.cluster, data, isIncomplete: this.#hasSkippedCheck };
   }
 
   async #checkDirectory(): Promise<void> {

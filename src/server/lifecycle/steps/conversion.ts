@@ -16,7 +16,7 @@
  * and lost that vote because somebody put etcd's files back.
  */
 import { readFile, stat } from "node:fs/promises";
-import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
+import { askIfPeerAuthWouldSucceed, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
 import { createClusterSecret } from "../../../auth/cluster-secret.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
@@ -36,7 +36,7 @@ import {
   LOG_POSITION_AFTER_CONVERSION,
   type ConvertedCluster,
 } from "../../../etcd-files/converted-cluster.ts";
-import { notConvertedError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
+import { cannotConvertDirectoryError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { requiresClientCertificates } from "../../../net/tls.ts";
@@ -77,7 +77,7 @@ export async function convertEtcdDirectory(
     throw new RaftKvError("failedPrecondition", `etcd is running on ${etcd.path}: stop it first`);
   const log = createLogger("server", String(server.id));
   log.info("converting the files of etcd", { directory: etcd.path, member: etcd.memberId });
-  const setAside = await new ConvertingServer(server, conversion, log, stop).run();
+  const setAside = await new ServerConvertingFromEtcd(server, conversion, log, stop).run();
   log.info("converted the files of etcd", { setAside });
   server.journal?.storeLocally({ kind: "converted", text: "converted the files of etcd" });
   if (etcd.areWritesFenced) log.info("dropped the fence of etcd, which stays in its files", { setAside });
@@ -85,8 +85,8 @@ export async function convertEtcdDirectory(
     log.warn("keys of etcd's API v2 were not converted: RaftKV does not serve that API", { setAside });
 }
 
-class ConvertingServer {
-  readonly #server: MemberSetupContext;
+class ServerConvertingFromEtcd {
+  readonly #setupContext: MemberSetupContext;
   readonly #pendingEtcdConversion: PendingEtcdConversion;
   readonly #log: Logger;
   readonly #stopSignal: AbortSignal;
@@ -96,7 +96,7 @@ class ConvertingServer {
   #keepsEtcdIds = true;
 
   constructor(server: MemberSetupContext, conversion: PendingEtcdConversion, log: Logger, stop: AbortSignal) {
-    this.#server = server;
+    this.#setupContext = server;
     this.#pendingEtcdConversion = conversion;
     this.#log = log;
     this.#stopSignal = stop;
@@ -105,14 +105,14 @@ class ConvertingServer {
 
   /** Runs the conversion. Resolves to the path where etcd's files were set aside. */
   async run(): Promise<string> {
-    const [server, { etcdDirectory }] = [this.#server, this.#pendingEtcdConversion];
+    const [server, { etcdDirectory }] = [this.#setupContext, this.#pendingEtcdConversion];
     const setAside = await whileHoldingPort(server, () => this.#convertOwnData(), this.#handlers());
     if (setAside !== null) return setAside;
     const identity = this.#identity();
     const { clusterId } = identity;
     return replaceEtcdFiles(server.fs, etcdDirectory, async () => {
       if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
-      await copyUsersFromPeer(server, clusterId, server.addresses.dialAddress(this.#firstVoter()));
+      await copyUsersFromPeer(server, clusterId, server.addresses.addressToDial(this.#firstVoter()));
       await createServerStorage(server.fs, server.stateDirectory, identity);
     });
   }
@@ -122,7 +122,7 @@ class ConvertingServer {
    * cluster has already started without this member, whose data must then come from the leader.
    */
   async #convertOwnData(): Promise<string | null> {
-    const { fs, stateDirectory, id, secretPath } = this.#server;
+    const { fs, stateDirectory, id, clusterSecretPath } = this.#setupContext;
     const { etcdDirectory, members } = this.#pendingEtcdConversion;
     const state = await etcdDirectory.readState(createImportProgressLogger(this.#log));
     const cluster = convertedCluster(
@@ -131,12 +131,12 @@ class ConvertingServer {
       state,
       reportBlockingWorkProgress,
     );
-    const hasSecret = this.#server.authenticator.clusterSecretProofs.isGiven === true;
-    if (cluster.state.auth.isEnabled && !hasSecret && !requiresClientCertificates(this.#server))
+    const hasSecret = this.#setupContext.authenticator.secretProverAndVerifier.isGiven === true;
+    if (cluster.state.auth.isEnabled && !hasSecret && !requiresClientCertificates(this.#setupContext))
       requireMembersOnOneMachine(etcdDirectory, members);
     await etcdDirectory.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;
-    if (isFirst) createClusterSecret(secretPath);
+    if (isFirst) createClusterSecret(clusterSecretPath);
     this.#convertedCluster = cluster;
     const hasPasswords = [...cluster.state.auth.users.values()].some(
       ({ passwordHash }) => passwordHash !== null,
@@ -149,11 +149,13 @@ class ConvertingServer {
         this.#keepsEtcdIds &&= usesEtcdStyleMemberIds(status);
         isLate ||= status.commitIndex > LOG_POSITION_AFTER_CONVERSION.index;
         if (member !== this.#firstVoter()) return true;
-        const address = this.#server.addresses.dialAddress(member);
-        await fetchSecret(this.#server, address);
+        const address = this.#setupContext.addresses.addressToDial(member);
+        await fetchSecret(this.#setupContext, address);
         if (hasPasswords)
           auth =
-            status.clusterId === "" ? await fetchUsersFromPeer(this.#server.authenticator, address) : null;
+            status.clusterId === ""
+              ? await fetchUsersFromPeer(this.#setupContext.authenticator, address)
+              : null;
         return true;
       },
     ).finally(() => pause(systemClock, members.length > 1 ? LINGER_AFTER_COMPARING_DATA_MS : 0));
@@ -180,14 +182,14 @@ class ConvertingServer {
     what: string,
     isDone: (status: ServerStatus, member: Member) => Promise<boolean | "all">,
   ): Promise<void> {
-    const { id, addresses, stateDirectory } = this.#server;
+    const { id, addresses, stateDirectory } = this.#setupContext;
     const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
     const known = this.#pendingEtcdConversion.members.map(({ address }) => address);
     /** The warning to log for each member whose address has led to the wrong server, for example through stale DNS. */
     const mistaken = new Map<Member, string>();
     const ask = async (member: Member): Promise<void> => {
-      const address = addresses.dialAddress(member);
-      const status = await askStatus(this.#server.authenticator.dialer, address, STATUS_TIMEOUT_MS);
+      const address = addresses.addressToDial(member);
+      const status = await askStatus(this.#setupContext.authenticator.dialer, address, STATUS_TIMEOUT_MS);
       mistaken.delete(member);
       if (status instanceof RaftKvError) return;
       if (status.clusterId === "" && status.waitingAt !== undefined)
@@ -202,7 +204,7 @@ class ConvertingServer {
       if (difference !== null && status.clusterId !== "" && hasNoMemberAt(status, [...known, address]))
         return void mistaken.set(member, `${address} ${difference}`);
       if (difference !== null)
-        throw notConvertedError(stateDirectory, `the member at ${address} ${difference}`);
+        throw cannotConvertDirectoryError(stateDirectory, `the member at ${address} ${difference}`);
       if (status.id !== member.id)
         return void mistaken.set(
           member,
@@ -231,7 +233,7 @@ class ConvertingServer {
   }
 
   #handlers(): Pick<Handlers<"KeyValueStore">, "Status" | "CheckPeer"> {
-    const { id, secretPath } = this.#server;
+    const { id, clusterSecretPath } = this.#setupContext;
     const read = (): ConvertedCluster => {
       if (this.#convertedCluster === null)
         throw new RaftKvError("unavailable", `server ${id} is reading etcd's files`);
@@ -250,9 +252,12 @@ class ConvertingServer {
         // If the cluster requires neither logins nor client certificates, any caller may read the users. That exposes
         // nothing new, because the same caller could later download a whole snapshot from this port.
         const mayKnow =
-          this.#server.authenticator.isFromServer(call) ||
-          !(auth.isEnabled || requiresClientCertificates(this.#server));
-        return { secretPath, users: mayKnow ? JSON.stringify(authSectionItems(auth)) : "" };
+          this.#setupContext.authenticator.isFromServer(call) ||
+          !(auth.isEnabled || requiresClientCertificates(this.#setupContext));
+        return {
+          secretPath: clusterSecretPath,
+          users: mayKnow ? JSON.stringify(authSectionItems(auth)) : "",
+        };
       },
     };
   }
@@ -267,12 +272,12 @@ class ConvertingServer {
   }
 
   #isVoter(): boolean {
-    return this.#voters.some(({ id }) => id === this.#server.id);
+    return this.#voters.some(({ id }) => id === this.#setupContext.id);
   }
 }
 
 async function fetchUsersFromPeer(authenticator: Authenticator, address: string): Promise<AuthState> {
-  const { users } = await askIfAcceptedAsPeerWithAuth(authenticator, address);
+  const { users } = await askIfPeerAuthWouldSucceed(authenticator, address);
   if (users !== "") return decodeAuthState(users, address);
   throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${PEER_AUTH_HINT}`);
 }

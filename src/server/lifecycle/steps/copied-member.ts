@@ -7,14 +7,14 @@
  * starts after a timeout if the copied files are consistent, and keeps polling if they are not (rebuilding.ts).
  */
 import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
-import { NO_USERS } from "../../../auth/guard.ts";
+import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
 import { pause } from "../../../base/clock.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostLogTail, hardStateAfterForgottenVotes } from "../../../engine/raft/hard-state.ts";
 import { isLessUpToDate } from "../../../engine/raft/snapshot-position.ts";
 import type { RecoverableFileSet } from "../../../engine/storage/copies/recovery-candidate.ts";
 import {
-  adoptFileSet,
+  switchToRecoveredFiles,
   findRecoverableFileSetInCopy,
   detectCopiedFiles,
   type CopiedFiles,
@@ -44,8 +44,8 @@ const SHORT_LOG_WARNING =
   "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
 
 interface CopiedFilesContext extends MemberSetupContext {
-  readonly files: ServerPaths;
-  readonly process: MemberComponents;
+  readonly filePaths: ServerPaths;
+  readonly memberComponents: MemberComponents;
 }
 
 /**
@@ -53,21 +53,23 @@ interface CopiedFilesContext extends MemberSetupContext {
  * recovered from the copy.
  */
 export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Promise<boolean> {
-  const { fs, files, id, process } = server;
-  const copy = await detectCopiedFiles(fs, files);
+  const { fs, filePaths, id, memberComponents } = server;
+  const copy = await detectCopiedFiles(fs, filePaths);
   if (copy === null) return false;
-  const lock = await takeLock(fs, files, id);
+  const lock = await takeLock(fs, filePaths, id);
   try {
     const isLive = copy.kind === "copy" && !copy.wasStoppedCleanly;
-    const isReady = !isLive && (await findDamage(fs, files, id)) === null;
+    const isReady = !isLive && (await findDamage(fs, filePaths, id)) === null;
     const candidate = isReady ? null : await findUsableStateInCopy(server, copy);
     const fields = {
       ...(candidate && { lastLogIndex: candidate.lastPosition.index }),
       syncedIndex: copy.endMark.index,
     };
-    if (copy.kind === "copy" || candidate !== null) process.log.warn(COPY_WARNING, fields, "startedFromCopy");
+    if (copy.kind === "copy" || candidate !== null)
+      memberComponents.log.warn(COPY_WARNING, fields, "startedFromCopy");
     if (candidate === null) return false;
-    if (isLessUpToDate(candidate.lastPosition, copy.endMark)) process.log.warn(SHORT_LOG_WARNING, fields);
+    if (isLessUpToDate(candidate.lastPosition, copy.endMark))
+      memberComponents.log.warn(SHORT_LOG_WARNING, fields);
     await pollVotersAndAcceptCopiedFiles(server, candidate, copy);
     return true;
   } finally {
@@ -82,7 +84,7 @@ export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Prom
 export async function findUsableStateIfFilesWereCopied(
   server: CopiedFilesContext,
 ): Promise<RecoverableFileSet | null> {
-  const copy = await detectCopiedFiles(server.fs, server.files);
+  const copy = await detectCopiedFiles(server.fs, server.filePaths);
   return copy && findUsableStateInCopy(server, copy);
 }
 
@@ -91,10 +93,10 @@ export async function findUsableStateIfFilesWereCopied(
  * entries, because only --force-new-cluster may accept such a loss.
  */
 async function findUsableStateInCopy(
-  { fs, files }: CopiedFilesContext,
+  { fs, filePaths }: CopiedFilesContext,
   copy: CopiedFiles,
 ): Promise<RecoverableFileSet | null> {
-  const candidate = await findRecoverableFileSetInCopy(fs, files, copy);
+  const candidate = await findRecoverableFileSetInCopy(fs, filePaths, copy);
   // An end mark without `origin` (the directory's fingerprint) comes from an older release. Skip the truncation check
   // in that case. The check relies on the size of log files, and their padding in older releases is unknown.
   if (copy.endMark.origin === undefined) return candidate;
@@ -110,7 +112,7 @@ async function findUsableStateInCopy(
  * tells how far the copy must catch up to cover them. Resolves to false if the poll could not determine that position.
  */
 export async function tryAcceptCopiedFiles(
-  { fs, files, id }: CopiedFilesContext,
+  { fs, filePaths, id }: CopiedFilesContext,
   candidate: RecoverableFileSet,
   { highestLogPosition, highestTerm }: TermPollResult,
 ): Promise<boolean> {
@@ -125,10 +127,10 @@ export async function tryAcceptCopiedFiles(
   const hardState = isLessUpToDate(lastPosition, highestLogPosition)
     ? hardStateAfterLostLogTail(voted, highestLogPosition)
     : voted;
-  const synced = await readSyncedEnd(fs, files.directory, stateFileContent);
+  const synced = await readSyncedEnd(fs, filePaths.directory, stateFileContent);
   if ((synced?.index ?? 0) > Math.max(lastPosition.index, highestLogPosition.index))
-    await recordLostLogTail(fs, files);
-  await adoptFileSet(fs, files, candidate, hardState);
+    await recordLostLogTail(fs, filePaths);
+  await switchToRecoveredFiles(fs, filePaths, candidate, hardState);
   return true;
 }
 
@@ -137,7 +139,7 @@ async function pollVotersAndAcceptCopiedFiles(
   candidate: RecoverableFileSet,
   copy: CopiedFiles,
 ): Promise<void> {
-  const { fs, files, id, addresses, process } = server;
+  const { fs, filePaths, id, addresses, memberComponents } = server;
   const { clock } = server.system;
   const { configuration, stateFileContent, lastPosition } = candidate;
   const { clusterId } = stateFileContent.identity;
@@ -158,18 +160,18 @@ async function pollVotersAndAcceptCopiedFiles(
         )
       )
         return;
-      if (poll.hasLeader || clock.nowMs() > endMs || process.options.stop.aborted) return;
+      if (poll.hasLeader || clock.nowMs() > endMs || memberComponents.options.stop.aborted) return;
     }
   };
   if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
   const contacts = configuration
     .filter((member) => member.id !== id)
-    .map((member) => addresses.dialAddress(member));
-  const isEnabled = await mayHaveAuthEnabled(server, await readRecoverableState(fs, files, id), contacts);
+    .map((member) => addresses.addressToDial(member));
+  const isEnabled = await mayHaveAuthEnabled(server, await readRecoverableState(fs, filePaths, id), contacts);
   return whileHoldingPort(
-    { ...server, authority: { ...NO_USERS, isEnabled } },
+    { ...server, authority: { ...AUTH_DISABLED_VIEW, isEnabled } },
     keepAsking,
-    { ReadFile: createReadFileRpcHandler(fs, files, clusterId, () => lastPosition) },
+    { ReadFile: createReadFileRpcHandler(fs, filePaths, clusterId, () => lastPosition) },
     () => "has a copy of its files, and waits for the other voters",
   );
 }

@@ -6,7 +6,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { authSectionItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
-import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
+import { askIfPeerAuthWouldSucceed, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { saveUsers } from "../../../engine/storage/users-file.ts";
 import type { MemberSetupContext } from "./new-server.ts";
@@ -34,7 +34,7 @@ export async function copyUsersFromPeer(
   clusterId: string,
   address: string,
 ): Promise<void> {
-  const member = await askIfAcceptedAsPeerWithAuth(authenticator, address).catch((error: unknown) => {
+  const member = await askIfPeerAuthWouldSucceed(authenticator, address).catch((error: unknown) => {
     // Earlier releases do not implement CheckPeer.
     if (error instanceof RaftKvError && error.code === "failedPrecondition") return null;
     throw error;

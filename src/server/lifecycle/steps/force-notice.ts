@@ -13,7 +13,7 @@ import {
   type ForcedStartAnnouncement,
   readPeerJsonFile,
 } from "../facts/survey.ts";
-import { type MemberSetupContext, serveStartupHandlers } from "./new-server.ts";
+import { type MemberSetupContext, serveRpcsDuringStartup } from "./new-server.ts";
 
 /** How long to wait for this pod's DNS name to be updated. Kubernetes caches a name for 30 s. */
 const DNS_UPDATE_TIMEOUT_MS = 35_000;
@@ -24,7 +24,7 @@ const DNS_POLL_INTERVAL_MS = 1000;
  * member is reachable under its own DNS name, because a restarted pod has a new IP address. Rejects with RaftKvError
  * "io" if a port cannot be opened.
  */
-export async function announceForcedStart(
+export async function announceForceNewClusterToPeers(
   server: MemberSetupContext & MemberComponents,
   former: FormerCluster,
   notice: ForcedStartAnnouncement,
@@ -37,7 +37,7 @@ export async function announceForcedStart(
       throw new RaftKvError("unavailable", `server ${notice.id} is forcing a new cluster`);
     return { data: encodeTextRecord(JSON.stringify(notice)) };
   };
-  await serveStartupHandlers(server, openPorts, { ReadFile }, () => "is forcing a new cluster");
+  await serveRpcsDuringStartup(server, openPorts, { ReadFile }, () => "is forcing a new cluster");
   if (!mayBePod) return;
   const { clock } = system;
   for (

@@ -163,6 +163,6 @@ function logForcedCluster(
     log.warn("the state file was not used, because it does not fit the other files", {
       why: forced.stateFileDamage,
     });
-  for (const why of forced.skippedTransactionMessages) log.warn(SKIPPED_TXN_WARNING, { why });
+  for (const why of forced.skippedTransactionWarnings) log.warn(SKIPPED_TXN_WARNING, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
 }

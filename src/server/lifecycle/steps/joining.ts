@@ -34,12 +34,12 @@ import { RpcClient } from "../../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../../net/wire/wire.ts";
 import { PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
-import { statusesAt } from "../../../net/probe.ts";
+import { fetchServerStatuses } from "../../../net/probe.ts";
 import { keepStatusesOfIntendedCluster } from "../../../net/target-cluster.ts";
 import { copyUsersFromPeer } from "./first-users.ts";
 import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
-import { NoFilesError } from "../../../engine/storage/refusal.ts";
+import { NoDataFilesError } from "../../../engine/storage/refusal.ts";
 
 /** How long a joining server searches for the leader. This is long enough for a running majority to elect one. */
 const FIND_LEADER_TIMEOUT_MS = 10_000;
@@ -74,7 +74,7 @@ export async function join(
     const { address, status, readIndex } = await findLeader(server, contacts, stop, knownId);
     const { clusterId, members, unstarted, term } = status;
     if (findMemberById(members, id) !== null && findMemberById(unstarted, id) === null) {
-      throw new NoFilesError(
+      throw new NoDataFilesError(
         `server ${id} cannot join: cluster ${clusterId} has a member of this id, but its files are not here. A new member needs another --id`,
       );
     }
@@ -113,7 +113,7 @@ async function tryFindLeader(
   knownId: string | null,
 ): Promise<ConfirmedLeader | string> {
   const { id, addresses } = server;
-  const statuses = await statusesAt(server.authenticator.dialer, contacts, PEER_ANSWER_TIMEOUT_MS);
+  const statuses = await fetchServerStatuses(server.authenticator.dialer, contacts, PEER_ANSWER_TIMEOUT_MS);
   const running = statuses.filter(
     (each) => each.members.length > 0 && (knownId === null || each.clusterId === knownId),
   );
@@ -129,8 +129,13 @@ async function tryFindLeader(
   if (unsupported !== null) throw cannotJoinError(id, unsupported.message);
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
-  await fetchSecret(server, addresses.dialAddress(leader));
-  return confirmLeader(server.authenticator, clusterId, leader.id, addresses.dialAddress(leader));
+  await fetchSecret(server, addresses.addressToDial(leader));
+  return confirmLeadershipAndReadStatus(
+    server.authenticator,
+    clusterId,
+    leader.id,
+    addresses.addressToDial(leader),
+  );
 }
 
 function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
@@ -144,7 +149,7 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
  * A new leader counts as unconfirmed until it has committed up to its read index. Until then, its configuration may
  * show an id as free although the removal of that member could still be undone.
  */
-export async function confirmLeader(
+export async function confirmLeadershipAndReadStatus(
   authenticator: Authenticator,
   clusterId: string,
   leaderId: MemberId,

@@ -13,7 +13,7 @@ import {
 } from "../../../engine/storage/server-files.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
 import { REFUSED_RECOVERY_ORDER_FILE } from "../facts/read-local.ts";
-import { type StartupFacts, type OwnFiles, requireOwnFiles, peersWithData } from "../model/facts.ts";
+import { type StartupFacts, type OwnFilesState, requireOwnFiles, peersWithData } from "../model/facts.ts";
 import { asAutoJoinIntent } from "../model/intent.ts";
 import type { StepWithSideEffects } from "../model/step.ts";
 
@@ -26,7 +26,7 @@ export type PersistedDecision = Extract<StepWithSideEffects, { kind: "giveUp" | 
  * If the compare-and-swap on the record fails, nothing is stored. That is not an error, because the member reads the
  * record again for its next decision.
  */
-export async function persistDecision(
+export async function persistLifecycleDecision(
   location: StateLocation,
   step: PersistedDecision,
   facts: StartupFacts,
@@ -41,7 +41,7 @@ export async function persistDecision(
   } else if (step.kind === "refuseOrder") {
     const record = facts.survey?.platformState?.clusterRecord;
     if (record)
-      await asAutoJoinIntent(facts.intent).platform?.compareAndSwapRecord(record, {
+      await asAutoJoinIntent(facts.intent).platform?.compareAndSwapClusterRecord(record, {
         ...record,
         refused: step.text,
       });
@@ -60,7 +60,7 @@ export async function persistDecision(
 
 function clusterReplacedText(
   { why, address }: Extract<StepWithSideEffects, { kind: "fence" }>,
-  own: OwnFiles,
+  own: OwnFilesState,
   mark: string,
 ): string {
   const what =

@@ -3,7 +3,7 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../../net/wire/definition.ts";
-import { AuthGuard, NO_USERS, type UserAuthView } from "../../../auth/guard.ts";
+import { AuthGuard, AUTH_DISABLED_VIEW, type UserAuthView } from "../../../auth/guard.ts";
 import type { Handlers, RpcServer } from "../../../api/rpc-server.ts";
 import type { PortTlsSettings } from "../../../net/tls.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
@@ -41,7 +41,7 @@ export interface MemberSetupContext extends PortTlsSettings {
   readonly fs: FileSystem;
   readonly stateDirectory: string;
   /** The absolute path of the shared secret's file. */
-  readonly secretPath: string;
+  readonly clusterSecretPath: string;
   readonly id: MemberId;
   readonly addresses: MemberAddressBook;
   readonly authenticator: Authenticator;
@@ -83,7 +83,7 @@ export async function whileHoldingPort<T>(
   const ports = newServer.openPorts ?? new ListeningPorts(newServer.system);
   await using cleanUp = new AsyncDisposableStack();
   if (ports !== newServer.openPorts) cleanUp.defer(() => ports.close());
-  await serveStartupHandlers(newServer, ports, handlers, whyWaiting);
+  await serveRpcsDuringStartup(newServer, ports, handlers, whyWaiting);
   let afterwards = "is starting";
   try {
     return await create();
@@ -91,7 +91,7 @@ export async function whileHoldingPort<T>(
     afterwards = `has no usable files yet: ${describeError(error)}`;
     throw error;
   } finally {
-    await serveStartupHandlers(newServer, ports, {}, () => afterwards);
+    await serveRpcsDuringStartup(newServer, ports, {}, () => afterwards);
   }
 }
 
@@ -99,7 +99,7 @@ export async function whileHoldingPort<T>(
  * Opens the ports if necessary, and serves only `handlers` and health checks. The next stage of the startup installs
  * its own handlers on the same ports.
  */
-export async function serveStartupHandlers(
+export async function serveRpcsDuringStartup(
   newServer: MemberSetupContext,
   ports: ListeningPorts,
   handlers: PeerHandlers,
@@ -116,7 +116,7 @@ export async function serveStartupHandlers(
   const guard = new AuthGuard({
     ...portAccessRules(newServer, options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false }),
     authenticator,
-    getAuthState: () => newServer.authority ?? NO_USERS,
+    getAuthState: () => newServer.authority ?? AUTH_DISABLED_VIEW,
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const newRpcServer = (open: ListeningPort, at: ClientPort): RpcServer => {

@@ -46,7 +46,7 @@ export interface FullDiskRecoveryDependencies {
   /** Resolves to the free space plus the size of the member's files. */
   readonly bytesFreeIfFilesDiscarded: () => Promise<number>;
   /** Resolves to the status of each other voter, with null for those that do not respond. */
-  readonly askOtherVoters: () => Promise<readonly (OtherVoterStatus | null)[]>;
+  readonly fetchStatusesOfOtherVoters: () => Promise<readonly (OtherVoterStatus | null)[]>;
   /** Reads all values of the leader's checkpoint, and resolves to whether they are intact. */
   readonly verifyLeaderCheckpoint: () => Promise<boolean>;
   /**
@@ -73,7 +73,7 @@ export async function waitUntilFilesMustBeDiscarded(
     if (!diskSpace.isFull && !diskSpace.lackedSpaceForSnapshot) continue;
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
     if (clock.nowMs() < stuck.sinceMs + APPLY_STALL_BEFORE_FILE_DISCARD_MS) continue;
-    const others = await follower.askOtherVoters();
+    const others = await follower.fetchStatusesOfOtherVoters();
     // Read the snapshot's size from the leader's status, because a transfer may never begin. The leader keeps the log
     // entries that a follower with a full disk lacks, and so sees no need to send it a snapshot.
     const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};

@@ -7,7 +7,7 @@ import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
-import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
+import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../../engine/storage/storage.ts";
 import type { MemberComponents } from "../../options.ts";
 import { writeMembershipRecord } from "../facts/own-files.ts";
 import { type StartupFacts, requireOwnFiles } from "../model/facts.ts";
@@ -36,7 +36,7 @@ export async function bootstrapAlone(
     clusterId,
     serverId: id,
     members: [{ id, address, voter: true }],
-    ...NEW_CLUSTER_IDENTITY_FIELDS,
+    ...NEW_CLUSTER_IDENTITY_DEFAULTS,
     ...(replaces === null ? {} : { formerClusters: [replaces] }),
   };
   await checkDiskIsWritable(server);
@@ -79,7 +79,7 @@ export async function registerClusterOnPlatform(
   const replaced = [...(clusterRecord?.replaced ?? []), ...(former ? [former] : [])];
   if (
     clusterRecord?.clusterId !== clusterId &&
-    !(await platform.compareAndSwapRecord(clusterRecord, { clusterId, replaced }))
+    !(await platform.compareAndSwapClusterRecord(clusterRecord, { clusterId, replaced }))
   )
     throw new RaftKvError("unavailable", "the record of the cluster has just changed");
   await writeMembershipRecord(server, { clusterId, id, standing: "new" });

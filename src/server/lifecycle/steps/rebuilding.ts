@@ -11,7 +11,7 @@
  * used (copied-member.ts). No file is discarded before a repair succeeds, because it may have the last copy of an
  * entry.
  */
-import { NO_USERS } from "../../../auth/guard.ts";
+import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
 import {
   createReadFileRpcHandler,
   fetchValuesHandler,
@@ -20,7 +20,7 @@ import {
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
 import { pauseUnlessAborted } from "../../../base/clock.ts";
-import { FREE_DISK_SHARE_FOR_DAMAGED_FILE } from "../../../engine/node/maintenance/disk-policy.ts";
+import { FREE_DISK_SHARE_TO_COPY_DAMAGED_FILE } from "../../../engine/node/maintenance/disk-policy.ts";
 import { findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import {
@@ -35,10 +35,10 @@ import {
   readRecoverableState,
   type RecoverableState,
 } from "../../../engine/storage/rebuild/recoverable-state.ts";
-import { pathOfFileError, withoutAdvice } from "../../../engine/storage/refusal.ts";
+import { filePathFromError, withoutAdvice } from "../../../engine/storage/refusal.ts";
 import { listServerIdsOnDisk, type ServerPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import { statusesAt } from "../../../net/probe.ts";
+import { fetchServerStatuses } from "../../../net/probe.ts";
 import { freeDiskBytes } from "../../disk-sizes.ts";
 import type { MemberComponents } from "../../options.ts";
 import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
@@ -72,19 +72,20 @@ const FILES_DAMAGED_MESSAGE =
 const RECOVERY_ORDER_ADVICE = "run the command that the members log when they have no leader";
 
 export interface FileRepairContext extends MemberSetupContext {
-  readonly files: ServerPaths;
-  readonly process: MemberComponents;
+  readonly filePaths: ServerPaths;
+  readonly memberComponents: MemberComponents;
   /** Called whenever a repair attempt fails because the other members could not supply the data. */
   readonly onWaiting?: () => void;
 }
 
 /** Sets the files of an earlier incarnation aside, and gives the member new ones. */
 export async function replaceFilesOfEarlierIncarnation(server: FileRepairContext): Promise<void> {
-  const { fs, files, id } = server;
-  const lock = await takeLock(fs, files, id);
-  await rebuildFromOthers(server, { error: new EarlierIncarnationError(id), path: files.stateFile }).finally(
-    () => lock.release(),
-  );
+  const { fs, filePaths, id } = server;
+  const lock = await takeLock(fs, filePaths, id);
+  await rebuildFilesFromPeers(server, {
+    error: new EarlierIncarnationError(id),
+    path: filePaths.stateFile,
+  }).finally(() => lock.release());
 }
 
 /**
@@ -92,12 +93,12 @@ export async function replaceFilesOfEarlierIncarnation(server: FileRepairContext
  * other member is known that could supply the data.
  */
 export async function rebuildIfDamaged(server: FileRepairContext): Promise<boolean> {
-  const { fs, files, id, process } = server;
-  const damage = await findDamage(fs, files, id);
+  const { fs, filePaths, id, memberComponents } = server;
+  const damage = await findDamage(fs, filePaths, id);
   if (damage === null) return false;
-  const hadDirectory = (await fs.listDirectory(files.directory)) !== null;
-  await makeDirectoryDurably(fs, files.directory);
-  const lock = await takeLock(fs, files, id);
+  const hadDirectory = (await fs.listDirectory(filePaths.directory)) !== null;
+  await makeDirectoryDurably(fs, filePaths.directory);
+  const lock = await takeLock(fs, filePaths, id);
   try {
     const damaged = await readDamagedFile(fs, damage.path);
     let left: StorageDamage | null = damage;
@@ -106,26 +107,27 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
     // forever.
     const cuts = (await findUsableStateIfFilesWereCopied(server)) === null ? [truncateDamagedLogTail] : [];
     for (const repair of [repairStateFileBitFlip, restoreStateFile, ...cuts])
-      if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
-    if (left !== null) await rebuildFromOthers(server, left);
+      if (left !== null && (await repair(fs, filePaths))) left = await findDamage(fs, filePaths, id);
+    if (left !== null) await rebuildFilesFromPeers(server, left);
     const maxCopyBytes =
-      ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * FREE_DISK_SHARE_FOR_DAMAGED_FILE;
-    const kept = await saveDamagedCopy(fs, files, {
+      ((await freeDiskBytes(server.system, filePaths.directory)) ?? Infinity) *
+      FREE_DISK_SHARE_TO_COPY_DAMAGED_FILE;
+    const kept = await saveDamagedCopy(fs, filePaths, {
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
     // Mention the saved copy only if it is a copy of the file that the error names. If that file is missing,
     // `damage.path` falls back to the state file, so the state file was saved instead.
-    const isCopy = damaged.bytes.length > 0 && pathOfFileError(damage.error) === damage.path;
+    const isCopy = damaged.bytes.length > 0 && filePathFromError(damage.error) === damage.path;
     const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
-    process.metrics.repairs.record({ what: "rebuild", why });
+    memberComponents.metrics.repairs.record({ what: "rebuild", why });
     return true;
   } catch (error) {
     // Remove the empty directory that this repair has created. Otherwise, if an operator restored the original
     // directory with `mv`, it would end up inside the empty one.
     if (!hadDirectory) {
-      await removeFile(fs, files.lockFile, "noData");
-      await fs.removeDirectory(files.directory);
+      await removeFile(fs, filePaths.lockFile, "noData");
+      await fs.removeDirectory(filePaths.directory);
     }
     throw error;
   } finally {
@@ -134,27 +136,30 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
 }
 
 /** Retries until peers have supplied the data. Rejects with `damage.error` if no peer is known. */
-async function rebuildFromOthers(server: FileRepairContext, damage: StorageDamage): Promise<void> {
-  const { fs, files, id, process } = server;
+async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageDamage): Promise<void> {
+  const { fs, filePaths, id, memberComponents } = server;
   const isRetired = damage.error instanceof EarlierIncarnationError;
   const fault = isRetired ? "retired" : "damaged";
-  let recoverable = await readRecoverableState(fs, files, id);
-  if (!isRetired && (await rebuildFiles(fs, files, recoverable, []).catch(falseIfDiskFull))) return;
+  let recoverable = await readRecoverableState(fs, filePaths, id);
+  if (!isRetired && (await rebuildFiles(fs, filePaths, recoverable, []).catch(falseIfDiskFull))) return;
   const { clusterId, configuration } = recoverable;
-  const hinted = await new PeerAddressFile(fs, files.directory, clusterId ?? "").read();
+  const hinted = await new PeerAddressFile(fs, filePaths.directory, clusterId ?? "").read();
   const contacts = [...new Set([...(await knownPeerAddresses(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
   const event = isRetired ? undefined : "damage";
-  process.log.warn(
+  memberComponents.log.warn(
     `the files of this member are ${fault}: rebuilding them`,
     { why: describeDamage(damage) },
     event,
   );
-  const authority = { ...NO_USERS, isEnabled: await mayHaveAuthEnabled(server, recoverable, contacts) };
+  const authority = {
+    ...AUTH_DISABLED_VIEW,
+    isEnabled: await mayHaveAuthEnabled(server, recoverable, contacts),
+  };
   const advice =
-    process.options.intent.kind === "manual"
-      ? damagedFilesAdvice(files.stateDir, files.stateFile)
-      : `If their files are lost for good, ${RECOVERY_ORDER_ADVICE}. ${salvageAdvice(files.stateFile)}`;
+    memberComponents.options.intent.kind === "manual"
+      ? damagedFilesAdvice(filePaths.stateDir, filePaths.stateFile)
+      : `If their files are lost for good, ${RECOVERY_ORDER_ADVICE}. ${salvageAdvice(filePaths.stateFile)}`;
   const message = isRetired ? EARLIER_INCARNATION_MESSAGE : `${FILES_DAMAGED_MESSAGE} ${advice}`;
   let reason = "";
   let copy = isRetired ? null : await findUsableStateIfFilesWereCopied(server);
@@ -167,20 +172,20 @@ async function rebuildFromOthers(server: FileRepairContext, damage: StorageDamag
       if (!isRetired && copy === null && (await tryReplaceLostStateFile(server, recoverable, clusterId)))
         return;
       const obstacle = unanswered || failure;
-      if (obstacle !== reason) process.log.error(message, { reason: obstacle }, event);
+      if (obstacle !== reason) memberComponents.log.error(message, { reason: obstacle }, event);
       reason = obstacle;
       server.onWaiting?.();
       await pauseUnlessAborted(
         server.system.clock,
         backoffMs(REPAIR_RETRY_BACKOFF, attempts),
-        process.options.stop,
+        memberComponents.options.stop,
       );
-      if (process.options.stop.aborted) throw damage.error;
+      if (memberComponents.options.stop.aborted) throw damage.error;
       authority.isEnabled ||= await mayHaveAuthEnabled(server, recoverable, contacts);
       if (isRetired) continue;
       // An operator may have put a file back meanwhile.
-      if ((await findDamage(fs, files, id)) === null) return;
-      recoverable = await readRecoverableState(fs, files, id);
+      if ((await findDamage(fs, filePaths, id)) === null) return;
+      recoverable = await readRecoverableState(fs, filePaths, id);
       copy = await findUsableStateIfFilesWereCopied(server);
     }
   };
@@ -188,8 +193,8 @@ async function rebuildFromOthers(server: FileRepairContext, damage: StorageDamag
     { ...server, authority },
     keepTrying,
     {
-      ReadFile: createReadFileRpcHandler(fs, files, clusterId, () => copy?.lastPosition ?? null),
-      FetchValues: fetchValuesHandler(fs, files, clusterId),
+      ReadFile: createReadFileRpcHandler(fs, filePaths, clusterId, () => copy?.lastPosition ?? null),
+      FetchValues: fetchValuesHandler(fs, filePaths, clusterId),
     },
     () => `has ${fault} files, and waits for the other members: ${reason}`,
   );
@@ -203,19 +208,21 @@ async function attemptRebuild(
   contacts: readonly string[],
   isRetired: boolean,
 ): Promise<string | null> {
-  const { fs, files, id, authenticator, addresses } = server;
-  const running = (await statusesAt(authenticator.dialer, contacts, STATUS_TIMEOUT_MS))
+  const { fs, filePaths, id, authenticator, addresses } = server;
+  const running = (await fetchServerStatuses(authenticator.dialer, contacts, STATUS_TIMEOUT_MS))
     .filter((status) => status.clusterId === clusterId)
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   const [latest] = running;
   const members = latest?.members ?? recoverable.configuration;
-  const others = members.filter((member) => member.id !== id).map((member) => addresses.dialAddress(member));
+  const others = members
+    .filter((member) => member.id !== id)
+    .map((member) => addresses.addressToDial(member));
   using connections = new DisposableStack();
   const sources = (others.length > 0 ? others : contacts).map(
     (at) => connections.use(remoteFileChunkReader(authenticator.privilegedDialer, at, clusterId)).source,
   );
   try {
-    if (!isRetired && (await rebuildFiles(fs, files, recoverable, sources).catch(falseIfDiskFull)))
+    if (!isRetired && (await rebuildFiles(fs, filePaths, recoverable, sources).catch(falseIfDiskFull)))
       return null;
     if (latest === undefined) return "no other member is running with intact files";
     const voters = members.filter(({ voter }) => voter);
@@ -225,8 +232,8 @@ async function attemptRebuild(
     if (
       !isRetired &&
       hasIntactPeer &&
-      (await truncateDamagedLogTail(fs, files, true)) &&
-      (await findDamage(fs, files, id)) === null
+      (await truncateDamagedLogTail(fs, filePaths, true)) &&
+      (await findDamage(fs, filePaths, id)) === null
     )
       return null;
     const { identity, hardState } = await planRejoin(
@@ -234,10 +241,10 @@ async function attemptRebuild(
       { clusterId, members: voters },
       isRetired ? undefined : FIND_LEADER_TIMEOUT_MS,
     );
-    const { formerClusters } = recoverable.state?.identity ?? {};
+    const { formerClusters } = recoverable.stateFileContent?.identity ?? {};
     await resetFilesForRejoin(
       fs,
-      files,
+      filePaths,
       { ...identity, ...(formerClusters ? { formerClusters } : {}) },
       hardState,
     );
@@ -257,7 +264,7 @@ async function acceptCopiedFilesOrSayWhyNot(
   const poll = await pollTerms(server, copy.stateFileContent.identity.clusterId, copy.configuration);
   if (await tryAcceptCopiedFiles(server, copy, poll)) return null;
   const silent = poll.unreachableVoters.map(
-    (member) => `server ${member.id} does not respond at ${server.addresses.dialAddress(member)}`,
+    (member) => `server ${member.id} does not respond at ${server.addresses.addressToDial(member)}`,
   );
   return `they are a copy of a running member, which needs a leader or all voters: ${silent.join("; ") || "a voter cannot tell where its log ended"}`;
 }
@@ -268,18 +275,19 @@ async function acceptCopiedFilesOrSayWhyNot(
  */
 async function tryReplaceLostStateFile(
   server: FileRepairContext,
-  { state, configuration }: RecoverableState,
+  { stateFileContent, configuration }: RecoverableState,
   clusterId: string,
 ): Promise<boolean> {
-  const { fs, files, id, process } = server;
-  if (state !== null || !configuration.some((member) => member.voter && member.id !== id)) return false;
+  const { fs, filePaths, id, memberComponents } = server;
+  if (stateFileContent !== null || !configuration.some((member) => member.voter && member.id !== id))
+    return false;
   const { unreachableVoters, hasLeader, highestTerm } = await pollTerms(server, clusterId, configuration);
   if (unreachableVoters.length > 0 || hasLeader) return false;
-  if (!(await replaceLostStateFile(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
-  const repair = `${files.stateFile}: replaced it, after all voters have reported their terms`;
-  process.log.warn("repaired", { repair }, "repaired");
-  await truncateDamagedLogTail(fs, files);
-  return (await findDamage(fs, files, id)) === null;
+  if (!(await replaceLostStateFile(fs, filePaths, highestTerm).catch(falseIfDiskFull))) return false;
+  const repair = `${filePaths.stateFile}: replaced it, after all voters have reported their terms`;
+  memberComponents.log.warn("repaired", { repair }, "repaired");
+  await truncateDamagedLogTail(fs, filePaths);
+  return (await findDamage(fs, filePaths, id)) === null;
 }
 
 /**
@@ -291,12 +299,12 @@ function peerHasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean 
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
 }
 
-function adviceForDamagedSoleVoter({ process }: FileRepairContext, learner: ServerStatus): string {
+function adviceForDamagedSoleVoter({ memberComponents }: FileRepairContext, learner: ServerStatus): string {
   const byFlags =
     "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
   return (
     `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
-    `${learner.lastApplied}. Put an intact copy of the file back, or ${process.options.intent.kind === "manual" ? byFlags : RECOVERY_ORDER_ADVICE}`
+    `${learner.lastApplied}. Put an intact copy of the file back, or ${memberComponents.options.intent.kind === "manual" ? byFlags : RECOVERY_ORDER_ADVICE}`
   );
 }
 
@@ -309,7 +317,7 @@ async function knownPeerAddresses(
   server: FileRepairContext,
   configuration: Configuration,
 ): Promise<readonly string[]> {
-  const { fs, stateDirectory, id, addresses, process } = server;
+  const { fs, stateDirectory, id, addresses, memberComponents } = server;
   const isKnown = findMemberById(configuration, id) !== null;
   const neighbours = (await listServerIdsOnDisk(fs, stateDirectory)).map((each) => ({
     id: each,
@@ -317,8 +325,13 @@ async function knownPeerAddresses(
     voter: true,
   }));
   const members = configuration.length > 0 ? configuration : neighbours;
-  const known = members.filter((member) => member.id !== id).map((member) => addresses.dialAddress(member));
-  return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contactAddresses)])];
+  const known = members.filter((member) => member.id !== id).map((member) => addresses.addressToDial(member));
+  return [
+    ...new Set([
+      ...known,
+      ...(isKnown && known.length === 0 ? [] : memberComponents.options.peerAddressesFromFlags),
+    ]),
+  ];
 }
 
 /**

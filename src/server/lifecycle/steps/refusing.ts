@@ -15,7 +15,7 @@ import type { MemberComponents } from "../../options.ts";
 import { ForcedStartMarker } from "../facts/force-mark.ts";
 import type { StateLocation } from "../facts/own-files.ts";
 import { readTextOrEmpty } from "../facts/read-local.ts";
-import type { StartupFacts, OwnFiles } from "../model/facts.ts";
+import type { StartupFacts, OwnFilesState } from "../model/facts.ts";
 import { type ManualMembershipIntent, EXISTING_FILES_ONLY_INTENT } from "../model/intent.ts";
 import type { StartupRefusalStep } from "../model/step.ts";
 import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";
@@ -55,7 +55,7 @@ export async function refuseStart(
     }
     case "hasRunBefore": {
       const advice = noFilesAdvice(
-        await surveyRunningCluster(server, options.contactAddresses, listedId),
+        await surveyRunningCluster(server, options.peerAddressesFromFlags, listedId),
         listedId,
       );
       throw cannotJoin(`it has run before, but has no files. ${advice}`);
@@ -89,7 +89,7 @@ export class MemberIdMismatchError extends Error {}
 export async function checkFlagsAgainstFiles(
   { fs, stateDirectory, log }: StateLocation & { readonly log: Logger },
   { creationMethod, forceNewCluster }: ManualMembershipIntent,
-  { id, clusterId, formerClusters, lastForceNewClusterOutcome }: OwnFiles,
+  { id, clusterId, formerClusters, lastForceNewClusterOutcome }: OwnFilesState,
 ): Promise<void> {
   const files = serverPaths(stateDirectory, id);
   const mark = new ForcedStartMarker(fs, stateDirectory, id);

@@ -41,7 +41,7 @@ import { legacyRejoinState } from "../../legacy/rejoin-by-term.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
 import { fetchValuesHandler } from "../../../api/peer/member-files.ts";
 import { serverPaths } from "../../../engine/storage/server-files.ts";
-import { NoFilesError } from "../../../engine/storage/refusal.ts";
+import { NoDataFilesError } from "../../../engine/storage/refusal.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
@@ -75,7 +75,8 @@ export interface ClusterToRejoin {
  * or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
  */
 export async function rejoin(server: MemberSetupContext, cluster: ClusterToRejoin): Promise<void> {
-  if (!joinsAsLearner(server, cluster.members)) checkVoterCount(server.id, cluster.members.length);
+  if (!joinsAsLearner(server, cluster.members))
+    requireEnoughVotersToRejoin(server.id, cluster.members.length);
   const { fs, stateDirectory, id } = server;
   const create = async (): Promise<void> => {
     const { identity, hardState } = await planRejoin(server, cluster);
@@ -108,7 +109,7 @@ export async function planRejoin(
     id,
     system: { clock },
   } = server;
-  if (!joinsAsLearner(server, cluster.members)) checkVoterCount(id, cluster.members.length);
+  if (!joinsAsLearner(server, cluster.members)) requireEnoughVotersToRejoin(id, cluster.members.length);
   for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, FIND_LEADER_RETRY_MS)) {
     const { voters, absent } = await askOtherVotersForStatus(server, cluster);
     const version = Math.max(...voters.map((status) => clusterVersionOrDefault(status.clusterVersion)));
@@ -144,7 +145,7 @@ async function askOtherVotersForStatus(
   { clusterId, members }: ClusterToRejoin,
 ): Promise<{ readonly voters: readonly RespondingVoter[]; readonly absent: readonly string[] }> {
   const ask = async (member: Member): Promise<RespondingVoter | string> => {
-    const address = addresses.dialAddress(member);
+    const address = addresses.addressToDial(member);
     const found = await probeMember(
       authenticator.dialer,
       address,
@@ -265,10 +266,10 @@ function checkVotersAllowRejoin(id: MemberId, configuration: Configuration, name
       `it is not a member: start it with --join, then add it (raftkv member add ${id})`,
     );
   }
-  checkVoterCount(id, voters.length);
+  requireEnoughVotersToRejoin(id, voters.length);
 }
 
-function checkVoterCount(id: MemberId, voters: number): void {
+function requireEnoughVotersToRejoin(id: MemberId, voters: number): void {
   if (voters >= MIN_VOTERS_FOR_REJOIN) return;
   throw tooFewVotersError(
     id,
@@ -277,11 +278,11 @@ function checkVoterCount(id: MemberId, voters: number): void {
 }
 
 /**
- * Returns the error for a rejoin without enough voters. It is a NoFilesError, so that next-step.ts appends advice on
+ * Returns the error for a rejoin without enough voters. It is a NoDataFilesError, so that next-step.ts appends advice on
  * other ways to recover.
  */
 function tooFewVotersError(id: MemberId, why: string): RaftKvError {
-  return new NoFilesError(cannotRejoinError(id, why).message);
+  return new NoDataFilesError(cannotRejoinError(id, why).message);
 }
 
 function cannotRejoinError(id: MemberId, why: string): RaftKvError {

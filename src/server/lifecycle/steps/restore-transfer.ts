@@ -18,7 +18,7 @@ const BACKUP_OFFER_INTERVAL_MS = 2000;
  * After a transfer, the sender offers the backup again, in case the transfer or the restore has failed. The delay is
  * long because reading the backup may be expensive.
  */
-const RESEND_DELAY_MS = 15_000;
+const BACKUP_RESEND_DELAY_MS = 15_000;
 
 export interface BackupUploadOptions {
   /** The peer address of the member that restores the backup, which is the one with ordinal 0. */
@@ -30,7 +30,7 @@ export interface BackupUploadOptions {
    */
   readonly order: string;
   readonly log: Logger;
-  readonly newTransferId: () => string;
+  readonly generateTransferId: () => string;
   /** Yields the bytes of the backup's snapshot file. Throws RaftKvError. */
   readonly readBackup: () => AsyncIterable<Uint8Array>;
 }
@@ -41,7 +41,7 @@ export async function sendBackupWhenRequested(sender: BackupUploadOptions, stop:
   let lastReason = "";
   while (!stop.aborted) {
     const client = new RpcClient("KeyValueStore", receiverAddress, dialer);
-    const transferId = sender.newTransferId();
+    const transferId = sender.generateTransferId();
     const send = (part: Partial<RestoreArgs>): Promise<unknown> =>
       client.call("Restore", { order, transferId, ...part }, CALL_TIMEOUT_MS);
     let isWanted = false;
@@ -65,7 +65,7 @@ export async function sendBackupWhenRequested(sender: BackupUploadOptions, stop:
     } finally {
       client.close();
     }
-    await pause(dialer.network.clock, isWanted ? RESEND_DELAY_MS : BACKUP_OFFER_INTERVAL_MS);
+    await pause(dialer.network.clock, isWanted ? BACKUP_RESEND_DELAY_MS : BACKUP_OFFER_INTERVAL_MS);
   }
 }
 
@@ -113,7 +113,7 @@ export class BackupUploadReceiver {
    * Keeps a received backup only if it is for the recovery order `order`. Otherwise deletes it, and accepts no further
    * transfer.
    */
-  discardUnlessForRecoveryOrder(order: string): Promise<void> {
+  keepBackupOnlyForRecoveryOrder(order: string): Promise<void> {
     return this.expectBackupForRecoveryOrder(order === this.#expectedRecoveryOrder ? order : "");
   }
 

@@ -3,7 +3,7 @@
  * from the snapshot and the log. If neither source is certainly up to date, the member does not start, because it might
  * serve clients that should have to log in.
  */
-import { askIfAcceptedAsPeerWithAuth } from "../../../api/peer/peer-check.ts";
+import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { isCorruptionError, nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../../engine/kv/auth/auth-state.ts";
@@ -40,7 +40,8 @@ export async function loadStartupAuthState(
     return await read();
   } catch (error) {
     if (!isCorruptionError(error)) throw error;
-    const auth = (await fetchUsersFromPeers(server, recovered)) ?? authStateFromSnapshotIfSafe(recovered);
+    const auth =
+      (await fetchUsersFromPeers(server, recovered)) ?? snapshotAuthStateIfReplaySuffices(recovered);
     if (auth === null) throw error;
     await saveUsers(fs, stateDirectory, identity, auth);
     const why = `${usersPath(stateDirectory, identity.serverId)} is written anew, because a users file was damaged`;
@@ -56,13 +57,13 @@ async function fetchUsersFromPeers(
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
   const checks = await askAll(others, (member) =>
-    askIfAcceptedAsPeerWithAuth(authenticator, addresses.dialAddress(member)),
+    askIfPeerAuthWouldSucceed(authenticator, addresses.addressToDial(member)),
   );
   const states = checks.flatMap(({ member, answer }) => {
     if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
     // If authentication is disabled, it is safe to start without users. Applying the log restores them.
     return answer.authEnabled
-      ? decodeAuthState(answer.users, addresses.dialAddress(member))
+      ? decodeAuthState(answer.users, addresses.addressToDial(member))
       : new AuthState();
   });
   return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
@@ -72,7 +73,7 @@ async function fetchUsersFromPeers(
  * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if every change to
  * users since the snapshot is applied by the log replay, which runs before the ports open.
  */
-function authStateFromSnapshotIfSafe({
+function snapshotAuthStateIfReplaySuffices({
   hardState,
   snapshot,
   log,
@@ -102,7 +103,7 @@ export async function mayHaveAuthEnabled(
     (isAuthEnabledInSnapshot || logFragments.some(({ entries }) => entries.values().some(isAuthCommandEntry)))
   )
     return true;
-  const checks = await askAll(contacts, (address) => askIfAcceptedAsPeerWithAuth(authenticator, address));
+  const checks = await askAll(contacts, (address) => askIfPeerAuthWouldSucceed(authenticator, address));
   return successfulAnswers(checks).some(({ authEnabled }) => authEnabled);
 }
 

@@ -3,7 +3,7 @@
  * snapshot (rules I9, P9). outgrown-disk.ts makes that decision, after verifying that every value of the leader's
  * snapshot is intact (rule P15).
  */
-import { NO_USERS } from "../../../auth/guard.ts";
+import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
 import { describeError, RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
@@ -56,7 +56,7 @@ export async function rejoinIfSnapshotCannotFit(
     freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
     bytesFreeIfFilesDiscarded: () =>
       bytesFreeIfDirectoryDeleted(system, serverPaths(options.stateDirectory, options.id).directory),
-    askOtherVoters: () => {
+    fetchStatusesOfOtherVoters: () => {
       const others = voters().filter(({ id }) => id !== options.id);
       return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
     },
@@ -89,9 +89,9 @@ async function discardFilesAndRejoin(
     await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
   });
   const server = { ...process, ...peerListenOptions, fs, id, stateDirectory };
-  const kept = new Set(process.incidents.directoriesNeedingReview().map(({ path }) => path));
+  const kept = new Set(process.incidents.setAsideDirsForOperatorReview().map(({ path }) => path));
   // During the rejoin, act as if authentication were enabled and no user existed. That admits members, but no clients.
-  const authority = { ...NO_USERS, isEnabled: true };
+  const authority = { ...AUTH_DISABLED_VIEW, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);
   try {
     await whileHoldingPort({ ...server, authority }, async () => {

@@ -12,7 +12,7 @@ export interface IndexedConfiguration {
 const NO_CONFIGURATION: IndexedConfiguration = { index: 0, configuration: [] };
 
 /** The configurations in the log of one server. */
-interface ServerConfigurations {
+interface RaftConfigurationsOfServer {
   /** The configuration that the server was created with. Log entries up to `initial.index` do not override it. */
   readonly configurationAtCreation: IndexedConfiguration;
   /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
@@ -31,7 +31,7 @@ interface ServerConfigurations {
 export class ConfigurationTracker {
   /** The committed configurations by ascending index, starting with the bootstrap configuration. */
   readonly #committedConfigurations: IndexedConfiguration[];
-  readonly #configurationsByServer = new Map<MemberId, ServerConfigurations>();
+  readonly #configurationsByServer = new Map<MemberId, RaftConfigurationsOfServer>();
   /**
    * Uncommitted configurations that were truncated from a log. They reappear if the server crashes before the
    * truncation is durable.

@@ -23,7 +23,7 @@ export class ElectionSafetyChecker {
   /** For each server that joined with new files: the last committed entry at that time. */
   readonly #commitIndexAtJoin = new Map<MemberId, LogIndex>();
   /** Servers that have caught up since they lost their disk. Their hard state on disk may still say that they abstain. */
-  readonly #caughtUpServers = new Set<MemberId>();
+  readonly #serversCaughtUpAfterDiskLoss = new Set<MemberId>();
 
   constructor(
     committed: CommittedLog,
@@ -46,7 +46,7 @@ export class ElectionSafetyChecker {
   }
 
   onServerStarted(id: MemberId): void {
-    this.#caughtUpServers.delete(id);
+    this.#serversCaughtUpAfterDiskLoss.delete(id);
   }
 
   /** Records that server `id` joins with new files. `committed` is the cluster's commit index at that time. */
@@ -68,7 +68,7 @@ export class ElectionSafetyChecker {
 
   /** Records that server `id` has caught up after losing its disk, and may vote again. */
   onCaughtUp(id: MemberId): void {
-    this.#caughtUpServers.add(id);
+    this.#serversCaughtUpAfterDiskLoss.add(id);
   }
 
   /**
@@ -115,7 +115,7 @@ export class ElectionSafetyChecker {
    * state on disk still says that it abstains, because a pre-vote promises nothing.
    */
   #checkMayVote(id: MemberId, preVote: boolean): void {
-    const mayVote = !this.abstains(id) || (preVote && this.#caughtUpServers.has(id));
+    const mayVote = !this.abstains(id) || (preVote && this.#serversCaughtUpAfterDiskLoss.has(id));
     check("No vote before catching up", mayVote, () => {
       return `server ${id} takes part in an election and has not caught up since it lost its disk`;
     });

@@ -18,7 +18,7 @@ import { describeConfiguration, type ConfigurationTracker } from "./configuratio
 import { check } from "../violation.ts";
 
 /** A simulated server that receives requests for membership changes. */
-interface MembershipRequestReceiver {
+interface ServerViewForMembershipChecks {
   readonly id: MemberId;
   readonly node: {
     status(): Pick<RaftStatus, "currentTerm" | "commitIndex" | "lastLogIndex">;
@@ -39,7 +39,7 @@ export class MembershipResponseChecker {
 
   /** Requests a membership change from `server`, and checks the response. Resolves to null if the server is down. */
   async requestChange(
-    server: MembershipRequestReceiver,
+    server: ServerViewForMembershipChecks,
     change: ConfigurationChange,
   ): Promise<ConfigurationChangeOutcome | null> {
     const { node } = server;

@@ -18,7 +18,7 @@ export class ReadIndexChecker {
   /** How many requests all servers together have sent. */
   #sentRequestCount = 0;
   /** For each server and each of its peers, the sequence number of the latest request that the peer has replied to. */
-  readonly #lastAckedRequestNumbers = new Map<MemberId, Map<MemberId, number>>();
+  readonly #lastAckedRequestBySenderAndPeer = new Map<MemberId, Map<MemberId, number>>();
 
   /** How many requests all servers together have sent so far. */
   get sentRequestCount(): number {
@@ -32,8 +32,8 @@ export class ReadIndexChecker {
     return (reply) => {
       if (request.kind !== "appendEntries" || reply?.kind !== "appendEntriesReply") return;
       if (reply.term !== request.term) return;
-      const replied = this.#lastAckedRequestNumbers.get(id) ?? new Map<MemberId, number>();
-      if (replied.size === 0) this.#lastAckedRequestNumbers.set(id, replied);
+      const replied = this.#lastAckedRequestBySenderAndPeer.get(id) ?? new Map<MemberId, number>();
+      if (replied.size === 0) this.#lastAckedRequestBySenderAndPeer.set(id, replied);
       replied.set(to, Math.max(sequence, replied.get(to) ?? 0));
     };
   }
@@ -51,7 +51,7 @@ export class ReadIndexChecker {
   ): void {
     check("Linearizable reads", hasLed, () => `server ${id} confirms a read index and does not lead`);
     const voters = votersOf(configuration);
-    const replied = [...(this.#lastAckedRequestNumbers.get(id) ?? [])].filter(
+    const replied = [...(this.#lastAckedRequestBySenderAndPeer.get(id) ?? [])].filter(
       ([, sequence]) => sequence > sentBefore,
     );
     const confirmers = new Set([id, ...replied.map(([to]) => to)]);

@@ -31,7 +31,7 @@ export interface ServerViewForTimeoutChecks {
 }
 
 interface ServerTimestamps {
-  resumedAtUs: number;
+  resumedFromPauseAtUs: number;
   /** When the server's election timer was last reset. Each moment at which the server may not campaign counts as a reset. */
   electionTimerResetAtUs: number;
   leaderTransferFailedAtUs: number;
@@ -43,7 +43,7 @@ interface ServerTimestamps {
   /** When the disk was first seen to be full; null while it has space. */
   diskFullSinceUs: number | null;
   /** When each other server last responded to a request. */
-  readonly lastResponseUsByPeer: Map<MemberId, number>;
+  readonly lastResponseAtUsByPeer: Map<MemberId, number>;
 }
 
 export class TimeoutChecker {
@@ -63,7 +63,7 @@ export class TimeoutChecker {
   /** Records that server `id` has resumed after a pause. */
   onServerResumed(id: MemberId): void {
     const times = this.#timestampsOf(id);
-    times.resumedAtUs = this.#timeline.nowUs;
+    times.resumedFromPauseAtUs = this.#timeline.nowUs;
     times.electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
@@ -77,12 +77,12 @@ export class TimeoutChecker {
   }
 
   onPeerResponse(id: MemberId, from: MemberId): void {
-    this.#timestampsOf(id).lastResponseUsByPeer.set(from, this.#timeline.nowUs);
+    this.#timestampsOf(id).lastResponseAtUsByPeer.set(from, this.#timeline.nowUs);
   }
 
   /** Records that a server has handled `request`. Returns whether the request should have reset the server's election timer. */
-  recordIfResetsElectionTimer(request: PeerRequest, status: RaftStatus): boolean {
-    const isReset = resetsElectionTimer(request, status);
+  recordElectionTimerResetIfAny(request: PeerRequest, status: RaftStatus): boolean {
+    const isReset = shouldResetElectionTimer(request, status);
     if (isReset) this.#timestampsOf(status.id).electionTimerResetAtUs = this.#timeline.nowUs;
     return isReset;
   }
@@ -94,12 +94,12 @@ export class TimeoutChecker {
 
   /** Returns whether a majority of `voters` has responded to server `id`, a leader, within an election timeout. */
   hasRecentMajorityContact(id: MemberId, voters: readonly MemberId[]): boolean {
-    const { resumedAtUs, lastResponseUsByPeer } = this.#timestampsOf(id);
+    const { resumedFromPauseAtUs, lastResponseAtUsByPeer } = this.#timestampsOf(id);
     const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - TIMEOUT_SLACK_US;
     // Excuse a leader that has just resumed from a pause: it cannot know yet that its followers' responses are old.
-    if (resumedAtUs > sinceUs) return true;
+    if (resumedFromPauseAtUs > sinceUs) return true;
     const responding = voters.filter(
-      (voter) => voter === id || (lastResponseUsByPeer.get(voter) ?? -Infinity) > sinceUs,
+      (voter) => voter === id || (lastResponseAtUsByPeer.get(voter) ?? -Infinity) > sinceUs,
     );
     return responding.length >= majority(voters.length);
   }
@@ -124,7 +124,7 @@ export class TimeoutChecker {
       !abstains &&
       isVoter(status) &&
       !server.isReceivingSnapshot;
-    if (mayStartElection) this.#checkStartsElection(times, server);
+    if (mayStartElection) this.#checkElectionIsNotOverdue(times, server);
     else times.electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
@@ -133,14 +133,15 @@ export class TimeoutChecker {
     const { nowUs } = this.#timeline;
     if (times.leadership?.term !== term) times.leadership = { term, sinceUs: nowUs };
     const allowedUs = 2 * ELECTION_TIMEOUT_US + TIMEOUT_SLACK_US;
-    if (nowUs - Math.max(times.resumedAtUs, times.leadership.sinceUs) < allowedUs) return;
+    if (nowUs - Math.max(times.resumedFromPauseAtUs, times.leadership.sinceUs) < allowedUs) return;
     const { configuration } = this.#configurationTracker.latestConfigurationOf(id);
     let voters = 0;
     let responding = 0;
     for (const member of configuration) {
       if (!member.voter) continue;
       voters += 1;
-      const respondedUs = member.id === id ? nowUs : (times.lastResponseUsByPeer.get(member.id) ?? -Infinity);
+      const respondedUs =
+        member.id === id ? nowUs : (times.lastResponseAtUsByPeer.get(member.id) ?? -Infinity);
       if (nowUs - respondedUs < allowedUs) responding += 1;
     }
     check("Leader without a majority steps down", responding >= majority(voters), () => {
@@ -159,7 +160,7 @@ export class TimeoutChecker {
       leaderTransferTarget === null ? nowUs : Math.max(times.leaderTransferSinceUs, leadsSinceUs);
     times.removedSinceUs = isRemoved ? Math.max(times.removedSinceUs, leadsSinceUs) : nowUs;
     const sinceUs = Math.min(times.leaderTransferSinceUs, times.removedSinceUs);
-    const waitsUs = nowUs - Math.max(sinceUs, times.resumedAtUs, times.leaderTransferFailedAtUs);
+    const waitsUs = nowUs - Math.max(sinceUs, times.resumedFromPauseAtUs, times.leaderTransferFailedAtUs);
     check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + TIMEOUT_SLACK_US, () => {
       const why = isRemoved ? "was removed" : `transfers leadership to server ${leaderTransferTarget}`;
       return `server ${id} ${why}, and still leads term ${currentTerm} after ${waitsUs / 1e3} ms`;
@@ -171,7 +172,7 @@ export class TimeoutChecker {
     const { nowUs } = this.#timeline;
     times.lostLeadershipAtUs ??= nowUs;
     const pending = server.countPendingClientCalls(times.lostLeadershipAtUs);
-    const sinceUs = nowUs - Math.max(times.lostLeadershipAtUs, times.resumedAtUs);
+    const sinceUs = nowUs - Math.max(times.lostLeadershipAtUs, times.resumedFromPauseAtUs);
     check("Pending requests are answered", pending === 0 || sinceUs < EVENT_LOOP_SLACK_US, () => {
       return `${pending} clients wait for server ${server.id}, which has not led for ${sinceUs / 1e3} ms`;
     });
@@ -182,7 +183,7 @@ export class TimeoutChecker {
     const { nowUs } = this.#timeline;
     times.diskFullSinceUs ??= nowUs;
     const clients = server.countPendingClientCalls(0);
-    const isNew = nowUs - Math.max(times.diskFullSinceUs, times.resumedAtUs) < EVENT_LOOP_SLACK_US;
+    const isNew = nowUs - Math.max(times.diskFullSinceUs, times.resumedFromPauseAtUs) < EVENT_LOOP_SLACK_US;
     const servers = isNew ? 0 : server.countPendingAppendsAndVotes(nowUs - EVENT_LOOP_SLACK_US);
     check("Pending requests are answered", clients + servers === 0, () => {
       return `${clients} clients and ${servers} requests of other servers wait for a write at server ${server.id}, whose disk is full`;
@@ -190,7 +191,7 @@ export class TimeoutChecker {
   }
 
   /** Checks that a voter campaigns if it hears from no leader and grants no vote (rule E4). */
-  #checkStartsElection(
+  #checkElectionIsNotOverdue(
     { electionTimerResetAtUs }: ServerTimestamps,
     { id }: ServerViewForTimeoutChecks,
   ): void {
@@ -206,7 +207,7 @@ export class TimeoutChecker {
     const known = this.#timestampsByServer.get(id);
     if (known !== undefined) return known;
     const times: ServerTimestamps = {
-      resumedAtUs: 0,
+      resumedFromPauseAtUs: 0,
       electionTimerResetAtUs: 0,
       leaderTransferFailedAtUs: 0,
       lostLeadershipAtUs: null,
@@ -214,7 +215,7 @@ export class TimeoutChecker {
       leadership: null,
       leaderTransferSinceUs: 0,
       removedSinceUs: 0,
-      lastResponseUsByPeer: new Map(),
+      lastResponseAtUsByPeer: new Map(),
     };
     this.#timestampsByServer.set(id, times);
     return times;
@@ -225,7 +226,10 @@ export class TimeoutChecker {
  * Returns whether the request resets the election timer. Only the current leader's AppendEntries (including
  * heartbeats), its snapshot chunks, and a granted vote do.
  */
-function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, leaderId }: RaftStatus): boolean {
+function shouldResetElectionTimer(
+  request: PeerRequest,
+  { currentTerm, votedFor, leaderId }: RaftStatus,
+): boolean {
   switch (request.kind) {
     case "requestVote":
       return request.term === currentTerm && !request.preVote && request.candidateId === votedFor;

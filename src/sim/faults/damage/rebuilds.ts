@@ -18,7 +18,7 @@ const RETRY_INTERVAL_US = 250_000;
  */
 export function damageMajority(healed: HealedCluster): void {
   const { cluster } = healed;
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const behind = picked.follower.server;
   const victims = healed.runningVoters.map(({ server }) => server).filter((server) => server !== behind);

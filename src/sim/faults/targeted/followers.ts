@@ -1,7 +1,7 @@
 /** Faults that hit a single follower. The leader must not change, and the follower must catch up afterwards. */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { check } from "../../checks/violation.ts";
-import { MIN_SERVERS_FOR_REPLACEMENT } from "../../settings.ts";
+import { MIN_CLUSTER_SIZE_TO_REPLACE_SERVER } from "../../settings.ts";
 import { range } from "../../world/cluster.ts";
 import type { SimServer } from "../../world/server.ts";
 import { flipBitAtLogEnd, loseDisk, loseLogTail, restoreOldStateFile } from "../file-damage.ts";
@@ -70,7 +70,7 @@ function disturbFollower(
   healed: HealedCluster,
   { description, inject, undo, followerMayStartPreVote }: FollowerFault,
 ): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server: leader } = picked.leader;
   const { server: follower } = picked.follower;
@@ -94,7 +94,7 @@ function disturbFollower(
 /** Removes a follower's log tail, which the leader must resend. That is safe because all other servers have the whole log. */
 export function truncateFollowerLogTail(healed: HealedCluster): void {
   const { random, checks } = healed.cluster;
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server } = picked.follower;
   if (checks.configurationTracker.isLatestConfigurationStillInLog(server.id)) return;
@@ -116,7 +116,7 @@ export function truncateFollowerLogTail(healed: HealedCluster): void {
 export function leaveFollowerBehind(healed: HealedCluster): void {
   const { clients, cluster } = healed;
   const { settings, network, timeline, checks, random } = cluster;
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null || settings.snapshot.everyEntries === 0 || clients.length === 0) return;
   const { server: leader } = picked.leader;
   const { server: follower } = picked.follower;
@@ -229,8 +229,8 @@ function fillDiskDuringSnapshot(healed: HealedCluster, follower: SimServer): voi
  * membership changes.
  */
 export function loseFollowersDisk(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
-  if (picked === null || votersOf(healed.configuration).length < MIN_SERVERS_FOR_REPLACEMENT) return;
+  const picked = healed.pickLeaderAndSpareFollower();
+  if (picked === null || votersOf(healed.configuration).length < MIN_CLUSTER_SIZE_TO_REPLACE_SERVER) return;
   const { server } = picked.follower;
   healed.beginPhase(`server ${server.id} loses its disk, or has damaged files: it must be replaced`);
   server.kill();
@@ -248,7 +248,7 @@ export function loseFollowersDisk(healed: HealedCluster): void {
  * then be outdated, so the follower must detect the loss from the damaged record alone.
  */
 export function damageLogTailAfterPowerLoss(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server } = picked.follower;
   healed.beginPhase(`server ${server.id} loses power, and the end of its log is damaged: it must notice`);

@@ -1,5 +1,5 @@
 /** Tests a frontend's retries of calls whose results the servers have already evicted from their sessions (rule C1). */
-import { RETRY_WINDOW_FITTING_ALL_CALLS } from "../../settings.ts";
+import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
 import { range } from "../../world/cluster.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
@@ -16,7 +16,7 @@ const UNUSED_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 export function retryEvictedCalls(healed: HealedCluster): void {
   const { leader, cluster } = healed;
   const { retryWindow } = cluster.settings;
-  if (leader === null || retryWindow === RETRY_WINDOW_FITTING_ALL_CALLS) return;
+  if (leader === null || retryWindow === NEVER_EVICTING_RETRY_WINDOW_SIZE) return;
   healed.beginPhase("a frontend repeats calls that the servers have forgotten");
   const put = (routerId: number, routerCall: number): void => {
     const value = `call ${routerId}/${routerCall}`;

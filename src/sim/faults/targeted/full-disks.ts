@@ -42,7 +42,7 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   if (others.length >= majority(votersOf(healed.configuration).length)) {
     const hasNewLeader = (): boolean => {
       // Keep the disk full: log compaction frees space, and the leader would then have no reason to step down.
-      leader.disk.consumeFreedSpace();
+      leader.disk.shrinkCapacityToUsedBytes();
       return others.some(isLeaderWithNoopApplied);
     };
     check("Full disk", healed.runUntil(CONVERGENCE_TIMEOUT_US, hasNewLeader), () => {
@@ -88,7 +88,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   server.disk.limitFreeSpaceTo(0);
   cluster.network.heal();
   const staysFull = (isDone: () => boolean) => (): boolean => {
-    server.disk.consumeFreedSpace();
+    server.disk.shrinkCapacityToUsedBytes();
     return isDone();
   };
   healed.runUntil(

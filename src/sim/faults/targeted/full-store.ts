@@ -76,7 +76,7 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
   );
   for (const server of servers) if (!withFreeSpace.includes(server)) server.disk.removeCapacityLimit();
   healed.runUntilConverged("after the store filled the disks");
-  for (const { disk } of servers) disk.consumeFreedSpace();
+  for (const { disk } of servers) disk.shrinkCapacityToUsedBytes();
 
   const operation = { kind: "delete", range: prefixKeyRange(KEY_PREFIX), wantsFormer: false } as const;
   // On a copy-on-write file system, the disk can be full for a moment despite the reserve. A call that is in progress

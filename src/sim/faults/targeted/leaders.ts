@@ -15,7 +15,7 @@ const LEADER_PAUSE_US = 1_800_000;
  * before the election. With a much shorter one, they would write so many entries that the old leader would need a
  * snapshot to catch up.
  */
-const THINK_TIME_DURING_PAUSE_US = 40_000;
+const THINK_TIME_WHILE_LEADER_PAUSED_US = 40_000;
 /** The latency of one operation on the slow disk. Persisting a vote takes four operations. */
 const SLOW_DISK_LATENCY_US = 100_000;
 
@@ -26,7 +26,7 @@ const SLOW_DISK_LATENCY_US = 100_000;
  * overwrites B's.
  */
 export function isolateTwoSuccessiveLeaders(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { network } = healed.cluster;
   const { server: first, node } = picked.leader;
@@ -63,13 +63,13 @@ function awaitNextLeader(healed: HealedCluster, former: SimServer): SimServer {
  * before it learns that it has been deposed.
  */
 export function pauseLeader(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   const { clients } = healed;
   if (picked === null) return;
   const { server: leader } = picked.leader;
   healed.beginPhase(`server ${leader.id}, the leader, is paused while clients write`);
   leader.pause();
-  for (const client of clients) client.resume(THINK_TIME_DURING_PAUSE_US);
+  for (const client of clients) client.resume(THINK_TIME_WHILE_LEADER_PAUSED_US);
   healed.runFor(LEADER_PAUSE_US);
   leader.resume();
   for (const client of clients) client.stop();
@@ -85,7 +85,7 @@ export function pauseLeader(healed: HealedCluster): void {
  * leader's no-op overwrites the membership change (neither has a command), and another put overwrites the put.
  */
 export function deposeLeaderWithPendingProposals(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { network, settings } = healed.cluster;
   const { server, node } = picked.leader;
@@ -115,7 +115,7 @@ export function deposeLeaderWithPendingProposals(healed: HealedCluster): void {
  * only the randomised election timeouts can resolve a split vote (rule E10).
  */
 export function killLeader(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { server: leader } = picked.leader;
   const others = healed.runningVoters.filter(({ server }) => server !== leader);

@@ -2,27 +2,27 @@
  * Clients exceed the quota and then the rate limit of a key prefix, through any member and while the leader fails
  * (rules Q1 to Q3).
  */
-import { MIN_VERSION_FOR_LIMITS } from "../../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_USAGE_LIMITS } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent, RetryIds } from "../../../engine/kv/commands/command.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { LIMIT_KINDS, type UsageLimit } from "../../../engine/kv/limits.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import { callEtcdOnce, isUnknownOutcome } from "../../world/clients/etcd-call.ts";
+import { callEtcdApiWithoutRetry, isUnknownOutcome } from "../../world/clients/etcd-call.ts";
 import { operationRequest } from "../../world/clients/operation-messages.ts";
 import { range } from "../../world/cluster.ts";
 import type { SimServer } from "../../world/server.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_DURATION_US } from "./durations.ts";
 
-const LIMITED_PREFIX = "limited ";
-const LIMIT_SUBJECT = { scope: "prefix", name: LIMITED_PREFIX } as const;
+const PREFIX_WITH_QUOTA_AND_RATE_LIMIT = "limited ";
+const LIMIT_SUBJECT = { scope: "prefix", name: PREFIX_WITH_QUOTA_AND_RATE_LIMIT } as const;
 /** The ids of a call that is sent twice. No simulated frontend uses this `routerId`. */
 const RETRIED_CALL_IDS: RetryIds = { routerId: 1_000_003, routerCall: 1, pending: 1 };
 
 /** The time window in which the racing puts start. If the leader is made to fail, that also happens in this window. */
-const QUOTA_RACE_WINDOW_US = 100_000;
+const MAX_DELAY_OF_RACING_PUTS_US = 100_000;
 const CONCURRENT_PUT_COUNT = 12;
 
 const RATE_LIMIT_WRITES_PER_SECOND = 2;
@@ -34,7 +34,7 @@ const MAX_ADMITTED_PUTS = (RATE_LIMIT_WRITES_PER_SECOND * FLOOD_PUT_TIMEOUT_US) 
 type PutOutcome = "done" | "unknown" | "failed" | "refusedByQuota" | "refusedByRate";
 
 interface PutAttempt {
-  /** The written value. It is also used as the key, so it begins with `LIMITED_PREFIX`. */
+  /** The written value. It is also used as the key, so it begins with `PREFIX_WITH_QUOTA_AND_RATE_LIMIT`. */
   readonly value: string;
   readonly outcome: PutOutcome;
 }
@@ -46,10 +46,14 @@ interface PutOptions {
 }
 
 export function hitQuotaAndRateLimits(healed: HealedCluster): void {
-  if ((healed.leader?.node.clusterVersion ?? 0) < MIN_VERSION_FOR_LIMITS) return;
+  if ((healed.leader?.node.clusterVersion ?? 0) < MIN_VERSION_FOR_USAGE_LIMITS) return;
   healed.beginPhase("clients reach the quota and the rate of a prefix");
   const first = healed.runUntilSettled(put(healed, "limited first", { routed: RETRIED_CALL_IDS }));
-  const operation = { kind: "delete", range: prefixKeyRange(LIMITED_PREFIX), wantsFormer: false } as const;
+  const operation = {
+    kind: "delete",
+    range: prefixKeyRange(PREFIX_WITH_QUOTA_AND_RATE_LIMIT),
+    wantsFormer: false,
+  } as const;
   commitAtLeader(healed, { kind: "operation", operation });
 
   const raced = fillQuotaWithConcurrentPuts(healed);
@@ -89,7 +93,7 @@ function fillQuotaWithConcurrentPuts(healed: HealedCluster): readonly PutAttempt
   const { random, network, timeline, settings } = healed.cluster;
   const keys = random.int(0, CONCURRENT_PUT_COUNT / 2);
   const limit = { ...LIMIT_SUBJECT, keys, isDryRun: false };
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   const fault = picked === null ? "none" : random.pick(["followerCutOff", "leaderCutOff", "leaderKilled"]);
   if (picked !== null && fault === "followerCutOff") healed.isolate(picked.follower.server);
   commitAtLeader(healed, { kind: "clusterInfo", change: { kind: "limit", limit } });
@@ -97,9 +101,9 @@ function fillQuotaWithConcurrentPuts(healed: HealedCluster): readonly PutAttempt
   const puts: PutAttempt[] = [];
   for (const n of range(CONCURRENT_PUT_COUNT)) {
     const send = (): void => void put(healed, `limited race ${n}`).then((each) => puts.push(each));
-    timeline.schedule(random.int(0, QUOTA_RACE_WINDOW_US), send);
+    timeline.schedule(random.int(0, MAX_DELAY_OF_RACING_PUTS_US), send);
   }
-  healed.runFor(random.int(0, QUOTA_RACE_WINDOW_US));
+  healed.runFor(random.int(0, MAX_DELAY_OF_RACING_PUTS_US));
   if (picked !== null && fault === "leaderCutOff") healed.isolate(picked.leader.server);
   if (fault === "leaderKilled") picked?.leader.server.kill();
   // Write enough entries to trigger a snapshot, so that the isolated follower may learn of the quota from the snapshot
@@ -178,7 +182,7 @@ function put(healed: HealedCluster, value: string, options: PutOptions = {}): Pr
   const { server = randomVoter(healed), timeoutUs = CONVERGENCE_TIMEOUT_US, routed = null } = options;
   const request = operationRequest(plainPut({ key: value, value }));
   return new Promise((resolve) => {
-    callEtcdOnce(cluster, server, request, { timeoutUs, routed }, (answer) => {
+    callEtcdApiWithoutRetry(cluster, server, request, { timeoutUs, routed }, (answer) => {
       const outcome =
         answer instanceof GrpcError ? classifyPutError(answer) : answer === null ? "unknown" : "done";
       if (outcome === "refusedByQuota" || outcome === "refusedByRate")

@@ -1,7 +1,7 @@
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import { callEtcdOnce } from "../../world/clients/etcd-call.ts";
+import { callEtcdApiWithoutRetry } from "../../world/clients/etcd-call.ts";
 import { operationRequest } from "../../world/clients/operation-messages.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_DURATION_US } from "./durations.ts";
@@ -14,7 +14,7 @@ const FOLLOWER_UNREACHABLE_AFTER_US = 2 * ELECTION_TIMEOUT_US;
  * applies that entry, but must still answer its client (rule F7).
  */
 export function forwardPutThenCatchUpBySnapshot(healed: HealedCluster): void {
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked === null) return;
   const { cluster } = healed;
   const { server } = picked.follower;
@@ -23,7 +23,7 @@ export function forwardPutThenCatchUpBySnapshot(healed: HealedCluster): void {
   const request = operationRequest(plainPut({ key: "end", value: "skipped" }));
   const timeoutUs = FOLLOWER_UNREACHABLE_AFTER_US + 2 * CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
   let isAnswered = false;
-  callEtcdOnce(cluster, server, request, { timeoutUs, routed: null }, (answer) => {
+  callEtcdApiWithoutRetry(cluster, server, request, { timeoutUs, routed: null }, (answer) => {
     isAnswered = answer !== null;
   });
   healed.runFor(FOLLOWER_UNREACHABLE_AFTER_US);

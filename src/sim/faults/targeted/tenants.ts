@@ -1,8 +1,8 @@
 import { startTenants } from "../../world/clients/tenants/workload.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
 import { commitAtLeader } from "./limits.ts";
-import { DirectClient } from "../../world/clients/direct-client.ts";
-import { listLimits } from "../../world/clients/tenants/limit-calls.ts";
+import { DirectToServerClient } from "../../world/clients/direct-client.ts";
+import { fetchAndCheckLimits } from "../../world/clients/tenants/limit-calls.ts";
 
 const WORKLOAD_DURATION_US = 2_500_000;
 const MAX_THINK_TIME_US = 40_000;
@@ -21,7 +21,7 @@ export function runTenantWorkload(healed: HealedCluster): void {
   );
   healed.runFor(WORKLOAD_DURATION_US / 2);
   // Isolate a follower, so that it may have to load users, limits and quota usage from a snapshot.
-  const picked = healed.pickFollower();
+  const picked = healed.pickLeaderAndSpareFollower();
   if (picked !== null) healed.isolate(picked.follower.server);
   healed.runFor(WORKLOAD_DURATION_US / 2);
   healed.cluster.network.heal();
@@ -29,7 +29,7 @@ export function runTenantWorkload(healed: HealedCluster): void {
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => clients.every(({ isIdle }) => isIdle));
   healed.runUntilConverged("after the tenants have stopped");
   for (const { server } of healed.runningMembers)
-    healed.runUntilSettled(listLimits(new DirectClient("root", healed.cluster, [server])));
+    healed.runUntilSettled(fetchAndCheckLimits(new DirectToServerClient("root", healed.cluster, [server])));
   removeLimits(healed);
   healed.awaitLeaseExpiry();
 }

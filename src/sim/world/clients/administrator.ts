@@ -5,7 +5,7 @@ import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { NOSPACE_ALARM } from "../../model/store-model.ts";
 import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelAuthState } from "../../model/users.ts";
-import type { DirectClient } from "./direct-client.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { ProtoFields, etcdRequest } from "./etcd-messages.ts";
 import { sendAndCheckWrite } from "./checked-calls.ts";
@@ -28,7 +28,7 @@ const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];
  * Changes and reads users and roles at random. It uses so few names that many changes are refused. Also raises and
  * clears the NOSPACE alarm.
  */
-export async function runAuthAdministrator(client: DirectClient): Promise<void> {
+export async function runAuthAdministrator(client: DirectToServerClient): Promise<void> {
   const { random, checks } = client.cluster;
   while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
     const [user, role] = [random.pick(["root", "root", "ann"]), random.pick(["root", "reader"])];
@@ -63,15 +63,16 @@ interface AuthQuery {
   readonly expectedResult: (state: ModelAuthState) => Iterable<unknown>;
 }
 
-const parseUserOrRoleNames = (response: ProtoFields): readonly string[] => response.repeatedBytes(2);
+const parseUserOrRoleNames = (response: ProtoFields): readonly string[] =>
+  response.repeatedByteStringField(2);
 
-export async function checkAuthQuery(client: DirectClient, user: string): Promise<void> {
+export async function checkAuthQuery(client: DirectToServerClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
   const { method, userOrRoleName, parseResponse, expectedResult } = random.pick<AuthQuery>([
     {
       method: "AuthStatus",
       userOrRoleName: "",
-      parseResponse: (status) => [status.integer(2) === 1],
+      parseResponse: (status) => [status.integerField(2) === 1],
       expectedResult: (state) => [state.isEnabled],
     },
     {
@@ -96,7 +97,9 @@ export async function checkAuthQuery(client: DirectClient, user: string): Promis
       method: "RoleGet",
       userOrRoleName: "reader",
       parseResponse: (role) =>
-        role.messages(2).map((permission) => [permission.bytes(2), ACCESS_TYPES[permission.integer(1)]]),
+        role
+          .repeatedMessageField(2)
+          .map((permission) => [permission.byteStringField(2), ACCESS_TYPES[permission.integerField(1)]]),
       expectedResult: ({ permissionsByRole }) =>
         permissionsByRole
           .get("reader")
@@ -121,7 +124,7 @@ export async function checkAuthQuery(client: DirectClient, user: string): Promis
   });
 }
 
-async function sendAndCheckAlarmRequest(client: DirectClient, action: number): Promise<void> {
+async function sendAndCheckAlarmRequest(client: DirectToServerClient, action: number): Promise<void> {
   const { noSpaceAlarmMembers, appliedEntries } = client.cluster.checks.stateMachineChecker.model;
   const first = appliedEntries.length;
   const answer = await client.call(
@@ -129,7 +132,9 @@ async function sendAndCheckAlarmRequest(client: DirectClient, action: number): P
     { action },
   );
   if (!(answer instanceof ProtoFields)) return;
-  const isListed = answer.messages(2).some((each) => each.integer(1) === FAKE_ALARM_MEMBER_ID);
+  const isListed = answer
+    .repeatedMessageField(2)
+    .some((each) => each.integerField(1) === FAKE_ALARM_MEMBER_ID);
   const hasChanged = appliedEntries.slice(first).some(({ command }) => command.kind === "clusterInfo");
   // Skip the check if disks can fill up: a server with a full disk lists alarms from its local state, which may be
   // stale.

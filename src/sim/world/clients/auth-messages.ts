@@ -7,7 +7,7 @@ import { nestedField, keyRangeFields, etcdRequest, type SimEtcdRequest } from ".
  * Encodes a change as a request to etcd's Auth service. `passwordHash` is sent as the password, because simulated
  * servers do not hash passwords.
  */
-export function authRequest(change: AuthChange): SimEtcdRequest {
+export function etcdRequestForAuthChange(change: AuthChange): SimEtcdRequest {
   switch (change.kind) {
     case "enable":
       return etcdRequest("Auth/AuthEnable");

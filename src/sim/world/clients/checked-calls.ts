@@ -15,8 +15,8 @@ import {
   type ModelOutcome,
 } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import { authRequest } from "./auth-messages.ts";
-import type { DirectClient } from "./direct-client.ts";
+import { etcdRequestForAuthChange } from "./auth-messages.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import {
   compactionRequest,
@@ -31,7 +31,10 @@ import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 type EtcdCallResult = ProtoFields | GrpcError | null;
 
 /** Sends a read or write to etcd's KV service, and checks the response against the reference model. */
-export async function sendAndCheckOperation(client: DirectClient, operation: KvOperation): Promise<void> {
+export async function sendAndCheckOperation(
+  client: DirectToServerClient,
+  operation: KvOperation,
+): Promise<void> {
   if (changesKeyTwice(operation)) {
     const answer = await client.call(operationRequest(operation), operation);
     checkAnswerAgainstModel(operation, operation.kind, answer, () => ["duplicate key given in txn request"]);
@@ -45,7 +48,7 @@ export async function sendAndCheckOperation(client: DirectClient, operation: KvO
 
 /** Sends `request`, which encodes the read-only `operation`, and checks the response against the model. */
 export async function sendAndCheckRead(
-  client: DirectClient,
+  client: DirectToServerClient,
   operation: KvOperation,
   request: SimEtcdRequest,
 ): Promise<void> {
@@ -82,7 +85,7 @@ function requestedRevision(operation: KvOperation): number {
  * a timeout.
  */
 export async function sendAndCheckWrite(
-  client: DirectClient,
+  client: DirectToServerClient,
   content: CommandContent,
 ): Promise<ProtoFields | null> {
   const request = requestForCommand(content);
@@ -111,7 +114,7 @@ function requestForCommand(command: CommandContent): SimEtcdRequest | null {
     case "operation":
       return operationRequest(command.operation);
     case "auth":
-      return authRequest(command.change);
+      return etcdRequestForAuthChange(command.change);
     case "compact":
       return compactionRequest(command.revision);
     case "grantLease":

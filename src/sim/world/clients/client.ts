@@ -5,7 +5,7 @@
 import type {
   Command,
   DeduplicationIds,
-  RequestId,
+  ClientAssignedRequestId,
   KeyValueToPut,
 } from "../../../engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../engine/kv/key-range.ts";
@@ -23,7 +23,7 @@ import {
   type SimClientRequest,
 } from "./client-call.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callEtcdOnce } from "./etcd-call.ts";
+import { callEtcdApiWithoutRetry } from "./etcd-call.ts";
 import type { FrontendCallHandle, SimFrontend } from "./frontend.ts";
 import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 import { rangeOperationWithDefaults } from "../../../net/requests/request-format.ts";
@@ -54,7 +54,7 @@ const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
 const OPERATION_TIMEOUT_US = 6_000_000;
 /** The fraction of reads that go to the presumed leader. The others go to a random server, even a non-member. */
-const LEADER_READ_CHANCE = 0.4;
+const CHANCE_OF_SENDING_READ_TO_LEADER = 0.4;
 /** The probability that an etcd call goes to a random server instead of the previous one. */
 const SWITCH_SERVER_CHANCE = 0.3;
 const MAX_BATCH_WRITES = 4;
@@ -290,7 +290,7 @@ export class SimClient {
     return { onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }), onGivenUp: observe };
   }
 
-  #requestId(): RequestId | null {
+  #requestId(): ClientAssignedRequestId | null {
     const clientId = this.#id + 1;
     if (this.#kind === "sameRequestId") return { clientId, requestId: 1 };
     return this.#kind === "ownRequestIds" ? { clientId, requestId: this.#operationCount } : null;
@@ -325,7 +325,7 @@ export class SimClient {
     observer: OperationCallbacks<ClientAnswer>,
   ): void {
     const numbered = isWrite && FRONTEND_CLIENT_KINDS.has(this.#kind) ? this.#frontend.assignCallIds() : null;
-    const call = callOf(numbered?.routedCallIds ?? null);
+    const call = callOf(numbered?.retryIds ?? null);
     const giveUpUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
     this.#attempt({
       keyTextForTrace: key,
@@ -364,7 +364,7 @@ export class SimClient {
    */
   #redeliverOldCall(call: SimClientRequest): void {
     const { network, random } = this.#cluster;
-    const older = this.#frontend.oldestPendingCallIfNowAnswered(call);
+    const older = this.#frontend.answeredCallListedAsPendingBy(call);
     if (older !== null && random.chance(network.settings.lateCalls))
       this.#send(older, MAX_ATTEMPT_TIMEOUT_US, () => {});
   }
@@ -415,7 +415,7 @@ export class SimClient {
       };
       // Usually stay with the same server, as a client with a connection does.
       if (random.chance(SWITCH_SERVER_CHANCE)) this.#targetServerId = random.int(0, servers.length - 1);
-      callEtcdOnce(
+      callEtcdApiWithoutRetry(
         this.#cluster,
         servers[this.#targetServerId] ?? servers[0],
         call.request,
@@ -432,7 +432,7 @@ export class SimClient {
       isSettled = true;
     };
     timeline.schedule(timeoutUs, () => settle(null));
-    const toAnyServer = call.kind === "get" && !random.chance(LEADER_READ_CHANCE);
+    const toAnyServer = call.kind === "get" && !random.chance(CHANCE_OF_SENDING_READ_TO_LEADER);
     const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#targetServerId];
     network.sendOnClientLink(() => {
       const node = server?.node ?? null;
@@ -440,7 +440,7 @@ export class SimClient {
         network.sendOnClientLink(() => settle(REFUSED_ANSWER));
         return;
       }
-      server.process.scheduleInput(0, () => {
+      server.process.scheduleIoCallback(0, () => {
         answerCall(server, node, call, checks)
           .then((answer) => network.sendOnClientLink(() => settle(answer)))
           .catch(fail);

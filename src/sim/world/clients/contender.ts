@@ -7,7 +7,7 @@ import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
 import type { StoreModel } from "../../model/store-model.ts";
-import type { DirectClient } from "./direct-client.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 import { EtcdCall, errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import {
   ProtoFields,
@@ -29,7 +29,7 @@ const MAX_TIME_OBSERVING_ELECTION_US = 2_000_000;
 const LOCK_SERVICE = "v3lockpb.Lock";
 const ELECTION_SERVICE = "v3electionpb.Election";
 
-export async function runLockContender(client: DirectClient): Promise<void> {
+export async function runLockContender(client: DirectToServerClient): Promise<void> {
   const { random, settings } = client.cluster;
   while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
     const lease = await grantWithAutoId(client, LOCK_LEASE_TTL_SECONDS * settings.leaseSpeed);
@@ -44,20 +44,20 @@ export async function runLockContender(client: DirectClient): Promise<void> {
 }
 
 /** Acquires the lock, and resolves to the key that holds it. Resolves to null if the call fails or times out. */
-export async function lock(client: DirectClient, lease: LeaseId): Promise<string | null> {
+export async function lock(client: DirectToServerClient, lease: LeaseId): Promise<string | null> {
   const response = await callWithLease(
     client,
     etcdRequest(`${LOCK_SERVICE}/Lock`, [1, LOCK_NAME], [2, lease]),
     lease,
   );
-  return response === null ? null : checkLockOwnership(client, response, response.bytes(2), lease);
+  return response === null ? null : checkLockOwnership(client, response, response.byteStringField(2), lease);
 }
 
-export function unlock(client: DirectClient, key: string): Promise<void> {
+export function unlock(client: DirectToServerClient, key: string): Promise<void> {
   return releaseLockAndCheckKeyDeleted(client, etcdRequest(`${LOCK_SERVICE}/Unlock`, [1, key]), key);
 }
 
-async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
+async function campaign(client: DirectToServerClient, lease: LeaseId): Promise<void> {
   const { history } = referenceModel(client);
   const response = await callWithLease(
     client,
@@ -65,16 +65,16 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
     lease,
   );
   if (response === null) return queryElectionLeader(client);
-  const [told] = response.messages(2);
-  const key = checkLockOwnership(client, response, told?.bytes(2) ?? "", lease);
+  const [told] = response.repeatedMessageField(2);
+  const key = checkLockOwnership(client, response, told?.byteStringField(2) ?? "", lease);
   // Copy the revision and lease of the LeaderKey from the Campaign response. This tests that response, because Proclaim
   // and Resign fail if the revision is wrong.
   const leader = nestedField(
     1,
     [1, LOCK_NAME],
     [2, key],
-    [3, told?.integer(3) ?? 0],
-    [4, told?.bigInteger(4) ?? 0],
+    [3, told?.integerField(3) ?? 0],
+    [4, told?.bigIntegerField(4) ?? 0],
   );
   const proclaiming = callWithLease(
     client,
@@ -91,7 +91,7 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
 }
 
 /** Holds the lock for a random time, and resolves to whether the client should release it. */
-async function holdThenDecideWhetherToUnlock(client: DirectClient): Promise<boolean> {
+async function holdThenDecideWhetherToUnlock(client: DirectToServerClient): Promise<boolean> {
   const { random } = client.cluster;
   return (await client.sleep(random.int(1, MAX_THINK_TIME_US))) && !random.chance(ABANDON_LOCK_CHANCE);
 }
@@ -101,7 +101,7 @@ async function holdThenDecideWhetherToUnlock(client: DirectClient): Promise<bool
  * fault or by the expiry of `lease`.
  */
 async function callWithLease(
-  client: DirectClient,
+  client: DirectToServerClient,
   asked: SimEtcdRequest,
   lease: LeaseId,
 ): Promise<ProtoFields | null> {
@@ -118,7 +118,7 @@ async function callWithLease(
 }
 
 async function releaseLockAndCheckKeyDeleted(
-  client: DirectClient,
+  client: DirectToServerClient,
   asked: SimEtcdRequest,
   key: string,
 ): Promise<void> {
@@ -134,7 +134,7 @@ async function releaseLockAndCheckKeyDeleted(
 
 /** Checks that `key`, which has won the lock or election, really was the oldest key under the lock's prefix. Returns `key`. */
 function checkLockOwnership(
-  client: DirectClient,
+  client: DirectToServerClient,
   response: ProtoFields,
   key: string,
   lease: LeaseId,
@@ -156,7 +156,7 @@ function checkLockOwnership(
   return key;
 }
 
-export async function queryElectionLeader(client: DirectClient): Promise<void> {
+export async function queryElectionLeader(client: DirectToServerClient): Promise<void> {
   const model = referenceModel(client);
   const first = model.revision;
   const answer = await client.call(etcdRequest(`${ELECTION_SERVICE}/Leader`, [1, LOCK_NAME]), {});
@@ -171,7 +171,7 @@ export async function queryElectionLeader(client: DirectClient): Promise<void> {
  * Checks that an Observe stream reports every change of the election's leader, or of the leader's value, exactly once.
  * The stream may skip changes whose revisions have been compacted.
  */
-function observeElection(client: DirectClient): void {
+function observeElection(client: DirectToServerClient): void {
   const { cluster } = client;
   const model = referenceModel(client);
   let known: Revision | null = null;
@@ -205,9 +205,9 @@ function observeElection(client: DirectClient): void {
   cluster.timeline.schedule(cluster.random.int(1, MAX_TIME_OBSERVING_ELECTION_US), () => call.close());
 }
 
-function checkElectionLeader(client: DirectClient, response: ProtoFields, first: Revision): void {
+function checkElectionLeader(client: DirectToServerClient, response: ProtoFields, first: Revision): void {
   const revision = Math.max(first, parseResponseHeader(response).revision);
-  const found = describeKeyValue(response.messages(2).map(parseKeyValueFields)[0] ?? null);
+  const found = describeKeyValue(response.repeatedMessageField(2).map(parseKeyValueFields)[0] ?? null);
   const expected = describeKeyValue(lockOwnerAt(client, revision));
   check(
     "Locks",
@@ -216,8 +216,8 @@ function checkElectionLeader(client: DirectClient, response: ProtoFields, first:
   );
 }
 
-function lockOwnerAt(client: DirectClient, revision: Revision): KeyValue | null {
-  const queue = referenceModel(client).history.rangeAt(
+function lockOwnerAt(client: DirectToServerClient, revision: Revision): KeyValue | null {
+  const queue = referenceModel(client).history.keyValuesInRangeAt(
     { start: `${LOCK_NAME}/`, end: `${LOCK_NAME}0` },
     revision,
   );
@@ -225,13 +225,13 @@ function lockOwnerAt(client: DirectClient, revision: Revision): KeyValue | null 
 }
 
 function lockOwnersBetween(
-  client: DirectClient,
+  client: DirectToServerClient,
   first: Revision,
   last: Revision,
 ): readonly (KeyValue | null)[] {
   return Array.from({ length: last - first + 1 }, (_, n) => lockOwnerAt(client, first + n));
 }
 
-function referenceModel({ cluster }: DirectClient): StoreModel {
+function referenceModel({ cluster }: DirectToServerClient): StoreModel {
   return cluster.checks.stateMachineChecker.model;
 }

@@ -1,13 +1,13 @@
 import { GrpcError } from "../../../net/grpc/status.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callEtcdOnce, type TokenAuthenticatedCaller } from "./etcd-call.ts";
+import { callEtcdApiWithoutRetry, type TokenAuthenticatedCaller } from "./etcd-call.ts";
 import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
 
 const DEFAULT_CALL_TIMEOUT_US = 1_000_000;
 
 /** A client that calls servers without a frontend. Its calls time out, and are never retried. */
-export class DirectClient {
+export class DirectToServerClient {
   readonly cluster: SimCluster;
   readonly servers: readonly SimServer[];
   readonly #timeoutUs: number;
@@ -54,7 +54,7 @@ export class DirectClient {
   ): Promise<ProtoFields | GrpcError | null> {
     this.#inFlightCallCount += 1;
     const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {
-      callEtcdOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
+      callEtcdApiWithoutRetry(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
     });
     this.#inFlightCallCount -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";

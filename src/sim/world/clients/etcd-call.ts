@@ -6,7 +6,7 @@ import type { BytesOrProducer } from "../../../net/grpc/http2/stream.ts";
 import { LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { CallHandler, ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { toGrpcErrorOrNull, GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { formatCallIds, ROUTED_CALL_HEADER } from "../../../routing/call-ids.ts";
+import { formatCallIds, FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
 import { ProtoFields, parseResponseHeader, type SimEtcdRequest } from "./etcd-messages.ts";
@@ -23,10 +23,10 @@ const MAX_UNREAD_RESPONSES = 2;
  * The server's deadline as a fraction of the client's timeout. The remaining time lets the server's timeout error reach
  * the client.
  */
-const SERVER_SHARE_OF_CLIENT_TIMEOUT = 0.9;
+const DEADLINE_AS_FRACTION_OF_TIMEOUT = 0.9;
 
 /** The longest delay until the client accepts the next chunk of a long message. */
-const MAX_CHUNK_DELAY_US = 50_000;
+const MAX_DELAY_PER_RESPONSE_CHUNK_US = 50_000;
 
 const CONNECTION_REFUSED_ERROR = new GrpcError(STATUS.unavailable, "connection refused");
 
@@ -88,7 +88,7 @@ export class EtcdCall {
       if (!this.#isOpen && !options.isUnary) return;
       const served = new SimEtcdServerCall(cluster, state, options, arrive);
       this.#serverCall = served;
-      state.process.scheduleInput(0, () => served.begin(request));
+      state.process.scheduleIoCallback(0, () => served.begin(request));
     });
   }
 
@@ -115,7 +115,7 @@ export class EtcdCall {
  * Sends a request and calls `settle` exactly once, with the first response or error, or with null on timeout. A timeout
  * does not cancel the call on the server, which simulates a broken connection.
  */
-export function callEtcdOnce(
+export function callEtcdApiWithoutRetry(
   cluster: SimCluster,
   server: SimServer,
   request: SimEtcdRequest,
@@ -182,7 +182,7 @@ export class SimEtcdServerCall {
   /** The send queue: a long message that is sent chunk by chunk, and the messages behind it. */
   #sendQueue: { readonly chunks: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
   /** The RangeStream chunks sent so far, which concatenate into one RangeResponse. It is null for all other methods. */
-  #rangeStreamDataSoFar: string | null = null;
+  #concatenatedRangeStreamChunks: string | null = null;
   /** One callback for each response in transit. The callback runs when its response reaches the client. */
   readonly #pendingResponseDeliveries: (() => void)[] = [];
   readonly #pinInvalidationCountAtStart: number;
@@ -203,7 +203,7 @@ export class SimEtcdServerCall {
     this.#deadlineMs =
       timeoutUs === undefined
         ? null
-        : server.process.nowMs() + (SERVER_SHARE_OF_CLIENT_TIMEOUT * timeoutUs) / 1000;
+        : server.process.nowMs() + (DEADLINE_AS_FRACTION_OF_TIMEOUT * timeoutUs) / 1000;
   }
 
   /**
@@ -218,15 +218,15 @@ export class SimEtcdServerCall {
     this.#path = grpcPathForMethod(method);
     this.#options.caller?.onRequestArrived(this.#server.machine.appliedIndex);
     const serve = requireDefined(this.#server.services.methods.get(this.#path), method);
-    if (method === "KV/RangeStream") this.#rangeStreamDataSoFar = "";
+    if (method === "KV/RangeStream") this.#concatenatedRangeStreamChunks = "";
     this.#handler = serve(this as unknown as ServerCall);
     this.#handler.onMessage(body);
-    if (this.#options.isUnary) this.#handler.onClientFinished();
+    if (this.#options.isUnary) this.#handler.onClientHalfClosed();
   }
 
   /** Runs `action` in the server's process, unless the call is over by then. */
   runOnServer(action: (handler: CallHandler) => void): void {
-    this.#server.process.scheduleInput(0, () => {
+    this.#server.process.scheduleIoCallback(0, () => {
       if (!this.isOver && this.#handler !== null) action(this.#handler);
     });
   }
@@ -255,7 +255,8 @@ export class SimEtcdServerCall {
     if (routed === null) return null;
     const { routerId, routerCall: call, pending } = routed;
     const { sinceRevision } = this.#options;
-    if (sinceRevision === undefined) return name === ROUTED_CALL_HEADER ? formatCallIds(routed) : null;
+    if (sinceRevision === undefined)
+      return name === FORWARDED_RETRY_IDS_HEADER ? formatCallIds(routed) : null;
     const secret = String(routerId).padStart(32, "0");
     return name === RETRY_IDS_HEADER
       ? formatRetryIdsHeader({
@@ -315,10 +316,10 @@ export class SimEtcdServerCall {
   #scheduleNextChunk(): void {
     const { random, timeline } = this.#cluster;
     const delayUs = Math.max(
-      random.intSkewedToMin(1, MAX_CHUNK_DELAY_US),
+      random.intSkewedToMin(1, MAX_DELAY_PER_RESPONSE_CHUNK_US),
       this.readPausedUntilUs - timeline.nowUs,
     );
-    this.#server.process.scheduleInput(delayUs, () => {
+    this.#server.process.scheduleIoCallback(delayUs, () => {
       try {
         const chunk = this.#sendQueue[0]?.chunks.next();
         if (chunk?.done === false) this.#write(chunk.value);
@@ -352,13 +353,14 @@ export class SimEtcdServerCall {
   }
 
   #checkAndQueueResponse(message: ProtoFields): void {
-    if (this.#rangeStreamDataSoFar !== null) this.#rangeStreamDataSoFar += message.bytes(1);
+    if (this.#concatenatedRangeStreamChunks !== null)
+      this.#concatenatedRangeStreamChunks += message.byteStringField(1);
     const response =
-      this.#rangeStreamDataSoFar === null
+      this.#concatenatedRangeStreamChunks === null
         ? message
-        : new ProtoFields(Buffer.from(this.#rangeStreamDataSoFar, "latin1"));
+        : new ProtoFields(Buffer.from(this.#concatenatedRangeStreamChunks, "latin1"));
     // Wait for the last chunk of a RangeStream, which is the only one with a header.
-    if (this.#rangeStreamDataSoFar !== null && response.messages(1).length === 0)
+    if (this.#concatenatedRangeStreamChunks !== null && response.repeatedMessageField(1).length === 0)
       return this.#sendToClient(() => {});
     // Pass a failed check straight to the simulator. If the exception propagated, the service would catch it and report
     // an internal error.

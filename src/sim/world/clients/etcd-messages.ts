@@ -69,29 +69,29 @@ export class ProtoFields {
     return bytes.subarray(offset, end);
   }
 
-  integer(field: number): number {
+  integerField(field: number): number {
     const cursor = this.#newCursor();
     return cursor.seekToTag(integerTag(field)) ? cursor.readInteger() : 0;
   }
 
-  bigInteger(field: number): bigint {
+  bigIntegerField(field: number): bigint {
     const cursor = this.#newCursor();
     return cursor.seekToTag(integerTag(field)) ? cursor.readBigInt() : 0n;
   }
 
-  bytes(field: number): string {
+  byteStringField(field: number): string {
     const cursor = this.#newCursor();
     return cursor.seekToTag(bytesTag(field)) ? cursor.readByteString() : "";
   }
 
-  repeatedBytes(field: number): readonly string[] {
+  repeatedByteStringField(field: number): readonly string[] {
     const found: string[] = [];
     for (const cursor = this.#newCursor(); cursor.seekToTag(bytesTag(field));)
       found.push(cursor.readByteString());
     return found;
   }
 
-  messages(field: number): readonly ProtoFields[] {
+  repeatedMessageField(field: number): readonly ProtoFields[] {
     const found: ProtoFields[] = [];
     for (const cursor = this.#newCursor(); cursor.seekToTag(bytesTag(field));)
       found.push(new ProtoFields(cursor.readMessage()));
@@ -108,22 +108,22 @@ export function parseResponseHeader(response: ProtoFields): {
   readonly memberId: number;
   readonly revision: Revision;
 } {
-  const [header] = response.messages(1);
-  return { memberId: header?.integer(2) ?? 0, revision: header?.integer(3) ?? 0 };
+  const [header] = response.repeatedMessageField(1);
+  return { memberId: header?.integerField(2) ?? 0, revision: header?.integerField(3) ?? 0 };
 }
 
 export function parseKeyValueFields(pair: ProtoFields): KeyValue {
   return {
-    key: pair.bytes(1),
-    createRevision: pair.integer(2),
-    modRevision: pair.integer(3),
-    version: pair.integer(4),
-    value: pair.bytes(5),
-    lease: pair.bigInteger(6),
+    key: pair.byteStringField(1),
+    createRevision: pair.integerField(2),
+    modRevision: pair.integerField(3),
+    version: pair.integerField(4),
+    value: pair.byteStringField(5),
+    lease: pair.bigIntegerField(6),
   };
 }
 
 /** Returns the TTL in a lease response. In a LeaseKeepAliveResponse, 0 means that the lease has ended. */
 export function parseLeaseTtl(response: ProtoFields): number {
-  return response.integer(3);
+  return response.integerField(3);
 }

@@ -1,13 +1,13 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { haveSamePayload } from "../../checks/raft/log-matching.ts";
 import { check } from "../../checks/violation.ts";
-import type { DirectClient } from "./direct-client.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 
 /**
  * Reads log entries from a member, as a backup agent does. Checks that they are committed and contiguous, and that the
  * reported revision and time match them (rule K1).
  */
-export function checkBackupLogFeed(client: DirectClient): void {
+export function checkBackupLogFeed(client: DirectToServerClient): void {
   const { random, checks, fail } = client.cluster;
   const { id, state } = client.pickServer();
   if (state.kind !== "running") return;
@@ -31,7 +31,7 @@ export function checkBackupLogFeed(client: DirectClient): void {
       return `server ${id} feeds ${entries.length} entries from ${from} with the mark ${JSON.stringify(stateSummary)}, which the log does not have`;
     });
   };
-  state.process.scheduleInput(
+  state.process.scheduleIoCallback(
     0,
     () => void read().catch((error: unknown) => error instanceof RaftKvError || fail(error)),
   );

@@ -1,10 +1,10 @@
 import type { Random } from "../../../base/random.ts";
 import type { RetryIds } from "../../../engine/kv/commands/command.ts";
-import { CallIdAllocator } from "../../../routing/call-ids.ts";
+import { RetryIdAllocator } from "../../../routing/call-ids.ts";
 import type { SimClientRequest } from "./client-call.ts";
 
 export interface FrontendCallHandle {
-  readonly routedCallIds: RetryIds;
+  readonly retryIds: RetryIds;
   /** Records that the call will not be sent again. */
   readonly markNoMoreRetries: () => void;
   /** Records that the call was answered, and keeps its request so that it can be redelivered late. */
@@ -13,7 +13,7 @@ export interface FrontendCallHandle {
 
 interface FrontendProcess {
   readonly routerId: number;
-  readonly callIdAllocator: CallIdAllocator;
+  readonly callIdAllocator: RetryIdAllocator;
 }
 
 /** A simulated frontend that several clients share. It assigns deduplication ids to their calls, and restarts occasionally. */
@@ -43,7 +43,7 @@ export class SimFrontend {
     const { routerCall, pending } = callIdAllocator.next();
     const finished = (): void => callIdAllocator.markFinished({ routerId, routerCall, pending });
     return {
-      routedCallIds: { routerId, routerCall, pending },
+      retryIds: { routerId, routerCall, pending },
       markNoMoreRetries: finished,
       markAnswered: (call) => {
         finished();
@@ -56,7 +56,7 @@ export class SimFrontend {
    * The retry ids of `call` name the frontend's oldest unanswered call, as of the time when `call` was first sent.
    * Returns the named call if it has been answered by now, and null if not.
    */
-  oldestPendingCallIfNowAnswered(call: SimClientRequest): SimClientRequest | null {
+  answeredCallListedAsPendingBy(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;
     const { routed } = call.kind === "put" ? call.command : call;
     return this.#answeredCalls.get(`${routed?.routerId}/${routed?.pending}`) ?? null;
@@ -64,6 +64,6 @@ export class SimFrontend {
 
   #newFrontendProcess(): FrontendProcess {
     const routerId = this.#nextRouterId();
-    return { routerId, callIdAllocator: new CallIdAllocator(routerId) };
+    return { routerId, callIdAllocator: new RetryIdAllocator(routerId) };
   }
 }

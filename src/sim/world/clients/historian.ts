@@ -3,7 +3,7 @@ import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { COMPACTED_MESSAGE, FUTURE_REVISION_MESSAGE } from "../../model/evaluation.ts";
 import { etcdHashKv, legacyHashKv } from "../../model/key-hash.ts";
-import type { DirectClient } from "./direct-client.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { parseResponseHeader, etcdRequest } from "./etcd-messages.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "./checked-calls.ts";
@@ -16,7 +16,7 @@ const COMPACTION_CHANCE = 0.1;
 const HASH_KV_CHANCE = 0.1;
 
 /** Runs a client that reads old revisions, key history and the log. Occasionally it compacts, or calls HashKV. */
-export async function runHistoryReader(client: DirectClient): Promise<void> {
+export async function runHistoryReader(client: DirectToServerClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
@@ -33,7 +33,7 @@ export async function runHistoryReader(client: DirectClient): Promise<void> {
  * Calls HashKV for revision `wanted`, and checks the hash against the reference model. A `wanted` of 0 selects the
  * server's current revision, which may be behind the model's.
  */
-async function checkHashKv(client: DirectClient, wanted: Revision): Promise<void> {
+async function checkHashKv(client: DirectToServerClient, wanted: Revision): Promise<void> {
   const { model } = client.cluster.checks.stateMachineChecker;
   const answer = await client.call(etcdRequest("Maintenance/HashKV", [1, wanted]), { wanted });
   if (answer === null) return;
@@ -49,7 +49,11 @@ async function checkHashKv(client: DirectClient, wanted: Revision): Promise<void
       () => `HashKV of ${wanted}: ${answer.message}`,
     );
   }
-  const [found, compacted, revision] = [answer.integer(2), Math.max(0, answer.integer(3)), answer.integer(4)];
+  const [found, compacted, revision] = [
+    answer.integerField(2),
+    Math.max(0, answer.integerField(3)),
+    answer.integerField(4),
+  ];
   const { history, clusterVersion } = model;
   const isReadable =
     revision === (wanted || revision) &&

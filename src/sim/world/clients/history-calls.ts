@@ -18,7 +18,7 @@ import {
 } from "../../model/past.ts";
 import { rangesCover, isRoot, permittedRanges } from "../../model/rights.ts";
 import type { ModelAuthState } from "../../model/users.ts";
-import type { DirectClient } from "./direct-client.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { nativeRequest } from "./etcd-messages.ts";
 import { RandomOperations } from "./random-operations.ts";
@@ -29,7 +29,7 @@ const MAX_HISTORY_PAGES = 5;
 type GetCurrentUser = () => string;
 
 export async function queryHistoryOrPrefixSizes(
-  client: DirectClient,
+  client: DirectToServerClient,
   userOf: GetCurrentUser = () => "root",
 ): Promise<void> {
   const range = new RandomOperations(client.cluster).randomKeyRange();
@@ -43,7 +43,7 @@ export async function queryHistoryOrPrefixSizes(
  * injected fault explains it or `mayRefuse` returns true.
  */
 async function callAndDecode<Query extends object, Answer>(
-  client: DirectClient,
+  client: DirectToServerClient,
   rpc: Rpc<Query, Answer>,
   query: Query,
   mayRefuse: (error: string) => boolean = () => false,
@@ -73,7 +73,7 @@ function visibilityFor(users: ModelAuthState, user: string, range: KeyRange): Ke
 }
 
 async function checkChangeHistory(
-  client: DirectClient,
+  client: DirectToServerClient,
   userOf: GetCurrentUser,
   range: KeyRange,
 ): Promise<void> {
@@ -146,7 +146,7 @@ async function checkChangeHistory(
 }
 
 /** Looks up the timestamp of a revision, or the revision that was current at a time, and checks the response. */
-async function checkRevisionTimeLookup(client: DirectClient): Promise<void> {
+async function checkRevisionTimeLookup(client: DirectToServerClient): Promise<void> {
   const { random, checks } = client.cluster;
   const { model, stampChecker } = checks.stateMachineChecker;
   const [revision, { index }] = [new RandomOperations(client.cluster).randomRevision(), model.currentState];
@@ -179,7 +179,7 @@ async function checkRevisionTimeLookup(client: DirectClient): Promise<void> {
   );
 }
 
-async function checkPrefixSizes(client: DirectClient, user: string, range: KeyRange): Promise<void> {
+async function checkPrefixSizes(client: DirectToServerClient, user: string, range: KeyRange): Promise<void> {
   const { random, checks } = client.cluster;
   const { model } = checks.stateMachineChecker;
   const query = {

@@ -1,6 +1,6 @@
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { check } from "../../checks/violation.ts";
-import type { DirectClient } from "./direct-client.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 import {
   ProtoFields,
   leaseGrantRequest,
@@ -28,7 +28,7 @@ const SERVER_PICKS_LEASE_ID_CHANCE = 0.2;
  * Repeatedly grants a lease, attaches keys to it, and renews it for a while. Most lease ids come from a small set
  * derived from `firstLease`. The keys are reused, so a key often moves from one live lease to another.
  */
-export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId): Promise<void> {
+export async function runLeaseWorkload(client: DirectToServerClient, firstLease: LeaseId): Promise<void> {
   const { random, settings } = client.cluster;
   let lease = firstLease;
   while (await client.sleep(random.intSkewedToMin(1, 1_000_000))) {
@@ -59,20 +59,23 @@ export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId
 }
 
 async function grantWithId(
-  client: DirectClient,
+  client: DirectToServerClient,
   lease: LeaseId,
   ttlSeconds: number,
 ): Promise<LeaseId | null> {
   const response = await sendAndCheckWrite(client, { kind: "grantLease", lease, ttlSeconds });
   if (response === null) return null;
-  check("Leases", response.bigInteger(2) === lease && parseLeaseTtl(response) === ttlSeconds, () => {
-    return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigInteger(2)} of ${parseLeaseTtl(response)} s`;
+  check("Leases", response.bigIntegerField(2) === lease && parseLeaseTtl(response) === ttlSeconds, () => {
+    return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigIntegerField(2)} of ${parseLeaseTtl(response)} s`;
   });
   return lease;
 }
 
 /** Grants a lease whose id the server chooses. Resolves to that id, or to null if the call fails. */
-export async function grantWithAutoId(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
+export async function grantWithAutoId(
+  client: DirectToServerClient,
+  ttlSeconds: number,
+): Promise<LeaseId | null> {
   const { appliedEntries } = client.cluster.checks.stateMachineChecker.model;
   const first = appliedEntries.length;
   // If the caller wants the minimum TTL, ask for only 1 s, to check that the server raises it to the minimum.
@@ -83,7 +86,7 @@ export async function grantWithAutoId(client: DirectClient, ttlSeconds: number):
     },
   );
   if (!(answer instanceof ProtoFields)) return null;
-  const lease = answer.bigInteger(2);
+  const lease = answer.bigIntegerField(2);
   const isLogged = appliedEntries
     .slice(first)
     .some(
@@ -97,7 +100,7 @@ export async function grantWithAutoId(client: DirectClient, ttlSeconds: number):
 }
 
 /** Renews a lease and queries its TTL a random number of times. Stops early if the lease has ended. */
-async function renewAndQueryLease(client: DirectClient, lease: LeaseId): Promise<void> {
+async function renewAndQueryLease(client: DirectToServerClient, lease: LeaseId): Promise<void> {
   const { random } = client.cluster;
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
     // Sometimes sleep past the TTL, to test renewals of expired leases.
@@ -108,35 +111,41 @@ async function renewAndQueryLease(client: DirectClient, lease: LeaseId): Promise
 }
 
 /** Sends a LeaseKeepAlive and checks the response. Resolves to the new TTL in seconds, or null on failure. */
-export async function renewLeaseAndCheck(client: DirectClient, lease: LeaseId): Promise<number | null> {
+export async function renewLeaseAndCheck(
+  client: DirectToServerClient,
+  lease: LeaseId,
+): Promise<number | null> {
   const { leaseChecker } = client.cluster.checks;
   const sent = leaseChecker.currentTimeAndRevision;
   const answer = await client.call(leaseKeepAliveRequest(lease), { lease });
   if (!(answer instanceof ProtoFields)) return null;
-  leaseChecker.checkRenewal(answer.bigInteger(2), parseLeaseTtl(answer), sent);
+  leaseChecker.checkRenewal(answer.bigIntegerField(2), parseLeaseTtl(answer), sent);
   return parseLeaseTtl(answer);
 }
 
 /** Calls LeaseTimeToLive and checks the response. Resolves to the remaining seconds, or to null if the call fails. */
-export async function queryLeaseTtlAndCheck(client: DirectClient, lease: LeaseId): Promise<number | null> {
+export async function queryLeaseTtlAndCheck(
+  client: DirectToServerClient,
+  lease: LeaseId,
+): Promise<number | null> {
   const { random, checks } = client.cluster;
   const [sent, wantsKeys] = [checks.leaseChecker.currentTimeAndRevision, random.chance(0.7)];
   const answer = await client.call(etcdRequest("Lease/LeaseTimeToLive", [1, lease], [2, Number(wantsKeys)]), {
     lease,
   });
   if (!(answer instanceof ProtoFields)) return null;
-  const [seconds, keys] = [parseLeaseTtl(answer), answer.repeatedBytes(5)];
+  const [seconds, keys] = [parseLeaseTtl(answer), answer.repeatedByteStringField(5)];
   checks.leaseChecker.checkTimeToLive(
     lease,
-    { remainingSeconds: seconds, ttlSeconds: answer.integer(4), keys: wantsKeys ? keys : null },
+    { remainingSeconds: seconds, ttlSeconds: answer.integerField(4), keys: wantsKeys ? keys : null },
     sent,
   );
   return seconds;
 }
 
-export async function listLeases(client: DirectClient): Promise<void> {
+export async function listLeases(client: DirectToServerClient): Promise<void> {
   const answer = await client.call(etcdRequest("Lease/LeaseLeases"), {});
   if (!(answer instanceof ProtoFields)) return;
-  const leases = answer.messages(2).map((lease) => lease.bigInteger(1));
+  const leases = answer.repeatedMessageField(2).map((lease) => lease.bigIntegerField(1));
   client.cluster.checks.leaseChecker.checkLeaseList(leases, parseResponseHeader(answer).revision);
 }

@@ -66,7 +66,7 @@ function requestFields(operation: KvOperation): readonly Field[] {
       return [...keyRangeFields(operation.range), [3, Number(operation.wantsFormer)]];
     case "transaction":
       return [
-        ...operation.compare.map(comparisonField),
+        ...operation.compare.map(comparisonToProtoField),
         ...operation.success.map((each) => nestedField(2, operationField(each))),
         ...operation.failure.map((each) => nestedField(3, operationField(each))),
       ];
@@ -79,7 +79,7 @@ function operationField(operation: KvOperation): Field {
   return nestedField(1 + OPERATION_KINDS.indexOf(operation.kind), ...requestFields(operation));
 }
 
-function comparisonField({ range, field, relation, operand }: TxnComparison): Field {
+function comparisonToProtoField({ range, field, relation, operand }: TxnComparison): Field {
   const target = COMPARE_TARGETS.indexOf(field);
   return nestedField(
     1,
@@ -99,23 +99,27 @@ export function decodeModelResponse(kind: KvOperation["kind"] | null, fields: Pr
     case "range":
       return {
         ...response,
-        pairs: fields.messages(2).map(parseKeyValueFields),
-        more: fields.integer(3) !== 0,
-        count: fields.integer(4),
+        pairs: fields.repeatedMessageField(2).map(parseKeyValueFields),
+        more: fields.integerField(3) !== 0,
+        count: fields.integerField(4),
       };
     case "put":
-      return { ...response, pairs: fields.messages(2).map(parseKeyValueFields) };
+      return { ...response, pairs: fields.repeatedMessageField(2).map(parseKeyValueFields) };
     case "delete":
-      return { ...response, count: fields.integer(2), pairs: fields.messages(3).map(parseKeyValueFields) };
+      return {
+        ...response,
+        count: fields.integerField(2),
+        pairs: fields.repeatedMessageField(3).map(parseKeyValueFields),
+      };
     case "transaction": {
       const responses = fields
-        .messages(3)
+        .repeatedMessageField(3)
         .flatMap((each) =>
           OPERATION_KINDS.flatMap((inner, at) =>
-            each.messages(1 + at).map((found) => decodeModelResponse(inner, found)),
+            each.repeatedMessageField(1 + at).map((found) => decodeModelResponse(inner, found)),
           ),
         );
-      return { ...response, succeeded: fields.integer(2) !== 0, responses };
+      return { ...response, succeeded: fields.integerField(2) !== 0, responses };
     }
     default:
       return unreachable(kind);

@@ -182,7 +182,7 @@ export class RandomOperations {
    * Returns a transaction that is slow to evaluate. It has `times` comparisons, each of which reads the values of all
    * RANGE_WORKLOAD_KEYS. If they succeed, it puts one key.
    */
-  slowCompareTxn(times: number): TxnOperation {
+  txnWithManyRangeComparisons(times: number): TxnOperation {
     const comparison = {
       range: WORKLOAD_KEY_RANGE,
       field: "value",
@@ -223,7 +223,7 @@ export class RandomOperations {
   }
 
   #randomKeyValueIn(range: KeyRange): ReturnType<StoreModel["history"]["versionAt"]> {
-    const pairs = this.#model.history.rangeAt(range, Infinity);
+    const pairs = this.#model.history.keyValuesInRangeAt(range, Infinity);
     return pairs[this.#random.int(0, pairs.length - 1)] ?? null;
   }
 

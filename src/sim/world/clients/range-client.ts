@@ -1,4 +1,4 @@
-import type { DirectClient } from "./direct-client.ts";
+import type { DirectToServerClient } from "./direct-client.ts";
 import { sendAndCheckOperation, sendAndCheckRead, sendAndCheckWrite } from "./checked-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
 import { NO_REVISION_FILTERS, RandomOperations } from "./random-operations.ts";
@@ -12,7 +12,7 @@ const MAX_CALL_START_JITTER_US = 30_000;
 const COMPACTION_CHANCE = 0.1;
 
 /** Sends random writes with concurrent reads and compactions. Each response must reflect a single revision (rules G8, G9). */
-export async function runRangeWorkload(client: DirectClient): Promise<void> {
+export async function runRangeWorkload(client: DirectToServerClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   const soon = async (call: () => Promise<unknown>): Promise<void> => {
@@ -22,7 +22,7 @@ export async function runRangeWorkload(client: DirectClient): Promise<void> {
     const compacts = random.chance(COMPACTION_CHANCE);
     // Pair a compaction with a slow scan, so that garbage collection relocates values while the scan reads them.
     const change = compacts
-      ? () => sendAndCheckOperation(client, operations.slowCompareTxn(random.int(1, 4)))
+      ? () => sendAndCheckOperation(client, operations.txnWithManyRangeComparisons(random.int(1, 4)))
       : () => sendRandomWrite(client, operations);
     await Promise.all([
       compacts && sendAndCheckWrite(client, { kind: "compact", revision: operations.randomRevision() }),
@@ -33,7 +33,7 @@ export async function runRangeWorkload(client: DirectClient): Promise<void> {
   }
 }
 
-export function sendRandomWrite(client: DirectClient, operations: RandomOperations): Promise<void> {
+export function sendRandomWrite(client: DirectToServerClient, operations: RandomOperations): Promise<void> {
   const draw = client.cluster.random.pick([
     () => operations.randomBulkPutTxn(0.4),
     () => operations.randomPut(),
@@ -44,7 +44,7 @@ export function sendRandomWrite(client: DirectClient, operations: RandomOperatio
   return sendAndCheckOperation(client, draw());
 }
 
-export function sendRandomRead(client: DirectClient, operations: RandomOperations): Promise<void> {
+export function sendRandomRead(client: DirectToServerClient, operations: RandomOperations): Promise<void> {
   const { random } = client.cluster;
   if (random.chance(0.4)) return sendAndCheckOperation(client, operations.randomTxn(false));
   if (random.chance(0.7)) return sendAndCheckOperation(client, operations.randomRangeRead());

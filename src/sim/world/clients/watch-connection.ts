@@ -149,7 +149,7 @@ export class WatchConnection {
     }
     if (kind === "progress" && watchId === NO_WATCH_ID) {
       for (const { state, watch } of this.#watches.values())
-        if (state === "created") watch.eventChecker?.checkProgress(revision);
+        if (state === "created") watch.eventChecker?.checkProgressNotification(revision);
       return;
     }
     const opened = this.#watches.get(watchId);
@@ -173,7 +173,7 @@ export class WatchConnection {
     );
     bufferedEvents.push(...events);
     if (kind === "events" && !isFragment) watch.eventChecker.checkEvents(bufferedEvents.splice(0), revision);
-    else if (kind === "progress") watch.eventChecker.checkProgress(revision);
+    else if (kind === "progress") watch.eventChecker.checkProgressNotification(revision);
     else if (kind === "compacted") watch.eventChecker.checkCompactedResponse(revision);
   }
 }

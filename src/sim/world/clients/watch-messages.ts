@@ -52,25 +52,25 @@ export interface WatchMessage {
 }
 
 export function parseWatchMessage(response: ProtoFields): WatchMessage {
-  const events = response.messages(11).flatMap((event) =>
-    event.messages(2).map((pair) => ({
-      isDeletion: event.integer(1) !== 0,
+  const events = response.repeatedMessageField(11).flatMap((event) =>
+    event.repeatedMessageField(2).map((pair) => ({
+      isDeletion: event.integerField(1) !== 0,
       keyValue: parseKeyValueFields(pair),
-      prevKv: event.messages(3).map(parseKeyValueFields)[0] ?? null,
+      prevKv: event.repeatedMessageField(3).map(parseKeyValueFields)[0] ?? null,
     })),
   );
   return {
     kind: events.length > 0 ? "events" : classifyControlResponse(response),
-    watchId: response.integer(2),
-    revision: response.integer(5) || parseResponseHeader(response).revision,
+    watchId: response.integerField(2),
+    revision: response.integerField(5) || parseResponseHeader(response).revision,
     events,
-    isFragment: response.integer(7) !== 0,
+    isFragment: response.integerField(7) !== 0,
   };
 }
 
 function classifyControlResponse(response: ProtoFields): WatchMessage["kind"] {
-  const [isCreated, isCancelled] = [response.integer(3) !== 0, response.integer(4) !== 0];
+  const [isCreated, isCancelled] = [response.integerField(3) !== 0, response.integerField(4) !== 0];
   if (isCreated) return isCancelled ? "refused" : "created";
   if (!isCancelled) return "progress";
-  return response.integer(5) === 0 ? "cancelled" : "compacted";
+  return response.integerField(5) === 0 ? "cancelled" : "compacted";
 }

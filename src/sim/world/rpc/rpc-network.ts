@@ -41,7 +41,7 @@ export class RpcNetwork {
   /** Returns whether packets between two hosts are dropped. */
   readonly isCut: (from: string, to: string) => boolean;
   /** Called for every request and response, with the host of the RPC's client. */
-  onMessage: (caller: string) => void = () => {};
+  onRequestOrResponse: (caller: string) => void = () => {};
   onCallArrived: ((arrived: ArrivedCall) => void) | null = null;
   /** Maps a host to the hosts that it cannot reach, although other hosts can. */
   readonly unreachableHostsBySender: Map<string, readonly string[]> = new Map();
@@ -49,7 +49,7 @@ export class RpcNetwork {
    * The time at which each machine's firewall last lost its connection table. The firewall drops the packets of
    * connections that were opened earlier.
    */
-  readonly #firewallResetAtUsByHost = new Map<string, number>();
+  readonly #conntrackFlushedAtUsByHost = new Map<string, number>();
 
   constructor(environment: SimEnvironment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
@@ -91,19 +91,19 @@ export class RpcNetwork {
    * connection table.
    */
   blackholeConnections(host: string): void {
-    this.#firewallResetAtUsByHost.set(host, this.environment.timeline.nowUs);
+    this.#conntrackFlushedAtUsByHost.set(host, this.environment.timeline.nowUs);
   }
 
   /** Returns whether the packets of a connection are dropped. */
   dropsPackets(from: string, to: string, madeAtUs: number): boolean {
     const forgottenAtUs = Math.max(
-      this.#firewallResetAtUsByHost.get(from) ?? 0,
-      this.#firewallResetAtUsByHost.get(to) ?? 0,
+      this.#conntrackFlushedAtUsByHost.get(from) ?? 0,
+      this.#conntrackFlushedAtUsByHost.get(to) ?? 0,
     );
     return madeAtUs < forgottenAtUs || this.isCut(from, to);
   }
 
-  latencyUs(): number {
+  randomLatencyUs(): number {
     const { random, settings } = this.environment;
     return random.intSkewedToMin(settings.network.latencyMinUs, settings.network.latencyMaxUs);
   }

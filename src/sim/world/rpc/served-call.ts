@@ -67,7 +67,7 @@ export class SimServerCall {
       authorize?.(call, path);
       const handler = (this.handler = method(call));
       handler.onMessage(message);
-      if (isLastRequest) handler.onClientFinished();
+      if (isLastRequest) handler.onClientHalfClosed();
     });
   }
 

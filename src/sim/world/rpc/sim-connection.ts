@@ -116,7 +116,7 @@ export class SimConnection implements ClientConnection {
     this.#network = network;
     this.#clientEndpoint = owner;
     this.#serverIp = ip;
-    this.#latencyUs = network.latencyUs();
+    this.#latencyUs = network.randomLatencyUs();
   }
 
   /** Simulates the connection handshake, and calls `done` with the failure or null. */
@@ -160,11 +160,11 @@ export class SimConnection implements ClientConnection {
     call.onEnd = () => {
       this.#calls.delete(call);
       if (STREAMING_METHOD_PATHS.has(path))
-        this.#port?.clock.scheduleInput(this.#latencyUs, () => stream?.cancel());
+        this.#port?.clock.scheduleIoCallback(this.#latencyUs, () => stream?.cancel());
       if (!this.canOpenStream && this.#calls.size === 0) this.close();
     };
     call.start(this.#clientEndpoint.clock.nowMs(), (message) => {
-      this.#network.onMessage(this.#clientEndpoint.host);
+      this.#network.onRequestOrResponse(this.#clientEndpoint.host);
       this.#sendToServer((port) => (stream = this.#serve(port, call, path, message)));
     });
   }
@@ -196,7 +196,7 @@ export class SimConnection implements ClientConnection {
   /** Dispatches a request to the server's handler. Returns the response stream, or null for a unary call. */
   #serve(port: SimPort, call: SimCall, path: string, message: Buffer): SimServerStream | null {
     const reply = (action: () => void): void => {
-      this.#network.onMessage(this.#clientEndpoint.host);
+      this.#network.onRequestOrResponse(this.#clientEndpoint.host);
       this.#sendToClient(() => void (call.isOver || action()));
     };
     const answer = (outcome: Buffer | GrpcError): void =>
@@ -233,14 +233,17 @@ export class SimConnection implements ClientConnection {
 
   #sendToServer(arrive: (port: SimPort) => void): void {
     const port = this.#port;
-    if (this.#decideWhetherToDeliver())
-      port?.clock.scheduleInput(this.#latencyUs, () => void (this.#decideWhetherToDeliver() && arrive(port)));
+    if (this.#passMessageOrBreakConnection())
+      port?.clock.scheduleIoCallback(
+        this.#latencyUs,
+        () => void (this.#passMessageOrBreakConnection() && arrive(port)),
+      );
   }
 
   #sendToClient(arrive: () => void): void {
-    if (!this.#decideWhetherToDeliver()) return;
+    if (!this.#passMessageOrBreakConnection()) return;
     const { clock } = this.#clientEndpoint;
-    clock.scheduleInput(this.#latencyUs, () => {
+    clock.scheduleIoCallback(this.#latencyUs, () => {
       if (this.isClosed) return;
       this.lastReceivedAtMs = clock.nowMs();
       this.isServerSilentSinceLastCallBegan = false;
@@ -252,7 +255,7 @@ export class SimConnection implements ClientConnection {
    * Returns whether a message can be delivered now. Once one message is dropped, all later ones are dropped too, and
    * the connection closes after the keepalive timeout.
    */
-  #decideWhetherToDeliver(): boolean {
+  #passMessageOrBreakConnection(): boolean {
     if (this.#hasDroppedMessage) return false;
     this.#hasDroppedMessage =
       this.#serverHost === null ||

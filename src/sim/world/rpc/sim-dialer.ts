@@ -4,7 +4,7 @@ import type { Network } from "../../../net/dialing/network.ts";
 import { Peers } from "../../../net/dialing/peer.ts";
 import { Resolver } from "../../../net/dialing/resolver.ts";
 import type { ClientCall } from "../../../net/grpc/client/client-call.ts";
-import type { PeerUrls } from "../../../net/peer-urls.ts";
+import type { PeerUrlSelector } from "../../../net/peer-urls.ts";
 import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimCall, SimConnection } from "./sim-connection.ts";
 
@@ -13,7 +13,7 @@ const IDLE_CONNECTION_OPEN_TIMEOUT_MS = 4000;
 
 /** The production dialer, with simulated connections and DNS lookups. */
 export class SimDialer extends Dialer {
-  constructor(network: RpcNetwork, owner: RpcEndpoint, urls: PeerUrls | null) {
+  constructor(network: RpcNetwork, owner: RpcEndpoint, urls: PeerUrlSelector | null) {
     super(null, urls, NO_CREDENTIALS, createDialerNetwork(network, owner));
   }
 }

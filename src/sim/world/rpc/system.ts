@@ -4,7 +4,7 @@ import type { LogFields } from "../../../base/observability/log-line.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
 import { FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 import { createEngine } from "../../../server/engine.ts";
-import type { PeerUrls } from "../../../net/peer-urls.ts";
+import type { PeerUrlSelector } from "../../../net/peer-urls.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
 import type { OperatingSystem } from "../../../server/system.ts";
 import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
@@ -15,7 +15,7 @@ export const PEER_PORT = 2380;
 const GIB = 1024 ** 3;
 const START_WALL_TIME_MS = 1_700_000_000_000;
 /**
- * A member divides its disk size by this ratio to choose the size of its log files (`logFileBytesForSmallDisk`). The simulator
+ * A member divides its disk size by this ratio to choose the size of its log files (`bytesPerLogFileOnSmallDisk`). The simulator
  * therefore controls that file size through the disk size that it reports.
  */
 const DISK_TO_LOG_FILE_SIZE_RATIO = 64;
@@ -30,7 +30,7 @@ export const STUB_CLUSTER_SECRET: SecretProverAndVerifier = {
 };
 
 /** Returns the simulated wall-clock time, without any server's clock drift. */
-export function trueTimeMs({ nowUs }: { readonly nowUs: number }): number {
+export function wallTimeWithoutDriftMs({ nowUs }: { readonly nowUs: number }): number {
   return START_WALL_TIME_MS + Math.floor(nowUs / 1000);
 }
 
@@ -45,20 +45,20 @@ export function simulatedServerOptions(
   network: RpcNetwork,
   owner: RpcEndpoint,
   storage: DiskAccess,
-  urls: PeerUrls | null,
+  urls: PeerUrlSelector | null,
   onLog: LogListener = null,
 ): Omit<ServerOptions, "config" | "id" | "stateDirectory" | "stop"> {
   return {
     ...DEFAULT_OPTIONS,
-    system: simulatedSystem(network, owner, storage, onLog),
+    system: simulatedOperatingSystem(network, owner, storage, onLog),
     dialer: new SimDialer(network, owner, urls),
-    peerListenOptions: { hosts: [owner.host], port: PEER_PORT, isDefaultAddress: false, tls: null },
+    peerListenOptions: { hosts: [owner.host], port: PEER_PORT, isAddressFromConfigFile: false, tls: null },
     releaseVersion: "simulated",
     webPageHandler: async () => null,
   };
 }
 
-function simulatedSystem(
+function simulatedOperatingSystem(
   network: RpcNetwork,
   owner: RpcEndpoint,
   { createFileSystem, freeBytes }: DiskAccess,
@@ -76,7 +76,7 @@ function simulatedSystem(
   };
   return {
     clock,
-    timeOfDay: () => trueTimeMs(timeline),
+    timeOfDay: () => wallTimeWithoutDriftMs(timeline),
     randomInt: (min, max) => random.int(min, max),
     randomId: () => `${randomNumber().toString(16).padStart(8, "0")}-0000-4000-8000-000000000000`,
     newSecret: () => String(randomNumber()).padStart(43, "s"),

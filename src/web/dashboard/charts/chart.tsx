@@ -11,7 +11,7 @@ import { MINUTE_MS } from "../../../base/time.ts";
 const DARK_MODE_QUERY = matchMedia("(prefers-color-scheme: dark)");
 
 const LINEAR_SCALE: Plot.Scale = { range: (_plot, _min, max) => [0, Math.max(4, 1.1 * max)] };
-const LOG_SCALE: Plot.Scale = {
+const LOGARITHMIC_SCALE: Plot.Scale = {
   distr: 3,
   range: (_plot, min, max) => Plot.rangeLog(Math.min(min || 1, 1), Math.max(max, 10), 10, true),
 };
@@ -60,7 +60,7 @@ export function Chart(props: ChartProps) {
     };
     const scales: Plot.Scales = {
       x: { range: () => [latest.current.times[0] ?? 0, latest.current.nowMs] },
-      y: definition.isLogarithmic ? LOG_SCALE : LINEAR_SCALE,
+      y: definition.isLogarithmic ? LOGARITHMIC_SCALE : LINEAR_SCALE,
     };
     const created = new Plot(
       { ...plotStyleOptions(lines, definition), ...size(), scales, hooks },

@@ -8,7 +8,7 @@ import { memberName } from "../../../health/naming.ts";
  * Charts end this long before the present. Each member takes a sample only every 5 seconds, so a cluster-wide sum of
  * newer data would be incomplete.
  */
-const OMITTED_RECENT_DATA_MS = 6000;
+const CHART_LAG_BEHIND_NOW_MS = 6000;
 
 export interface ChartLine {
   readonly label: string;
@@ -78,7 +78,7 @@ export const CHARTS: Readonly<Record<string, ChartDefinition>> = {
 /** Returns the start time of every interval of `stepMs` in the last `seconds`, including intervals without data. */
 export function intervalStartTimes({ nowMs, stepMs }: SeriesReply, seconds: number): readonly number[] {
   const first = Math.ceil((nowMs - 1000 * seconds) / stepMs);
-  const last = Math.floor((nowMs - OMITTED_RECENT_DATA_MS) / stepMs);
+  const last = Math.floor((nowMs - CHART_LAG_BEHIND_NOW_MS) / stepMs);
   return Array.from({ length: last - first + 1 }, (_, step) => (first + step) * stepMs);
 }
 

@@ -6,7 +6,7 @@ import { intersection, isEmptyRange, prefixKeyRange } from "../../../engine/kv/k
 import type {
   PrefixChild,
   KeyspaceSize,
-  PrefixSizes,
+  SizeBreakdownUnderPrefix,
   PrefixSizesQuery,
 } from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";
@@ -30,7 +30,7 @@ export interface FolderEntry extends Pick<PrefixChild, "name" | "stem"> {
   readonly size: KeyspaceSize | null;
 }
 
-export interface Folder {
+export interface KeyFolderListing {
   readonly revision: number;
   readonly keys: number;
   /**
@@ -43,7 +43,7 @@ export interface Folder {
 }
 
 interface FolderState {
-  readonly folder: Folder | null;
+  readonly folder: KeyFolderListing | null;
   readonly error: string | null;
   /** The query that produced this result, as JSON, to detect a change of the query. */
   readonly queryJson: string;
@@ -88,7 +88,7 @@ export function useKeyFolder(query: FolderQuery, revision: number): Pick<FolderS
   return loaded;
 }
 
-async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Folder> {
+async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<KeyFolderListing> {
   const { prefix, containing, limit, byName } = query;
   const range = intersection(query.range, prefixKeyRange(prefix));
   if (isEmptyRange(range)) {
@@ -107,7 +107,8 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
   try {
     const either = AbortSignal.any([signal, AbortSignal.timeout(FETCH_TIMEOUT_MS)]);
     const response = await post("raftkv/Children", request, either);
-    const { revision, total, children, otherChildren }: PrefixSizes<string> = await response.json();
+    const { revision, total, children, otherChildren }: SizeBreakdownUnderPrefix<string> =
+      await response.json();
     const entries = children.map(({ name, stem, size }) => {
       return { name: atob(name), stem: atob(stem), isFolder: size.keys > 1, size };
     });
@@ -119,12 +120,12 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
       revision: revisionWhenRead,
       keys: totalKeyCount,
       total: null,
-      entries: keys.map(entryForPlainKey),
+      entries: keys.map(folderEntryForKeyWithoutSize),
       otherEntries: totalKeyCount - keys.length,
     };
   }
 }
 
-function entryForPlainKey(key: ByteString): FolderEntry {
+function folderEntryForKeyWithoutSize(key: ByteString): FolderEntry {
   return { name: key, stem: key, isFolder: false, size: null };
 }

@@ -9,9 +9,9 @@ import type { AsJson, ChangesReply, PastVersion, Stamp } from "../../../net/wire
 
 const VERSIONS_PER_PAGE = 10;
 const CHANGES_PER_SEARCH_PAGE = 1000;
-/** A search for deleted keys pauses after MAX_PAGES_PER_SEARCH pages or MAX_DELETIONS_PER_SEARCH keys, until the user asks for more. */
+/** A search for deleted keys pauses after MAX_PAGES_PER_SEARCH pages or MAX_DELETIONS_FOUND_PER_SEARCH keys, until the user asks for more. */
 const MAX_PAGES_PER_SEARCH = 20;
-const MAX_DELETIONS_PER_SEARCH = 100;
+const MAX_DELETIONS_FOUND_PER_SEARCH = 100;
 
 export interface StampedVersion extends KeyAtRevision {
   /** The time and author of the change; null if they are unknown. */
@@ -75,7 +75,7 @@ export async function findDeletions(range: KeyRange, known: DeletionSearch | nul
       seen.add(change.key);
     }
     cursor = page.cursor;
-    if (cursor === "" || pages === MAX_PAGES_PER_SEARCH || found.length >= MAX_DELETIONS_PER_SEARCH) {
+    if (cursor === "" || pages === MAX_PAGES_PER_SEARCH || found.length >= MAX_DELETIONS_FOUND_PER_SEARCH) {
       return { ...page, changes: [...(known?.changes ?? []), ...found], seenKeys: seen };
     }
   }
@@ -103,15 +103,15 @@ async function readPage(query: object): Promise<LoadedHistory> {
     },
   );
   const changes = page.changes.map(({ key, current, stamp = null, previous = null, previousCompacted }) => ({
-    ...versionFromJson(key, current),
+    ...keyAtRevisionFromJson(key, current),
     stamp,
-    previous: previous === null ? null : versionFromJson(key, previous),
+    previous: previous === null ? null : keyAtRevisionFromJson(key, previous),
     isPreviousCompacted: previousCompacted,
   }));
   return { changes, cursor: page.cursor, compactedRevision: page.compactedRevision };
 }
 
-function versionFromJson(
+function keyAtRevisionFromJson(
   key: string,
   { revision, version, lease, value }: AsJson<PastVersion>,
 ): KeyAtRevision {

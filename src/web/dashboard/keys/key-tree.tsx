@@ -2,13 +2,13 @@ import { useContext, useEffect, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import {
-  DEFAULT_PREFIX_CHILD_COUNT,
-  MAX_PREFIX_CHILD_COUNT,
+  DEFAULT_KEY_GROUPS_TO_LIST,
+  MAX_KEY_GROUPS_TO_LIST,
   type KeyspaceSize,
 } from "../../../engine/kv/sizes/size-types.ts";
-import { OutageReasonContext, BackgroundErrorAlert } from "../alert.tsx";
-import { formatCount, formatKeyCount, preview, displayText } from "../format.ts";
-import { useKeyFolder, type FolderEntry, type Folder, type FolderQuery } from "./folder.ts";
+import { OutageReasonContext, ErrorAlertHiddenDuringOutage } from "../alert.tsx";
+import { formatCount, formatKeyCount, truncateValueForDisplay, displayText } from "../format.ts";
+import { useKeyFolder, type FolderEntry, type KeyFolderListing, type FolderQuery } from "./folder.ts";
 
 interface TreeProps {
   readonly query: Omit<FolderQuery, "limit">;
@@ -21,13 +21,13 @@ interface TreeProps {
 
 /** Shows the keys as a tree, with "/" as the folder separator. A folder is loaded when it is opened. */
 export function KeyTree(tree: TreeProps) {
-  const [limit, setLimit] = useState(DEFAULT_PREFIX_CHILD_COUNT);
+  const [limit, setLimit] = useState(DEFAULT_KEY_GROUPS_TO_LIST);
   const { folder, error } = useKeyFolder({ ...tree.query, limit }, tree.newestSeenRevision);
   if (folder === null) return <LoadingOrError error={error ?? tree.watchError} />;
   const { keys, total } = folder;
   return (
     <>
-      <BackgroundErrorAlert error={error ?? tree.watchError} />
+      <ErrorAlertHiddenDuringOutage error={error ?? tree.watchError} />
       {total === null && (
         <p class="notice warning">
           Folders, sizes and the search within keys need a leader of release 0.3 or later.
@@ -62,11 +62,15 @@ export function KeyTree(tree: TreeProps) {
 function LoadingOrError({ error }: { readonly error: string | null }) {
   if (useContext(OutageReasonContext) !== null)
     return <p class="muted">The keys appear when the cluster serves again.</p>;
-  return error === null ? <p class="muted small">Loading…</p> : <BackgroundErrorAlert error={error} />;
+  return error === null ? (
+    <p class="muted small">Loading…</p>
+  ) : (
+    <ErrorAlertHiddenDuringOutage error={error} />
+  );
 }
 
 function ExpandedFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefix: ByteString }) {
-  const [limit, setLimit] = useState(DEFAULT_PREFIX_CHILD_COUNT);
+  const [limit, setLimit] = useState(DEFAULT_KEY_GROUPS_TO_LIST);
   const { folder, error } = useKeyFolder({ ...tree.query, prefix, limit }, tree.newestSeenRevision);
   return (
     <div class="tree-level">
@@ -86,7 +90,7 @@ function ExpandedFolder({ tree, prefix }: { readonly tree: TreeProps; readonly p
 
 interface FolderEntryListProps {
   readonly treeProps: TreeProps;
-  readonly folder: Folder;
+  readonly folder: KeyFolderListing;
   /** The prefix that the parent folder's row already shows. It is cut from the entries' names. */
   readonly parentPrefix: ByteString;
   readonly maxEntries: number;
@@ -102,7 +106,7 @@ function FolderEntryList({
 }: FolderEntryListProps) {
   const { entries, otherEntries } = folder;
   // With very long names, the server returns fewer than `maxEntries` entries. Raising `maxEntries` would not show more.
-  const canGrow = maxEntries < MAX_PREFIX_CHILD_COUNT && entries.length >= maxEntries;
+  const canGrow = maxEntries < MAX_KEY_GROUPS_TO_LIST && entries.length >= maxEntries;
   return (
     <>
       <ul>
@@ -119,7 +123,7 @@ function FolderEntryList({
       {otherEntries > 0 && (
         <p class="row muted small tree-more">
           {canGrow && (
-            <button onClick={() => onMaxEntriesChange(Math.min(MAX_PREFIX_CHILD_COUNT, 2 * maxEntries))}>
+            <button onClick={() => onMaxEntriesChange(Math.min(MAX_KEY_GROUPS_TO_LIST, 2 * maxEntries))}>
               Show more
             </button>
           )}
@@ -155,7 +159,7 @@ function Row({ treeProps, entry: { stem, isFolder, size }, parentPrefix, folder 
       >
         <span class="grow">
           <bdi class="mono">
-            {name.length > MAX_SHOWN_NAME_BYTES ? `${preview(name)}…` : displayText(name)}
+            {name.length > MAX_SHOWN_NAME_BYTES ? `${truncateValueForDisplay(name)}…` : displayText(name)}
           </bdi>{" "}
           {isFolder && size !== null && <span class="muted small count">{formatKeyCount(size.keys)}</span>}
         </span>

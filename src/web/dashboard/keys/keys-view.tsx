@@ -18,7 +18,7 @@ import { useRerenderOnEvent } from "../hooks.ts";
 import { KeyEditor, NewKeyForm } from "./key-editor.tsx";
 import { keysViewStateToUrlHash, keysViewStateFromUrlHash, type KeysViewUrlState } from "./key-link.ts";
 import { KeyTree } from "./key-tree.tsx";
-import { MAX_CHANGES_PER_SECOND, useLiveChanges, type ChangePreview } from "./live-keys.ts";
+import { MAX_CHANGES_PER_SECOND_BEFORE_PAUSE, useLiveChanges, type ChangePreview } from "./live-keys.ts";
 
 /** The debounce delay of the search field. */
 const SEARCH_DEBOUNCE_MS = 200;
@@ -102,7 +102,7 @@ function KeyBrowser({ urlState, readableRange, mayCreateKeys, mayWrite }: KeyBro
   const { newestSeenRevision, changes, error } = useLiveChanges({
     range,
     shouldWatchChanges: isLive,
-    reloadTrigger: reloads,
+    reloadRequestCount: reloads,
     onTooManyChanges: () => setWatch("flooded"),
   });
   useEffect(() => setCreating(false), [selected]);
@@ -245,8 +245,8 @@ function LiveChangesCard({ changes, state, isConnected, onStateChange }: LiveCha
       </div>
       {state === "flooded" && (
         <p class="notice warning">
-          More than {MAX_CHANGES_PER_SECOND} keys changed in a second. Search for a longer prefix, then
-          resume.
+          More than {MAX_CHANGES_PER_SECOND_BEFORE_PAUSE} keys changed in a second. Search for a longer
+          prefix, then resume.
         </p>
       )}
       {changes.length === 0 ? (

@@ -13,7 +13,7 @@ const RENDER_DELAY_MS = 50;
  * The dashboard pauses its watch above this rate. Nobody could read the list of changes, and the server would waste
  * time encoding each one as JSON.
  */
-export const MAX_CHANGES_PER_SECOND = 500;
+export const MAX_CHANGES_PER_SECOND_BEFORE_PAUSE = 500;
 
 export interface ChangePreview extends Pick<KeyAtRevision, "key" | "revision" | "version"> {
   readonly preview: string;
@@ -31,7 +31,7 @@ interface LiveChangesOptions {
   readonly range: KeyRange;
   readonly shouldWatchChanges: boolean;
   /** The caller increments this counter to make the hook read the store's current revision again, and restart its watch. */
-  readonly reloadTrigger: number;
+  readonly reloadRequestCount: number;
   readonly onTooManyChanges: () => void;
 }
 
@@ -39,7 +39,7 @@ interface LiveChangesOptions {
 export function useLiveChanges({
   range,
   shouldWatchChanges,
-  reloadTrigger,
+  reloadRequestCount,
   onTooManyChanges,
 }: LiveChangesOptions): LiveChanges {
   const [state, setState] = useState<LiveChanges>({ newestSeenRevision: null, changes: [], error: null });
@@ -60,7 +60,7 @@ export function useLiveChanges({
       let second = { endMs: 0, changes: 0 };
       for await (const change of watchKeys(range, revisionWhenRead, signal)) {
         if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
-        if (++second.changes > MAX_CHANGES_PER_SECOND) break;
+        if (++second.changes > MAX_CHANGES_PER_SECOND_BEFORE_PAUSE) break;
         const { value, ...rest } = change;
         changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_LISTED_CHANGES);
         revisionWhenRead = change.revision;
@@ -85,6 +85,6 @@ export function useLiveChanges({
       clearTimeout(timer);
       attempt.abort();
     };
-  }, [range.start, range.end, shouldWatchChanges, reloadTrigger]);
+  }, [range.start, range.end, shouldWatchChanges, reloadRequestCount]);
   return state;
 }

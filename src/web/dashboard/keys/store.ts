@@ -62,7 +62,7 @@ export interface KeyState {
 
 export async function fetchKey(key: ByteString): Promise<KeyState> {
   const { header, kvs = [] } = await readRange({ key: btoa(key) });
-  return { current: kvs.map(versionFromJson)[0] ?? null, revisionWhenRead: Number(header.revision) };
+  return { current: kvs.map(keyAtRevisionFromJson)[0] ?? null, revisionWhenRead: Number(header.revision) };
 }
 
 /**
@@ -106,7 +106,7 @@ export async function* watchKeys(
       if (result === undefined || result.canceled === true) {
         throw new Error(error?.message ?? result?.cancel_reason ?? "The watch was cancelled.");
       }
-      for (const { kv } of result.events ?? []) yield versionFromJson(kv);
+      for (const { kv } of result.events ?? []) yield keyAtRevisionFromJson(kv);
     }
   }
   throw new Error("The watch has ended.");
@@ -117,7 +117,7 @@ export function keyRangeToJson({ start, end }: KeyRange): Record<"key" | "range_
   return { key: btoa(start || "\0"), range_end: btoa(end ?? "\0") };
 }
 
-function versionFromJson({
+function keyAtRevisionFromJson({
   key = "",
   value = "",
   mod_revision,

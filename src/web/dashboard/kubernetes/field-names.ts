@@ -5,14 +5,14 @@
 
 /** How a field is decoded. "map" is a map of strings, and "quantities" is a map of Kubernetes Quantity values. */
 export type KubernetesFieldType =
-  "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | FieldSchema;
+  "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | ProtobufMessageSchema;
 
 /** Maps protobuf field numbers to names and types. A field that is given only by name holds a string or a number. */
-export interface FieldSchema {
+export interface ProtobufMessageSchema {
   readonly [number: number]: string | readonly [name: string, shape: KubernetesFieldType];
 }
 
-const METADATA_SCHEMA: FieldSchema = {
+const METADATA_SCHEMA: ProtobufMessageSchema = {
   1: "name",
   2: "generateName",
   3: "namespace",
@@ -29,9 +29,9 @@ const METADATA_SCHEMA: FieldSchema = {
 };
 
 /** The fields shared by all Kubernetes kinds. */
-export const COMMON_FIELDS: FieldSchema = { 1: ["metadata", METADATA_SCHEMA] };
+export const COMMON_FIELDS: ProtobufMessageSchema = { 1: ["metadata", METADATA_SCHEMA] };
 
-const CONTAINER_SCHEMA: FieldSchema = {
+const CONTAINER_SCHEMA: ProtobufMessageSchema = {
   1: "name",
   2: "image",
   3: "command",
@@ -45,7 +45,7 @@ const CONTAINER_SCHEMA: FieldSchema = {
   20: "terminationMessagePolicy",
 };
 
-const POD_SPEC_SCHEMA: FieldSchema = {
+const POD_SPEC_SCHEMA: ProtobufMessageSchema = {
   1: ["volumes", { 1: "name" }],
   2: ["containers", CONTAINER_SCHEMA],
   3: "restartPolicy",
@@ -64,7 +64,7 @@ const POD_SPEC_SCHEMA: FieldSchema = {
   31: "preemptionPolicy",
 };
 
-const STATUS_CONDITION_SCHEMA: FieldSchema = {
+const STATUS_CONDITION_SCHEMA: ProtobufMessageSchema = {
   1: "type",
   2: "status",
   4: ["lastTransitionTime", "time"],
@@ -72,7 +72,7 @@ const STATUS_CONDITION_SCHEMA: FieldSchema = {
   6: "message",
 };
 
-const POD_STATUS_SCHEMA: FieldSchema = {
+const POD_STATUS_SCHEMA: ProtobufMessageSchema = {
   1: "phase",
   2: ["conditions", STATUS_CONDITION_SCHEMA],
   3: "message",
@@ -86,10 +86,17 @@ const POD_STATUS_SCHEMA: FieldSchema = {
 
 const SELECTOR_FIELD = ["selector", { 1: ["matchLabels", "map"] }] as const;
 const POD_TEMPLATE_FIELD = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC_SCHEMA] }] as const;
-const REPLICA_SET_SPEC_SCHEMA: FieldSchema = { 1: "replicas", 2: SELECTOR_FIELD, 3: POD_TEMPLATE_FIELD };
+const REPLICA_SET_SPEC_SCHEMA: ProtobufMessageSchema = {
+  1: "replicas",
+  2: SELECTOR_FIELD,
+  3: POD_TEMPLATE_FIELD,
+};
 
 /** The fields of each known Kubernetes type, keyed by "apiVersion kind". */
-export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, FieldSchema>([
+export const FIELDS_BY_KIND: ReadonlyMap<string, ProtobufMessageSchema> = new Map<
+  string,
+  ProtobufMessageSchema
+>([
   ["v1 Pod", { 2: ["spec", POD_SPEC_SCHEMA], 3: ["status", POD_STATUS_SCHEMA] }],
   ["v1 ConfigMap", { 2: ["data", "map"], 3: ["binaryData", "map"], 4: ["immutable", "boolean"] }],
   ["v1 Secret", { 2: ["data", "map"], 3: "type", 4: ["stringData", "map"], 5: ["immutable", "boolean"] }],

@@ -2,7 +2,7 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText } from "../format.ts";
-import type { FieldSchema, KubernetesFieldType } from "./field-names.ts";
+import type { ProtobufMessageSchema, KubernetesFieldType } from "./field-names.ts";
 
 /**
  * A decoded field, with text or nested fields. Nested fields are decoded lazily, so fields that are never displayed
@@ -65,7 +65,10 @@ export function textOrSize(bytes: ByteString): string {
  * Decodes a message for display. Kubernetes encodes unset fields as empty or zero, so empty fields are omitted. A zero
  * is shown only if its field is in `names`.
  */
-export function protobufFields(message: ByteString, names: FieldSchema): readonly DisplayField[] {
+export function protobufToDisplayFields(
+  message: ByteString,
+  names: ProtobufMessageSchema,
+): readonly DisplayField[] {
   const { fields, isWellFormed } = parseWireMessage(message);
   const result: DisplayField[] = [];
   const maps = new Set<number>();
@@ -101,5 +104,5 @@ function formatFieldValue(value: WireValue, shape: KubernetesFieldType | null): 
   // has an unprintable byte near its start, as nearly every message does.
   const isMessage =
     shape !== null || (/[^ -~\x80-\xff]/.test(value.slice(0, 64)) && parseWireMessage(value).isWellFormed);
-  return isMessage ? () => protobufFields(value, shape ?? {}) : textOrSize(value);
+  return isMessage ? () => protobufToDisplayFields(value, shape ?? {}) : textOrSize(value);
 }

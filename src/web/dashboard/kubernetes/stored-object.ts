@@ -6,11 +6,11 @@
  *   k8s:enc:PROVIDER:VERSION:KEY:DATA   encrypted at rest
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { editableText, preview, toUtf8ByteString } from "../format.ts";
+import { editableText, truncateValueForDisplay, toUtf8ByteString } from "../format.ts";
 import { FIELDS_BY_KIND, COMMON_FIELDS } from "./field-names.ts";
 import {
   bytesAtFieldPath,
-  protobufFields,
+  protobufToDisplayFields,
   textOrSize,
   parseWireMessage,
   type DisplayField,
@@ -47,7 +47,7 @@ export function parseKubernetesValue(value: ByteString): KubernetesValue | null 
 
 /** Returns a one-line summary of a value. It never includes the data of a Kubernetes Secret. */
 export function valueSummary(value: ByteString): string {
-  return parseKubernetesValue(value)?.title ?? preview(value);
+  return parseKubernetesValue(value)?.title ?? truncateValueForDisplay(value);
 }
 
 /**
@@ -83,7 +83,7 @@ function parseProtobufObject(envelope: ByteString): KubernetesValue {
     // Treat a value without a kind as secret too, because it may be a damaged Secret.
     isSecret: kind === "Secret" || kind === "",
     fields: () =>
-      protobufFields(object, { ...COMMON_FIELDS, ...FIELDS_BY_KIND.get(`${apiVersion} ${kind}`) }),
+      protobufToDisplayFields(object, { ...COMMON_FIELDS, ...FIELDS_BY_KIND.get(`${apiVersion} ${kind}`) }),
   };
 }
 
@@ -124,16 +124,16 @@ function parseKubernetesJson(value: ByteString): KubernetesValue | null {
     ),
     format: `${escapeAndTruncate(apiVersion, MAX_TITLE_CHARS)}, JSON`,
     isSecret: kind === "Secret",
-    fields: () => jsonFields(rest),
+    fields: () => jsonToDisplayFields(rest),
   };
 }
 
-function jsonFields(object: object): readonly DisplayField[] {
+function jsonToDisplayFields(object: object): readonly DisplayField[] {
   return Object.entries(object)
     .filter(([name]) => name !== "managedFields")
     .map(([name, value]: [string, unknown]) => ({
       name,
-      content: typeof value === "object" && value !== null ? () => jsonFields(value) : String(value),
+      content: typeof value === "object" && value !== null ? () => jsonToDisplayFields(value) : String(value),
     }));
 }
 

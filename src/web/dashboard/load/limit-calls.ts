@@ -12,7 +12,7 @@ import { formatCount, toUtf8ByteString } from "../format.ts";
 import { formatKeyOrUserName } from "./name.ts";
 import type { AsJson, Limit as WireLimit, LimitList, MeasureUse } from "../../../net/wire/wire.ts";
 
-export const MEASURE_LABELS: Readonly<Record<LimitKind, string>> = {
+export const LIMIT_KIND_LABELS: Readonly<Record<LimitKind, string>> = {
   keys: "Keys",
   bytes: "Bytes",
   writesPerSecond: "Writes per second",
@@ -62,11 +62,11 @@ export async function saveLimit(limit: UsageLimit): Promise<void> {
   });
 }
 
-export async function dropLimit(subject: LimitSubject): Promise<void> {
+export async function removeLimit(subject: LimitSubject): Promise<void> {
   await sendWriteRequest("raftkv/RemoveLimit", limitSubjectToJson(subject));
 }
 
-export function describeSubject({ scope, name }: LimitSubject): string {
+export function describeLimitedPrefixOrUser({ scope, name }: LimitSubject): string {
   return name === "" ? "all keys" : `the ${scope} ${formatKeyOrUserName(name)}`;
 }
 
@@ -83,7 +83,7 @@ export function parseAmount(measure: LimitKind, text: string): number {
   const amount = (isMeasuredInBytes(measure) ? sizeLimitReader : countLimitReader).read(text.trim());
   if (amount === null) {
     throw new Error(
-      `${MEASURE_LABELS[measure]}: "${text}" is not ${isMeasuredInBytes(measure) ? "a size, such as 20 MB" : "a whole number"}.`,
+      `${LIMIT_KIND_LABELS[measure]}: "${text}" is not ${isMeasuredInBytes(measure) ? "a size, such as 20 MB" : "a whole number"}.`,
     );
   }
   return amount;

@@ -1,6 +1,6 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import {
-  isSameSubject,
+  isSamePrefixOrUser,
   LIMIT_KINDS,
   RATE_LIMIT_KINDS,
   type UsageLimit,
@@ -10,24 +10,24 @@ import { Alert } from "../alert.tsx";
 import { toUtf8ByteString } from "../format.ts";
 import { formatKeyOrUserName } from "./name.ts";
 import { useAction } from "../hooks.ts";
-import { describeSubject, MEASURE_LABELS, parseAmount, saveLimit } from "./limit-calls.ts";
+import { describeLimitedPrefixOrUser, LIMIT_KIND_LABELS, parseAmount, saveLimit } from "./limit-calls.ts";
 
 interface LimitFormProps {
   /** The prefix or user that the form shows initially. */
-  readonly initialSubject: LimitSubject;
+  readonly initialPrefixOrUser: LimitSubject;
   readonly limits: readonly UsageLimit[];
   readonly onClose: () => void;
 }
 
-export function LimitForm({ initialSubject, limits, onClose }: LimitFormProps) {
+export function LimitForm({ initialPrefixOrUser, limits, onClose }: LimitFormProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => dialog.current?.showModal(), []);
-  const [former] = useState(() => limits.find((limit) => isSameSubject(limit, initialSubject)));
+  const [former] = useState(() => limits.find((limit) => isSamePrefixOrUser(limit, initialPrefixOrUser)));
   // The limit's prefix or user is kept in state instead of being read from the form, because the input shows binary
   // bytes as escapes, which cannot be converted back.
   const [subject, setSubject] = useState<LimitSubject>({
-    scope: initialSubject.scope,
-    name: initialSubject.name,
+    scope: initialPrefixOrUser.scope,
+    name: initialPrefixOrUser.name,
   });
   const { isRunning, error, run } = useAction();
   const measures = subject.scope === "user" ? RATE_LIMIT_KINDS : LIMIT_KINDS;
@@ -70,14 +70,14 @@ export function LimitForm({ initialSubject, limits, onClose }: LimitFormProps) {
             aria-label="Name"
             autocapitalize="none"
             spellcheck={false}
-            defaultValue={formatKeyOrUserName(initialSubject.name)}
+            defaultValue={formatKeyOrUserName(initialPrefixOrUser.name)}
             onInput={(event) => setSubject({ ...subject, name: toUtf8ByteString(event.currentTarget.value) })}
           />
         </div>
         <div class="amounts">
           {measures.map((measure) => (
             <label key={measure} class="field">
-              {MEASURE_LABELS[measure]}
+              {LIMIT_KIND_LABELS[measure]}
               <input
                 name={measure}
                 placeholder="no limit"
@@ -95,8 +95,8 @@ export function LimitForm({ initialSubject, limits, onClose }: LimitFormProps) {
           <input type="checkbox" name="dryRun" defaultChecked={former?.isDryRun === true} />
           Dry run: only count and log
         </label>
-        {limits.some((limit) => isSameSubject(limit, subject)) && (
-          <p class="notice warning">This replaces the limit for {describeSubject(subject)}.</p>
+        {limits.some((limit) => isSamePrefixOrUser(limit, subject)) && (
+          <p class="notice warning">This replaces the limit for {describeLimitedPrefixOrUser(subject)}.</p>
         )}
         {subject.scope === "prefix" && subject.name === "" && (
           <p class="notice warning">Without a prefix, the limit is for all keys.</p>

@@ -1,12 +1,12 @@
 import { LIMIT_KINDS, limitSubjectId, type LimitSubject } from "../../../engine/kv/limits.ts";
-import { Alert, BackgroundErrorAlert } from "../alert.tsx";
+import { Alert, ErrorAlertHiddenDuringOutage } from "../alert.tsx";
 import { formatCount } from "../format.ts";
 import { useAction } from "../hooks.ts";
 import {
-  describeSubject,
-  dropLimit,
+  describeLimitedPrefixOrUser,
+  removeLimit,
   formatAmount,
-  MEASURE_LABELS,
+  LIMIT_KIND_LABELS,
   type LimitsWithUsage,
 } from "./limit-calls.ts";
 
@@ -21,8 +21,8 @@ interface LimitListProps {
 export function LimitsCard({ limitsWithUsage, listError, onEdit, onRemoved }: LimitListProps) {
   const { isRunning, error, run } = useAction();
   const remove = async (subject: LimitSubject): Promise<void> => {
-    if (!confirm(`Remove the limit for ${describeSubject(subject)}?`)) return;
-    await dropLimit(subject);
+    if (!confirm(`Remove the limit for ${describeLimitedPrefixOrUser(subject)}?`)) return;
+    await removeLimit(subject);
     onRemoved();
   };
   return (
@@ -32,7 +32,7 @@ export function LimitsCard({ limitsWithUsage, listError, onEdit, onRemoved }: Li
         <button onClick={() => onEdit({ scope: "prefix", name: "" })}>New limit</button>
       </div>
       <Alert error={error} />
-      <BackgroundErrorAlert error={listError} />
+      <ErrorAlertHiddenDuringOutage error={listError} />
       {limitsWithUsage?.limits.length === 0 && <p class="muted">There are no limits.</p>}
       {limitsWithUsage !== null && limitsWithUsage.limits.length > 0 && (
         <ul class="lines">
@@ -40,7 +40,7 @@ export function LimitsCard({ limitsWithUsage, listError, onEdit, onRemoved }: Li
             <li key={limitSubjectId(limit)}>
               <span class="grow">
                 <span class="line">
-                  For <strong>{describeSubject(limit)}</strong>{" "}
+                  For <strong>{describeLimitedPrefixOrUser(limit)}</strong>{" "}
                   {limit.isDryRun && <span class="badge muted">dry run</span>}
                 </span>
                 {LIMIT_KINDS.map((measure) => {
@@ -48,7 +48,7 @@ export function LimitsCard({ limitsWithUsage, listError, onEdit, onRemoved }: Li
                   const { used = null, reached = 0 } = uses.find((use) => use.measure === measure) ?? {};
                   return amount === undefined ? null : (
                     <span key={measure} class={`line small ${reached > 0 ? "warning" : "muted"}`}>
-                      {MEASURE_LABELS[measure]}:{" "}
+                      {LIMIT_KIND_LABELS[measure]}:{" "}
                       {used === null ? "at most" : `${formatAmount(measure, used)} of`}{" "}
                       {formatAmount(measure, amount)}
                       {reached > 0 && ` · calls that reached it: ${formatCount(reached)}`}

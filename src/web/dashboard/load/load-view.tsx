@@ -71,7 +71,7 @@ function ClusterLoad({ status, rights, chartPeriod }: LoadViewProps) {
       <LimitsCard limitsWithUsage={list} listError={listError} onEdit={setEdited} onRemoved={refresh} />
       {edited !== null && (
         <LimitForm
-          initialSubject={edited}
+          initialPrefixOrUser={edited}
           limits={list?.limits.map(({ limit }) => limit) ?? []}
           onClose={() => {
             setEdited(null);

@@ -46,7 +46,7 @@ longTest.each([
       authorizer: { isAuthEnabled: false },
       clock: new VirtualClock(),
       access: {
-        registerLeaderHandler: () => {},
+        registerHandlerToRunOnLeader: () => {},
         runLinearizableRead(_call: ServerCall, _needs: unknown, read: () => unknown) {
           return this.prepareLinearizableRead().then(read);
         },
@@ -71,7 +71,7 @@ longTest.each([
     for (let n = 0; n < CALLS; n += 1) {
       const handler = method?.(call as unknown as ServerCall);
       handler?.onMessage(request);
-      handler?.onClientFinished();
+      handler?.onClientHalfClosed();
     }
     await waitFor("all reads wait", () => counts.waiting === CALLS);
     confirmation.resolve();
@@ -89,7 +89,7 @@ test("a transaction that a frontend repeats compares and reads as it did the fir
     requestLimits: DEFAULT_REQUEST_LIMITS,
     authorizer: { isAuthEnabled: false },
     clock: new VirtualClock(),
-    access: { registerLeaderHandler: () => {}, prepareLinearizableRead: async () => {} },
+    access: { registerHandlerToRunOnLeader: () => {}, prepareLinearizableRead: async () => {} },
   };
   const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
   const client = newClient(port);
@@ -128,7 +128,7 @@ test.each<[string, Buffer, object | string]>([
 ])("I5: a put with %s is proposed as it was meant, or refused", async (_, request, expected) => {
   const proposed: object[] = [];
   const access = {
-    registerLeaderHandler: () => {},
+    registerHandlerToRunOnLeader: () => {},
     async writeAndRespond(_call: ServerCall, content: CommandContent) {
       const command = content instanceof ZeroCopyPut ? content : { ...content, request: null, routed: null };
       proposed.push(decodeCommand(encodeCommand(command)));
@@ -170,7 +170,7 @@ test.each([
     authorizer: rights,
     clock: new VirtualClock(),
     access: {
-      registerLeaderHandler: () => {},
+      registerHandlerToRunOnLeader: () => {},
       prepareLinearizableRead: catchUp,
       prepareSerializableRead: catchUp,
     },

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import { checkV1TransactionLimits } from "../../../../src/api/legacy/first-version-limits.ts";
+import { checkClusterV1TransactionLimits } from "../../../../src/api/legacy/first-version-limits.ts";
 import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { KvOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import {
   checkOpCountAndDuplicateKeys,
-  checkOverlappingScanLimit,
+  throwIfTooManyScansCoverOneKey,
 } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { EVERY_KEY } from "../../../engine/kv/command-arbitrary.ts";
 import { longTest } from "../../../long-test.ts";
@@ -86,8 +86,8 @@ test("I4: a transaction that compares many ranges of many keys is refused at clu
     const compare = Array.from({ length: times }, () => all);
     return transaction([{ ...transaction([]), compare }]);
   };
-  expect(() => checkV1TransactionLimits(machine, comparing(25))).not.toThrow();
-  expect(() => checkV1TransactionLimits(machine, comparing(26))).toThrow(
+  expect(() => checkClusterV1TransactionLimits(machine, comparing(25))).not.toThrow();
+  expect(() => checkClusterV1TransactionLimits(machine, comparing(26))).toThrow(
     "too many operations in txn request",
   );
   machine.apply(2, {
@@ -96,10 +96,11 @@ test("I4: a transaction that compares many ranges of many keys is refused at clu
     request: null,
     routed: null,
   });
-  expect(() => checkV1TransactionLimits(machine, comparing(128))).not.toThrow();
+  expect(() => checkClusterV1TransactionLimits(machine, comparing(128))).not.toThrow();
 });
 
-const atFirstVersion = (each: TxnOperation): void => checkV1TransactionLimits(new KvStateMachine(), each);
+const atFirstVersion = (each: TxnOperation): void =>
+  checkClusterV1TransactionLimits(new KvStateMachine(), each);
 
 test.each<[string, KvOperation]>([
   ["deletions", remove("b", "c")],
@@ -114,7 +115,7 @@ test.each<[string, KvOperation]>([
   ],
 ])("I4: a transaction may scan a key 384 times, and 32 times at cluster version 1: %s", (_, scan) => {
   for (const [times, check] of [
-    [384, checkOverlappingScanLimit],
+    [384, throwIfTooManyScansCoverOneKey],
     [32, atFirstVersion],
   ] as const) {
     const most = transaction([...Array<KvOperation>(times).fill(scan), remove("z", "a")]);
@@ -126,7 +127,7 @@ test.each<[string, KvOperation]>([
 test("adjacent ranges and single keys do not count as repeated scans", () => {
   const operations = [remove("a", "b"), remove("b", "c"), remove("b")];
   const all = operations.flatMap((operation) => Array<KvOperation>(32).fill(operation));
-  expect(() => checkOverlappingScanLimit(transaction(all), 32)).not.toThrow();
+  expect(() => throwIfTooManyScansCoverOneKey(transaction(all), 32)).not.toThrow();
 });
 
 longTest("a raised limit admits a transaction of many operations, and still finds a repeated key", () => {

@@ -5,7 +5,7 @@ import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
-import type { Method } from "../../../../src/net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation } from "../../../../src/net/grpc/server/server-call.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
@@ -50,7 +50,7 @@ beforeEach(async () => {
     queue,
     hasLeader: () => hasLeader,
   });
-  const counted: Method = (call) => {
+  const counted: GrpcMethodImplementation = (call) => {
     const send = call.send.bind(call);
     call.send = (message) => {
       sentBytes += message.length;

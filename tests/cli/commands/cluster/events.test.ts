@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { appendFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { RpcServer } from "../../../../src/api/rpc-server.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { RPC } from "../../../../src/net/methods.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import { longTest } from "../../../long-test.ts";
@@ -76,7 +76,9 @@ test.concurrent.each([
 ] as const)("a login that ends with %s names the ways without a majority: %p", async (error, hasAdvice) => {
   await using stack = new AsyncDisposableStack();
   const server = stack.adopt(new RpcServer(), (each) => each.close());
-  server.addMethods([[RPC.Auth.Authenticate.path, unary((_, call) => call.fail(etcdError(error)))]]);
+  server.addMethods([
+    [RPC.Auth.Authenticate.path, createUnaryMethod((_, call) => call.fail(etcdError(error)))],
+  ]);
   const address = `127.0.0.1:${await server.listen(["127.0.0.1"], 0)}`;
   const { stderr } = await raftkv(["events", "--address", address, "--user", "root:pw", "--timeout", "50"]);
   expect(stderr).toContain("cannot log in");

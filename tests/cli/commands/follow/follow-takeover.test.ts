@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import { fenceAlarmMemberId } from "../../../../src/standby/rpc/fence.ts";
 import { Deployment } from "../../../harness/deployment.ts";
@@ -67,19 +67,19 @@ longTest(
 
 test("follow fence fails if the source accepts the alarm and still takes writes, as etcd 3.5 can", async () => {
   await using _ = { [Symbol.asyncDispose]: closeAll };
-  const succeed = unary((_request, call) => {
+  const succeed = createUnaryMethod((_request, call) => {
     call.send(frameMessage(Buffer.alloc(0)));
     call.end();
   });
   const { port } = await startServer({
     "/etcdserverpb.KV/Range": succeed,
-    "/etcdserverpb.Auth/Authenticate": unary((_request, call) =>
+    "/etcdserverpb.Auth/Authenticate": createUnaryMethod((_request, call) =>
       call.fail(etcdError("authentication is not enabled")),
     ),
     "/etcdserverpb.Cluster/MemberList": succeed,
     "/etcdserverpb.Maintenance/Status": succeed,
     "/etcdserverpb.Maintenance/Alarm": succeed,
-    "/etcdserverpb.Lease/LeaseRevoke": unary((_request, call) =>
+    "/etcdserverpb.Lease/LeaseRevoke": createUnaryMethod((_request, call) =>
       call.fail(etcdError("requested lease not found")),
     ),
   });

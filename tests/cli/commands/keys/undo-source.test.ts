@@ -6,7 +6,7 @@ import { buildArchiveCatalogue } from "../../../../src/backup/archive/catalogue.
 import type { RevisionHistorySource } from "../../../../src/backup/undo/history-source.ts";
 import {
   resolveToArchivedRevision,
-  historyToUndoFrom,
+  chooseArchivedHistoryForUndo,
   verifySameClusterByTimestamp,
 } from "../../../../src/cli/commands/keys/undo-source.ts";
 import { memoryArchive, START_MS, tenPuts } from "../../../backup/archive/sample-archive.ts";
@@ -54,8 +54,10 @@ test("K5: an undo takes from a history that the cluster has left only what both 
     ],
   };
   const choose = (revision: number, id: string | null = null) =>
-    historyToUndoFrom("a", histories, running, id, { kind: "to", point: { kind: "revision", revision } })
-      .branch;
+    chooseArchivedHistoryForUndo("a", histories, running, id, {
+      kind: "to",
+      point: { kind: "revision", revision },
+    }).branch;
   expect([choose(5), choose(8, "c.1")]).toEqual([1, 1]);
   expect(() => choose(8)).toThrow("another history");
 });

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import type { RevisionTimeQuery } from "../../../../src/engine/kv/history/history-types.ts";
-import { resolveRevisionTime } from "../../../../src/engine/kv/history/revision-time.ts";
+import { convertBetweenRevisionAndTime } from "../../../../src/engine/kv/history/revision-time.ts";
 import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 import { Stamped } from "./stamped.ts";
 
 const NOW_MS = 1_000_000;
 
 function ask({ store }: Stamped, query: RevisionTimeQuery): string {
-  return Object.values(runAllSteps(resolveRevisionTime(store, query, NOW_MS))).join(" ");
+  return Object.values(runAllSteps(convertBetweenRevisionAndTime(store, query, NOW_MS))).join(" ");
 }
 
 /** Revisions 2 to 9 have no time. From 10 to 299, two revisions share each time: 10 and 11 have 100. */
@@ -44,7 +44,7 @@ test("a search pauses only when its step has run out of time", () => {
   function pauses(msPerRead: number): number {
     let nowMs = 0;
     store.newWorkBudget = () => new WorkBudget(Infinity, () => (nowMs += msPerRead));
-    return [...resolveRevisionTime(store, { timeMs: 1000 }, NOW_MS)].length;
+    return [...convertBetweenRevisionAndTime(store, { timeMs: 1000 }, NOW_MS)].length;
   }
   expect(pauses(0)).toBe(0);
   expect(pauses(100)).toBeGreaterThan(0);

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { resolveRevisionTime } from "../../../../src/engine/kv/history/revision-time.ts";
-import { isImpossibleTime } from "../../../../src/engine/kv/history/time-search.ts";
+import { convertBetweenRevisionAndTime } from "../../../../src/engine/kv/history/revision-time.ts";
+import { isInFutureOrImplausiblyOld } from "../../../../src/engine/kv/history/time-search.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { Stamped } from "./stamped.ts";
@@ -20,7 +20,7 @@ function ask({ store }: KvStateMachine, minute: number): string {
     outcome,
     revision,
     lastCandidate = "",
-  } = runAllSteps(resolveRevisionTime(store, { timeMs }, nowMs));
+  } = runAllSteps(convertBetweenRevisionAndTime(store, { timeMs }, nowMs));
   return `${outcome} ${revision} ${lastCandidate}`.trim();
 }
 
@@ -73,5 +73,10 @@ test("times that cluster version 3 has left in the future recover with version 4
 
 test("a time before 2001 comes from a clock that has lost its time, and 0 is only unknown", () => {
   const times = [0, 1, Date.UTC(2001) - 1, Date.UTC(2001)];
-  expect(times.map((timeMs) => isImpossibleTime(timeMs, Date.UTC(2026)))).toEqual([false, true, true, false]);
+  expect(times.map((timeMs) => isInFutureOrImplausiblyOld(timeMs, Date.UTC(2026)))).toEqual([
+    false,
+    true,
+    true,
+    false,
+  ]);
 });

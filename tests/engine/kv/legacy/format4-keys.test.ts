@@ -21,8 +21,8 @@ test.each([
   expect(sections.join()).toContain('{"changes":');
   const machine = machineFrom(sections, 5);
   const { store } = machine;
-  const deletion = store.version(store.history.versionIdOf(store.history.firstChangeSince(4)));
+  const deletion = store.keyVersionById(store.history.versionIdOf(store.history.firstChangeSince(4)));
   const former = new ChangeList(store).previousVersionId(deletion);
-  expect(former === null ? null : store.version(former).value).toBe(value);
+  expect(former === null ? null : store.keyVersionById(former).value).toBe(value);
   expect(sectionsOf(machine)).toEqual(sections);
 });

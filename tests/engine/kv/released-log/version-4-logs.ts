@@ -3,7 +3,7 @@ import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { ClusterInfoChange } from "../../../../src/engine/kv/cluster-info.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { encodeCopiedLease, encodeCopiedKeyVersion } from "../../../../src/engine/kv/standby/items.ts";
-import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
+import { EMPTY_STANDBY_UPDATE, type StandbyUpdate } from "../../../../src/engine/kv/standby/standby-step.ts";
 import { all, call, compact, grant, IDS, put, set, times } from "./commands.ts";
 import { LOGS } from "./logs.ts";
 import { ALL_KEYS } from "./replay.ts";
@@ -19,9 +19,9 @@ const rangeUpTo = (maxResultKeys: number): Command => ({
   maxResultKeys,
   ...IDS,
 });
-const step = (sequence: number, fields: Partial<StandbyStep>, ...items: Buffer[]): Command => ({
+const step = (sequence: number, fields: Partial<StandbyUpdate>, ...items: Buffer[]): Command => ({
   kind: "standby",
-  step: { ...EMPTY_STANDBY_STEP, agent: 7, sequence, items: Buffer.concat(items), ...fields },
+  step: { ...EMPTY_STANDBY_UPDATE, agent: 7, sequence, items: Buffer.concat(items), ...fields },
   ...IDS,
 });
 const created = (key: string, revision: number, lease = 0): Buffer =>

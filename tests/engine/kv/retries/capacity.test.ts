@@ -72,7 +72,7 @@ test.each(["bytes", "text"])(
   "C1: a request is recognised by a fingerprint of %s, and asking remembers nothing",
   (kind) => {
     const window = new RetryWindow(4);
-    if (kind === "bytes") window.isDuplicateElseRecord(1, put("a"));
+    if (kind === "bytes") window.detectDuplicateOrRememberWrite(1, put("a"));
     else
       window.tryAddRequestFromSnapshot("1/2", {
         fingerprint: legacyTextFingerprint(["k", "a"]),
@@ -81,7 +81,10 @@ test.each(["bytes", "text"])(
     expect(
       [put("b"), { ...put("a"), request: null }, put("a")].map((each) => window.isDuplicateRequest(each)),
     ).toEqual([false, false, true]);
-    expect([put("a"), put("b")].map((each) => window.isDuplicateElseRecord(2, each))).toEqual([true, false]);
+    expect([put("a"), put("b")].map((each) => window.detectDuplicateOrRememberWrite(2, each))).toEqual([
+      true,
+      false,
+    ]);
     expect([legacyTextFingerprint([]), "short", 7].map(isRequestFingerprint)).toEqual([true, false, false]);
   },
 );
@@ -91,8 +94,8 @@ test("D1: the fingerprints of a put, a batch and converted writes never change",
   const converted = { kind: "baseWrites", fingerprint: "given", request } as Command;
   const fingerprints = [put("a"), { ...putMany([["k", "a"]]), request }, converted].map((write) => {
     const window = new RetryWindow(1);
-    window.isDuplicateElseRecord(1, write);
-    return [...window.frozenCopy().requests][0]?.[1].fingerprint;
+    window.detectDuplicateOrRememberWrite(1, write);
+    return [...window.frozenCopy().lastWriteByRequestId][0]?.[1].fingerprint;
   });
   expect(fingerprints).toEqual([
     ...['["k","a"]', '[["k","a"]]'].map((text) => Bun.SHA256.hash(text, "base64url")),

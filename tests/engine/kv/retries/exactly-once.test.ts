@@ -2,9 +2,9 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { RetryIds } from "../../../../src/engine/kv/commands/command.ts";
-import { RetrySessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
+import { RetrySessions, type DuplicateCheckResult } from "../../../../src/engine/kv/retries/sessions.ts";
 import { admit } from "../machines.ts";
-import { CallIdAllocator } from "../../../../src/routing/call-ids.ts";
+import { RetryIdAllocator } from "../../../../src/routing/call-ids.ts";
 
 const ROUTERS = [0, 1, 2, 3];
 
@@ -17,13 +17,13 @@ interface Step {
 
 interface Delivery {
   readonly call: RetryIds;
-  readonly admission: DuplicateStatus;
+  readonly admission: DuplicateCheckResult;
   /** The frontend had received an answer to this call before. */
   readonly wasAnswered: boolean;
 }
 
 class Frontend {
-  readonly numbers = new CallIdAllocator(1);
+  readonly numbers = new RetryIdAllocator(1);
   readonly unanswered: RetryIds[] = [];
 
   act({ act, router, pick }: Step): RetryIds | null {

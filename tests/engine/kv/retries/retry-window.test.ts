@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { FifoMap } from "../../../../src/engine/kv/retries/fifo-map.ts";
-import { RETRY_WINDOW_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
+import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../../../../src/engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { put } from "../command-arbitrary.ts";
 import { longTest } from "../../../long-test.ts";
@@ -145,7 +145,7 @@ describe("the window", () => {
 
   longTest("C3: remembers exactly as many requests as its capacity", () => {
     const machine = new KvStateMachine();
-    const last = RETRY_WINDOW_CAPACITY + 1;
+    const last = RETRY_WINDOW_CAPACITY_IN_WRITES + 1;
     for (let n = 1; n <= last; n += 1) machine.apply(n, write(n));
     expect(machine.apply(last + 1, write(2)).kind).toBe("repeated");
     expect(machine.apply(last + 2, write(1)).kind).toBe("applied");

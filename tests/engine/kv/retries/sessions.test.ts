@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { MIN_CLIENT_SESSION_ID, MAX_RETRY_SESSIONS } from "../../../../src/engine/kv/log-rules.ts";
-import { RetrySessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
+import { RetrySessions, type DuplicateCheckResult } from "../../../../src/engine/kv/retries/sessions.ts";
 import { routedCall } from "../command-arbitrary.ts";
 import { admit } from "../machines.ts";
 
 type Call = readonly [routerId: number, routerCall: number, pending: number];
 
-function admissions(calls: readonly Call[], capacity = 100): readonly DuplicateStatus[] {
+function admissions(calls: readonly Call[], capacity = 100): readonly DuplicateCheckResult[] {
   const sessions = new RetrySessions(capacity);
   return calls.map((call, i) => admit(sessions, i + 1, routedCall(...call)));
 }
@@ -18,7 +18,7 @@ function rememberedBy(sessions: RetrySessions): readonly string[] {
 describe("a session", () => {
   test("C1: behaves as the table in sessions.ts shows", () => {
     const sessions = new RetrySessions(100);
-    const rows: readonly (readonly [Call, DuplicateStatus, string])[] = [
+    const rows: readonly (readonly [Call, DuplicateCheckResult, string])[] = [
       [[4, 7, 7], "new", "7"],
       [[4, 9, 7], "new", "7 9"],
       [[4, 7, 7], "repeated", "7 9"],

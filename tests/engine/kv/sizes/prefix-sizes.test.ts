@@ -2,7 +2,10 @@ import { expect, test } from "bun:test";
 import { prefixKeyRange, singleKeyRange, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { prefixSizes } from "../../../../src/engine/kv/sizes/prefix-sizes.ts";
-import type { PrefixSizes, PrefixSizesQuery } from "../../../../src/engine/kv/sizes/size-types.ts";
+import type {
+  SizeBreakdownUnderPrefix,
+  PrefixSizesQuery,
+} from "../../../../src/engine/kv/sizes/size-types.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 
@@ -25,7 +28,7 @@ function write(
     if (length === null)
       runAllSteps(store.writer.deleteRange(singleKeyRange(key), store.newWorkBudget(), () => {}));
     else store.writer.put(key, "v".repeat(length), NO_LEASE);
-    store.writer.commit();
+    store.writer.commitTransaction();
   }
   return store;
 }
@@ -39,11 +42,11 @@ function sizesOf(
   store: RevisionStore,
   query: Partial<PrefixSizesQuery> = {},
   readable: KeyRange[] | null = null,
-): PrefixSizes {
+): SizeBreakdownUnderPrefix {
   return runAllSteps(prefixSizes(store, { ...QUERY, ...query }, readable));
 }
 
-function rows({ children }: PrefixSizes): readonly string[] {
+function rows({ children }: SizeBreakdownUnderPrefix): readonly string[] {
   return children.map(({ name, size }) => `${name} ${size.keys} ${size.bytes} ${size.historyBytes}`);
 }
 

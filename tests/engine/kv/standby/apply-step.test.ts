@@ -8,7 +8,7 @@ import {
   encodeCopiedLease,
   encodeCopiedKeyVersion,
 } from "../../../../src/engine/kv/standby/items.ts";
-import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
+import { EMPTY_STANDBY_UPDATE, type StandbyUpdate } from "../../../../src/engine/kv/standby/standby-step.ts";
 import { encodeAuthStateJson } from "../../../../src/engine/kv/standby/users.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
@@ -43,9 +43,9 @@ function cluster() {
     const result = machine.apply(index, decodeCommand(encodeCommand(command)));
     return result.kind === "refused" ? result.why : result.kind;
   };
-  const step = (fields: Partial<StandbyStep>) => {
+  const step = (fields: Partial<StandbyUpdate>) => {
     const sequence = (machine.clusterInfo.standby?.sequence ?? 0) + 1;
-    return run({ kind: "standby", step: { ...EMPTY_STANDBY_STEP, agent: 7, sequence, ...fields } });
+    return run({ kind: "standby", step: { ...EMPTY_STANDBY_UPDATE, agent: 7, sequence, ...fields } });
   };
   return { machine, run, step };
 }
@@ -98,7 +98,7 @@ test("Y1: revisions keep their order, also where a key changes twice in one", ()
   expect(machine.store.staged.count).toBe(0);
   // As in etcd, the former value of an event is that of the revision before.
   const formers = changes.map((change) => new ChangeList(machine.store).previousVersionId(change));
-  expect(formers.map((id) => (id === null ? null : machine.store.version(id).value))).toEqual([
+  expect(formers.map((id) => (id === null ? null : machine.store.keyVersionById(id).value))).toEqual([
     null,
     "1",
     "1",
@@ -185,13 +185,13 @@ test("the users of a restored source get a later revision, and only a new passwo
 
 test("the agent is not the author of any revision that it copies", () => {
   const machine = new Stamped(4);
-  const steps: Partial<StandbyStep>[] = [
+  const steps: Partial<StandbyUpdate>[] = [
     { action: "claim" },
     { action: "load", ...all(set("a", "1", 2, 2, 1)), revision: 2 },
     all(set("a", "2", 2, 3, 2), set("a", "3", 2, 4, 3)),
   ];
   for (const [at, fields] of steps.entries()) {
-    const step = { ...EMPTY_STANDBY_STEP, agent: 7, sequence: at + 1, ...fields };
+    const step = { ...EMPTY_STANDBY_UPDATE, agent: 7, sequence: at + 1, ...fields };
     machine.run({ kind: "standby", step }, 1000, "10.0.0.1 agent");
   }
   expect([3, 4].map((revision) => machine.store.stamps.at(revision)?.author)).toEqual(["", ""]);

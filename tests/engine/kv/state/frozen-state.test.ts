@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { encodeStateSections as sectionsOfState } from "../../../../src/engine/kv/state/kv-state.ts";
-import { RETRY_WINDOW_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
+import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../../../../src/engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { anyBytes, collidingLog, put } from "../command-arbitrary.ts";
 import { applyAll, entriesOf, loaded, machineAfter, machineFrom, sectionsOf, inOrder } from "../machines.ts";
@@ -107,7 +107,7 @@ describe("a frozen state", () => {
 
   test("S5: without content has two sections", () => {
     expect(sectionsOf(new KvStateMachine(5))).toEqual([`{"retryCapacity":5}`, `{"revisions":[1,0]}`]);
-    expect(sectionsOf(new KvStateMachine())[0]).toBe(`{"retryCapacity":${RETRY_WINDOW_CAPACITY}}`);
+    expect(sectionsOf(new KvStateMachine())[0]).toBe(`{"retryCapacity":${RETRY_WINDOW_CAPACITY_IN_WRITES}}`);
   });
 
   test("S5: has sections of limited length, one line each", () => {

@@ -66,7 +66,7 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
     keys: new Set(["__proto__"]),
   });
   expect(retryWindow.maxRememberedRequests).toBe(3);
-  expect([...retryWindow.frozenCopy().requests]).toEqual([
+  expect([...retryWindow.frozenCopy().lastWriteByRequestId]).toEqual([
     ["1/9", { fingerprint: FINGERPRINT, logIndex: 4 }],
     ["-1/0", { fingerprint: FINGERPRINT, logIndex: 7 }],
   ]);

@@ -11,14 +11,14 @@ function storeAfterDeletions(segmentBytes: number): RevisionStore {
   const store = new RevisionStore();
   store.segments.tuning = { segmentBytes, chunkBytes: 64, stepKeys: 3 };
   for (let n = 0; n < 200; n++) store.writer.put(`${"ab"[n % 2]}${n}`, "value", NO_LEASE);
-  store.writer.commit();
+  store.writer.commitTransaction();
   for (const prefix of ["a", "b"]) {
     for (const _ of store.writer.deleteRange(prefixKeyRange(prefix), paceOf(store), () => {}))
       store.spaceReclaimer.reclaimStep(true);
     store.writer.put("same revision", "", NO_LEASE);
-    store.writer.commit();
+    store.writer.commitTransaction();
     store.writer.put("b99", "again", NO_LEASE);
-    store.writer.commit();
+    store.writer.commitTransaction();
   }
   return store;
 }
@@ -36,7 +36,7 @@ function reloaded(store: RevisionStore): RevisionStore {
     const bytes = Buffer.alloc(info.keys.size);
     segment.keys.readInto(bytes, 0, bytes.length, 0);
     expect(info.recordCount).toBeGreaterThan(0);
-    expect(new SegmentLoader(copy, info, oldestChangeRevision).loadRecordsAndCountBytes(bytes)).toBe(
+    expect(new SegmentLoader(copy, info, oldestChangeRevision).consumeKeysFileBytes(bytes)).toBe(
       bytes.length,
     );
   }

@@ -90,7 +90,7 @@ test("S5: a key that was put and deleted in the compacted revision keeps both ch
   const { store } = machine;
   store.writer.put("k", "v", 0n);
   runAllSteps(store.writer.deleteRange(singleKeyRange("k"), paceOf(store), () => {}));
-  store.writer.commit();
+  store.writer.commitTransaction();
   store.compact(2);
   tidy(store);
   const copy = machineFrom(sectionsOf(machine), 1);

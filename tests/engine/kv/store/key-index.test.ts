@@ -22,9 +22,9 @@ function change(store: RevisionStore, keys: readonly string[], value: string | n
     if (value === null) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
     else store.writer.put(key, value, 0n);
   }
-  store.writer.commit();
+  store.writer.commitTransaction();
   store.writer.put("0000", "", 0n);
-  store.writer.commit();
+  store.writer.commitTransaction();
   store.compact(store.revision);
   tidy(store);
 }
@@ -55,7 +55,7 @@ longTest.each(Object.entries(ORDERS))(
         const listed = (order: "ascending" | "descending"): readonly string[] =>
           Array.from(rangeIn(store, { ...EVERY_KEY, range, order }).versions, ({ key }) => key);
         expect([listed("ascending"), listed("descending").toReversed()]).toEqual([sorted, sorted]);
-        expect(store.index.count(range)).toEqual({ live: sorted.length, all: sorted.length });
+        expect(store.keyIndex.count(range)).toEqual({ live: sorted.length, all: sorted.length });
       }
     }
   },
@@ -68,7 +68,7 @@ test("a visit finds each key that stays once, while leaves are divided and remov
   const found: string[] = [];
   for (let rest: KeyRange | null = FULL_KEY_RANGE; rest !== null;) {
     const visited: string[] = [];
-    rest = store.index.visit(rest, 50, false, (id) => visited.push(store.versionWithValue(id).key) > 0);
+    rest = store.keyIndex.visit(rest, 50, false, (id) => visited.push(store.versionWithValue(id).key) > 0);
     const stayed = visited.filter((key) => staying.has(key));
     found.push(...stayed);
     change(

@@ -33,7 +33,7 @@ class StoreOnDisk {
     this.#valueBytes = valueBytes;
     for (const n of order) {
       this.store.writer.put(keyOf(n), this.valueOf(n), NO_LEASE);
-      this.store.writer.commit();
+      this.store.writer.commitTransaction();
     }
     for (const segment of this.store.segments.all()) {
       const { values } = segment;
@@ -91,7 +91,10 @@ test.each([
 
 test.each<[string, (disk: StoreOnDisk) => unknown]>([
   ["a range sorted by value", (disk) => disk.range({ ...EVERY_KEY, sortBy: "value", order: "descending" })],
-  ["the history", ({ store }) => Array.from(store.history.between(2, store.revision), ({ value }) => value)],
+  [
+    "the history",
+    ({ store }) => Array.from(store.history.versionsInRevisionRange(2, store.revision), ({ value }) => value),
+  ],
 ])("%s reads neighbouring values together", (_, read) => {
   const disk = new StoreOnDisk(numbers(3000), 100);
   read(disk);

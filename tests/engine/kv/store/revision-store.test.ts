@@ -10,7 +10,10 @@ import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 
 import { RECORD_HEADER_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
-import { Format4KeyLoader, format4Sections } from "../../../../src/engine/kv/legacy/format4-keys.ts";
+import {
+  Format4KeyLoader,
+  encodeStoreAsFormat4Sections,
+} from "../../../../src/engine/kv/legacy/format4-keys.ts";
 import { scan } from "../scan.ts";
 
 const ALL: KeyRange = { start: "", end: null };
@@ -22,7 +25,7 @@ function change(store: RevisionStore, ...changes: readonly Change[]): void {
     if (value === null) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
     else store.writer.put(key, value, NO_LEASE);
   }
-  store.writer.commit();
+  store.writer.commitTransaction();
 }
 
 function at(store: RevisionStore, revision: number, range = ALL): string {
@@ -151,7 +154,7 @@ test("T3: a frozen store does not change, and is restored exactly", () => {
         new RevisionStore(),
         new Format4KeyLoader(frozen.revision, frozen.compactedRevision),
       ];
-      for (const section of format4Sections(frozen)) {
+      for (const section of encodeStoreAsFormat4Sections(frozen)) {
         const parsed = JSON.parse(section);
         expect("keys" in parsed ? keys.addKeys(parsed.keys) : keys.addChanges(parsed.changes)).toBe(true);
       }
@@ -191,7 +194,7 @@ test("the size in bytes counts the present keys and values besides the history",
   const store = new RevisionStore();
   store.writer.put("kept", "old value", 0n);
   store.writer.put("deleted", "value", 0n);
-  store.writer.commit();
+  store.writer.commitTransaction();
   store.writer.put("kept", "new", 0n);
   change(store, ["deleted", null]);
   expect(store.liveAndHistoryBytes - store.history.retainedBytes).toBe(
@@ -217,7 +220,7 @@ test("I3: a deleted key is forgotten with its last change, and readers skip chan
   change(store, ["a", "1"], ["b", "1"]);
   change(store, ["a", null]);
   change(store, ["c", "1"]);
-  const changes = store.history.between(2, 4);
+  const changes = store.history.versionsInRevisionRange(2, 4);
   store.compact(3);
   tidy(store);
   expect([...changes]).toMatchObject([
@@ -226,7 +229,7 @@ test("I3: a deleted key is forgotten with its last change, and readers skip chan
   ]);
   store.compact(4);
   tidy(store);
-  expect(store.index.count(ALL)).toEqual({ live: 2, all: 2 });
+  expect(store.keyIndex.count(ALL)).toEqual({ live: 2, all: 2 });
   expect([0, 1].map((count) => store.history.revisionOfNthOldestChange(count))).toEqual([4, null]);
 });
 
@@ -255,7 +258,7 @@ test("S6: the history is encoded in parts of 48 KiB", () => {
   const store = new RevisionStore();
   // Each change takes 1 KiB.
   for (let n = 0; n < 100; n += 1) change(store, [`${n}`.padEnd(1020), ""]);
-  const sections = [...format4Sections(new FrozenStore(store, "history"))].map((section) =>
+  const sections = [...encodeStoreAsFormat4Sections(new FrozenStore(store, "history"))].map((section) =>
     JSON.parse(section),
   );
   const parts: string[] = sections.flatMap(({ changes = [] }) => changes);
@@ -277,7 +280,7 @@ test("compacted versions give back their rows, and collected segments their size
 
 test("O2: a write of revision 1 leaves nothing of the version that it replaces", () => {
   const store = new RevisionStore();
-  for (const value of ["1", "2", "3"]) store.writer.putWithoutHistory("a", value);
+  for (const value of ["1", "2", "3"]) store.writer.putAtRevision1IfPossible("a", value);
   expect([at(store, 1), store.history.retainedBytes]).toEqual(["a3", 0]);
 });
 

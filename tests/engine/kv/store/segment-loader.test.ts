@@ -52,16 +52,16 @@ function loading(
 test("takes whole records only, skips dead ones, and is complete after the last", () => {
   const { store, loader } = loading(false, 3, 0b010);
   const bytes = Buffer.concat([record("a", 5), record("b", 6), record("c", 9)]);
-  expect([loader.loadRecordsAndCountBytes(bytes.subarray(0, -1)), loader.isComplete]).toEqual([
+  expect([loader.consumeKeysFileBytes(bytes.subarray(0, -1)), loader.isComplete]).toEqual([
     2 * RECORD_BYTES,
     false,
   ]);
-  expect([loader.loadRecordsAndCountBytes(bytes.subarray(2 * RECORD_BYTES)), loader.isComplete]).toEqual([
+  expect([loader.consumeKeysFileBytes(bytes.subarray(2 * RECORD_BYTES)), loader.isComplete]).toEqual([
     RECORD_BYTES,
     true,
   ]);
   expect(["a", "b", "c"].map((key) => store.get(key)?.modRevision)).toEqual([5, undefined, 9]);
-  expect(loader.loadRecordsAndCountBytes(record("d", 9))).toBeNull();
+  expect(loader.consumeKeysFileBytes(record("d", 9))).toBeNull();
 });
 
 test.each<[string, boolean, Buffer[]]>([
@@ -72,5 +72,5 @@ test.each<[string, boolean, Buffer[]]>([
   ["a key twice before the history", true, [record("a", 2), record("a", 3)]],
   ["changes out of order", false, [record("a", 7), record("b", 6)]],
 ])("refuses %s", (_, isBase, records) => {
-  expect(loading(isBase, records.length).loader.loadRecordsAndCountBytes(Buffer.concat(records))).toBeNull();
+  expect(loading(isBase, records.length).loader.consumeKeysFileBytes(Buffer.concat(records))).toBeNull();
 });

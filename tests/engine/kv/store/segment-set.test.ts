@@ -7,8 +7,8 @@ import type { SegmentSet } from "../../../../src/engine/kv/store/segment-set.ts"
 function withBufferedRecord(): SegmentSet {
   const { writer, segments } = new RevisionStore();
   writer.put("a", "1", NO_LEASE);
-  writer.commit();
-  expect([segments.claimSegmentsToFlush(), segments.hasPendingIo]).toEqual([[], false]);
+  writer.commitTransaction();
+  expect([segments.takeSegmentsToFlush(), segments.hasPendingIo]).toEqual([[], false]);
   return segments;
 }
 
@@ -16,7 +16,7 @@ test("the buffers of a sealed segment are due to be written, although they are n
   const segments = withBufferedRecord();
   segments.seal(0);
   expect(segments.hasPendingIo).toBe(true);
-  expect(segments.claimSegmentsToFlush()).toHaveLength(1);
+  expect(segments.takeSegmentsToFlush()).toHaveLength(1);
 });
 
 test("a replaced store writes no buffers to the segments that are being closed", () => {
@@ -24,5 +24,5 @@ test("a replaced store writes no buffers to the segments that are being closed",
   segments.seal(0);
   segments.markAllForClosing();
   expect(segments.takeClosableSegments()).toHaveLength(1);
-  expect(segments.claimSegmentsToFlush()).toHaveLength(0);
+  expect(segments.takeSegmentsToFlush()).toHaveLength(0);
 });

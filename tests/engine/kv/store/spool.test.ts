@@ -22,7 +22,7 @@ test("copied and shared bytes reach the file, and are readable meanwhile, also i
         const bytes = Buffer.alloc(length, n + 1);
         if (kind === "copy" || kind === "share") all = Buffer.concat([all, bytes]);
         if (kind === "copy") {
-          const at = spool.reserve(length, CHUNK_BYTES);
+          const at = spool.allocateBytesInLastChunk(length, CHUNK_BYTES);
           bytes.copy(spool.lastChunkBuffer, at);
         } else if (kind === "share") {
           // Also with the size of a chunk, it must not be filled again.

@@ -21,7 +21,7 @@ function restarted(machine: Stamped): Stamped {
     const loader = new SegmentLoader(state.store, segment.info(), machine.store.oldestChangeRevision);
     const keys = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(keys, 0, keys.length, 0);
-    expect(loader.loadRecordsAndCountBytes(keys)).toBe(keys.length);
+    expect(loader.consumeKeysFileBytes(keys)).toBe(keys.length);
     loader.segment.values.file = {
       readInto: (...place) => segment.values.readInto(...place),
       throwCorruption: () => expect.unreachable(),

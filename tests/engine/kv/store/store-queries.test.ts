@@ -12,7 +12,7 @@ import { changesFrom, changesIn, paceOf, tidy } from "../stores.ts";
 function storeAfter(keys: readonly string[], store = new RevisionStore()): RevisionStore {
   for (const key of keys) {
     store.writer.put(key, "", NO_LEASE);
-    store.writer.commit();
+    store.writer.commitTransaction();
   }
   return store;
 }
@@ -42,7 +42,7 @@ test("I4: a count at an old revision pauses after many changes, and not after a 
 test("I4: the changes of a key with many versions are not all looked at before the first one is read", () => {
   const versions = 5000;
   const store = storeAfter(Array.from({ length: versions }, () => "k"));
-  const changes = store.changeNumbersInKeyRange(singleKeyRange("k"), 2, paceOf(store));
+  const changes = store.findChangesInKeyRange(singleKeyRange("k"), 2, paceOf(store));
   expect(rowReads(store, () => changes[Symbol.iterator]().next())).toBeLessThan(100);
   expect(changesIn(store, singleKeyRange("k"), 2).length).toBe(versions);
 });
@@ -61,13 +61,13 @@ test("I4: the changes of a quiet prefix cost neither all its keys nor the histor
 test.each([1, 8, 64])("the changes of a range are those of the history, in steps of %d keys", (stepKeys) => {
   const store = new RevisionStore();
   store.segments.tuning = { ...store.segments.tuning, stepKeys };
-  store.index.maxKeysPerLeaf = 4;
+  store.keyIndex.maxKeysPerLeaf = 4;
   for (let n = 0; n < 1500; n++) {
     const key = n % 23 < 2 ? `m${(n * n) % 37}` : `${"az"[n % 2]}${n % 11}`;
     if (n % 5 === 0) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
     else store.writer.put(key, "", NO_LEASE);
     // The last transaction is still running.
-    if (n % 3 === 0 && n < 1450) store.writer.commit();
+    if (n % 3 === 0 && n < 1450) store.writer.commitTransaction();
   }
   for (const range of ["m", "m1", "m36", "n", "a"].map(prefixKeyRange)) {
     for (let since = 2; since <= store.revision; since += 59) {

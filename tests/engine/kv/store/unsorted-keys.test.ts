@@ -10,18 +10,18 @@ import { paceOf } from "../stores.ts";
 
 function reloaded(store: RevisionStore, seed: number): RevisionStore {
   const copy = new RevisionStore();
-  copy.index.maxKeysPerLeaf = 4;
+  copy.keyIndex.maxKeysPerLeaf = 4;
   copy.leases.grant(7n, 1);
   copy.setRevisionsAfterLoad(store.revision, 0);
   const unsorted = new KeyIndexBuilder(copy.keys, store.history.length, seed);
   for (const segment of store.segments.all()) {
     const bytes = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(bytes, 0, bytes.length, 0);
-    expect(new SegmentLoader(copy, segment.info(), 2, unsorted).loadRecordsAndCountBytes(bytes)).toBe(
+    expect(new SegmentLoader(copy, segment.info(), 2, unsorted).consumeKeysFileBytes(bytes)).toBe(
       bytes.length,
     );
   }
-  unsorted.sortInto(copy.index);
+  unsorted.sortInto(copy.keyIndex);
   copy.setRevisionsAfterLoad(store.revision, 0);
   return copy;
 }
@@ -30,7 +30,7 @@ function contentOf(store: RevisionStore, keys: readonly string[]): unknown {
   const { revision, keyCount, history, leases } = store;
   const half = Math.ceil(revision / 2);
   const changed: string[] = [];
-  store.index.visit(
+  store.keyIndex.visit(
     FULL_KEY_RANGE,
     Infinity,
     false,
@@ -59,9 +59,9 @@ test("keys that are sorted after the last record give the same store as keys tha
     store.leases.grant(7n, 1);
     for (const [at, key] of keys.entries()) {
       store.writer.put(key, "", at % 3 === 0 ? 7n : NO_LEASE);
-      store.writer.commit();
+      store.writer.commitTransaction();
       if (at % 4 === 0) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
-      store.writer.commit();
+      store.writer.commitTransaction();
     }
     expect(contentOf(reloaded(store, seed), keys)).toEqual(contentOf(store, keys));
   });

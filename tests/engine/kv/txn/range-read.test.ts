@@ -11,7 +11,7 @@ function storeAfter(puts: readonly string[]): RevisionStore {
   const store = new RevisionStore();
   for (const put of puts) {
     store.writer.put(put.slice(0, -1), put.slice(-1), 0n);
-    store.writer.commit();
+    store.writer.commitTransaction();
   }
   return store;
 }
@@ -74,7 +74,7 @@ test("I4: many keys are read and sorted in steps, a page in one, and equal ones 
 /** Deletes all keys, and returns how often that has paused. */
 function pausesOfDeleting(store: RevisionStore): number {
   const { length } = [...store.writer.deleteRange(EVERY_KEY.range, new WorkBudget(16), () => {})];
-  store.writer.commit();
+  store.writer.commitTransaction();
   return length;
 }
 

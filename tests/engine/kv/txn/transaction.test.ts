@@ -249,7 +249,7 @@ test("a result may have exactly 32 MiB, of the values that it returns and 256 by
   const store = new RevisionStore();
   store.writer.put("a", "x".repeat(2 ** 19 - 512), NO_LEASE);
   store.writer.put("b", "beyond the limit", NO_LEASE);
-  store.writer.commit();
+  store.writer.commitTransaction();
   const full = Array.from({ length: 64 }, () => ({ ...EVERY_KEY, limit: 1 }));
   const deletion = { kind: "delete", range: singleKeyRange("b"), wantsFormer: false } as const;
   const outcomeOf = (...operations: KvOperation[]) => outcomeIn(store, transaction([], operations)).kind;

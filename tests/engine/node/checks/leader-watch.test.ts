@@ -17,7 +17,7 @@ class Follower {
     raft: this.server.runTurn((raft) => raft),
     raftOptions: { heartbeatTicks: 3 },
     tickMs: 50,
-    runSkippedTicks: () => {},
+    runTicksSkippedWhileIdle: () => {},
     wake: () => {},
     transport: {
       send: (_to, _request, settle) => void this.questions.push(settle),

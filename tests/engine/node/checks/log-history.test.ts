@@ -138,7 +138,7 @@ function guarded() {
   const guard = new LogDivergenceGuard(node.context, execute);
   /** Resolves to what member 1 has got. */
   async function exchange(reply: PeerReply | null, request: object = HEARTBEAT): Promise<object | undefined> {
-    guard.transport.send(1, request as PeerRequest, () => {});
+    guard.wrappingTransport.send(1, request as PeerRequest, () => {});
     const [, sent, settle] = node.transport.send.mock.lastCall ?? [];
     settle?.(reply);
     return sent;

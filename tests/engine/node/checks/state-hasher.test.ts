@@ -49,7 +49,7 @@ test("D2: a request is too late once the next entry is begun, because the state 
 const hashesWith = async (user: string): Promise<readonly (StateHashAtIndex | null)[]> => {
   const node = new FakeContext();
   const hasher = new StateHasher(node);
-  const hashes = Promise.all([1, 9].map((index) => hasher.hashWithoutKeys(index)));
+  const hashes = Promise.all([1, 9].map((index) => hasher.hashAllStateExceptKeys(index)));
   hasher.handleHashRequest(REQUEST);
   for (const [at, name] of ["root", user].entries()) {
     node.machine.apply(at + 1, authCommand({ kind: "addUser", user: name, passwordHash: "h" }));

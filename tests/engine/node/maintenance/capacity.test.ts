@@ -63,7 +63,7 @@ test("a write beyond the quota raises NOSPACE, and the state machine refuses it"
     capacity.limitThatCommandWouldExceed(large),
     capacity.limitThatCommandWouldExceed({ kind: "compact", revision: 2, ...IDS }),
   ]).toEqual(["quota", null]);
-  expect(await capacity.freeSpaceOrRefuse(large)).toBeNull();
+  expect(await capacity.reclaimSpaceOrRefuseCommand(large)).toBeNull();
   expect(await apply(large)).toEqual({ kind: "refused", why: "noSpace" });
 });
 
@@ -76,7 +76,7 @@ test("I7: compacted versions do not count against the quota, although they are n
     "quota",
     0.89,
   ]);
-  expect(await capacity.freeSpaceOrRefuse(large)).toBeNull();
+  expect(await capacity.reclaimSpaceOrRefuseCommand(large)).toBeNull();
   expect(machine.clusterInfo.alarms).toEqual([]);
 });
 
@@ -87,10 +87,10 @@ test("I7: new keys are refused before their references run out, however much mem
   await apply(put("short"));
   expect([keys.bufferCount, capacity.maxIndexBytes]).toEqual([5, 256 * GIB]);
   Object.defineProperty(keys, "bufferCount", { value: 2 ** 19 - 2 ** 16 });
-  expect(await capacity.freeSpaceOrRefuse(put("new"))).toEqual({
+  expect(await capacity.reclaimSpaceOrRefuseCommand(put("new"))).toEqual({
     message: expect.stringMatching(/^no new keys: .* 458752 buffers/),
   });
-  expect(await capacity.freeSpaceOrRefuse(put("short"))).toBeNull();
+  expect(await capacity.reclaimSpaceOrRefuseCommand(put("short"))).toBeNull();
 });
 
 test("D1: before the index is full the history must shrink; then only new keys are refused", () => {

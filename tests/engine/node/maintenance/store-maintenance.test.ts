@@ -11,7 +11,7 @@ test("values are written again after a pause if the disk was full", async () => 
     Promise.reject(new RaftKvError("diskFull", "full")),
   );
   const upkeep = new StoreMaintenance(node.context);
-  node.machine.store.segments.recordWriteFailure();
+  node.machine.store.segments.markFlushStillNeeded();
   for (const calls of [1, 1, 2, 2]) {
     upkeep.runStep();
     expect(spill).toHaveBeenCalledTimes(calls);
@@ -29,7 +29,7 @@ test("P5, G13: values are written during a write-back, whose failure stops the n
   const spill = spyOn(node.storage, "writeBufferedSegmentData");
   const upkeep = new StoreMaintenance(node.context);
   for (let chunks = 0; chunks < 4; chunks++) {
-    node.machine.store.segments.recordWriteFailure();
+    node.machine.store.segments.markFlushStillNeeded();
     upkeep.runStep();
     await node.pass(300);
   }

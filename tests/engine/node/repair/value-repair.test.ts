@@ -99,7 +99,7 @@ test("G6: a member supplies both values of a key that was put twice in one revis
     store.writer.put("k", value, NO_LEASE);
     return store.getAtRevision("k", Infinity) ?? expect.unreachable();
   });
-  store.writer.commit();
+  store.writer.commitTransaction();
   expect(names.map((name) => readValueForRepair(store, name)?.toString())).toEqual(["first", "second"]);
 });
 

@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { SnapshotChunk, SnapshotChunkReply } from "../../../../src/engine/node/peer-message.ts";
 import { SnapshotSender } from "../../../../src/engine/node/snapshots/snapshot-sender.ts";
 import { installReply, installSnapshot } from "../../raft/raft-values.ts";
-import { TransferRateLimiter } from "../../../../src/engine/node/snapshots/transfer-rate.ts";
+import { CatchUpBandwidthLimiter } from "../../../../src/engine/node/snapshots/transfer-rate.ts";
 import { FakeContext } from "../fake-context.ts";
 
 /** A number is the next offset. */
@@ -14,7 +14,7 @@ class Leader extends FakeContext {
   readonly status = { role: "leader", currentTerm: 2, configuration: [{ id: 1, address: "", voter: true }] };
   readonly raft = { status: () => this.status };
   readonly snapshots = { chunkBytes: 10, transferBytesPerSecond: Infinity };
-  readonly sender = new SnapshotSender(this.context, new TransferRateLimiter(this.context), () => {});
+  readonly sender = new SnapshotSender(this.context, new CatchUpBandwidthLimiter(this.context), () => {});
   readonly answers: Answer[];
   readonly sent: string[] = [];
   readonly transport = {

@@ -20,7 +20,7 @@ function snapshotsOf(id: number, voters: number, first: number = 0): readonly nu
       progress >= 1 ||
       isStaggeredSnapshotDue(
         { id, configuration },
-        { appliedIndex, newEntries, fractionOfSnapshotThreshold: progress },
+        { appliedIndex, newEntryCount: newEntries, fractionOfSnapshotThreshold: progress },
       )
     )
       indexes.push(appliedIndex);

@@ -1,7 +1,7 @@
 /** The steps of SnapshotTaker, with a fake core. snapshot-taker.test.ts has whole servers. */
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { LogFeed } from "../../../../src/engine/node/feed/log-feed.ts";
+import { LogFeedForBackups } from "../../../../src/engine/node/feed/log-feed.ts";
 import { SnapshotTaker } from "../../../../src/engine/node/snapshots/snapshot-taker.ts";
 import type { RaftStatus } from "../../../../src/engine/raft/status.ts";
 import type { LogPosition } from "../../../../src/engine/raft/snapshot-position.ts";
@@ -32,13 +32,13 @@ class Server extends FakeContext {
       return true;
     },
   };
-  readonly taker = new SnapshotTaker(this.context, new LogFeed(this.context));
+  readonly taker = new SnapshotTaker(this.context, new LogFeedForBackups(this.context));
 
   /** Applies entries in one turn, and lets time pass. Returns how many snapshots were begun so far. */
   async turn(entries: number, afterMs = 10): Promise<number> {
     for (let count = 0; count < entries; count++) {
       applyAll(this.machine, [null]);
-      this.taker.recordApplied(36);
+      this.taker.recordAppliedBytes(36);
     }
     this.status.lastLogIndex = this.machine.appliedIndex;
     this.taker.startSnapshotIfDue(this.status as RaftStatus);

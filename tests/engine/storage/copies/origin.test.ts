@@ -6,7 +6,7 @@ import {
   findRecoverableFileSetInCopy,
   detectCopiedFiles,
 } from "../../../../src/engine/storage/copies/copied-files.ts";
-import { provenanceOf } from "../../../../src/engine/storage/copies/origin.ts";
+import { provenanceOfDataFiles } from "../../../../src/engine/storage/copies/origin.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { logFileName, serverPaths } from "../../../../src/engine/storage/server-files.ts";
 import {
@@ -39,7 +39,7 @@ async function after(script: string, isStopped: boolean = false) {
     await (await takeLock(fs, files, 1)).release();
     const copy = await detectCopiedFiles(fs, files);
     const assembly = copy && (await findRecoverableFileSetInCopy(fs, files, copy));
-    const withoutOrigin = provenanceOf(fs, files.directory, undefined).kind;
+    const withoutOrigin = provenanceOfDataFiles(fs, files.directory, undefined).kind;
     return { kind: copy?.kind ?? "original", last: assembly?.lastPosition.index ?? null, withoutOrigin };
   } finally {
     rmSync(root, { recursive: true });

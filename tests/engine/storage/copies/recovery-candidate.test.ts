@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { requireDefined } from "../../../../src/base/assert.ts";
 import {
-  adoptFileSet,
+  switchToRecoveredFiles,
   findRecoverableFileSetInCopy,
   detectCopiedFiles,
 } from "../../../../src/engine/storage/copies/copied-files.ts";
@@ -49,7 +49,7 @@ function inNewPlace(fs: FileSystem): FileSystem {
 async function adopt(fs: FileSystem): Promise<boolean> {
   const copy = await detectCopiedFiles(inNewPlace(fs), FILES);
   const assembly = copy && (await findRecoverableFileSetInCopy(fs, FILES, copy));
-  if (assembly !== null) await adoptFileSet(fs, FILES, assembly, term(1));
+  if (assembly !== null) await switchToRecoveredFiles(fs, FILES, assembly, term(1));
   return assembly !== null;
 }
 

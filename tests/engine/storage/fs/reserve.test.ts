@@ -11,7 +11,7 @@ test.each([false, true])(
     await fs.makeDirectory("d");
     const reserve = new DiskReserve(fs, "d", async () => disk.freeBytes, 400);
     await reserve.resize(() => 1000);
-    const drawing = reserve.wrapFileSystem(fs);
+    const drawing = reserve.wrapToUseReserveWhenFull(fs);
     const files = await Promise.all(["d/a", "d/b", "d/c"].map((path) => drawing.openAppend(path)));
     disk.isCopyOnWrite = copies;
     disk.capacityBytes = disk.usedBytes + 10;
@@ -36,7 +36,7 @@ test("P6: a write that space does not help uses the reserve up, however often it
     throw new RaftKvError("diskFull", "no free inode");
   };
 
-  await expect(reserve.wrapFileSystem(fs).writeFile("d/a", new Uint8Array(1))).rejects.toThrow(
+  await expect(reserve.wrapToUseReserveWhenFull(fs).writeFile("d/a", new Uint8Array(1))).rejects.toThrow(
     "no free inode",
   );
   expect(sizes).toEqual([300, 200, 100, 0]);

@@ -18,8 +18,10 @@ onBothFileSystems((fresh) => {
     await fs.makeDirectory(directory);
     const files = new CommitIndexFiles(fs, directory, "a");
     await files.save({ index: 2, term: 1 }, true);
-    expect(await files.consumeSavedCommitIndex(LOG)).toEqual({ committed: { index: 2, coversServed: true } });
-    expect(await files.consumeSavedCommitIndex(LOG)).toEqual({
+    expect(await files.readIndexAndDeleteCleanStopFile(LOG)).toEqual({
+      committed: { index: 2, coversServed: true },
+    });
+    expect(await files.readIndexAndDeleteCleanStopFile(LOG)).toEqual({
       committed: { index: 2, coversServed: false },
     });
   });
@@ -34,10 +36,10 @@ onBothFileSystems((fresh) => {
       ["a", 2, 2],
     ] as const) {
       await new CommitIndexFiles(fs, directory, cluster).save({ index, term }, true);
-      expect(await files.consumeSavedCommitIndex(LOG)).toEqual({});
+      expect(await files.readIndexAndDeleteCleanStopFile(LOG)).toEqual({});
     }
     await fs.writeFile(`${directory}/${COMMIT_HINT_FILE}`, Buffer.from('00000000 {"clus'));
-    expect(await files.consumeSavedCommitIndex(LOG)).toEqual({});
+    expect(await files.readIndexAndDeleteCleanStopFile(LOG)).toEqual({});
   });
 });
 

@@ -83,7 +83,7 @@ test.each<[string, Partial<StateFileContent>, boolean]>([
   ["a snapshot that is lost", { snapshot: "snapshot-4.jsonl" }, true],
 ])("E1: whether a state file with %s is trusted", async (_, change, isTrusted) => {
   const recoverable = await readRecoverableState(await withState(change), FILES, 1);
-  expect(recoverable.state !== null).toBe(isTrusted);
+  expect(recoverable.stateFileContent !== null).toBe(isTrusted);
   if (!isTrusted) expect(lastIndexBeforeDamage(recoverable)).toBeNull();
 });
 
@@ -97,7 +97,7 @@ test("P10: the files of another member or cluster are refused, except a log from
   await expect(readWith({ log: [] })).rejects.toThrow("belongs to another cluster than next");
   await expect(readWith({ snapshot: null })).rejects.toThrow(FIRST);
   expect(await readWith({ log: [], snapshot: null })).toMatchObject({
-    state: { identity },
+    stateFileContent: { identity },
     logFragments: [],
   });
 });
@@ -110,7 +110,7 @@ test("without a state file, the log or the snapshot names the cluster and its me
   ] as const) {
     for (const path of [STATE, `${DIRECTORY}/${STATE_COPY_FILE}`]) await fs.removeFile(path);
     expect(await readRecoverableState(fs, FILES, 1)).toMatchObject({
-      state: null,
+      stateFileContent: null,
       clusterId: IDENTITY.clusterId,
       configuration: members,
       isAuthEnabledInSnapshot: false,

@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import { hardStateAfterRejoin } from "../../../../src/engine/raft/hard-state.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
-  directoryBoundFileSystem,
+  guardAgainstReplacedDirectories,
   ReplacedDirectoryError,
 } from "../../../../src/engine/storage/fs/pinned-file-system.ts";
 import { findDamagedValues } from "../../../../src/engine/storage/rebuild/checkpoint-verification.ts";
@@ -205,7 +205,7 @@ test("P16: a member touches nothing in a directory that has taken the place of i
   const fs = (await filledDisk()).mount();
   const volume = await contents(fs, STATE_DIR);
   await fs.rename(STATE_DIR, "volume");
-  const member = await Member.create(directoryBoundFileSystem(fs, [STATE_DIR]));
+  const member = await Member.create(guardAgainstReplacedDirectories(fs, [STATE_DIR]));
   await member.write(RAISE);
   await fs.rename(STATE_DIR, "hidden");
   await fs.rename("volume", STATE_DIR);

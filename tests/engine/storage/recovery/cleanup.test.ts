@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { MemoryDisk, type FileFaultChooser } from "../../../../src/sim/world/memory-file-system.ts";
 import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
-import { DraftFile } from "../../../../src/engine/storage/fs/draft-file.ts";
+import { TempFileWriter } from "../../../../src/engine/storage/fs/draft-file.ts";
 import {
   createServerStorage,
   eraseServer,
@@ -94,7 +94,7 @@ test("P6: a snapshot whose header does not fit leaves no file", async () => {
 
 test("S6: a large draft is synced after every 4 MiB, and closed once before it is deleted", async () => {
   const names: string[] = [];
-  const draft = await DraftFile.create(
+  const draft = await TempFileWriter.create(
     new MemoryDisk().mount(({ name }) => {
       names.push(name.replace("append.", ""));
       return null;

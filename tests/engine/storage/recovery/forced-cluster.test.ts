@@ -5,7 +5,7 @@ import { Random } from "../../../../src/base/random.ts";
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { encodeCopiedKeyVersion } from "../../../../src/engine/kv/standby/items.ts";
-import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
+import { EMPTY_STANDBY_UPDATE, type StandbyUpdate } from "../../../../src/engine/kv/standby/standby-step.ts";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { bumpRevision, readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
@@ -343,7 +343,7 @@ describe.each([0, 1, 2, 3])(
           ]),
         ),
       );
-      const steps: Partial<StandbyStep>[] = [
+      const steps: Partial<StandbyUpdate>[] = [
         { action: "claim" },
         { action: "stage", items: Buffer.concat(versions) },
         { action: "load", parts: 1, revision: 11 },
@@ -357,7 +357,7 @@ describe.each([0, 1, 2, 3])(
         ...NO_IDS,
       });
       for (const [at, fields] of steps.entries()) {
-        const step = { ...EMPTY_STANDBY_STEP, agent: 7, sequence: at + 1, ...fields };
+        const step = { ...EMPTY_STANDBY_UPDATE, agent: 7, sequence: at + 1, ...fields };
         await member.write({ kind: "standby", step, ...NO_IDS });
         if (step.sequence === checkpointed) await member.checkpoint();
       }

@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { chooseLatestReadableFiles } from "../../../../src/engine/storage/recovery/latest-state.ts";
-import { readStoppedServer } from "../../../../src/engine/storage/recovery/stopped-server.ts";
+import { readStoppedServerFiles } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { logFileName, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -64,7 +64,7 @@ test("the state file serves if the directory cannot be listed", async () => {
 test.each(["keys", "values"] as const)("a whole log replaces a lost file of %s", async (part) => {
   const fs = await stoppedMember();
   await fs.removeFile(segmentPath(part));
-  const { entries, stateFileDamage } = await readStoppedServer(fs, STATE_DIR, 1);
+  const { entries, stateFileDamage } = await readStoppedServerFiles(fs, STATE_DIR, 1);
   expect([entries.length, stateFileDamage]).toEqual([21, expect.stringContaining(segmentPath(part))]);
 });
 

@@ -184,10 +184,12 @@ longTest.each([
     const cluster = chooseHistoryToRestore(store.location, await listArchivedHistories(store), null, null);
     expect(await verifyArchivedHistory(reading, cluster)).toMatchObject({
       problems: [],
-      lastPositionVerifiedByHash: { index },
+      lastPositionWithMatchingHash: { index },
     });
     await using state = await openArchivedState(reading, null, { kind: "time", timeMs });
-    expect(stateDigest(state.replay.machine)).toBe(stateDigest((await replay(fs, "/snapshots", 1)).machine));
+    expect(stateDigest(state.replay.stateMachine)).toBe(
+      stateDigest((await replay(fs, "/snapshots", 1)).machine),
+    );
   },
 );
 

@@ -12,7 +12,7 @@ const FILES = [..."ABCD"].map((path, at): ReplacedFile => ({
   path,
   bytes: 16,
   replacedAtMs: at,
-  lastIndex: 10 * (at + 1),
+  lastLogIndex: 10 * (at + 1),
 }));
 
 function hold(
@@ -53,7 +53,7 @@ test("what stays fits the budget, and a holder that loses a file is reported", (
       const holds = drawn.map((fields, at) => hold(`${at}`, ...fields));
       const { toDelete, unmetRequests } = chooseFilesToDelete(FILES, holds, budgetBytes);
       expect(totalFileBytes(FILES) - totalFileBytes(toDelete)).toBeLessThanOrEqual(budgetBytes);
-      const losers = drawn.map(([from]) => toDelete.some(({ lastIndex }) => lastIndex >= from));
+      const losers = drawn.map(([from]) => toDelete.some(({ lastLogIndex }) => lastLogIndex >= from));
       expect(holds.map((each) => unmetRequests.includes(each))).toEqual(losers);
     }),
   );

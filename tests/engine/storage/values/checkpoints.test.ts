@@ -384,7 +384,7 @@ test("G5: a checkpoint that could not be opened for a transfer does not keep its
 test("G6: a value that is cut short is reported with the place where its file ends", async () => {
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/values", Buffer.alloc(100));
-  const file = backingFileReaderOf({ ...(await openFileFromOffset(fs, "/values", 0)), start: 20 });
+  const file = backingFileReaderOf({ ...(await openFileFromOffset(fs, "/values", 0)), startOffset: 20 });
   expect(() => file.readInto(Buffer.alloc(50), 0, 50, 70)).toThrow(/byte 100\b.*cut short/);
 });
 

@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { KeyValueSegment } from "../../../../src/engine/kv/store/value-segment.ts";
 import { segmentFileName } from "../../../../src/engine/storage/server-files.ts";
-import { Scrubber } from "../../../../src/engine/storage/values/scrubber.ts";
+import { SegmentScrubber } from "../../../../src/engine/storage/values/scrubber.ts";
 import { openFileFromOffset } from "../../../../src/engine/storage/values/segment-reading.ts";
 import { ValueFiles, type OpenSegment } from "../../../../src/engine/storage/values/value-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -22,7 +22,7 @@ async function segmentsWith(...texts: readonly string[]) {
     });
   }
   const files = new ValueFiles(fs, "", segments);
-  const scrubber = new Scrubber(fs, (path, error) => files.markForRepairIfDamaged(path, error));
+  const scrubber = new SegmentScrubber(fs, (path, error) => files.markForRepairIfDamaged(path, error));
   const sum = { size: 4, checksum: crc32("good") };
   return {
     fs,

@@ -11,7 +11,7 @@ const KEYS = [50_000, 1, 100_000, 300_000, 2, 90_000].map((length, at) => String
 function loadedKeys(change: (file: Buffer) => Buffer): unknown[] {
   const store = new RevisionStore();
   for (const key of KEYS) store.writer.put(key, "", NO_LEASE);
-  store.writer.commit();
+  store.writer.commitTransaction();
   const copy = new RevisionStore();
   copy.setRevisionsAfterLoad(store.revision, 0);
   for (const segment of store.segments.all()) {
@@ -28,7 +28,7 @@ function loadedKeys(change: (file: Buffer) => Buffer): unknown[] {
     const info = segment.info();
     new BlockingSegmentReader().load(
       new SegmentLoader(copy, info, 2),
-      { path: "keys", file, start: 0 },
+      { path: "keys", file, startOffset: 0 },
       info.keys,
     );
   }

@@ -198,7 +198,7 @@ class Run {
     expect([
       store.history.retainedBytes,
       store.versions.count,
-      store.index.count(FULL_KEY_RANGE).all,
+      store.keyIndex.count(FULL_KEY_RANGE).all,
     ]).toEqual([0, store.keyCount, store.keyCount]);
     await member.storage.close();
     expect(openFiles).toEqual([]);

@@ -11,8 +11,8 @@ import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage, lengthPrefixOf } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
-import { streamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createStreamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { expectGoAway, rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
@@ -51,7 +51,9 @@ function deliver(socket: Duplex, begin: (out: FrameWriter) => void): void {
 
 test("requests that are reset at once do not start more handlers than a connection may have", async () => {
   const calls: ServerCall[] = [];
-  const { port, server } = await startServer({ [HOLD]: unary((_, each) => void calls.push(each)) });
+  const { port, server } = await startServer({
+    [HOLD]: createUnaryMethod((_, each) => void calls.push(each)),
+  });
   await expectServiceDuring(port, async () => {
     const peer = rawClient(port);
     for (let id = 1; id < 4000; id += 2) {
@@ -74,7 +76,7 @@ test("streaming handlers that ignore a reset count against the limit, too", asyn
   let started = 0;
   const released = Promise.withResolvers<void>();
   const { port } = await startServer({
-    [HOLD]: streamingMethod(() => {
+    [HOLD]: createStreamingMethod(() => {
       started += 1;
       return released.promise;
     }),
@@ -106,7 +108,7 @@ const FLOODS: Readonly<Record<string, (peer: RawPeer, round: number) => void>> =
 
 for (const [name, add] of Object.entries(FLOODS)) {
   test(`a flood of ${name} closes the connection`, async () => {
-    const { port } = await startServer({ [HOLD]: unary(() => {}) });
+    const { port } = await startServer({ [HOLD]: createUnaryMethod(() => {}) });
     await expectServiceDuring(port, async () => {
       const peer = rawClient(port);
       peer.headers(1, requestFields(HOLD));
@@ -210,7 +212,7 @@ test("complete requests whose calls do not end count as held", async () => {
 longTest("answers that are not read are bounded, whatever windows the client opens", async () => {
   const { port, server } = await startServer(
     {
-      [LARGE]: unary((_, each) => {
+      [LARGE]: createUnaryMethod((_, each) => {
         each.send(() => frameMessage(Buffer.alloc(MEBIBYTE)));
         each.end();
       }),
@@ -273,7 +275,7 @@ longTest("half-open connections that send a byte now and then cost little", asyn
 longTest("a slow client that asks for many large answers gets them all", async () => {
   const { port, server } = await startServer(
     {
-      [LARGE]: unary((_, each) => {
+      [LARGE]: createUnaryMethod((_, each) => {
         each.send(() => frameMessage(Buffer.alloc(MEBIBYTE)));
         each.end();
       }),
@@ -295,7 +297,7 @@ longTest("a slow client that asks for many large answers gets them all", async (
 test("a request that is kept does not keep the bytes that arrived with it", async () => {
   const requests: Buffer[] = [];
   const { port } = await startServer({
-    [HOLD]: unary((request) => void requests.push(request)),
+    [HOLD]: createUnaryMethod((request) => void requests.push(request)),
   });
   const peer = rawClient(port);
   for (let id = 1; id < 100; id += 2) {
@@ -329,7 +331,7 @@ longTest("an idle connection does not keep the bytes that it has received", asyn
 
 test("messages of a stream that arrive together are not all handled in one turn of the event loop", async () => {
   const events: string[] = [];
-  const slow = streamingMethod(async (stream) => {
+  const slow = createStreamingMethod(async (stream) => {
     for await (const message of stream) {
       events.push(message.toString());
       setImmediate(() => events.push("turn"));
@@ -377,7 +379,7 @@ test("a body in tiny frames counts with the memory that they take", async () => 
 test("a call whose answer is not read does not keep its cancellation handler", async () => {
   const kept = Promise.withResolvers<unknown>();
   const { port } = await startServer({
-    [HOLD]: unary((request, each) => {
+    [HOLD]: createUnaryMethod((request, each) => {
       each.onCancelled = () => request;
       each.send(frameMessage(Buffer.alloc(0)));
       each.end();

@@ -4,12 +4,12 @@ import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { ERROR_CODE, FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
 import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage, lengthPrefixOf } from "../../../../src/net/grpc/message.ts";
-import type { Method, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import type { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { sendUnaryRequest } from "../../../../src/net/grpc/client/unary-call.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
@@ -30,11 +30,11 @@ function succeed(each: ServerCall): void {
 }
 
 /** Answers with 1 MiB in four pieces. */
-function longAnswer(piece: () => Buffer, release: () => void = () => {}): Method {
+function longAnswer(piece: () => Buffer, release: () => void = () => {}): GrpcMethodImplementation {
   function* pieces(): Generator<Buffer> {
     for (let n = 0; n < 4; n += 1) yield piece();
   }
-  return unary((_, each) => {
+  return createUnaryMethod((_, each) => {
     each.sendChunked({ byteLength: MEBIBYTE, chunks: pieces(), release });
     each.end();
   }, new FairScheduler());
@@ -74,7 +74,7 @@ longTest.each([
   [2000, 30_000],
 ])("I3: %d requests of %d bytes wait at their client while the server is busy", async (count, bytes) => {
   let mostBytes = 0;
-  const slow = unary((_, each) => {
+  const slow = createUnaryMethod((_, each) => {
     mostBytes = Math.max(mostBytes, server.chargedMemoryBytes);
     setTimeout(() => succeed(each), 5);
   }, new FairScheduler());
@@ -91,7 +91,7 @@ longTest.each([
 
 test("I4: a light client is served while others have filled the room for calls", async () => {
   const waiting: ServerCall[] = [];
-  const method = unary(
+  const method = createUnaryMethod(
     (request, each) => (request.length > 0 ? succeed(each) : void waiting.push(each)),
     new FairScheduler(),
   );
@@ -155,7 +155,7 @@ test("a long answer is released when its call is reset, its connection is lost, 
 
 test("a client that never reads is closed when memory is short, and that is reported", async () => {
   const reasons: string[] = [];
-  const eager = unary((_, each) => {
+  const eager = createUnaryMethod((_, each) => {
     each.send(frameMessage(Buffer.alloc(2 * MEBIBYTE)));
     each.end();
   });
@@ -178,7 +178,7 @@ test("a peer sends a batch of entries without waiting for a window", async () =>
   peer.flush();
   await waitFor("the answer", () => peer.headersOf(1)["grpc-status"] === "0");
   const settings = peer.received.findLast(
-    ({ type, byteLength }) => type === FRAME_TYPE.settings && byteLength > 0,
+    ({ type, payloadLength }) => type === FRAME_TYPE.settings && payloadLength > 0,
   );
   expect(settings?.payload.readUInt16BE(0)).toBe(SETTING_ID.initialWindowBytes);
   expect(settings?.payload.readUInt32BE(2)).toBeGreaterThan(MEBIBYTE);

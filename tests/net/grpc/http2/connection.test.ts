@@ -6,7 +6,7 @@ import { LivenessMonitor } from "../../../../src/net/grpc/http2/liveness.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, rawServer, type RawPeer } from "../raw-peer.ts";
@@ -19,10 +19,10 @@ const HOLD = "/test.Service/Hold";
 /** A method whose calls the test answers itself. */
 function held(): {
   readonly calls: ServerCall[];
-  readonly methods: Record<string, ReturnType<typeof unary>>;
+  readonly methods: Record<string, ReturnType<typeof createUnaryMethod>>;
 } {
   const calls: ServerCall[] = [];
-  return { calls, methods: { [HOLD]: unary((_, each) => void calls.push(each)) } };
+  return { calls, methods: { [HOLD]: createUnaryMethod((_, each) => void calls.push(each)) } };
 }
 
 function answer(each: ServerCall | undefined): void {

@@ -10,10 +10,10 @@ import { PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
-import { streamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
+import { createStreamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { sendUnaryRequest } from "../../../../src/net/grpc/client/unary-call.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { RandomFrames } from "./random-frames.ts";
 
@@ -93,7 +93,7 @@ const server = new GrpcServer({
   methods: new Map([
     [
       "/Echo",
-      unary((request, call) => {
+      createUnaryMethod((request, call) => {
         handledMessages += 1;
         call.send(frameMessage(request));
         call.end();
@@ -101,15 +101,15 @@ const server = new GrpcServer({
     ],
     [
       "/Queued",
-      unary((request, call) => {
+      createUnaryMethod((request, call) => {
         call.send(() => frameMessage(request));
         call.end();
       }, queue),
     ],
-    ["/Late", unary((_, call) => void setImmediate(() => call.end()))],
+    ["/Late", createUnaryMethod((_, call) => void setImmediate(() => call.end()))],
     [
       "/Chat",
-      streamingMethod(async (stream) => {
+      createStreamingMethod(async (stream) => {
         openChats += 1;
         try {
           for await (const message of stream) {

@@ -3,7 +3,7 @@ import { afterEach, expect, jest, test } from "bun:test";
 import { createMemorySocketPair } from "../../../../src/net/grpc/memory-socket.ts";
 import { CHUNK_NOT_READY_YET } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { call, closeAll, ECHO, newClient, serverOptions, startServer } from "../serving.ts";
 
 afterEach(closeAll);
@@ -34,7 +34,7 @@ test("the event loop runs when a long message pauses", async () => {
       yield Buffer.from(text);
     }
   }
-  const slow = unary((_request, served) => {
+  const slow = createUnaryMethod((_request, served) => {
     served.sendChunked({ byteLength: 3, chunks: pieces() });
     served.end();
   });

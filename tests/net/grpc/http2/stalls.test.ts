@@ -5,7 +5,7 @@ import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { closeAll, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
@@ -13,7 +13,7 @@ import { longTest } from "../../../long-test.ts";
 afterEach(closeAll);
 
 const PUT = "/test.Service/Put";
-const METHODS = { [PUT]: unary((_, call) => call.reply(Buffer.alloc(0)), new FairScheduler()) };
+const METHODS = { [PUT]: createUnaryMethod((_, call) => call.reply(Buffer.alloc(0)), new FairScheduler()) };
 const MEBIBYTE = 1024 * 1024;
 const REQUEST = frameMessage(Buffer.alloc(900_000));
 const FRAME_BYTES = 16_384;

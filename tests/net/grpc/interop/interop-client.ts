@@ -56,7 +56,7 @@ export function callsOf(client: GrpcClient): OpenInteropCall {
       finish: () => stream.call.halfClose(),
       cancel: () => stream.call.cancel(),
       next,
-      header: (key) => find(stream.call.metadata, key),
+      header: (key) => find(stream.call.responseMetadata, key),
       end: async () => {
         while ((await next()) !== null);
         const { error } = requireDefined(stream.outcome, "the call is not over");

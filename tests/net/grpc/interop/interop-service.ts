@@ -3,10 +3,10 @@ import { Metadata as JsMetadata, Server, ServerCredentials, type ServerDuplexStr
 import { requireDefined } from "../../../../src/base/assert.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { Metadata } from "../../../../src/net/grpc/metadata.ts";
-import type { Method } from "../../../../src/net/grpc/server/server-call.ts";
+import type { GrpcMethodImplementation } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcError } from "../../../../src/net/grpc/status.ts";
-import { streamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createStreamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { METHODS, type InteropMethod, type Message } from "./interop-messages.ts";
 
 /** Metadata that a call asks to get back, before the first message and after the last. */
@@ -60,17 +60,17 @@ async function* decoded(messages: AsyncIterable<Uint8Array>, method: InteropMeth
 }
 
 /** The methods for a GrpcServer. */
-export const interopMethods: ReadonlyMap<string, Method> = new Map([
+export const interopMethods: ReadonlyMap<string, GrpcMethodImplementation> = new Map([
   [
     "/grpc.testing.TestService/EmptyCall",
-    unary((_, call) => {
+    createUnaryMethod((_, call) => {
       call.send(frameMessage(new Uint8Array(0)));
       call.end();
     }),
   ],
   ...Object.entries(HANDLERS).map(([name, handle]) => {
     const method = methodOf(name);
-    const served = streamingMethod(async (stream) => {
+    const served = createStreamingMethod(async (stream) => {
       const { call } = stream;
       const { metadata } = call;
       const only = (key: string): Metadata => metadata.filter(([name]) => name === key);

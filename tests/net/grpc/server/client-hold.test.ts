@@ -6,7 +6,11 @@ import {
   monitorIdleConnection,
   type IdleConnectionEndReason,
 } from "../../../../src/net/grpc/client/client-hold.ts";
-import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
+import {
+  openPlaintextSocket,
+  openTls,
+  type ClientTls,
+} from "../../../../src/net/grpc/client/client-socket.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
 
@@ -18,7 +22,7 @@ afterEach(closeAll);
 
 function endOf(port: number, tls: boolean): Promise<IdleConnectionEndReason> {
   const address = `127.0.0.1:${port}`;
-  const socket = tls ? openTls(address, TLS) : openPlain(address);
+  const socket = tls ? openTls(address, TLS) : openPlaintextSocket(address);
   return new Promise((resolve) => void monitorIdleConnection(socket, resolve));
 }
 
@@ -51,8 +55,9 @@ test.each([false, true])("E12: an answer in another protocol is no refusal (TLS:
 test("a connection that its holder closes reports no end", async () => {
   const accepted = Promise.withResolvers<Socket>();
   const ends: IdleConnectionEndReason[] = [];
-  const close = monitorIdleConnection(openPlain(`127.0.0.1:${await listen(accepted.resolve)}`), (end) =>
-    ends.push(end),
+  const close = monitorIdleConnection(
+    openPlaintextSocket(`127.0.0.1:${await listen(accepted.resolve)}`),
+    (end) => ends.push(end),
   );
   const socket = await accepted.promise;
   close();

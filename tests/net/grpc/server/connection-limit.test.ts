@@ -3,7 +3,7 @@ import { fileURLToPath } from "node:url";
 import { divideDescriptorLimit } from "../../../../src/base/process/descriptors.ts";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient } from "../raw-peer.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
@@ -18,15 +18,15 @@ test("most descriptors go to connections, and the shares never exceed the limit"
   expect(divideDescriptorLimit(20_000).maxIncomingConnections).toBeGreaterThan(15_000);
   expect(divideDescriptorLimit(Infinity).maxIncomingConnections).toBe(100_000);
   for (const limit of [64, 256, 1024, 65_536]) {
-    const { reservedForOwnUse, reservedForPeersAndProbes, maxIncomingConnections } =
+    const { reservedForFilesAndDialing, reservedForPeersAndProbes, maxIncomingConnections } =
       divideDescriptorLimit(limit);
-    expect(reservedForOwnUse + reservedForPeersAndProbes + maxIncomingConnections).toBe(limit);
+    expect(reservedForFilesAndDialing + reservedForPeersAndProbes + maxIncomingConnections).toBe(limit);
   }
 });
 
 test("beyond the limit, clients are refused with the reason, and members and probes are served", async () => {
   const [connectionLimit, reasons, port] = [new ConnectionLimit(1, 3), [] as string[], await freePorts(1)];
-  const append = unary((request, served) => {
+  const append = createUnaryMethod((request, served) => {
     served.send(frameMessage(request));
     served.end();
   });

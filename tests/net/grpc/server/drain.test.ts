@@ -7,7 +7,7 @@ import { MAX_STREAM_ID } from "../../../../src/net/grpc/http2/stream-table.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import type { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { expectReset, rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
@@ -42,7 +42,7 @@ test("calls are accepted until the client has seen GOAWAY", async () => {
 test("a drain waits for unary calls but not for streams, and other servers are still served", async () => {
   const puts: ServerCall[] = [];
   const { port, server } = await startServer(
-    { [PUT]: unary((_, each) => void puts.push(each)) },
+    { [PUT]: createUnaryMethod((_, each) => void puts.push(each)) },
     { isUrgent: (path) => path === ECHO },
   );
   const [client, otherServer] = [newClient(port), newClient(port)];
@@ -61,7 +61,7 @@ test("a drain waits for unary calls but not for streams, and other servers are s
 test("a JSON request that has arrived before the drain is answered", async () => {
   const gateway = jsonGateway((connection) => server.serve(connection));
   const { port, server }: { port: number; server: GrpcServer } = await startServer(
-    { [PUT]: unary((_, each) => each.reply(NO_BYTES)) },
+    { [PUT]: createUnaryMethod((_, each) => each.reply(NO_BYTES)) },
     {
       http: (request) => {
         void server.drain(50_000, 50_000);

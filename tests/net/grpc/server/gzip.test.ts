@@ -4,7 +4,7 @@ import { afterEach, expect, test } from "bun:test";
 import { Client, compressionAlgorithms, credentials } from "@grpc/grpc-js";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
-import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
@@ -40,7 +40,7 @@ longTest("compressed and plain messages of a stream keep their order", async () 
 
 test("many small requests that become large wait for room", async () => {
   let [served, mostHeld] = [0, 0];
-  const length = unary((request, call) => {
+  const length = createUnaryMethod((request, call) => {
     served += request.length;
     mostHeld = Math.max(mostHeld, served + server.chargedMemoryBytes);
     setTimeout(() => {

@@ -2,7 +2,7 @@ import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { afterAll, expect, spyOn, test } from "bun:test";
-import { verifiedChain, type Chain } from "../../../../src/net/grpc/tls/tls-chain.ts";
+import { verifyCertificateChain, type CertificateList } from "../../../../src/net/grpc/tls/tls-chain.ts";
 import { HAS_OPENSSL, issueChain, type ChainProfile } from "./openssl-chains.ts";
 import { needs } from "../../../needs.ts";
 import { longTest } from "../../../long-test.ts";
@@ -10,7 +10,7 @@ import { longTest } from "../../../long-test.ts";
 const directory = mkdtempSync(`${tmpdir()}/raftkv-strong-chains-`);
 afterAll(() => rmSync(directory, { recursive: true }));
 
-function read(path: string): Chain {
+function read(path: string): CertificateList {
   const texts = readFileSync(path, "utf8").match(/-----BEGIN CERT[^]*?END CERTIFICATE-----/g) ?? [];
   return texts.map((text) => new X509Certificate(text));
 }
@@ -20,9 +20,13 @@ async function issue(profile: ChainProfile = {}) {
   return { presented: read(cert), trusted: read(ca) };
 }
 
-function accepts(presented: Chain, trusted: Chain, libraryError: string | null = null): boolean {
+function accepts(
+  presented: CertificateList,
+  trusted: CertificateList,
+  libraryError: string | null = null,
+): boolean {
   return (
-    typeof verifiedChain(
+    typeof verifyCertificateChain(
       presented,
       libraryError,
       { trustedCaCertificates: trusted, allowsWeak: false },

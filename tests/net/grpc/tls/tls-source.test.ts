@@ -1,6 +1,9 @@
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { matchesSourceAddress, type NameService } from "../../../../src/net/grpc/tls/tls-source.ts";
+import {
+  certificateMatchesRemoteAddress,
+  type NameService,
+} from "../../../../src/net/grpc/tls/tls-source.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { issue } from "../../../harness/issued-certificates.ts";
 
@@ -29,5 +32,5 @@ test.each<[hosts: string[], source: string, expected: boolean]>([
   await using directory = await temporaryDirectory();
   const { certificate } = await issue(directory.path, "member", { hosts });
   const parsed = new X509Certificate(certificate.toString("pem"));
-  expect(await matchesSourceAddress(parsed, source, ["a.peers.test"], NAMES)).toBe(expected);
+  expect(await certificateMatchesRemoteAddress(parsed, source, ["a.peers.test"], NAMES)).toBe(expected);
 });

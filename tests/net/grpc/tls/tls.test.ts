@@ -14,7 +14,11 @@ import {
   createCertificate,
   type CertificateWithKey,
 } from "../../../../src/cli/shared/certificates.ts";
-import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
+import {
+  openPlaintextSocket,
+  openTls,
+  type ClientTls,
+} from "../../../../src/net/grpc/client/client-socket.ts";
 import { PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import type { ByteStream } from "../../../../src/net/grpc/tcp-socket.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
@@ -91,7 +95,7 @@ function openerOf(tls: ClientTls): (address: string) => ByteStream {
 
 /** Returns the answer to a call with these credentials, or its error. */
 async function echo(port: number, tls: TlsCredentials | null, host = "127.0.0.1"): Promise<string> {
-  const open = tls === null ? openPlain : openerOf({ credentials: tls, allowsPlain: false });
+  const open = tls === null ? openPlaintextSocket : openerOf({ credentials: tls, allowsPlain: false });
   const client = newClient(port, { open: () => open(`${host}:${port}`) });
   const { message, error } = await call(client, ECHO, "x");
   return message ?? error?.message ?? "";
@@ -258,7 +262,7 @@ test("only the first 4 KiB of a refused connection are parsed", async () => {
   const port = await freePorts(1);
   const tls = { credentials: own, needsClientCertificate: true, allowsPlain: false };
   for (const open of [
-    openPlain,
+    openPlaintextSocket,
     openerOf({ credentials: newCredentials("ca.crt", null), allowsPlain: false }),
   ]) {
     let parsed = 0;

@@ -1,16 +1,16 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { IncomingClusterCalls } from "../../../../src/server/lifecycle/facts/callers.ts";
+import { CallingClusterTracker } from "../../../../src/server/lifecycle/facts/callers.ts";
 import { StartupFactCollector } from "../../../../src/server/lifecycle/facts/observer.ts";
-import { readLogSummary } from "../../../../src/server/lifecycle/facts/read-local.ts";
-import { EMPTY_SURVEY, type OwnFiles } from "../../../../src/server/lifecycle/model/facts.ts";
+import { readReplicaStateFromFiles } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import { EMPTY_SURVEY, type OwnFilesState } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { Platform } from "../../../../src/server/lifecycle/model/platform.ts";
 import { AUTOMATIC, CONTACTS, createFiles, optionsOf } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
 const SILENT_PLATFORM: Platform = {
   read: () => new Promise(() => {}),
-  compareAndSwapRecord: async () => false,
+  compareAndSwapClusterRecord: async () => false,
 };
 
 async function observing(platform: Platform | null = null) {
@@ -19,7 +19,7 @@ async function observing(platform: Platform | null = null) {
   const observer = new StartupFactCollector(
     options,
     () => peers.server,
-    new IncomingClusterCalls(peers.clock, options.dialer.network.resolver),
+    new CallingClusterTracker(peers.clock, options.dialer.network.resolver),
   );
   const local = await createFiles(peers);
   const observe = async () => {
@@ -83,13 +83,13 @@ test("a silent platform is given up after three seconds", async () => {
   });
 });
 
-test.each<[Partial<OwnFiles>, boolean]>([
+test.each<[Partial<OwnFilesState>, boolean]>([
   [{}, true],
   [{ condition: "retired" }, false],
   [{ startupPhase: "repairing" }, false],
 ])("examined files with %j may vote: %p", async (fields, mayVote) => {
   const peers = new ScriptedPeers();
-  const log = await readLogSummary(peers.server, { ...(await createFiles(peers)), ...fields });
+  const log = await readReplicaStateFromFiles(peers.server, { ...(await createFiles(peers)), ...fields });
   expect(log).toMatchObject({ mayVote, isBlank: false, members: voters(0, 1, 2) });
 });
 

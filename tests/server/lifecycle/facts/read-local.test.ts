@@ -30,11 +30,11 @@ test.each<[string, Partial<ManualMembershipIntent>, string[]]>([
   ["intact", { forceNewCluster: { revisionBump: 0 } }, [DIVERGED_MARKER_FILE]],
 ])("a start finds %p with the intent %j and the marks %j", async (found, intent, marks) => {
   const peers = new ScriptedPeers();
-  const { fs, files } = peers.server;
+  const { fs, filePaths } = peers.server;
   peers.down(1, 2);
   await createServerStorage(fs, "/state", IDENTITY);
   const outcome = async (): Promise<string> => {
-    for (const mark of marks) await fs.writeFile(`${files.directory}/${mark}`, Buffer.of());
+    for (const mark of marks) await fs.writeFile(`${filePaths.directory}/${mark}`, Buffer.of());
     return peers.outcomeOf(
       start(peers, intent).then(({ condition }) => condition),
       1000,
@@ -52,14 +52,14 @@ test.each<ManualMembershipIntent["creationMethod"]>([
 ])(
   "P7: a server that has files starts with them and asks no other server, in spite of $kind",
   async (creation) => {
-    const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
-    const { fs, files } = peers.server;
+    const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
+    const { fs, filePaths } = peers.server;
     await createServerStorage(fs, "/state", IDENTITY);
-    const before = await fs.readFile(files.stateFile);
+    const before = await fs.readFile(filePaths.stateFile);
     expect(
       await peers.outcomeOf(start(peers, { creationMethod: creation, rejoinsIfListedByCluster: true })),
     ).toMatchObject(IDENTITY);
-    expect([await fs.readFile(files.stateFile), peers.requestsOf("Status")]).toEqual([before, []]);
+    expect([await fs.readFile(filePaths.stateFile), peers.requestsOf("Status")]).toEqual([before, []]);
   },
 );
 
@@ -82,7 +82,7 @@ test.each([
 ] as const)(
   "a member that was %s finds its id at the leader, whose answer is final",
   async (kind, why, identity) => {
-    const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+    const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
     const intent = { ownAddresses: ["m7:2380"], creationMethod: { kind } };
     expect(await peers.outcomeOf(start(peers, intent), 100)).toContain(why);
     peers.set(1, { members: voters(1, 2, 7), unstarted: voters(7) });
@@ -92,7 +92,7 @@ test.each([
 );
 
 test("without a leader, the search for an id ends after ten seconds or with a stop", async () => {
-  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+  const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
   const search = (): Promise<unknown> =>
     start(peers, { ownAddresses: ["m7:2380"], creationMethod: { kind: "lost" } });
   peers.down(1);

@@ -4,14 +4,14 @@ import {
   type ReplicaState,
   EMPTY_SURVEY,
   NO_REMEMBERED_FACTS,
-  type OwnFiles,
+  type OwnFilesState,
   type RememberedFacts,
   type PeerSurvey,
   type SurveyedPeer,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
   type AutoJoinIntent,
-  type Intent,
+  type StartupIntent,
   type ManualMembershipIntent,
   EXISTING_FILES_ONLY_INTENT,
   asAutoJoinIntent,
@@ -29,7 +29,7 @@ export const MANUAL = firstStart({ ...EXISTING_FILES_ONLY_INTENT, ownAddresses: 
 export const AUTOMATIC = firstStart(automatic(0, null, ""), null);
 export const ON_PLATFORM = firstStart(automatic(0, PLATFORM, ""), VIEW);
 
-function firstStart(intent: Intent, platformView: PlatformState | null): StartupFacts {
+function firstStart(intent: StartupIntent, platformView: PlatformState | null): StartupFacts {
   const survey = {
     ...EMPTY_SURVEY,
     platformState: platformView,
@@ -41,7 +41,7 @@ function firstStart(intent: Intent, platformView: PlatformState | null): Startup
     local: NO_FILES,
     survey,
     rememberedFacts: NO_REMEMBERED_FACTS,
-    startupWaitedMs: 60_000,
+    waitedForPeersOrPlatformMs: 60_000,
     leaderlessMs: 60_000,
   };
 }
@@ -61,10 +61,10 @@ export function set(more: Partial<StartupFacts>): Change {
 }
 
 export function flags(more: Partial<ManualMembershipIntent> | Partial<AutoJoinIntent>): Change {
-  return ({ intent }) => ({ intent: { ...intent, ...more } as Intent });
+  return ({ intent }) => ({ intent: { ...intent, ...more } as StartupIntent });
 }
 
-export function files(more: Partial<OwnFiles> = {}): Change {
+export function files(more: Partial<OwnFilesState> = {}): Change {
   return ({ local }) => ({ local: { ...(local.kind === "files" ? local : FILES), ...more } });
 }
 

@@ -104,14 +104,14 @@ table("manual", MANUAL, [
   ],
   ["a lost disk between two clusters", "rejoin b as 0", [LOST, peers(holder(1), leader(2, OTHER))]],
   ["a lost disk and no answer yet", "wait searching", [LOST, EARLY]],
-  ["a lost disk and no answer", "refuse notListed", [LOST, set({ startupWaitedMs: 10_000 })]],
+  ["a lost disk and no answer", "refuse notListed", [LOST, set({ waitedForPeersOrPlatformMs: 10_000 })]],
 ]);
 
 table("P19: rejoins if listed", changed(MANUAL, [FOUNDER, flags({ rejoinsIfListedByCluster: true })]), [
   ["no files, at first", "survey", [UNASKED]],
   ["a first start", "bootstrap", [EARLY]],
   ["a single member, at first", "wait listening", [SINGLE, EARLY]],
-  ["a single member", "bootstrap", [SINGLE, set({ startupWaitedMs: 3000 })]],
+  ["a single member", "bootstrap", [SINGLE, set({ waitedForPeersOrPlatformMs: 3000 })]],
   ["a caller", "wait called", [recalls({ idOfClusterThatBlocksBootstrap: "a" })]],
   ["a claimant that is silent", "wait noLeader", [HAS_SEEN]],
   [

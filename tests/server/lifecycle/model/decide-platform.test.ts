@@ -85,7 +85,7 @@ table("M8: a platform with a record", changed(ON_PLATFORM, [record("a")]), [
   [
     "the only voter without the API",
     "serve",
-    [log(ALONE), files({ startupPhase: "opened" }), API_DOWN, set({ startupWaitedMs: 20_000 })],
+    [log(ALONE), files({ startupPhase: "opened" }), API_DOWN, set({ waitedForPeersOrPlatformMs: 20_000 })],
   ],
   ["the only voter loses the API", "serve", [serving(ALONE), API_DOWN, EARLY]],
   ["a copy of the only voter", "giveUp outdated", [log(ALONE), record("a", { grownAt: 1 })]],

@@ -119,7 +119,7 @@ table("B9: orders", AUTOMATIC, [
   [
     "unexpected silence",
     "serve -> a@2:force:m0:m1+m2",
-    [log(), SURVIVES, SILENCE, set({ startupWaitedMs: 10_000 })],
+    [log(), SURVIVES, SILENCE, set({ waitedForPeersOrPlatformMs: 10_000 })],
   ],
   ["unexpected silence during a repair", "serve", [log(), REPAIRING, SURVIVES, SILENCE, EARLY]],
   [

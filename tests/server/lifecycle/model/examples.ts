@@ -3,7 +3,7 @@ import type { Configuration } from "../../../../src/engine/raft/configuration.ts
 import {
   type ReplicaState,
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   type SurveyedPeer,
   replicaStateFromLogEnd,
 } from "../../../../src/server/lifecycle/model/facts.ts";
@@ -17,7 +17,7 @@ import type { NamedPeer, Platform } from "../../../../src/server/lifecycle/model
 import type { Remedy, StartupStep } from "../../../../src/server/lifecycle/model/step.ts";
 
 export const NO_FILES: NoFiles = { kind: "empty", clusterOfSetAsideFiles: null, refusedOrder: "" };
-export const FILES: OwnFiles = {
+export const FILES: OwnFilesState = {
   kind: "files",
   clusterId: "a",
   id: 0,
@@ -31,7 +31,7 @@ export const FILES: OwnFiles = {
   logSummary: "unread",
   startupPhase: "closed",
 };
-export const PLATFORM: Platform = { read: neverCalled, compareAndSwapRecord: neverCalled };
+export const PLATFORM: Platform = { read: neverCalled, compareAndSwapClusterRecord: neverCalled };
 
 function neverCalled(): never {
   throw new Error("the model is pure");

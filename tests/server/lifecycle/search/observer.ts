@@ -11,7 +11,7 @@ import {
   type ReplicaState,
   NO_REMEMBERED_FACTS,
   type NoFiles,
-  type OwnFiles,
+  type OwnFilesState,
   type PeerState,
   type RememberedFacts,
   type PeerSurvey,
@@ -23,9 +23,9 @@ import {
   ownReplicaState,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
-  type Intent,
+  type StartupIntent,
   EXISTING_FILES_ONLY_INTENT,
-  prefersExistingCluster,
+  prefersJoiningToBootstrapping,
 } from "../../../../src/server/lifecycle/model/intent.ts";
 import {
   STATE_REPORTED_IF_FILES_UNKNOWN,
@@ -127,7 +127,7 @@ function recalledBy({ process }: Machine): RememberedFacts {
 }
 
 function decisionFrom(step: StartupStep, facts: StartupFacts): Decision {
-  const { intent, local, survey, startupWaitedMs } = facts;
+  const { intent, local, survey, waitedForPeersOrPlatformMs } = facts;
   const holders = peersWithData(survey?.peers ?? []);
   const replaced = [
     survey?.platformState?.clusterRecord?.replaced ?? [],
@@ -136,8 +136,8 @@ function decisionFrom(step: StartupStep, facts: StartupFacts): Decision {
   const serves = step.kind === "serve";
   return {
     step: "advice" in step && step.advice ? { ...step, advice: { ...step.advice, members: [] } } : step,
-    waitedMs: startupWaitedMs,
-    heedsClaims: prefersExistingCluster(intent),
+    waitedMs: waitedForPeersOrPlatformMs,
+    heedsClaims: prefersJoiningToBootstrapping(intent),
     answer: serves ? SILENT : shared(stateToReportWhileWaiting(facts, step.kind === "wait" ? step : null)),
     recalled: serves ? NO_REMEMBERED_FACTS : shared(facts.rememberedFacts),
     contacts: step.kind === "giveUp" ? holders.map(({ address }) => address) : NOBODY,
@@ -150,7 +150,9 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
   const intent = intentOf(world, own);
   let recalled = recalledBy(own);
   const [claimant] =
-    waitedMs > 0 && own.disk.files === null && prefersExistingCluster(intent) ? callersOf(world, own.id) : [];
+    waitedMs > 0 && own.disk.files === null && prefersJoiningToBootstrapping(intent)
+      ? callersOf(world, own.id)
+      : [];
   if (claimant) recalled = factsAfterClaimRpc(recalled, { ...holderOf(claimant, null), id: own.id });
   let local = localOf(own, knowsLog(own));
   let asks = process.kind === "serving";
@@ -162,7 +164,7 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
       local,
       survey,
       rememberedFacts: recalled,
-      startupWaitedMs: waitedMs,
+      waitedForPeersOrPlatformMs: waitedMs,
       leaderlessMs: leaderIdOf(own) === null ? waitedMs : 0,
     };
     const step = world.scenario.decide(facts);
@@ -188,7 +190,7 @@ export function callersOf(world: World, id: number): readonly Files[] {
   );
 }
 
-function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
+function intentOf({ scenario }: World, { id, flags }: Machine): StartupIntent {
   if (!isManual(scenario))
     return automatic(id, scenario.intent === "platform" ? PLATFORM : null, flags.order);
   return {
@@ -202,7 +204,7 @@ function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
 }
 
 const localOf = memoized(
-  (own: Machine, hasReadLog: boolean, phase: "closed" | "opened" = "closed"): NoFiles | OwnFiles => {
+  (own: Machine, hasReadLog: boolean, phase: "closed" | "opened" = "closed"): NoFiles | OwnFilesState => {
     const { files, earlier, refusedOrder, lastForce } = own.disk;
     if (files === null) return { kind: "empty", clusterOfSetAsideFiles: earlier, refusedOrder };
     return {
@@ -249,8 +251,8 @@ export function answerOf(world: World, asker: number, machine: Machine): PeerSta
 function surveyOf(
   world: World,
   id: number,
-  intent: Intent,
-  local: NoFiles | OwnFiles,
+  intent: StartupIntent,
+  local: NoFiles | OwnFilesState,
   recalled: RememberedFacts,
 ): PeerSurvey {
   const { scenario, outside, machines } = world;

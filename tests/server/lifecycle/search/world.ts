@@ -2,9 +2,9 @@
 import { requireDefined } from "../../../../src/base/assert.ts";
 import type {
   FilesCondition,
-  KnownCluster,
+  ClusterIdAndAddresses,
   OwnMembershipRecord,
-  OwnFiles,
+  OwnFilesState,
   PeerState,
   RememberedFacts,
 } from "../../../../src/server/lifecycle/model/facts.ts";
@@ -64,9 +64,9 @@ export type Process =
 
 export interface Disk {
   readonly files: Files | null;
-  readonly earlier: KnownCluster | null;
+  readonly earlier: ClusterIdAndAddresses | null;
   readonly refusedOrder: string;
-  readonly lastForce: OwnFiles["lastForceNewClusterOutcome"];
+  readonly lastForce: OwnFilesState["lastForceNewClusterOutcome"];
   /** The orders that have acted on this disk. Only the rules read this. */
   readonly acted: readonly string[];
 }

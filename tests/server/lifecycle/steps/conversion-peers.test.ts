@@ -57,7 +57,7 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
     fs,
     id,
     stateDirectory,
-    secretPath: `${directory.path}/secret`,
+    clusterSecretPath: `${directory.path}/secret`,
     addresses: new MemberAddressBook(defaultConfig(), via),
   };
   peers.setBoth({ clusterId: "", peers: sourceDescription, supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION });
@@ -103,10 +103,10 @@ longTest.each([MAX_SUPPORTED_CLUSTER_VERSION, 2])(
       true,
       supportedVersion > 2,
     ]);
-    expect([fetchSecret.mock.calls.map((call) => call[1]), fs.exists(member.server.secretPath)]).toEqual([
-      ["m1:2380"],
-      false,
-    ]);
+    expect([
+      fetchSecret.mock.calls.map((call) => call[1]),
+      fs.exists(member.server.clusterSecretPath),
+    ]).toEqual([["m1:2380"], false]);
     expect(member.lines.filter((line) => !/waiting until|the data of etcd/.test(line))).toEqual([
       expect.stringContaining("converting"),
       expect.stringContaining("converted"),
@@ -130,7 +130,7 @@ longTest.each(["have converted", "have committed"])(
     await using member = await converting("a");
     const { peers, clusterId, server } = member;
     peers.set(1, { clusterId, commitIndex: LOG_POSITION_AFTER_CONVERSION.index });
-    expect([await member.run(10), fs.exists(server.secretPath)]).toEqual(["pending", true]);
+    expect([await member.run(10), fs.exists(server.clusterSecretPath)]).toEqual(["pending", true]);
     const asked = [server.authenticator.dialer, server.authenticator.privilegedDialer].map((dialer) =>
       callMemberOnce(dialer, "m0:2380", "CheckPeer", {}, 100),
     );

@@ -50,13 +50,13 @@ async function converted(
   const server = {
     fs,
     stateDirectory,
-    secretPath: `${directory}/secret`,
+    clusterSecretPath: `${directory}/secret`,
     id,
     addresses: new MemberAddressBook(defaultConfig(), via),
     system: REAL_OPERATING_SYSTEM,
     authenticator: new Authenticator({
       dialer: ANONYMOUS_PLAINTEXT_DIALER,
-      secretPath: `${directory}/secret`,
+      clusterSecretPath: `${directory}/secret`,
     }),
     tls: null,
     hosts: ["127.0.0.1"],

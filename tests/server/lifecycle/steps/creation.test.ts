@@ -186,9 +186,9 @@ test.each([
 
 test("a failed bootstrap leaves no files of its own, and keeps those that were there", async () => {
   const peers = new ScriptedPeers();
-  const { files } = peers.server;
+  const { filePaths } = peers.server;
   const fs = peers.disk.mount(({ target }) =>
-    target === files.stateFile ? { kind: "refuse", message: "EIO" } : null,
+    target === filePaths.stateFile ? { kind: "refuse", message: "EIO" } : null,
   );
   const attempt = () =>
     peers.outcomeOf(
@@ -196,9 +196,9 @@ test("a failed bootstrap leaves no files of its own, and keeps those that were t
       100,
     );
   expect([await attempt(), await fs.listDirectory("/state")]).toEqual([expect.stringContaining("EIO"), []]);
-  await fs.makeDirectory(files.directory);
-  await fs.writeFile(`${files.directory}/snapshot-3.jsonl`, Buffer.of(1));
-  expect([await attempt(), fs.exists(`${files.directory}/snapshot-3.jsonl`)]).toEqual([
+  await fs.makeDirectory(filePaths.directory);
+  await fs.writeFile(`${filePaths.directory}/snapshot-3.jsonl`, Buffer.of(1));
+  expect([await attempt(), fs.exists(`${filePaths.directory}/snapshot-3.jsonl`)]).toEqual([
     expect.any(String),
     true,
   ]);
@@ -229,7 +229,7 @@ test("B2: first members must agree on their token, backup and bump, and then beg
   using logged = capturedLog();
   const { store } = memoryArchive();
   await tenPuts(store);
-  const source = { open: async () => store, clusterId: null, point: null };
+  const source = { open: async () => store, clusterId: null, restorePoint: null };
   const backup = await openArchiveSource(source, 100, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const peers = new ScriptedPeers();
@@ -255,7 +255,7 @@ test("P6: the check of a disk writes and syncs a new file, and leaves none", asy
   const { server, disk } = new ScriptedPeers();
   const operations: string[] = [];
   const fs = disk.mount(({ name, path }) => {
-    if (path === server.files.temporaryStateFile) operations.push(name);
+    if (path === server.filePaths.temporaryStateFile) operations.push(name);
     return null;
   });
   await checkDiskIsWritable({ ...server, fs });

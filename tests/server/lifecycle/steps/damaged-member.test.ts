@@ -28,14 +28,14 @@ const LOG = `/state/server_0/${logFileName(1)}`;
 async function stopped(members: readonly Member[] = voters(0, 1, 2), options: Partial<ServerOptions> = {}) {
   const peers = new ScriptedPeers(options);
   const { server } = peers;
-  const { fs, files } = server;
+  const { fs, filePaths } = server;
   const identity = { clusterId: "c", serverId: 0, members, formerClusters: ["former"] };
   await createServerStorage(fs, "/state", identity);
   const { storage } = await openServerStorage(fs, "/state", 0);
   await storage.persist(group(term(2), append(...puts(1, 5, 2))));
   await storage.close();
   const intact = await read(fs, LOG);
-  const copy = localFileChunkReader(peers.disk.copyDurableState().mount(), files);
+  const copy = localFileChunkReader(peers.disk.copyDurableState().mount(), filePaths);
   return {
     peers,
     server,
@@ -68,7 +68,7 @@ test.each(["state file", "header of the log"])(
   "P14: a flipped bit in the %s needs no other member",
   async (place) => {
     const { peers, server, fs, recovered } = await stopped();
-    const path = place === "state file" ? server.files.stateFile : LOG;
+    const path = place === "state file" ? server.filePaths.stateFile : LOG;
     await fs.writeFile(path, flip(20)(await read(fs, path)));
     expect([await peers.outcomeOf(rebuildIfDamaged(server)), peers.lines]).toEqual([true, []]);
     expect((await recovered()).log.entries).toHaveLength(5);
@@ -96,7 +96,7 @@ test("P18: retired files wait for a majority, and are then set aside although th
   ]);
   peers.set(2, {});
   expect(await peers.outcomeOf(replaced, 1000)).toBeUndefined();
-  expect([await recovered(), (await listSetAsideDirectories(fs, server.files)).length]).toMatchObject([
+  expect([await recovered(), (await listSetAsideDirectories(fs, server.filePaths)).length]).toMatchObject([
     REJOINED,
     1,
   ]);
@@ -133,7 +133,7 @@ test("P4: a waiting member says why once, serves its files only while there are 
 
 test.each(["is alone", "is stopped"])("P4: a member that %s ends with its damage", async (how) => {
   const { peers, server, garble } = await stopped(how === "is alone" ? voters(0) : voters(0, 1, 2), {
-    contactAddresses: ["m1:2380"],
+    peerAddressesFromFlags: ["m1:2380"],
   });
   await garble();
   peers.down(1, 2);
@@ -142,7 +142,7 @@ test.each(["is alone", "is stopped"])("P4: a member that %s ends with its damage
 });
 
 test("a member whose files name no member asks those of its flags", async () => {
-  const { peers, server, garble, supply } = await stopped([], { contactAddresses: ["m1:2380"] });
+  const { peers, server, garble, supply } = await stopped([], { peerAddressesFromFlags: ["m1:2380"] });
   await garble();
   supply();
   peers.set(1, { clusterId: "" });
@@ -151,7 +151,7 @@ test("a member whose files name no member asks those of its flags", async () => 
 
 test("a missing directory is still missing after a rebuild that has failed", async () => {
   const { server, fs } = await stopped(voters(0));
-  const { directory } = server.files;
+  const { directory } = server.filePaths;
   for (const name of (await fs.listDirectory(directory)) ?? []) await fs.removeFile(`${directory}/${name}`);
   await fs.removeDirectory(directory);
   await expect(rebuildIfDamaged(server)).rejects.toThrow("is missing");
@@ -201,11 +201,17 @@ test.each([true, false])(
     peers.setBoth({ snapshotIndex: 9, snapshotBytes: 1e6, firstLogIndex: 5, lastApplied: 9 });
     peers.clock.setTimer(13_000, () => peers.stopping.abort());
     const member = { fs, identity, diskSpace: { isFull: true } } as unknown as MemberFiles;
-    const ended = rejoinIfSnapshotCannotFit(server.process, member, peers.node, peers.stop, async () => {});
+    const ended = rejoinIfSnapshotCannotFit(
+      server.memberComponents,
+      member,
+      peers.node,
+      peers.stop,
+      async () => {},
+    );
     expect(await peers.outcomeOf(ended, 15_000)).toBe(
       isIntact ? "it has given them up, and rejoins" : undefined,
     );
-    expect([await recovered(), await listSetAsideDirectories(fs, server.files)]).toMatchObject([
+    expect([await recovered(), await listSetAsideDirectories(fs, server.filePaths)]).toMatchObject([
       isIntact ? REJOINED : { hardState: term(2) },
       [],
     ]);
@@ -221,13 +227,13 @@ test.each([
     const { peers, server, fs, identity, supply } = await stopped();
     supply();
     peers.own.leaderId = 1;
-    await fs.writeFile(`${server.files.directory}/${segmentFileName(1, "values")}`, Buffer.alloc(bytes));
+    await fs.writeFile(`${server.filePaths.directory}/${segmentFileName(1, "values")}`, Buffer.alloc(bytes));
     peers.disk.capacityBytes = peers.disk.usedBytes;
     peers.setBoth({ snapshotIndex: 9, snapshotBytes: 1e6, firstLogIndex: 5, lastApplied: 9 });
     const member = { fs, identity, diskSpace: { isFull: true } } as unknown as MemberFiles;
     expect(
       await peers.outcomeOf(
-        rejoinIfSnapshotCannotFit(server.process, member, peers.node, peers.stop, async () => {}),
+        rejoinIfSnapshotCannotFit(server.memberComponents, member, peers.node, peers.stop, async () => {}),
         15_000,
       ),
     ).toStartWith(outcome);
@@ -236,14 +242,14 @@ test.each([
 
 test("P14: a waiting member uses a state file that is put back", async () => {
   const { peers, server, fs, garble, supply } = await stopped();
-  const state = await read(fs, server.files.stateFile);
-  await fs.removeFile(server.files.stateFile);
+  const state = await read(fs, server.filePaths.stateFile);
+  await fs.removeFile(server.filePaths.stateFile);
   await garble();
   supply();
   peers.down(2);
   const rebuilt = rebuildIfDamaged(server);
   expect(await peers.outcomeOf(rebuilt, 100)).toBe("pending");
-  await fs.writeFile(server.files.stateFile, state);
+  await fs.writeFile(server.filePaths.stateFile, state);
   expect(await peers.outcomeOf(rebuilt, 300)).toBe(true);
 });
 
@@ -275,7 +281,7 @@ test("P21: a member that has lost its state file and the end of its log repairs 
   const { peers, server, fs, loseEnd, recovered } = await stopped();
   await answerTermPoll(peers);
   peers.set(1, { role: "follower" });
-  await fs.removeFile(server.files.stateFile);
+  await fs.removeFile(server.filePaths.stateFile);
   await loseEnd();
   expect(await peers.outcomeOf(rebuildIfDamaged(server), 5000)).toBe(true);
   expect(await recovered()).toMatchObject({

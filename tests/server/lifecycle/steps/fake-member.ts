@@ -1,4 +1,4 @@
-import { PLAIN_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
 import { parseConfig } from "../../../../src/base/config/config.ts";
 import type { PeerAddress } from "../../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
@@ -110,11 +110,11 @@ export function newServer(basePort: number, id: number, fs = new MemoryDisk().mo
   return {
     fs,
     stateDirectory: STATE_DIR,
-    secretPath: "/dev/null",
+    clusterSecretPath: "/dev/null",
     id,
     addresses,
     system: REAL_OPERATING_SYSTEM,
-    authenticator: PLAIN_AUTHENTICATOR,
+    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,

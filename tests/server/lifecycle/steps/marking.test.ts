@@ -10,7 +10,10 @@ import {
   requireOwnFiles,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { PlatformState } from "../../../../src/server/lifecycle/model/platform.ts";
-import { type PersistedDecision, persistDecision } from "../../../../src/server/lifecycle/steps/marking.ts";
+import {
+  type PersistedDecision,
+  persistLifecycleDecision,
+} from "../../../../src/server/lifecycle/steps/marking.ts";
 import { AUTOMATIC, IDENTITY, createFiles } from "../scripted-member.ts";
 import { ScriptedPeers } from "./scripted-peers.ts";
 
@@ -29,7 +32,7 @@ async function factsOf(peers: ScriptedPeers): Promise<StartupFacts> {
     local,
     survey,
     rememberedFacts: NO_REMEMBERED_FACTS,
-    startupWaitedMs: 0,
+    waitedForPeersOrPlatformMs: 0,
     leaderlessMs: 0,
   };
 }
@@ -47,7 +50,7 @@ test.each<[PersistedDecision, string, object]>([
 ])("the step %j outlasts a power loss", async (step, outcome, local) => {
   const peers = new ScriptedPeers();
   expect(
-    await persistDecision(peers.server, step, await factsOf(peers)).then(() => "goes on", String),
+    await persistLifecycleDecision(peers.server, step, await factsOf(peers)).then(() => "goes on", String),
   ).toContain(outcome);
   peers.disk.crash();
   expect(await readLocalState({ ...peers.server, fs: peers.disk.mount() }, AUTOMATIC)).toMatchObject(local);
@@ -57,24 +60,24 @@ test("B7: a member gives way even if its disk takes no mark, but an order is voi
   const peers = new ScriptedPeers();
   const facts = await factsOf(peers);
   const place = { ...peers.server, fs: peers.disk.mount(() => ({ kind: "refuse", message: "EIO" })) };
-  await persistDecision(place, { kind: "giveUp", standing: "replaced" }, facts);
-  await expect(persistDecision(place, { kind: "fence", why: "replaced", address }, facts)).rejects.toThrow(
-    "this member stops",
-  );
-  await expect(persistDecision(place, REFUSE, facts)).rejects.toThrow("EIO");
+  await persistLifecycleDecision(place, { kind: "giveUp", standing: "replaced" }, facts);
+  await expect(
+    persistLifecycleDecision(place, { kind: "fence", why: "replaced", address }, facts),
+  ).rejects.toThrow("this member stops");
+  await expect(persistLifecycleDecision(place, REFUSE, facts)).rejects.toThrow("EIO");
 });
 
 test("B9: on a platform, the record has the refused order", async () => {
   const peers = new ScriptedPeers();
   const view = { clusterRecord: { clusterId: "c" } } as PlatformState;
-  const platform = { read: async () => view, compareAndSwapRecord: mock(async () => true) };
+  const platform = { read: async () => view, compareAndSwapClusterRecord: mock(async () => true) };
   const facts = {
     ...(await factsOf(peers)),
     intent: { ...AUTOMATIC, platform },
     survey: { ...EMPTY_SURVEY, platformState: view },
   };
-  await persistDecision(peers.server, REFUSE, facts);
-  expect(platform.compareAndSwapRecord).toHaveBeenCalledWith(view.clusterRecord, {
+  await persistLifecycleDecision(peers.server, REFUSE, facts);
+  expect(platform.compareAndSwapClusterRecord).toHaveBeenCalledWith(view.clusterRecord, {
     clusterId: "c",
     refused: REFUSE.text,
   });
@@ -85,7 +88,7 @@ test.each([true, false])(
   async (isComplete) => {
     const peers = new ScriptedPeers();
     const facts = await factsOf(peers);
-    await persistDecision(peers.server, { kind: "giveUp", standing: "replaced" }, facts);
+    await persistLifecycleDecision(peers.server, { kind: "giveUp", standing: "replaced" }, facts);
     await setMemberFilesAside(peers.server, isComplete ? requireOwnFiles(facts) : null);
     const earlier = isComplete ? { clusterId: "c", addresses: [address] } : null;
     expect(await readLocalState(peers.server, AUTOMATIC)).toMatchObject({

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { connect } from "node:http2";
-import { PLAIN_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
+import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../../../../src/api/http/other-sites.ts";
 import {
   whileHoldingPort,
@@ -30,7 +30,7 @@ longTest(
     });
     const server: Partial<MemberSetupContext> = {
       system: REAL_OPERATING_SYSTEM,
-      authenticator: PLAIN_AUTHENTICATOR,
+      authenticator: NO_CREDENTIALS_AUTHENTICATOR,
       id: 0,
       hosts,
       port,

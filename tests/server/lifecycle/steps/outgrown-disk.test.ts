@@ -31,7 +31,7 @@ function watch(changes: Partial<FullDiskRecoveryDependencies> = {}) {
     appliedIndex: () => 10,
     voterCount: () => 3,
     bytesFreeIfFilesDiscarded: async () => 60 * MIB,
-    askOtherVoters: async () => [LEADER, OTHER],
+    fetchStatusesOfOtherVoters: async () => [LEADER, OTHER],
     verifyLeaderCheckpoint: async () => true,
     onCannotDiscardFiles: (reason) => seen.reasons.push(reason),
     ...changes,
@@ -46,7 +46,7 @@ function watch(changes: Partial<FullDiskRecoveryDependencies> = {}) {
 }
 
 function among(...others: readonly (OtherVoterStatus | null)[]): Partial<FullDiskRecoveryDependencies> {
-  return { askOtherVoters: async () => others, voterCount: () => others.length + 1 };
+  return { fetchStatusesOfOtherVoters: async () => others, voterCount: () => others.length + 1 };
 }
 
 test("P15: a follower keeps its files until it has verified the leader's checkpoint", async () => {

@@ -76,19 +76,21 @@ longTest("P17: one of two voters gets the lost end of its log back, also beside 
   atSite(1, async (site) => {
     const [first] = site.machines;
     await loseEndBesideLearner(site, 2);
-    await site.requireEventually("the member votes", () => site.isVoting(first));
+    await site.requireEventually("the member votes", () => site.isEligibleToVote(first));
     await site.learnClusterIdFrom(first);
     const read = await site.callEtcdApi(first, etcdRequest("KV/Range", [1, "k"]));
-    expect(site.isFromExpectedCluster(read) && read.messages(2).map(parseKeyValueFields)).toMatchObject([
-      { value: "lost" },
-    ]);
+    expect(
+      site.isFromExpectedCluster(read) && read.repeatedMessageField(2).map(parseKeyValueFields),
+    ).toMatchObject([{ value: "lost" }]);
   }),
 );
 
 test("P17: the only voter does not take the end of its log from a learner, and names the ways out", () =>
   atSite(1, async (site) => {
     const error = mock();
-    site.machines[0].systemOverrides = { createLogger: () => ({ debug() {}, info() {}, warn() {}, error }) };
+    site.machines[0].serverDependencyOverrides = {
+      createLogger: () => ({ debug() {}, info() {}, warn() {}, error }),
+    };
     await loseEndBesideLearner(site, 1);
     await site.sleep(5000);
     expect(site.machines[0].isServing).toBe(false);

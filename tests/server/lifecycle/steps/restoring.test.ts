@@ -30,7 +30,7 @@ function open(
   const point = revision === null ? null : ({ kind: "revision", revision } as const);
   return openBackup(
     { fs, id: 0, stateDirectory },
-    { open: async () => store, clusterId: null, point },
+    { open: async () => store, clusterId: null, restorePoint: point },
     0,
     stop,
   );

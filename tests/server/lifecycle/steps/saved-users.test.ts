@@ -35,13 +35,13 @@ test.each<[string, object[], object, string]>([
   ["an error, if it abstains", [], { hardState: { abstainsUntil: { index: 1, term: 1 } } }, "is damaged"],
 ])("a member with a damaged users file gets %s", async (_, answers, fields, outcome) => {
   const peers = new ScriptedPeers();
-  const { fs, process } = peers.server;
+  const { fs, memberComponents } = peers.server;
   peers.answers.CheckPeer = (_request, host) =>
     answers[host - 1] ?? Promise.reject(new RaftKvError("unavailable", "down"));
   await createServerStorage(fs, "/state", IDENTITY);
   const { recovered } = await openServerStorage(fs, "/state", 0);
   await fs.writeFile(OWN_FILE, Buffer.from("damaged"));
-  const names = loadStartupAuthState(process, fs, { ...recovered, ...fields }).then(({ users }) =>
+  const names = loadStartupAuthState(memberComponents, fs, { ...recovered, ...fields }).then(({ users }) =>
     [...users.keys()].toSorted().join(),
   );
   expect([await peers.outcomeOf(names, 10), peers.repairs.length]).toEqual(
@@ -54,7 +54,7 @@ test("an unreadable users file is not replaced", async () => {
   const fs = peers.disk.mount(() => ({ kind: "refuse", message: "EACCES" }));
   expect(
     await peers.outcomeOf(
-      loadStartupAuthState(peers.server.process, fs, { identity: IDENTITY } as never),
+      loadStartupAuthState(peers.server.memberComponents, fs, { identity: IDENTITY } as never),
       10,
     ),
   ).toContain("EACCES");

@@ -87,7 +87,7 @@ export class ScriptedPeers extends VirtualTime {
       ...simulated,
       id: 0,
       stateDirectory: "/state",
-      contactAddresses: [],
+      peerAddressesFromFlags: [],
       stop: this.stop,
       ...given,
     };
@@ -96,21 +96,24 @@ export class ScriptedPeers extends VirtualTime {
       options,
       log: this.log,
       processId: "this",
-      secretPath: "/state/secret",
+      clusterSecretPath: "/state/secret",
       addresses: new MemberAddressBook(defaultConfig(), []),
-      authenticator: new Authenticator({ dialer: options.dialer, secretPath: null }, STUB_CLUSTER_SECRET),
-      incidents: { directoriesNeedingReview: () => [] },
+      authenticator: new Authenticator(
+        { dialer: options.dialer, clusterSecretPath: null },
+        STUB_CLUSTER_SECRET,
+      ),
+      incidents: { setAsideDirsForOperatorReview: () => [] },
       metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
     } as unknown as MemberComponents;
     const { id, stateDirectory, peerListenOptions } = options;
     this.server = {
       ...process,
       ...peerListenOptions,
-      process,
+      memberComponents: process,
       id,
       stateDirectory,
       fs: this.disk.mount(),
-      files: serverPaths(stateDirectory, id),
+      filePaths: serverPaths(stateDirectory, id),
     };
     this.set(1, { role: "leader" });
     this.set(2, {});
@@ -122,7 +125,7 @@ export class ScriptedPeers extends VirtualTime {
 
   /** What the background loops of a running member get. */
   get running() {
-    return { ...this.server.process, clock: this.clock, node: this.node, clusterId: "c" };
+    return { ...this.server.memberComponents, clock: this.clock, node: this.node, clusterId: "c" };
   }
 
   /** Starts a server, or changes its status. */

@@ -1,7 +1,7 @@
 /** One address that is down, or leads to another member or cluster, neither blocks nor ends a start. */
 import { expect, test } from "bun:test";
 import { formatPeers } from "../../../../src/base/config/peers.ts";
-import { askSeeds } from "../../../../src/frontend/seed-search.ts";
+import { discoverClusterFromSeeds } from "../../../../src/frontend/seed-search.ts";
 import { callMemberOnce } from "../../../../src/net/probe.ts";
 import { bootstrap } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
 import { BOOTSTRAP, JOINED, REJOINED, startsWithoutServing } from "../scripted-member.ts";
@@ -15,7 +15,7 @@ const contacts = ["m1:2380", "m2:2380"];
 const AS_LAST = voters(1, 2, 0).map(({ address }, id) => ({ id, address, voter: true }));
 
 function waitingWithoutFirst(rejoinsIfListed: boolean = true) {
-  const peers = new ScriptedPeers({ contactAddresses: contacts });
+  const peers = new ScriptedPeers({ peerAddressesFromFlags: contacts });
   peers.down(1);
   peers.set(2, { id: 1, members: AS_LAST.slice(0, 2) });
   const started = start(peers, {
@@ -99,7 +99,7 @@ test.each<[string, (peers: ScriptedPeers) => Promise<unknown>]>([
 ])(
   "with %s, an added member finds its cluster beside the leader of another one, and joins",
   async (_, begin) => {
-    const peers = new ScriptedPeers({ contactAddresses: contacts });
+    const peers = new ScriptedPeers({ peerAddressesFromFlags: contacts });
     peers.set(2, STRANGER);
     peers.down(1);
     const found = begin(peers);
@@ -113,7 +113,8 @@ test.each<[string, (peers: ScriptedPeers) => Promise<unknown>]>([
 test("P10: a frontend takes the cluster that lists its addresses or has most of them, and never guesses", async () => {
   const peers = new ScriptedPeers();
   const seeds = voters(1, 2, 3).map(({ address }) => ({ id: null, address }));
-  const ask = () => peers.outcomeOf(askSeeds(peers.server.authenticator.dialer, seeds, 1000), 100);
+  const ask = () =>
+    peers.outcomeOf(discoverClusterFromSeeds(peers.server.authenticator.dialer, seeds, 1000), 100);
   peers.set(2, STRANGER);
   expect(await ask()).toMatchObject({ clusterId: "c" });
   peers.set(2, { members: voters(2) });

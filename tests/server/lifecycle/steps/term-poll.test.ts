@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { Clients } from "../../../../src/sim/lifecycle/clients.ts";
+import { WorkloadClients } from "../../../../src/sim/lifecycle/clients.ts";
 import {
   restoreMemberFilesFromCopy,
   requireAllWritesServed,
@@ -12,7 +12,7 @@ import { longTest } from "../../../long-test.ts";
 
 type Story = (
   site: ClusterSite,
-  clients: Clients,
+  clients: WorkloadClients,
   m0: SimMachine,
   m1: SimMachine,
   m2: SimMachine,
@@ -22,7 +22,7 @@ type Story = (
 function withOneBehind(story: Story): Promise<void> {
   return atSite(1, async (site) => {
     const [m0, m1 = m0, m2 = m0] = site.machines;
-    const clients = new Clients(site, { done: 0, unknown: 0, failed: 0 });
+    const clients = new WorkloadClients(site, { done: 0, unknown: 0, failed: 0 });
     await site.bootstrap();
     await requireAllWritesServed(site, clients);
     m2.kill();
@@ -36,7 +36,7 @@ function withOneBehind(story: Story): Promise<void> {
 /** Starts these members, and resolves to whether they accept a write. */
 function serve(
   site: ClusterSite,
-  clients: Clients,
+  clients: WorkloadClients,
   ...machines: [SimMachine, ...SimMachine[]]
 ): Promise<boolean> {
   for (const machine of machines) machine.start();

@@ -145,7 +145,7 @@ export class KeyIndex {
     const number = leafOf(place);
     const leaf = this.#leaves[number] as Uint32Array;
     const at = 2 * (place & SLOT_MASK) + 1;
-    this.#addLiveCount(
+    this.#adjustLiveKeyCountOfLeaf(
       number,
       Number(this.#versions.versionHasValue(id)) -
         Number(this.#versions.versionHasValue(leaf[at] as VersionId)),
@@ -164,7 +164,7 @@ export class KeyIndex {
     leaf[at] = this.#versions.get(id, KEY_REF_COLUMN);
     leaf[at + 1] = id;
     this.#leafSizes[number] = size + 1;
-    this.#addLiveCount(number, Number(this.#versions.versionHasValue(id)));
+    this.#adjustLiveKeyCountOfLeaf(number, Number(this.#versions.versionHasValue(id)));
     this.#raiseLeafMaxRevision(number, id);
     if (size + 1 >= this.maxKeysPerLeaf) this.#split(number, size + 1);
   }
@@ -280,7 +280,7 @@ export class KeyIndex {
     return live;
   }
 
-  #addLiveCount(number: number, change: number): void {
+  #adjustLiveKeyCountOfLeaf(number: number, change: number): void {
     this.#liveKeyCountByLeaf[number] = (this.#liveKeyCountByLeaf[number] as number) + change;
   }
 

@@ -16,7 +16,7 @@ import {
 } from "../version-table.ts";
 import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 
-export class SkipPointers {
+export class VersionChainSkipPointers {
   readonly #versions: VersionTable;
   /**
    * For each key, pairs of a revision and a version id, oldest first. Old pointers may lead to versions that a

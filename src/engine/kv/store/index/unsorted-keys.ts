@@ -3,7 +3,7 @@
  * than an index search per record. The sort blocks the event loop, so it is used only before a member starts serving.
  */
 import type { KeyRef, KeyTable } from "../key-table.ts";
-import { deadCodeEliminationGuard, type VersionId } from "../version-table.ts";
+import { unusedResultOfCpuPrefetch, type VersionId } from "../version-table.ts";
 import type { KeyIndex } from "./key-index.ts";
 import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 
@@ -52,7 +52,7 @@ export class KeyIndexBuilder {
   prefetchHashTableSlots(hashes: readonly number[]): void {
     let fetched = 0;
     for (const hash of hashes) fetched ^= this.#hashTableSlots[this.#slotOf(hash)] as number;
-    deadCodeEliminationGuard[0] = fetched;
+    unusedResultOfCpuPrefetch[0] = fetched;
   }
 
   /**
@@ -115,7 +115,7 @@ export class KeyIndexBuilder {
       const isCached = end - run.first <= ALGORITHM_THRESHOLDS.cachedKeys;
       if (isCached && !run.isCached) this.#prefetchKeys(halves, run.first, end);
       const depth = this.#commonPrefixLength(halves, run.first, end, run.depth);
-      this.#loadNextKeyBytesToSortBy(halves, run.first, end, depth);
+      this.#loadFourBytesOfEachKey(halves, run.first, end, depth);
       pairs.subarray(run.first, end).sort();
       for (let first = run.first, at = first + 1; at <= end; at++) {
         if (at < end && halves[2 * at + 1] === halves[2 * first + 1]) continue;
@@ -136,7 +136,7 @@ export class KeyIndexBuilder {
       halves[2 * at + 1] = this.keyRefsByKeyId[halves[2 * at] as KeyId] as KeyRef;
     for (let at = first; at < end; at++)
       fetched ^= this.#keys.readToWarmCpuCache(halves[2 * at + 1] as KeyRef);
-    deadCodeEliminationGuard[0] = fetched;
+    unusedResultOfCpuPrefetch[0] = fetched;
   }
 
   /**
@@ -169,7 +169,7 @@ export class KeyIndexBuilder {
    * `depth`, the keys differ only in trailing zero bytes, like "a" and "a\0". The padding hides that difference, so
    * each key's length becomes its sort value instead.
    */
-  #loadNextKeyBytesToSortBy(halves: Uint32Array, first: number, end: number, depth: number): void {
+  #loadFourBytesOfEachKey(halves: Uint32Array, first: number, end: number, depth: number): void {
     const keys = this.#keys;
     let longest = 0;
     for (let at = first; at < end; at++) {

@@ -12,7 +12,7 @@ import { ReadAhead } from "../read-ahead.ts";
 import type { StoreTuning } from "../tuning.ts";
 import type { KeyValueSegment } from "../value-segment.ts";
 import {
-  CHECKSUM_COLUMN,
+  VALUE_CHECKSUM_COLUMN,
   KEY_REF_COLUMN,
   VALUE_LENGTH_COLUMN,
   MOD_REVISION_COLUMN,
@@ -43,7 +43,7 @@ export class SegmentValueReader {
   readonly #tuning: () => StoreTuning;
   readonly #readAhead = new ReadAhead();
   /** The key version in the first record that `scanForDamage` last read. A second scan from that record is skipped. */
-  #firstVersionOfLastDamageScan: VersionId = NO_VERSION;
+  #startOfPreviousDamageScan: VersionId = NO_VERSION;
 
   constructor(dependencies: SegmentValueReaderDependencies) {
     this.#keys = dependencies.keys;
@@ -68,7 +68,7 @@ export class SegmentValueReader {
         at,
         versions.get(id, VALUE_LENGTH_COLUMN),
         versions.get(id, VALUE_OFFSET_COLUMN),
-        versions.get(id, CHECKSUM_COLUMN),
+        versions.get(id, VALUE_CHECKSUM_COLUMN),
       );
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
@@ -89,7 +89,7 @@ export class SegmentValueReader {
     const handle = versions.get(id, SEGMENT_HANDLE_COLUMN);
     const length = versions.get(id, VALUE_LENGTH_COLUMN);
     const offset = versions.get(id, VALUE_OFFSET_COLUMN);
-    const checksum = versions.get(id, CHECKSUM_COLUMN);
+    const checksum = versions.get(id, VALUE_CHECKSUM_COLUMN);
     if (
       !this.#readAhead.read(handle, values, target, at, length, offset, checksum, this.#tuning().chunkBytes)
     )
@@ -114,8 +114,8 @@ export class SegmentValueReader {
   }
 
   scanForDamage(segment: KeyValueSegment, from: number): void {
-    if (this.#firstVersionOfLastDamageScan === segment.versionIdAt(from)) return;
-    this.#firstVersionOfLastDamageScan = segment.versionIdAt(from);
+    if (this.#startOfPreviousDamageScan === segment.versionIdAt(from)) return;
+    this.#startOfPreviousDamageScan = segment.versionIdAt(from);
     const pace = new WorkBudget(Infinity, this.#tuning().nowMs);
     for (
       let [at, bytes] = [from, 0];
@@ -126,12 +126,12 @@ export class SegmentValueReader {
       if (id === NO_VERSION) continue;
       const length = this.#versions.get(id, VALUE_LENGTH_COLUMN);
       bytes += length;
-      this.readOrReturnDamage(id, Buffer.allocUnsafe(length));
+      this.tryReadValue(id, Buffer.allocUnsafe(length));
       if (pace.shouldYield()) return;
     }
   }
 
-  readOrReturnDamage(id: VersionId, target: Buffer): DamagedValueError | null {
+  tryReadValue(id: VersionId, target: Buffer): DamagedValueError | null {
     try {
       this.throwIfDamaged(id);
       if (this.#damagedValues.repairedValuesAwaitingWrite.has(id)) this.readValue(id, target, 0);
@@ -149,7 +149,7 @@ export class SegmentValueReader {
       key: this.#keys.keyString(versions.get(id, KEY_REF_COLUMN)),
       modRevision: versions.getFloat64(id, MOD_REVISION_COLUMN),
       valueLength: versions.get(id, VALUE_LENGTH_COLUMN),
-      valueChecksum: versions.get(id, CHECKSUM_COLUMN),
+      valueChecksum: versions.get(id, VALUE_CHECKSUM_COLUMN),
     };
   }
 }

@@ -16,7 +16,7 @@ import {
   VALUE_LENGTH_COLUMN,
   MOD_REVISION_COLUMN,
   SEGMENT_HANDLE_COLUMN,
-  deadCodeEliminationGuard,
+  unusedResultOfCpuPrefetch,
   type VersionId,
 } from "../version-table.ts";
 import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
@@ -83,7 +83,7 @@ export class KeyDeleter {
     this.#deferredTombstones = {
       nextChangeToWrite: history.end,
       exclusiveEndChangeNumber: history.end,
-      segmentHandle: segments.addSegmentForDeferredWrites(),
+      segmentHandle: segments.addEmptySegmentToFillLater(),
     };
     this.#isDeferringTombstones = true;
   }
@@ -124,24 +124,24 @@ export class KeyDeleter {
     deleted: OnDeleted,
   ): void {
     const store = this.#store;
-    const { index, versions, history } = store;
+    const { keyIndex, versions, history } = store;
     let fetched = 0;
     // Prefetch each key's metadata into the CPU cache. A tight loop lets the CPU overlap the cache misses.
     for (let at = 0; at < places.length; at++)
-      fetched ^= versions.readToWarmCpuCache(index.latestVersionIdAtPosition(places[at] as IndexPosition));
-    deadCodeEliminationGuard[0] = fetched;
+      fetched ^= versions.readToWarmCpuCache(keyIndex.latestVersionIdAtPosition(places[at] as IndexPosition));
+    unusedResultOfCpuPrefetch[0] = fetched;
     for (let at = 0; at < places.length; at++) {
       const place = places[at] as IndexPosition;
-      const former = index.latestVersionIdAtPosition(place);
+      const former = keyIndex.latestVersionIdAtPosition(place);
       if (!versions.versionHasValue(former)) continue;
       const id = versions.allocateTombstoneRow(former, revision, history.end);
       versions.set(id, SEGMENT_HANDLE_COLUMN, handle);
-      index.replace(place, id);
+      keyIndex.replace(place, id);
       history.add(id);
       const valueLength = versions.get(former, VALUE_LENGTH_COLUMN);
       history.retainedBytes += valueLength;
       const lease = versions.lease(former);
-      if (lease !== NO_LEASE) store.leases.moveKey(store.keyOf(id), lease, NO_LEASE);
+      if (lease !== NO_LEASE) store.leases.moveKeyBetweenLeases(store.keyOf(id), lease, NO_LEASE);
       store.onResize?.(store.keyOf(id), -store.numericField(id, "keyLength") - valueLength);
       deleted(former);
     }
@@ -179,15 +179,18 @@ export class KeyDeleter {
     let fetched = 0;
     for (let change = first; change < end; change++)
       fetched ^= keys.readToWarmCpuCache(versions.get(history.versionIdOf(change), KEY_REF_COLUMN));
-    deadCodeEliminationGuard[0] = fetched;
+    unusedResultOfCpuPrefetch[0] = fetched;
     for (let change = first; change < end; change++) {
       const id = history.versionIdOf(change);
       const key = versions.get(id, KEY_REF_COLUMN);
       const keyLength = keys.lengthOf(key);
-      const at = segment.keys.reserve(RECORD_HEADER_BYTES + keyLength, segments.tuning.chunkBytes);
+      const at = segment.keys.allocateBytesInLastChunk(
+        RECORD_HEADER_BYTES + keyLength,
+        segments.tuning.chunkBytes,
+      );
       const { lastChunkBuffer } = segment.keys;
       writeTombstoneHeader(lastChunkBuffer, at, revision, keyLength);
-      keys.copy(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
+      keys.copyKeyInto(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
       segments.assignVersionToSegment(id, segment, handle, segment.values.size);
       // Count two records: the tombstone, and the deleted version, which is now kept only for the history.
       history.retainedBytes += 2 * (RECORD_HEADER_BYTES + keyLength);

@@ -34,7 +34,7 @@ export class SpaceReclaimer {
     if (this.#keyDeleter.writeSomeDeferredTombstones()) return "recorded";
     if (this.#store.segments.damagedValues.unrepaired.size > 0)
       this.#store.stamps.freeUnrepairableStampBlocks();
-    if (this.#freeBatch()) return "freed";
+    if (this.#tryFreeBatchOfVersions()) return "freed";
     return mayCollect && this.#store.segments.collectGarbage(this.#store.oldestChangeRevision)
       ? "collected"
       : null;
@@ -47,7 +47,7 @@ export class SpaceReclaimer {
   }
 
   /** Frees one batch of the versions that are compacted and not pinned. Returns false if there are none. */
-  #freeBatch(): boolean {
+  #tryFreeBatchOfVersions(): boolean {
     const { history, versions } = this.#store;
     if (!this.hasVersionsToFree) return false;
     const end = Math.min(this.#store.compactedRevision, this.#store.segments.pins.oldestRevision);
@@ -91,9 +91,9 @@ export class SpaceReclaimer {
    */
   #freeTombstone(id: VersionId): void {
     const key = this.#store.versions.get(id, KEY_REF_COLUMN);
-    const place = this.#store.index.seek(this.#store.keys.keyString(key));
-    if (this.#store.index.versionFoundBySeek(place) !== id) return;
-    this.#store.index.remove(place);
+    const place = this.#store.keyIndex.seek(this.#store.keys.keyString(key));
+    if (this.#store.keyIndex.versionFoundBySeek(place) !== id) return;
+    this.#store.keyIndex.remove(place);
     this.#freeVersion(id);
     this.#store.keys.free(key);
   }

@@ -55,16 +55,16 @@ export class StoreWriter {
     return this.#revision + Number(this.#txnChangeCount > 0);
   }
 
-  /** Sets a key in the next revision. Readers see the change only after `commit`. */
+  /** Sets a key in the next revision. Readers see the change only after `commitTransaction`. */
   put(key: ByteString, value: ByteString | ByteRange | FillerForLostValue, lease: LeaseId): void {
     const { versions } = this.#store;
-    const place = this.#store.index.seek(key);
-    const former = this.#store.index.versionFoundBySeek(place);
+    const place = this.#store.keyIndex.seek(key);
+    const former = this.#store.keyIndex.versionFoundBySeek(place);
     const modRevision = this.#revision + 1;
     const isNew = !versions.versionHasValue(former);
     const createRevision = isNew ? modRevision : versions.getFloat64(former, CREATE_REVISION_COLUMN);
     const version = isNew ? 1 : versions.getFloat64(former, VERSION_COUNTER_COLUMN) + 1;
-    const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
+    const id = this.#allocateKeyVersion(former, key, { createRevision, modRevision, version, lease });
     this.#store.segments.append(id, value, false);
     this.#addToIndex(place, id, key, true);
     this.#txnChangeCount += 1;
@@ -77,7 +77,7 @@ export class StoreWriter {
    * advance, so existing point-in-time views see the key too. Once the store is past revision 1, this is an ordinary
    * put.
    */
-  putWithoutHistory(key: ByteString, value: ByteString): void {
+  putAtRevision1IfPossible(key: ByteString, value: ByteString): void {
     if (this.revisionIfCommitted > 1) return this.put(key, value, NO_LEASE);
     const id = this.addLoadedVersion(
       key,
@@ -88,13 +88,13 @@ export class StoreWriter {
     this.#spaceReclaimer.freePreviousVersion(id);
   }
 
-  /** Deletes a range in the next revision. Calls `deleted` with each key's last version. The caller must `commit`. */
+  /** Deletes a range in the next revision. Calls `deleted` with each key's last version. The caller must `commitTransaction`. */
   *deleteRange(range: KeyRange, pace: WorkBudget, deleted: (former: VersionId) => void): Steps<void> {
     this.#store.counts.deletes += 1;
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
       const before = this.#txnChangeCount;
       const places: IndexPosition[] = [];
-      rest = this.#store.index.visit(rest, pace.keysPerStep, false, (_, place) => places.push(place) > 0);
+      rest = this.#store.keyIndex.visit(rest, pace.keysPerStep, false, (_, place) => places.push(place) > 0);
       this.#deleteKeysAtIndexPositions(places, deleted);
       if (isFirst && rest !== null) yield* this.#keyDeleter.beginRangeDeletion(rest, pace);
       if (pace.chargeAndCheckExhausted(rest === null ? this.#txnChangeCount - before : pace.keysPerStep))
@@ -107,12 +107,12 @@ export class StoreWriter {
    * A fast path for DeleteRange that avoids a generator. It handles a range that names a single key or contains no
    * keys. For any other range, it does nothing and returns false.
    */
-  deleteIfSingleKeyOrEmpty(range: KeyRange, deleted: (former: VersionId) => void): boolean {
+  tryDeleteSingleKeyOrEmptyRange(range: KeyRange, deleted: (former: VersionId) => void): boolean {
     const key = onlyKeyOf(range);
     if (key === null && this.#store.count(range) > 0) return false;
     this.#store.counts.deletes += 1;
-    if (key !== null && this.#store.index.latestVersionIdOfKey(key) !== NO_VERSION)
-      this.#deleteKeysAtIndexPositions([this.#store.index.seek(key)], deleted);
+    if (key !== null && this.#store.keyIndex.latestVersionIdOfKey(key) !== NO_VERSION)
+      this.#deleteKeysAtIndexPositions([this.#store.keyIndex.seek(key)], deleted);
     return true;
   }
 
@@ -126,7 +126,7 @@ export class StoreWriter {
    * Commits the running transaction. If it changed something, it creates a new revision. That revision is stamped with
    * the time and `author`, unless `author` is null.
    */
-  commit(author: ByteString | null = null): void {
+  commitTransaction(author: ByteString | null = null): void {
     if (this.#txnChangeCount > 0) this.#store.stamps.add(this.#revision + 1, this.#txnChangeCount, author);
     this.#revision = this.revisionIfCommitted;
     this.#keyCount = this.#keyCountAfterTxn;
@@ -144,8 +144,8 @@ export class StoreWriter {
     value: ByteString | ByteRange | ((id: VersionId) => void),
     isChange: boolean,
   ): VersionId {
-    const place = this.#store.index.seek(key);
-    const id = this.#newVersion(this.#store.index.versionFoundBySeek(place), key, numbers);
+    const place = this.#store.keyIndex.seek(key);
+    const id = this.#allocateKeyVersion(this.#store.keyIndex.versionFoundBySeek(place), key, numbers);
     if (typeof value !== "function") this.#store.segments.append(id, value, !isChange);
     else value(id);
     this.#addToIndex(place, id, key, isChange);
@@ -164,7 +164,7 @@ export class StoreWriter {
     locate: (id: VersionId) => void,
     isChange: boolean,
   ): VersionId {
-    const id = this.#newVersion(former, key, numbers);
+    const id = this.#allocateKeyVersion(former, key, numbers);
     locate(id);
     this.#accountForNewVersion(id, null, isChange);
     this.#store.stamps.adjustStampBlockRefCount(numbers.modRevision, 1);
@@ -172,12 +172,12 @@ export class StoreWriter {
   }
 
   /** Makes the restored versions visible. */
-  commitLoadedVersions(revision: Revision): void {
+  finishLoadingAtRevision(revision: Revision): void {
     this.#revision = revision;
     this.#keyCount = this.#keyCountAfterTxn;
   }
 
-  #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: KeyVersionMetadata): VersionId {
+  #allocateKeyVersion(former: VersionId, key: ByteString | KeyRef, numbers: KeyVersionMetadata): VersionId {
     const { versions } = this.#store;
     const id = versions.allocate();
     versions.setFloat64(id, MOD_REVISION_COLUMN, numbers.modRevision);
@@ -199,8 +199,8 @@ export class StoreWriter {
   /** Makes a version the latest one of its key. */
   #addToIndex(place: IndexPosition, id: VersionId, key: ByteString, isChange: boolean): void {
     if (this.#store.versions.get(id, PREVIOUS_VERSION_ID_COLUMN) === NO_VERSION)
-      this.#store.index.insert(place, id);
-    else this.#store.index.replace(place, id);
+      this.#store.keyIndex.insert(place, id);
+    else this.#store.keyIndex.replace(place, id);
     this.#accountForNewVersion(id, key, isChange);
   }
 
@@ -215,7 +215,7 @@ export class StoreWriter {
     this.#keyCountAfterTxn += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
-    if (from !== to) this.#store.leases.moveKey(key ?? this.#store.keyOf(id), from, to);
+    if (from !== to) this.#store.leases.moveKeyBetweenLeases(key ?? this.#store.keyOf(id), from, to);
     this.#store.onResize?.(
       key ?? this.#store.keyOf(id),
       (isLive ? this.#keyAndValueBytes(id) : 0) - (wasLive ? this.#keyAndValueBytes(former) : 0),

@@ -16,16 +16,16 @@ import { DEFAULT_TABLE_BYTES, HeaderField, HeaderTable } from "./header-table.ts
 export interface HeaderList {
   readonly fields: readonly HeaderField[];
   /** The list's size as defined in RFC 7541 §4.1. If it exceeds the decoder's limit, `fields` is incomplete. */
-  readonly byteLength: number;
+  readonly hpackSizeBytes: number;
   /** Whether HTTP/2 allows all of the fields. */
-  readonly isValid: boolean;
+  readonly isAllowedInHttp2: boolean;
 }
 
 const NO_BYTES: Buffer = Buffer.alloc(0);
 
 export class HeaderDecoder {
   readonly #table = new HeaderTable();
-  readonly #maxListBytes: number;
+  readonly #maxHeaderListBytes: number;
   /** The buffer that holds the header block being decoded. */
   #bytes = NO_BYTES;
   #readOffset = 0;
@@ -33,7 +33,7 @@ export class HeaderDecoder {
 
   /** `maxListBytes` limits the total decoded size of the fields in one header block. */
   constructor(maxListBytes: number) {
-    this.#maxListBytes = maxListBytes;
+    this.#maxHeaderListBytes = maxListBytes;
   }
 
   /**
@@ -55,15 +55,15 @@ export class HeaderDecoder {
         continue;
       }
       const field = this.#readField(first);
-      byteLength += field.byteLength;
-      isValid &&= field.isValid;
+      byteLength += field.hpackSizeBytes;
+      isValid &&= field.isAllowedInHttp2;
       // Guard against HPACK bombs, in which one byte expands to 4 KB. Fields beyond the size limit are left out of the
       // result, but still update the HPACK table.
-      if (byteLength <= this.#maxListBytes) fields.push(field);
+      if (byteLength <= this.#maxHeaderListBytes) fields.push(field);
     }
     // Drop the reference, so that an idle connection does not keep the read buffer alive.
     this.#bytes = NO_BYTES;
-    return { fields, byteLength, isValid };
+    return { fields, hpackSizeBytes: byteLength, isAllowedInHttp2: isValid };
   }
 
   #readField(first: number): HeaderField {

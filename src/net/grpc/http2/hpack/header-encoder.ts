@@ -15,7 +15,7 @@ export class HeaderEncoder {
    * The smallest size that the dynamic table has had since the last header block, or null if it was not resized. The
    * next block must announce this size to the peer.
    */
-  #pendingMinTableBytes: number | null = null;
+  #minTableBytesSinceLastBlock: number | null = null;
 
   /** Applies the peer's SETTINGS_HEADER_TABLE_SIZE. */
   resizeTable(maxBytes: number): void {
@@ -23,7 +23,7 @@ export class HeaderEncoder {
     if (bytes === this.#table.maxBytes) return;
     this.#table.resize(bytes);
     this.#cachedBlocks.clear();
-    this.#pendingMinTableBytes = Math.min(bytes, this.#pendingMinTableBytes ?? bytes);
+    this.#minTableBytesSinceLastBlock = Math.min(bytes, this.#minTableBytesSinceLastBlock ?? bytes);
   }
 
   /**
@@ -39,13 +39,13 @@ export class HeaderEncoder {
   #encodeCacheable(fields: CacheableHeaders): Buffer {
     const bytes: number[] = [];
     let isStable = true;
-    if (this.#pendingMinTableBytes !== null) {
+    if (this.#minTableBytesSinceLastBlock !== null) {
       // The dynamic table may have shrunk and grown again since the last header block. Send its smallest size before
       // its final size, so that the peer evicts the same fields (RFC 7541 §4.2).
-      if (this.#pendingMinTableBytes < this.#table.maxBytes)
-        writeInteger(bytes, 0x20, 5, this.#pendingMinTableBytes);
+      if (this.#minTableBytesSinceLastBlock < this.#table.maxBytes)
+        writeInteger(bytes, 0x20, 5, this.#minTableBytesSinceLastBlock);
       writeInteger(bytes, 0x20, 5, this.#table.maxBytes);
-      this.#pendingMinTableBytes = null;
+      this.#minTableBytesSinceLastBlock = null;
       isStable = false;
     }
     for (const field of fields) {

@@ -1,7 +1,7 @@
 /** Header fields and the tables by which HPACK refers to them (RFC 7541 §2.3). */
 
 /** Fields of HTTP/1 connections, which HTTP/2 forbids (RFC 9113 §8.2.2). */
-const FORBIDDEN_HTTP1_HEADERS: ReadonlySet<string> = new Set([
+const HEADERS_FORBIDDEN_IN_HTTP2: ReadonlySet<string> = new Set([
   "connection",
   "keep-alive",
   "proxy-connection",
@@ -19,7 +19,7 @@ export class HeaderField {
   /** Whether this is a pseudo-header field, such as ":path". */
   readonly isPseudo: boolean;
   /** Whether the field is valid in HTTP/2. The result is stored, so that a field in the HPACK table is validated only once. */
-  readonly isValid: boolean;
+  readonly isAllowedInHttp2: boolean;
   readonly hasValidName: boolean;
 
   /** `known` is an already validated field with the same name. If it is given, the name is not validated again. */
@@ -27,15 +27,16 @@ export class HeaderField {
     this.name = name;
     this.value = value;
     this.isPseudo = known?.isPseudo ?? name.startsWith(":");
-    this.hasValidName = known?.hasValidName ?? (VALID_NAME.test(name) && !FORBIDDEN_HTTP1_HEADERS.has(name));
-    this.isValid =
+    this.hasValidName =
+      known?.hasValidName ?? (VALID_NAME.test(name) && !HEADERS_FORBIDDEN_IN_HTTP2.has(name));
+    this.isAllowedInHttp2 =
       this.hasValidName &&
       !INVALID_HEADER_VALUE_PATTERN.test(value) &&
       (name !== "te" || value === "trailers");
   }
 
   /** The field's size for table and header limits (RFC 7541 §4.1). */
-  get byteLength(): number {
+  get hpackSizeBytes(): number {
     return this.name.length + this.value.length + 32;
   }
 }
@@ -154,7 +155,7 @@ export class HeaderTable {
    */
   add(field: HeaderField): void {
     this.#dynamicFields.push(field);
-    this.#dynamicBytes += field.byteLength;
+    this.#dynamicBytes += field.hpackSizeBytes;
     this.#evict();
   }
 
@@ -165,6 +166,6 @@ export class HeaderTable {
 
   #evict(): void {
     while (this.#dynamicBytes > this.#maxBytes)
-      this.#dynamicBytes -= this.#dynamicFields.shift()?.byteLength ?? 0;
+      this.#dynamicBytes -= this.#dynamicFields.shift()?.hpackSizeBytes ?? 0;
   }
 }

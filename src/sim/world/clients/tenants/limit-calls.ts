@@ -6,7 +6,7 @@ import { check } from "../../../checks/violation.ts";
 import { permissionsForOperation, expectedAuthVerdict } from "../../../model/rights.ts";
 import { plainPut } from "../../../model/store-model.ts";
 import { range } from "../../cluster.ts";
-import type { DirectClient } from "../direct-client.ts";
+import type { DirectToServerClient } from "../direct-client.ts";
 import { ProtoFields, nativeRequest } from "../etcd-messages.ts";
 import { operationRequest } from "../operation-messages.ts";
 import { RANGE_WORKLOAD_KEYS } from "../random-operations.ts";
@@ -29,7 +29,7 @@ const RATE_CHECK_TOLERANCE_SECONDS = 1;
  * Sets or removes a random quota or rate limit. A quota is set close to the current usage, so that the next few writes
  * hit it.
  */
-export async function changeRandomLimit(client: DirectClient, user: string): Promise<void> {
+export async function changeRandomLimit(client: DirectToServerClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
   const { model } = checks.stateMachineChecker;
   const name = random.pick(["r/", "r/a", "r/b"]);
@@ -70,7 +70,7 @@ export async function changeRandomLimit(client: DirectClient, user: string): Pro
  * Lists one member's limits and quota usage, and checks them. It requests only the local list, because the cluster-wide
  * one needs real sockets.
  */
-export async function listLimits(client: DirectClient): Promise<void> {
+export async function fetchAndCheckLimits(client: DirectToServerClient): Promise<void> {
   const { model } = client.cluster.checks.stateMachineChecker;
   const server = client.pickServer();
   const { node } = server;
@@ -164,7 +164,7 @@ export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
  * Checks a rate limit on read bytes: a second range read must wait until the token bucket has refilled by the size of
  * the first response (rule Q3).
  */
-export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
+export async function checkReadBytesLimit(root: DirectToServerClient): Promise<void> {
   const { timeline, checks, settings } = root.cluster;
   const { model } = checks.stateMachineChecker;
   const server = root.pickServer();

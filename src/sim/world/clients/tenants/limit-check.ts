@@ -10,13 +10,13 @@ import type { AppliedCommandWithState, ModelSnapshot, StoreModel } from "../../.
 import type { SimCluster } from "../../cluster.ts";
 import type { SimEtcdRequest } from "../etcd-messages.ts";
 import { requiredRights } from "./required-rights.ts";
-import { effectOfAllBranches } from "../../../../api/limits/write-effect.ts";
+import { writeEffectOfAllTxnBranches } from "../../../../api/limits/write-effect.ts";
 import type { TenantCall } from "./tenant-call.ts";
 
 const QUOTA_ERROR_PATTERN =
   /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
 const RATE_ERROR_PATTERN = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;
-const LIMIT_FIELD_BY_UNIT = {
+const RATE_LIMIT_FIELD_BY_RESOURCE = {
   writes: "writesPerSecond",
   reads: "readsPerSecond",
   "written bytes": "writeBytesPerSecond",
@@ -29,7 +29,7 @@ export function quotaUsageAt(
   quota: QuotaKind,
   revision: number,
 ): number {
-  const pairs = history.rangeAt(prefixKeyRange(prefix), revision);
+  const pairs = history.keyValuesInRangeAt(prefixKeyRange(prefix), revision);
   return quota === "keys"
     ? pairs.length
     : pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
@@ -124,7 +124,7 @@ export class LimitChecker {
    * entry. An unchecked Put is one that the simulator proposed directly, bypassing the leader's quota check. Real clients cannot do that.
    */
   #dependsOnPutThatBypassedQuota(entry: AppliedCommandWithState, after: LogIndex): boolean {
-    const { comparedRanges } = effectOfAllBranches(entry.command);
+    const { comparedRanges } = writeEffectOfAllTxnBranches(entry.command);
     return this.#model.appliedEntries.some(
       ({ index, command }) =>
         after < index &&
@@ -166,7 +166,7 @@ function isRateRefusalJustified(
   { limits }: ModelSnapshot,
 ): boolean {
   const [, most, unit = "", scope, name = ""] = RATE_ERROR_PATTERN.exec(message) ?? [];
-  const rate = LIMIT_FIELD_BY_UNIT[unit as keyof typeof LIMIT_FIELD_BY_UNIT];
+  const rate = RATE_LIMIT_FIELD_BY_RESOURCE[unit as keyof typeof RATE_LIMIT_FIELD_BY_RESOURCE];
   const ranges = requiredRights(asked).flatMap((right) =>
     "range" in right && (right.kind === "write") === rate.startsWith("write") ? [right.range] : [],
   );

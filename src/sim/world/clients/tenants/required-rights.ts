@@ -16,22 +16,29 @@ const PERMISSIONS_BY_METHOD: Readonly<Record<string, (request: ProtoFields) => r
     MemberList: () => [],
     Moment: () => [],
     Status: () => [],
-    Alarm: (request) => (request.integer(1) === 0 ? [] : ROOT_ROLE_REQUIRED),
-    UserGet: (request) => [{ kind: "user", name: request.bytes(1) }],
-    RoleGet: (request) => [{ kind: "role", name: request.bytes(1) }],
-    LeaseRevoke: (request) => [{ kind: "lease", access: "write", lease: request.bigInteger(1) }],
-    LeaseKeepAlive: (request) => [{ kind: "lease", access: "write", lease: request.bigInteger(1) }],
+    Alarm: (request) => (request.integerField(1) === 0 ? [] : ROOT_ROLE_REQUIRED),
+    UserGet: (request) => [{ kind: "user", name: request.byteStringField(1) }],
+    RoleGet: (request) => [{ kind: "role", name: request.byteStringField(1) }],
+    LeaseRevoke: (request) => [{ kind: "lease", access: "write", lease: request.bigIntegerField(1) }],
+    LeaseKeepAlive: (request) => [{ kind: "lease", access: "write", lease: request.bigIntegerField(1) }],
     LeaseTimeToLive: (request) =>
-      request.integer(2) === 0 ? [] : [{ kind: "lease", access: "read", lease: request.bigInteger(1) }],
+      request.integerField(2) === 0
+        ? []
+        : [{ kind: "lease", access: "read", lease: request.bigIntegerField(1) }],
     LeaseLeases: () => [{ kind: "lease", access: "read", lease: null }],
-    Lock: (request) => permissionsNeededToLock(`${request.bytes(1)}/`, request.bigInteger(2)),
-    Campaign: (request) => permissionsNeededToLock(`${request.bytes(1)}/`, request.bigInteger(2)),
+    Lock: (request) => permissionsNeededToLock(`${request.byteStringField(1)}/`, request.bigIntegerField(2)),
+    Campaign: (request) =>
+      permissionsNeededToLock(`${request.byteStringField(1)}/`, request.bigIntegerField(2)),
     Proclaim: (request) =>
-      permissionsNeededToLock(request.messages(1)[0]?.bytes(2) ?? "", request.messages(1)[0]?.bigInteger(4)),
-    Resign: (request) => permissionsNeededToLock(request.messages(1)[0]?.bytes(2) ?? ""),
-    Get: (request) => [permissionForKey("read", request.bytes(1))],
-    Unlock: (request) => [permissionForKey("write", request.bytes(1))],
-    Leader: (request) => [{ kind: "read", range: prefixKeyRange(`${request.bytes(1)}/`) }],
+      permissionsNeededToLock(
+        request.repeatedMessageField(1)[0]?.byteStringField(2) ?? "",
+        request.repeatedMessageField(1)[0]?.bigIntegerField(4),
+      ),
+    Resign: (request) =>
+      permissionsNeededToLock(request.repeatedMessageField(1)[0]?.byteStringField(2) ?? ""),
+    Get: (request) => [permissionForKey("read", request.byteStringField(1))],
+    Unlock: (request) => [permissionForKey("write", request.byteStringField(1))],
+    Leader: (request) => [{ kind: "read", range: prefixKeyRange(`${request.byteStringField(1)}/`) }],
     Changes: ({ encoded }) => [
       { kind: "readPart", range: HISTORY_CHANGES_RPC.requestDeserialize(encoded).range },
     ],

@@ -64,7 +64,11 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
   };
   const receive = (response: ProtoFields): void => {
     if (watched === null) judge("", parseResponseHeader(response).revision);
-    else judge(response.bytes(6), parseWatchMessage(response).events.at(-1)?.keyValue.modRevision ?? 0);
+    else
+      judge(
+        response.byteStringField(6),
+        parseWatchMessage(response).events.at(-1)?.keyValue.modRevision ?? 0,
+      );
   };
   const call = new EtcdCall(cluster, tenant.pickServer(), asked, {
     caller,

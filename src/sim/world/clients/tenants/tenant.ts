@@ -7,7 +7,7 @@ import { check } from "../../../checks/violation.ts";
 import type { AuthVerdict } from "../../../model/rights.ts";
 import type { StoreModel } from "../../../model/store-model.ts";
 import type { SimServer } from "../../server.ts";
-import { DirectClient } from "../direct-client.ts";
+import { DirectToServerClient } from "../direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "../etcd-call.ts";
 import { ProtoFields, etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { LimitChecker } from "./limit-check.ts";
@@ -21,7 +21,7 @@ export function authVerdictFromError(error: string): AuthVerdict {
   return error.includes("invalid auth token") ? "invalid auth token" : "allowed";
 }
 
-export class Tenant extends DirectClient {
+export class Tenant extends DirectToServerClient {
   loginSession: LoginSession | null = null;
   /** Whether the client must log in, because it has no token yet or a server has rejected its token. */
   needsLogin = true;
@@ -54,7 +54,7 @@ export class Tenant extends DirectClient {
       user,
       password,
       tokenEpoch,
-      token: answer.bytes(2),
+      token: answer.byteStringField(2),
       loginSentAtUs: sentUs,
       loginAnsweredAtUs: timeline.nowUs,
     };

@@ -8,7 +8,7 @@ import { isEmptyRange, prefixKeyRange, type KeyRange } from "../../../../engine/
 import { range, type SimCluster } from "../../cluster.ts";
 import { checkAuthQuery } from "../administrator.ts";
 import { queryElectionLeader, runLockContender } from "../contender.ts";
-import { DirectClient } from "../direct-client.ts";
+import { DirectToServerClient } from "../direct-client.ts";
 import { etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { queryHistoryOrPrefixSizes } from "../history-calls.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "../checked-calls.ts";
@@ -18,7 +18,7 @@ import { sendRandomRead, sendRandomWrite } from "../range-client.ts";
 import {
   checkBurstIsRateLimited,
   changeRandomLimit,
-  listLimits,
+  fetchAndCheckLimits,
   checkReadBytesLimit,
 } from "./limit-calls.ts";
 import { checkStreamAuthorization } from "./streams.ts";
@@ -50,10 +50,10 @@ export function startTenants(
   cluster: SimCluster,
   maxPauseUs: number = 300_000,
   servers: readonly SimServer[] = cluster.servers,
-): readonly DirectClient[] {
+): readonly DirectToServerClient[] {
   const { settings, fail } = cluster;
   if (settings.tenants === 0) return [];
-  const root = new DirectClient("root", cluster, servers);
+  const root = new DirectToServerClient("root", cluster, servers);
   runRootUser(root, ROOT_THINK_TIME_FACTOR * maxPauseUs).catch(fail);
   const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster, servers));
   for (const tenant of tenants) {
@@ -63,7 +63,7 @@ export function startTenants(
   return [root, ...tenants];
 }
 
-async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void> {
+async function runRootUser(root: DirectToServerClient, maxPauseUs: number): Promise<void> {
   const { cluster } = root;
   const { random, fail } = cluster;
   while (await root.sleep(random.int(1, maxPauseUs))) {
@@ -73,7 +73,7 @@ async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void
       sendAndCheckWrite(root, { kind: "auth", change: randomAuthChange(cluster) }).catch(fail);
     (random.chance(0.4)
       ? changeRandomLimit(root, random.pick(USERS))
-      : random.pick([listLimits, listLimits, checkReadBytesLimit])(root)
+      : random.pick([fetchAndCheckLimits, fetchAndCheckLimits, checkReadBytesLimit])(root)
     ).catch(fail);
   }
 }
@@ -137,7 +137,7 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
       () => sendAndCheckWrite(tenant, { kind: "auth", change: randomAuthChange(cluster) }),
       () => checkAuthQuery(tenant, random.pick(USERS)),
       () => changeRandomLimit(tenant, random.pick(USERS)),
-      () => listLimits(tenant),
+      () => fetchAndCheckLimits(tenant),
       () => queryElectionLeader(tenant),
       () => tenant.call(etcdRequest("raft.KeyValueStore/Get", [1, random.pick(["k1", "r/a", "r/b"])]), {}),
     ])();

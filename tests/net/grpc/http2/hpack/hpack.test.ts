@@ -182,7 +182,7 @@ test("a header bomb is decoded without being kept", () => {
   const decoder = new HeaderDecoder(MAX_LIST_BYTES);
   const bomb = new HeaderEncoder().encode([new HeaderField("bomb", "x".repeat(4000))]);
   // Each further byte stands for the same field of 4 KB.
-  const { fields, byteLength } = decoder.decode(Buffer.concat([bomb, Buffer.alloc(10_000, 0xbe)]));
-  expect(byteLength).toBeGreaterThan(40_000_000);
+  const { fields, hpackSizeBytes } = decoder.decode(Buffer.concat([bomb, Buffer.alloc(10_000, 0xbe)]));
+  expect(hpackSizeBytes).toBeGreaterThan(40_000_000);
   expect(fields.length).toBeLessThan(5);
 });
