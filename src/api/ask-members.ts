@@ -21,8 +21,8 @@ export interface AskMembersRequest<Reply> {
   /** The words that follow "its release is too old" in the error for a member that lacks the method. */
   readonly releaseTooOldErrorSuffix: string;
   /**
-   * The member that serves the call, or null at a frontend. This member sends itself no RPC: `read` produces its reply,
-   * and may throw RaftKvError.
+   * The member that this process runs, or null in a frontend. Its reply comes from `read` instead of an RPC. `read` may
+   * throw RaftKvError.
    */
   readonly localMember: {
     readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
@@ -67,8 +67,8 @@ export async function askMembers<Reply>(
         error: "",
       };
     } catch (error) {
-      // A frontend relies on the members to check permissions. If any member refuses, the whole call fails: a member
-      // that did answer may be lagging, and not know yet that authentication is enabled.
+      // A frontend relies on the members to check permissions. A lagging member may not know yet that authentication is
+      // enabled, and answer any caller. So a refusal by one member fails the whole call.
       if (localMember === null && isAuthError(error)) throw error;
       return {
         id,

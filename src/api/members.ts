@@ -101,8 +101,8 @@ export class Members {
   }
 
   /**
-   * Returns the members whose peer URLs are not in the replicated state. Until those URLs are recorded, their scheme
-   * (http or https) is unreliable: this server infers it from its own flags, which a restart may change.
+   * Returns the members whose peer URLs are not in the replicated state. For these members, this server guesses the
+   * scheme (http or https) from its own flags, so the guess can change at a restart.
    */
   membersLackingRecordedPeerUrls(): readonly (Member & MemberAttributes)[] {
     const { members } = this.#machine.clusterInfo;
@@ -135,9 +135,9 @@ export class Members {
   }
 
   /**
-   * Returns the name and client URLs that this member must send to the leader, or null if no request is needed. The
-   * same request also asks for promotion (see `recordAttributesOrPromoteLearner`). So a member that waits to become a voter
-   * keeps sending it, even after its attributes are recorded.
+   * Returns the name and client URLs that this member must send to the leader, or null if there is nothing to send.
+   * Sending them also asks for promotion (see `recordAttributesOrPromoteLearner`). So a learner that awaits promotion
+   * keeps sending them after they are recorded.
    */
   attributesToPublish(self: Member): PublishedAttributes | null {
     const own = this.#localAttributes(self);

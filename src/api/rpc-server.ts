@@ -221,9 +221,9 @@ export class RpcServer {
 
 function classifyAsMemberProbeOrClient(path: string): CallerClass {
   const row = METHODS.get(path);
-  // A port accepts a few spare connections beyond its limit, and may evict them later. The class "member" protects a
-  // connection from eviction, and only Raft RPCs get it. Some other peer RPCs need no credentials. If they got the
-  // class too, any client could protect its connection by calling one.
+  // A port accepts a few connections beyond its limit, and may evict them later, unless they are classified as
+  // "member". Only Raft RPCs count for that. Some other peer RPCs need no credentials, so any client could call one to
+  // avoid eviction.
   if (row?.rights === "raft") return "member";
   return row?.peer !== undefined || HEALTH_CHECK_PATHS.has(path) ? "probe" : "client";
 }

@@ -17,8 +17,9 @@ export const REQUIRED_PRIVILEGES = {
   /** Calls that read or write keys. Each key is also checked against the user's roles. */
   keys: { authenticated: "user", otherwise: "anybody" },
   /**
-   * Calls that affect all keys but reveal none, such as Compact. While authentication is disabled, any client may make
-   * them. Requiring root would break Kubernetes, which calls Compact with a certificate that does not name root.
+   * Calls that affect all keys but reveal none, such as Compact. They require root only while authentication is
+   * enabled. Always requiring root would break Kubernetes, which calls Compact with a certificate that does not name
+   * root.
    */
   history: { authenticated: "root", otherwise: "anybody" },
   /** Calls that change the cluster or its users, or that read the whole store. */

@@ -12,8 +12,8 @@
  * Example: an impostor on port 9001 captures a proof made at time 1000. The real server starts to listen at 1500, so it
  * rejects a replay of that proof. Other servers reject it because their ports differ.
  *
- * A secret that the operator configures on all members also works between machines. Its proof names the server's
- * advertised address.
+ * A secret that the operator configures on all members also works between machines. With that secret, a server also
+ * accepts proofs made for its advertised addresses.
  */
 import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 import {
@@ -148,8 +148,8 @@ export class ClusterSecret {
   }
 
   /**
-   * Returns an HMAC that proves knowledge of the secret to the process at `address` ("host:port"). Returns null if no
-   * secret is valid for that host.
+   * Returns an HMAC that proves knowledge of the secret to the process at `address` ("host:port"). Returns null if
+   * there is no secret, or if the host is remote and the secret was generated for this machine only.
    */
   proofFor(address: string): string | null {
     const timeMs = Date.now();
@@ -173,9 +173,9 @@ export class ClusterSecret {
     const [time = ""] = proof.split(".", 1);
     const since = listeningSinceByPort.get(port);
     if (key === null || since === undefined) return false;
-    // A proof must not be older than the moment when this port began to listen. `since.dayMs` records that moment, but
-    // the wall clock may have been adjusted since. So also calculate the moment as the current time minus the elapsed
-    // monotonic time, and use the earlier of the two values.
+    // Reject a proof made before this port began to listen. `since.dayMs` is the wall-clock time of that moment. If the
+    // clock was set back afterwards, fresh proofs would look too old. So also compute the moment by the present clock,
+    // and use the earlier value.
     const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
     const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
     if (!hasListened) return false;

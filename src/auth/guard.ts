@@ -71,7 +71,7 @@ export class AuthGuard {
     this.#options = options;
   }
 
-  /** Called before a method begins. Throws GrpcError if the caller may not call `path`. */
+  /** Calls `authorize` before a method begins, unless the method is in `checkedLater`. */
   authorizeUnlessDeferred(call: CallWithCallerInfo, path: string): void {
     if (this.#options.checkedLater?.has(path) !== true) this.authorize(call, path);
   }
@@ -107,9 +107,9 @@ export class AuthGuard {
   }
 
   /**
-   * Returns the caller's identity. Unlike `authorize`, this always examines the caller's certificate while
-   * authentication is disabled. While it is enabled, the caller of a method that anybody may call stays anonymous. A
-   * caller with invalid credentials is anonymous too.
+   * Returns the caller's identity, or anonymous if its credentials are invalid.
+   * - If authentication is disabled, examines the caller's certificate, even where `authorize` would not.
+   * - If authentication is enabled, the caller of a method that anybody may call stays anonymous.
    */
   identityOf(call: CallWithCallerInfo): CallerIdentity {
     if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);
@@ -153,8 +153,8 @@ export class AuthGuard {
 }
 
 /**
- * Returns a guard for a client port, which never grants peer privileges on the basis of a certificate. Client
- * certificates often allow server usage too, and would otherwise be mistaken for peer certificates.
+ * Returns a guard for a client port. On that port, no certificate grants peer privileges. Peers are recognised by the
+ * extended key usage serverAuth, but many client certificates have it too.
  */
 export function withoutPeerPrivileges(guard: AuthGuard): Pick<AuthGuard, "authorizeUnlessDeferred"> {
   return {
@@ -193,8 +193,7 @@ function accessDeniedError(path: string, needed: PrivilegeLevel, { kind }: Calle
   if (!service.startsWith("raft.")) {
     return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
   }
-  // If the caller only has to log in, say "the cluster needs a user" instead of naming the method, because other
-  // methods need a login too.
+  // A missing login blocks other methods too, so that message names the cluster instead of this method.
   const subject = needed === "user" ? "the cluster" : method;
   return new GrpcError(STATUS.permissionDenied, `${subject} ${DENIAL_HINTS[needed]}`);
 }

@@ -7,7 +7,7 @@
  *   server       the process itself, which may do everything.
  *   user NAME    a client with a certificate. Client tokens are forwarded unchanged.
  *   anonymous    a client without a certificate.
- *   stranger     like anonymous, but possibly remote, so it cannot access keys until authentication is enabled.
+ *   stranger     like anonymous, but possibly remote, so it is denied keys even while authentication is disabled.
  *
  * To claim `server` or `user`, the sender must prove that it is a cluster process, with a server certificate or with
  * `raftkv-proof` (cluster-secret.ts). A call without `raftkv-as` never gets server privileges, so a frontend that
@@ -72,7 +72,7 @@ const SERVER_AUTH_EKU_OID = "1.3.6.1.5.5.7.3.1";
 interface ConnectionAuthInfo {
   /** Whether the connection is treated as coming from a cluster process. */
   isFromServer: boolean;
-  /** Whether the client has a server certificate that this port treats as a user certificate. */
+  /** Whether the caller's certificate would identify a peer, but counts only as a user's because this is a client port. */
   hasServerCertificate?: boolean;
   /** The common name of the client certificate, or null if there is none. */
   readonly user: ByteString | null;
@@ -89,8 +89,8 @@ export function cachedIdentityOf(call: CallWithCallerInfo): CallerIdentity {
 }
 
 /**
- * Returns the object on which the caller's identity is cached. Handlers sometimes copy a call object, for example to
- * shorten its deadline. The copy shares `call.record` with the original, so the record is preferred.
+ * Returns the object that caches the caller's identity: `call.record` if it exists, or else the call. Handlers
+ * sometimes copy a call, for example to shorten its deadline, and all copies share one `record`.
  */
 function identityCacheOf(call: CallWithCallerInfo): CachedIdentityHolder {
   return call.record ?? call;
@@ -108,7 +108,7 @@ export interface AuthenticatorOptions {
   readonly clusterSecretPath: string | null;
   /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
   readonly distrustsClients?: boolean;
-  /** This process's peer certificate. If it lacks the key usage serverAuth, peers may lack it too (`isPeerCertificate`). */
+  /** The certificate that this process shows to its peers. It decides which certificates `isPeerCertificate` accepts. */
   readonly ownCertificate?: X509Certificate | null;
 }
 
@@ -244,9 +244,9 @@ export class Authenticator {
     if (who === null)
       return client.isFromServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
     if (!client.isFromServer && !this.#hasValidClusterSecretProof(call, client)) {
-      // A CLI command that uses a server certificate always sends `raftkv-as: server`. On a client port, no certificate
-      // grants server privileges, because client certificates often allow server usage too. So treat the caller as the
-      // user that the certificate names.
+      // A CLI command that uses a server certificate always sends `raftkv-as: server`. A client port does not grant
+      // that claim (see `withoutPeerPrivileges`). Instead of refusing the command, treat it as the user that the
+      // certificate names.
       const isOwnCall = who === "server" && client.hasServerCertificate === true;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }
@@ -301,10 +301,10 @@ export const NO_CREDENTIALS_AUTHENTICATOR: Authenticator = new Authenticator({
 });
 
 /**
- * Returns whether a certificate identifies a peer. The rule depends on `own`, this server's peer certificate:
- * - By default, a peer's certificate must have the extended key usage serverAuth.
+ * Returns whether `certificate` identifies a peer. By default, it must have the extended key usage serverAuth. The rule
+ * is relaxed if this server's own certificate, `own`, would fail it:
  * - If `own` has no extended key usage, certificates that have none are accepted too.
- * - If `own` is valid only for clients, every certificate is accepted.
+ * - If `own` is valid only for clients, peers look like clients, so every certificate is accepted.
  */
 export function isPeerCertificate(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;

@@ -45,10 +45,11 @@ export class LatestAuthStateTracker {
   }
 
   /**
-   * Temporarily overrides this server's users and roles, without saving the overrides. The first match is used:
+   * Temporarily overrides this server's users and roles, without saving them. In order of preference, the server uses:
    * 1. `users`, another member's auth state, if it is newer than the local state.
    * 2. The local state, if it has authentication enabled or `fallback` is null.
-   * 3. `fallback`. It serves to deny access when a peer has authentication enabled but withholds its users.
+   * 3. `fallback`, a state that denies access. It is for when a peer reports that authentication is enabled, but does
+   *    not send its users.
    */
   overrideLocalAuthState(users: AuthState | null, fallback: AuthState | null): void {
     this.#authStateFromPeer = users;

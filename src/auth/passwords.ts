@@ -111,7 +111,7 @@ export class PasswordService {
   /** Queued login attempts, by user and then by client address. */
   readonly #loginQueuesByUser = new Map<ByteString, KeyedTaskQueues>();
   readonly #hashQueuesByAddress = new KeyedTaskQueues(MAX_QUEUED_HASHES_PER_ADDRESS);
-  /** The global queue. It holds at most one hash per address, which makes the order round-robin. */
+  /** Holds at most one hashing task per client address, so the addresses take turns. */
   readonly #globalHashQueue = new KeyedTaskQueues(MAX_QUEUED_HASHES);
   #queuedHashCount = 0;
   /** The cache of verified passwords: maps a stored password hash to a fast HMAC of the password. */
@@ -163,9 +163,9 @@ export class PasswordService {
     let check = this.#inFlightChecks.get(name);
     if (check === undefined) {
       const logins: LoginCall[] = [];
-      // If the client has cancelled the login, skip the slow hash, but still apply FAILED_LOGIN_DELAY_MS. A password in
-      // `#verifiedPasswords` is confirmed at once. Without the delay, a client could guess quickly by cancelling every
-      // login that is not confirmed at once.
+      // A cancelled login skips the slow hash, but still incurs FAILED_LOGIN_DELAY_MS. A correct password that is
+      // cached succeeds at once, so an attacker knows that a slow login is a wrong guess. If cancelling avoided the
+      // delay, the attacker could guess at full speed.
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
           ? Promise.reject(LOGIN_CANCELLED_ERROR)

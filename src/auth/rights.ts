@@ -44,8 +44,8 @@ export interface AuthorizedCaller {
   readonly call: RemoteOrInternalCall;
   readonly identity: CallerIdentity;
   /**
-   * The auth revision at which the user's password was last set, read when the call was authorized. It reveals a later
-   * password change. Null if the caller is not a user.
+   * The auth revision of the user's last password change, as of when the call was authorized. If the user's current
+   * value differs, the password has changed during the call. Null if the caller is not a user.
    */
   readonly passwordRevision: number | null;
 }
@@ -117,8 +117,8 @@ export class Authorizer {
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STANDBY_STALE_AUTH_ERROR_TEXT);
     const { call, identity } = holder;
-    // If authentication was still disabled when the call began, its credentials may not have been examined, so that it
-    // counts as anonymous. Examine them now, because the caller may have a certificate or the cluster secret.
+    // A call that began while authentication was disabled may be anonymous only because its credentials were never
+    // examined. Examine them now: the caller may have a certificate or the cluster secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
     return this.reportRefusal(call, permissionDeniedError(call, identity));
   }
@@ -169,7 +169,7 @@ export class Authorizer {
   }
 
   /**
-   * Returns for which keys in `range` the caller may read the history, and whether it may see the writers' addresses.
+   * Returns the key ranges whose history the caller may read, and whether it may see the writers' addresses.
    * The caller must already be authenticated. Throws GrpcError if it may read none of the keys.
    */
   historyVisibilityOf(call: CallWithCallerInfo, range: KeyRange): HistoryVisibility {

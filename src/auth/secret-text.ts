@@ -10,9 +10,9 @@ export function passwordLines(bytes: Buffer): readonly string[] {
 }
 
 /**
- * Returns the passwords to try when logging in with a password file. The first candidate is the file's first line. The
- * others are needed if release 0.5 set the password from this file: that release ignored the file's encoding, and used
- * the whole file as root's initial password. An ordinary one-line file yields only one candidate.
+ * Returns the passwords to try when logging in with a password file. The password is normally the file's first line.
+ * But release 0.5 ignored the file's encoding, and used the whole file as root's initial password. The other candidates
+ * match passwords that were set in those ways. An ordinary one-line file yields one candidate.
  */
 export function passwordsToTry(bytes: Buffer): readonly string[] {
   const [password] = passwordLines(bytes);
@@ -23,9 +23,10 @@ export function passwordsToTry(bytes: Buffer): readonly string[] {
 }
 
 /**
- * Returns the content of a secret file, without a UTF-8 byte order mark or surrounding white space. Earlier releases do
- * not decode UTF-16 files, so this function must not either. Otherwise old and new members would derive different keys,
- * and refuse each other during a rolling upgrade.
+ * Returns the content of a secret file, without a UTF-8 byte order mark or surrounding white space.
+ *
+ * Even a UTF-16 file is read as UTF-8, as earlier releases read it. Decoding it properly would give old and new members
+ * different keys, and they would refuse each other during a rolling upgrade.
  */
 export function parseClusterSecret(bytes: Buffer): string {
   return bytes.toString().trim();

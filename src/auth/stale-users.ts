@@ -1,6 +1,6 @@
 /**
- * Detects whether a standby's copy of the users and roles is stale, meaning that it may be older than the copied keys
- * (rule Y7 in RULES.md). The standby marks its users as stale in its notes before it copies newer keys.
+ * A standby's copy of the users and roles is stale if it may be older than its copy of the keys (rule Y7 in RULES.md).
+ * Before the standby lets the keys get ahead of the users, it sets a flag in its notes. This module reads that flag.
  */
 import type { StandbyState } from "../engine/kv/standby/standby-step.ts";
 import { codecOfNativeMessage } from "../net/wire/definition.ts";

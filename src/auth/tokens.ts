@@ -42,14 +42,14 @@ interface TokenClaims {
    * time arrives.
    */
   isRejectedForClockSkew?: boolean;
-  /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
+  /** Null if the token was issued by release 0.3 or by an external JWT issuer. */
   readonly loginRevisionAndTime: StoreRevisionAndTimeAtLogin | null;
   /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the first write after the login. */
   isLoginTimeChecked?: boolean;
 }
 
 export interface TokenOptions {
-  /** Whether each use of a token restarts its lifetime, on this server only. */
+  /** Whether each use of a token restarts its lifetime. Other servers do not learn of the renewal. */
   readonly isRenewedByUse?: boolean;
   readonly jwt?: JwtSignerAndVerifier;
 }
@@ -169,8 +169,8 @@ function wasClockSetBack(claim: TokenClaims, { store }: AuthAndStore): boolean {
     const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
     return next !== null && next.timeMs < timeMs - MAX_CLOCK_SKEW_MS;
   } catch (error) {
-    // If the revision's timestamp is damaged, reject the token. The client can log in again. The new token is checked
-    // against the first revision after the new login, so the damaged timestamp is not read again.
+    // The timestamp is damaged, so reject the token. Logging in again cures this: the new token has a later login
+    // revision, so its check reads a different timestamp.
     if (error instanceof DamagedValueError) return true;
     throw error;
   }
@@ -223,8 +223,8 @@ function verifyJwt(jwt: JwtSignerAndVerifier, token: string, key: string): Token
   } = jwt.verify(token) ?? {};
   if (typeof username !== "string" || typeof revision !== "number" || typeof exp !== "number") return null;
   if (cluster !== undefined && cluster !== deriveJwtClusterClaim(key)) return null;
-  // A token from an external issuer may have any lifetime, so its issue time comes from `iat` and is not derived from
-  // its expiry.
+  // If `issuedMs` is null, the issue time is taken to be the expiry minus this server's token lifetime. An external
+  // issuer may use any lifetime, so use its `iat` claim instead.
   const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
   const issuedMs = typeof ownMs === "number" ? ownMs : cluster === undefined ? foreignMs : null;
   const login = cluster === undefined ? null : parseLoginClaim(after, issuedMs);

@@ -76,7 +76,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
   return {
     ReadLog: async (args, call) => {
       const reply = await readLog(context, args);
-      // The entries just read may have revoked the caller's right to call this method, so check that right again.
+      // A permission change may have been applied during the read, so check again that the caller may call this method.
       // NO_PERMISSIONS_REQUIRED only skips the checks on keys.
       authorizer.check(call, NO_PERMISSIONS_REQUIRED);
       return { ...reply, clientUrls: otherMemberUrls(context, call) };
@@ -238,8 +238,7 @@ async function takeBaseSnapshot({ node, snapshots }: BackupContext): Promise<Bas
   const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
   const mark = source === null ? null : node.logFeed.stateSummaryAt(source.info.position.index);
-  // Check again. While the snapshot was being taken, the cluster may have become a standby that has not loaded its
-  // source yet.
+  // The cluster may have become a standby while the snapshot was being taken.
   throwIfStandbyAwaitsFirstCopy(node);
   if (
     source === null ||

@@ -20,7 +20,10 @@ export function nativeMethodCodec({
   return isNative ? services[service as ServiceName][name] : undefined;
 }
 
-/** Returns a method's request decoder, which caches its result in the call and throws GrpcError or RaftKvError. */
+/**
+ * Returns a method's request decoder. The decoder caches the request in the call's `record`, and may throw GrpcError or
+ * RaftKvError.
+ */
 export function cachingRequestDecoder<Request>(
   rpc: MethodDeclaration<Request>,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,

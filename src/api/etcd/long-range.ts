@@ -71,10 +71,7 @@ export async function runStepsOnQueue<R>(
 
 type CallWithOptionalDeadline = Partial<Pick<ServerCall, "remainingMs">>;
 
-/**
- * Waits until a damaged value can be read again. If the call's deadline comes first, throws `damaged` into `steps` as a
- * gRPC error.
- */
+/** Waits until a damaged value can be read again. If the call's deadline comes first, aborts `steps` with a gRPC error. */
 async function waitForValueRepairOrAbortSteps(
   { clock }: FairScheduler,
   call: CallWithOptionalDeadline | null,

@@ -67,7 +67,8 @@ export function* buildResponseInSteps(
   const lists = keyVersionListsIn(result);
   for (const list of lists) yield* list.materialize();
   const body = yield* resultToChunkedMessage(result, pace);
-  // Fail on known corruption before sending anything, because some clients ignore a status that arrives mid-message.
+  // Report known damage before sending anything. Some clients ignore an error status once they have received part of a
+  // message.
   for (const list of lists) yield* retryAfterRepair(() => list.throwIfDamaged());
   const { byteLength, chunks } = concatMessages([singleChunkMessage(header), body]);
   if (body.byteLength > MAX_EAGER_ENCODE_BYTES) return { byteLength, chunks: coalesceChunks(chunks) };
@@ -86,7 +87,7 @@ export function returnedKeyCount(result: OperationResult): number {
   return (result.kind === "range" ? result.versions : result.former).length;
 }
 
-/** Returns a message that has `message` as its only field. */
+/** Nests `message` in an outer protobuf message, as field number `field`. */
 export function wrapInProtobufField(field: number, message: ChunkedMessage): ChunkedMessage {
   return {
     ...message,
@@ -193,7 +194,7 @@ function* versionsToChunkedMessage(
 /** Encodes the item at `position`: a key-value pair of a range, or the result of one operation of a transaction. */
 type ItemEncoder = (out: MessageWriter, position: number) => void;
 
-/** A slice of a list that is encoded as one chunk. `end` is exclusive. */
+/** A slice of a list that is encoded as one chunk. `endIndex` is exclusive. */
 interface ChunkBounds {
   readonly startIndex: number;
   readonly endIndex: number;
@@ -212,7 +213,7 @@ function nextChunkBounds(versions: VersionList, start: number): ChunkBounds {
 /**
  * Encodes a list in chunks. A large chunk is only valid until the next chunk is requested, because its buffer is
  * reused. Allocating new buffers would cost a busy server a tenth of its time. `pace` decides when to yield to other
- * work, and is null if no values are read.
+ * work, and is null if the response omits the keys' values.
  */
 function* encodeChunks(
   chunks: readonly ChunkBounds[],

@@ -200,10 +200,10 @@ export class StoreAccess {
   }
 
   /**
-   * Commits a write, and calls `respond` to encode the response. May throw GrpcError.
+   * Commits a write, and passes its result to `respond`. May throw GrpcError.
    *
-   * If the result is large, `respond` receives it unencoded, in the parameter `long`. Such a result refers to data in
-   * the store, so `respond` must read it synchronously or pin its revision.
+   * A small result arrives already encoded, in `answer`. A large result arrives unencoded, in `long`. `long` refers to
+   * data in the store, so `respond` must read it synchronously or pin its revision.
    */
   writeAndRespond<R>(
     call: StoreCaller,
@@ -277,7 +277,10 @@ export class StoreAccess {
       : this.#attemptWrite(write, deadlineMs);
   }
 
-  /** Catches up before the attempt, because this member's permissions, users, lease keys or cluster version may be stale. */
+  /**
+   * Catches up with the leader, and then attempts the write. A lagging member may have a stale view of the users, their
+   * permissions, the keys attached to a lease, or the cluster version.
+   */
   #catchUpAndAttemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
     return this.runLinearizableRead(write.call, write.getRequiredPermissions, () => {
       if (!mayUseRetryIds(write, this.#authorizer.userOf(write.call), this.#authorizer))

@@ -19,7 +19,7 @@ export interface CallerSuppliedRetryIds {
    * For a retry, a store revision from before the write's first attempt. If the retry window no longer reaches back to
    * this revision, the member may be unable to detect that the write was already applied.
    *
-   * null skips that check, for example on a first attempt.
+   * If null, as on a first attempt, the member does not check how far back the retry window reaches.
    */
   readonly revisionBeforeFirstTry: number | null;
 }
@@ -31,8 +31,8 @@ const NO_RETRY_IDS: CallerSuppliedRetryIds = {
 };
 
 /**
- * A session id is a SHA-256 hash of the client's metadata. A client's calls tend to arrive together, so the last id is
- * cached.
+ * Caches the last `routerId` that `parseClientRetryIds` derived. Deriving one takes a SHA-256 hash, and a client's
+ * calls tend to arrive together.
  */
 let lastParsedSession = { name: "", routerId: 0, user: "" };
 
@@ -51,8 +51,8 @@ export function suppliedRetryIdsOf(call: { header(name: string): string | null }
 }
 
 /**
- * Parses a client's retry ids. The session id is derived from the secret and the user name in `text`. The user that the
- * call authenticates as plays no part, so a member that has not yet applied AuthEnable derives the same id.
+ * Parses a client's retry ids header. `routerId` is a hash of the secret and the user name in that header. It does not
+ * depend on the call's credentials, so a member that has not yet applied AuthEnable derives the same id.
  */
 function parseClientRetryIds(text: string): CallerSuppliedRetryIds {
   const { secret, user, callNumber, oldestPendingCall, sinceRevision } = parseRetryIdsHeader(text);

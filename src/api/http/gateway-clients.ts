@@ -11,7 +11,7 @@ import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 /** The flow-control window: how many unread response bytes the server may send. */
 const HTTP2_WINDOW_BYTES = 256 * 1024;
 
-/** An unused gRPC client is closed after this time, so that an idle HTTP connection does not hold its buffers for minutes. */
+/** An unused gRPC client is closed after this time to free its buffers. Its HTTP connection may stay open for minutes. */
 const IDLE_TIMEOUT_MS = 1000;
 
 interface IdleClient {

@@ -67,7 +67,7 @@ const CHUNK_BYTES = 32 * 1024;
 const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
 
 /**
- * Spreads JSON decoding and encoding over event loop turns. Sixteen large requests at once could otherwise delay
+ * Spreads JSON decoding and encoding over event loop turns. Converting many large requests in one turn could delay
  * heartbeats and cause an election.
  */
 const jsonConversionQueue = new FairScheduler();
@@ -303,7 +303,7 @@ export function jsonErrorResponse(error: GrpcError, text: string = errorToJson(e
   return new Response(text, { status, headers: { "content-type": "application/json" } });
 }
 
-/** Returns the last line of a stream that has failed. */
+/** Formats an error as the final line of a streamed response. */
 function errorLine(error: GrpcError): string {
   return `{"error":${errorToJson(error)}}\n`;
 }

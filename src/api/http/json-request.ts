@@ -1,6 +1,9 @@
 /**
  * Converts JSON requests to protobuf (https://protobuf.dev/programming-guides/json/). As in etcd, unknown fields and
- * enum names are ignored. protobufjs's `fromObject` is too lenient: it converts "zz" to 0, and "false" to true.
+ * enum names are ignored.
+ *
+ * protobufjs's `fromObject` is not used, because it accepts malformed values: it converts "zz" to 0, and "false" to
+ * true.
  */
 import { isUtf8 } from "node:buffer";
 import protobuf from "protobufjs";
@@ -20,7 +23,7 @@ const INTEGER_TYPE_RANGES: Readonly<Record<string, readonly [min: bigint, max: b
 
 /** The number of decimal digits in 2^64. */
 const MAX_UINT64_DIGITS = 20;
-/** The longest accepted number. It allows for extra zeros and an exponent, and bounds the parsing work. */
+/** The most characters in a number, to bound the parsing work. It leaves room for spellings such as "1.000e3". */
 const MAX_NUMBER_LENGTH = 100;
 const NUMBER_PATTERN = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 
@@ -28,7 +31,10 @@ const fieldsByTypeAndName = new Map<protobuf.Type, Map<string, protobuf.Field>>(
 
 const writer = new MessageWriter();
 
-/** Returns the encoded messages of a body. An empty body is one empty message. Throws RaftKvError "invalidArgument". */
+/**
+ * Converts each JSON object in an HTTP body to a protobuf message. An empty body becomes one empty message. Throws
+ * RaftKvError "invalidArgument".
+ */
 export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buffer[] {
   if (!isUtf8(body)) throw invalidArgumentError("the request is not valid UTF-8");
   const values = parseJsonSequence(body.toString());

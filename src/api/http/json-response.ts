@@ -200,7 +200,10 @@ class FieldNameWriter {
   #lastFieldName: string | null = null;
   #isInsideList = false;
 
-  /** Returns the punctuation and field name that precede the next value or list elements. */
+  /**
+   * Returns the text to write before a field's value: a comma if the value continues a list, or else the field's name
+   * with its punctuation.
+   */
   beginFieldOrContinueList(name: string, isList: boolean): string {
     if (isList && name === this.#lastFieldName) return ",";
     const text = `${this.closingBracketIfInList()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
@@ -249,7 +252,7 @@ function buildFieldDelimiters({ fieldsArray }: protobuf.Type): readonly FieldDel
   return labels;
 }
 
-/** Converts the fields in `cursor`, which covers one part of a message, to JSON without the enclosing braces. */
+/** Converts the fields in `cursor` to JSON without enclosing braces, so that a message can be converted piece by piece. */
 function fieldsToJson(type: protobuf.Type, cursor: MessageCursor, names: FieldNameWriter): string {
   let text = "";
   for (const [id, value] of jsonValuesByFieldNumber(type, cursor).entries()) {

@@ -46,8 +46,8 @@ export function crossSiteRefusal(
     matchesAllowlist(name, sites.hosts)
   )
     return null;
-  // On a non-loopback port, accept any host name in a request without an Origin header. Programs such as Prometheus
-  // reach this process under DNS names that it cannot know.
+  // Programs such as Prometheus send no Origin header, and use DNS names that this process does not know. So a
+  // non-loopback port accepts any host name if the request has no Origin.
   if (origin === null && !hosts.every(isLoopback)) return null;
   return "this host name may belong to another website: use localhost, an IP address or TLS, or start the member with raftkv etcd --host-whitelist NAME";
 }

@@ -46,7 +46,7 @@ async function fetchProblemKinds(
 
 /**
  * Resolves to whether a frontend reports SERVING in gRPC's health service. As in etcd, alarms are ignored, because
- * clients must still reach a member to disarm them.
+ * clients still need the frontend to disarm an alarm.
  */
 export async function isServingAndHasLeader(source: Pick<HealthSource, "problems">): Promise<boolean> {
   const problems = await source.problems(false);
@@ -90,7 +90,8 @@ export function healthEndpointHandlersByPath(
   };
   return new Map([
     ["/health", (query) => serveHealthProbe(source, query)],
-    // /livez always passes, because a restart does not help a member that is waiting for its cluster.
+    // /livez passes whenever the process can answer. A failure would get the member restarted, which does not help if
+    // it is only waiting for its cluster.
     ...healthEndpointHandlersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
     ...healthEndpointHandlersOf("readyz", ready, source),
   ]);

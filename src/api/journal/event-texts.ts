@@ -2,8 +2,8 @@
 import type { JournalEvent } from "../../net/wire/wire.ts";
 
 /**
- * The possible causes of an election. A new leader can tell the causes from `start` to `noMajority` by itself. The
- * remaining causes are derived from the former leader's journal.
+ * The possible causes of an election. The new leader observes the first five itself. The others come from the former
+ * leader's journal.
  */
 const ELECTION_CAUSE_TEXTS = {
   start: "it knew no leader since its start",

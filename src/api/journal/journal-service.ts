@@ -14,7 +14,7 @@ import { epochSeconds } from "../../base/observability/metrics.ts";
 /**
  * This table has two uses:
  * - Its keys are the kinds of journal events that the Timeline RPC returns.
- * - Its values are the kinds that these events get in the cluster's Status reply. Status omits an event with null.
+ * - Its values are the kinds that these events get in the cluster's Status reply. Null means that Status omits the event.
  */
 const TIMELINE_KIND_BY_JOURNAL_KIND: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
   started: "restarted",

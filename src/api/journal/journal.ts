@@ -48,7 +48,7 @@ export class Journal {
   #eventList = new EventList();
   #file: DiagnosticRecordFile | null = null;
   #lastEventNumber = 0;
-  /** Maps each `topic` of `storeOrCountRepeat` to the id of the stored event in which that topic's repeats are counted. */
+  /** For each `topic` passed to `storeOrCountRepeat`, the id of the stored event. A repeat only increments that event's count. */
   readonly #firstEventIdByDedupKey = new Map<string, string>();
   readonly #eventsWithUnsavedRepeats = new Map<string, JournalEvent>();
   #repeatCountSaveTimer: Timer | null = null;
@@ -124,7 +124,7 @@ export class Journal {
     this.#options.log.info(member === undefined ? text : `member ${member} ${text}`, fields);
   }
 
-  /** Stores an event. If its id is already known, replaces the stored copy only if `event` adds repeats or an author. */
+  /** Stores an event. A stored copy with the same id is replaced only if `event` has a higher repeat count or adds the author. */
   storeIfNewOrMoreComplete(event: JournalEvent): void {
     const known = this.#eventList.get(event.id);
     if (known !== undefined && !isMoreCompleteCopyOfEvent(event, known)) return;

@@ -25,8 +25,9 @@ const PARTITION_EVENT_FIELDS = {
 } as const;
 
 /**
- * Descriptions of a crash, keyed by how a peer noticed the outage. The time of the crash is known only for "gone",
- * which means that the member's port was closed.
+ * Descriptions of a crash, keyed by the `cause` that a peer recorded:
+ * - gone: the peer found the member's port closed, so the time of the crash is known.
+ * - absent: the peer only missed the member at an election.
  */
 const CRASH_TEXTS: Readonly<Record<string, string>> = {
   gone: "crashed",
@@ -77,8 +78,8 @@ function byTime(a: JournalEvent, b: JournalEvent): number {
 }
 
 /**
- * Estimates the times of crashes that no peer recorded. Release 0.4 does not record the crash that costs the cluster
- * its quorum, so that crash is dated at the member's restart.
+ * Estimates the times of crashes that no peer recorded. In release 0.4, peers do not record a crash that costs the
+ * cluster its quorum. Only the crashed member records it, with the time of its restart.
  *
  * When the quorum is lost, every running member records that it has no leader. A member without such an event must have
  * been down already, so its crash is moved to the start of the outage. Two cases need care:
@@ -149,7 +150,7 @@ class OutageTracker {
           return false;
         this.#openOutages.set(member, event);
         return true;
-      // These events come from the Raft log, so they do not show that the member is running.
+      // Other members record these events from the Raft log, so the member that an event names may still be down.
       case "moved":
       case "promoted":
       case "rejoined":
@@ -157,9 +158,11 @@ class OutageTracker {
       case "alarmEnded":
         return true;
       default:
-        // If a member records an event while its peers cannot reach it, the member has normally not crashed. But if the
-        // peers found its port closed ("gone"), its process did end. In that case the event comes from the restarted
-        // process, which may not have recorded the crash yet.
+        // The member itself recorded this event, so it was running. If its peers could not reach it at that time, the
+        // outage was not a crash.
+        //
+        // The exception is a closed port ("gone"), which proves that the process ended. The event then comes from the
+        // restarted process, and the "crashed" event may still follow.
         if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_WINDOW_MS)
           this.#outagesWithoutCrash.add(open);
@@ -192,8 +195,8 @@ function tryMergeEventIntoOutage(open: MutableJournalEvent, later: MutableJourna
   if (open.kind === "paused") return later.kind === "unreachable" && later.timeMs < open.lastMs;
   if (open.kind === "noLeader")
     return later.kind === "unreachable" && isClose && complete({ ...PARTITION_EVENT_FIELDS, id: later.id });
-  // A member with a full disk tells its peers that it is stopping, but cannot save that event in its own journal. At
-  // its restart it therefore wrongly reports a crash. Return true without changing `open`, which drops the crash.
+  // A member that stops with a full disk cannot save the stop in its journal, so it reports a crash when it restarts.
+  // But it did tell its peers, whose event is `open`. Keep that event, and drop the false crash.
   if (later.kind === "crashed") return open.kind === "stopped" || open.kind === "failed";
   return later.kind === "unreachable" || later.kind === "noLeader";
 }
@@ -202,7 +205,7 @@ function tryMergeEventIntoOutage(open: MutableJournalEvent, later: MutableJourna
 function addElectionCauses(events: readonly MutableJournalEvent[]): readonly JournalEvent[] {
   const explained = new Set<JournalEvent>();
   let former: JournalEvent | null = null;
-  /** The events since the last election that could have ended a leadership. */
+  /** The events that may have cost a leader its leadership. Cleared at each election. */
   let losses: JournalEvent[] = [];
   for (const event of events) {
     // A leader records an event with the cause "requested" when it starts a leadership transfer. If that member resigns
@@ -215,8 +218,8 @@ function addElectionCauses(events: readonly MutableJournalEvent[]): readonly Jou
     const leader = event.formerLeader ?? (former?.term === event.term - 1 ? former.member : undefined);
     const loss = losses.find((each) => each.member === leader && isCauseOfElection(each, event));
     if (loss !== undefined) {
-      // A crash that no peer noticed is dated at the crashed member's restart. That time cannot be used to compute how
-      // long the cluster had no leader.
+      // If no peer noticed a crash, its `timeMs` is the time of the restart. That does not tell when the cluster lost
+      // its leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
       if (mayUnderstateLeaderlessTime(loss, event))
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);
@@ -235,8 +238,8 @@ function addElectionCauses(events: readonly MutableJournalEvent[]): readonly Jou
 }
 
 /**
- * Returns whether the new leader may have noticed late that the former leader was lost, for example because the new
- * leader was paused. If so, the `leaderlessMs` in its election event may be too short.
+ * Returns whether an election's `leaderlessMs` may be too short. The new leader measures that time itself, and may have
+ * started counting late, for example because it was paused.
  */
 function mayUnderstateLeaderlessTime(
   loss: JournalEvent,
@@ -249,8 +252,8 @@ function mayUnderstateLeaderlessTime(
 function isCauseOfElection(loss: JournalEvent, election: JournalEvent): boolean {
   if (mayUnderstateLeaderlessTime(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
-  // A leader can remain the leader after a pause or a transfer request. Such an event therefore explains the election
-  // only if the new leader observed the matching cause: "silent" for a pause, and "transfer" for a request.
+  // A pause or a transfer request does not always end a leadership. A pause explains the election only if the new
+  // leader recorded the cause "silent". A transfer request explains it only if the cause is "transfer".
   if (loss.kind === "paused" && (cause !== "silent" || loss.lastMs < timeMs)) return false;
   if (loss.cause === "requested" && cause !== "transfer") return false;
   if (leaderlessMs === undefined) return loss.kind !== "resigned";

@@ -44,7 +44,7 @@ export interface DiagnosticRecordFileOptions {
 
 export class DiagnosticRecordFile {
   readonly #options: DiagnosticRecordFileOptions;
-  /** The expected size of the file, or null until it is loaded. */
+  /** The size of the file's intact records after the last load or write, or null until the file is loaded. */
   #fileBytes: number | null = null;
   /** The records waiting to be appended, or null if the whole file must be rewritten. */
   #pendingRecords: Buffer[] | null = [];
@@ -78,7 +78,7 @@ export class DiagnosticRecordFile {
     this.#pendingRecords = null;
   }
 
-  /** Resolves when all records are saved, or cannot be saved soon. */
+  /** Tries to save the pending records, and waits at most CLOSE_TIMEOUT_MS. */
   async close(): Promise<void> {
     if (!this.#isClosed) this.#scheduleSave();
     this.#isClosed = true;

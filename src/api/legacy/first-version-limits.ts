@@ -24,7 +24,7 @@ export function mustUseClusterV1RequestLimits({ machine, requestLimits }: EtcdCo
   return machine.clusterInfo.version === FIRST_CLUSTER_VERSION && exceedsDefaultLimits(requestLimits);
 }
 
-/** Rejects `hashedPassword` at cluster version 1, because a 0.1 leader would ignore the field. */
+/** Rejects `hashedPassword` at cluster version 1, because the leader may run release 0.1, which ignores the field. */
 export function requireHashedPasswordSupport({ clusterInfo }: Pick<StateReader, "clusterInfo">): void {
   if (clusterInfo.version > FIRST_CLUSTER_VERSION) return;
   throw new GrpcError(

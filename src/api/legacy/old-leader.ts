@@ -30,7 +30,10 @@ export type LegacyLeaderReply = Buffer | GrpcError | NoReplyCause;
 /** Metadata that marks a call as forwarded, so that the receiving member does not forward it again. */
 const FORWARDED_HEADER = "raftkv-passed";
 
-/** Statuses that leave a write's outcome unknown. Release 0.1 returns "leader changed" for a write that may still commit. */
+/**
+ * Statuses that leave a write's outcome unknown. Release 0.1 returns UNAVAILABLE ("leader changed") for a write that
+ * may still commit.
+ */
 const UNKNOWN_OUTCOME_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,

@@ -9,9 +9,9 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 const DELAYED_BY_RATE_LIMIT_HEADER = "raftkv-delayed";
 
 /**
- * A frontend adds this metadata when too many of its calls are already delayed by rate limits. It asks the member to
- * reject the call instead of adding it to a long queue. A queue is long if it exceeds GUARANTEED_QUEUE_BYTES_PER_LIMIT
- * (rate-gate.ts).
+ * A frontend sends this metadata when too many of the calls that it has forwarded are waiting for rate limits. If this
+ * call would have to wait too, and the queue exceeds GUARANTEED_QUEUE_BYTES_PER_LIMIT (rate-gate.ts), the member
+ * rejects it.
  */
 export const TOO_MANY_DELAYED_CALLS_HEADER = "raftkv-crowded";
 

@@ -127,7 +127,10 @@ async function listClusterLimits(context: UsageLimitServiceContext): Promise<Lim
   };
 }
 
-/** Combines two members' usage. Rates add up, but quotas do not, because all members store the same keys. */
+/**
+ * Combines two members' usage. Usage of a rate is summed. Usage of a quota counts once, because all members store the
+ * same keys.
+ */
 function combineMemberUsage(sum: LimitUsage, { measure, used, reached }: LimitUsage): LimitUsage {
   if (measure !== sum.measure) return sum;
   const isAdded = !isQuota(measure) && used !== undefined;

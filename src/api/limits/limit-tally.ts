@@ -29,7 +29,7 @@ interface ViolationCounter {
 }
 
 interface LogThrottle {
-  /** The number of calls since the last log line. */
+  /** How many calls have hit the limit since the last log line. */
   callsSinceLastLog: number;
   nextLogAtMs: number;
 }

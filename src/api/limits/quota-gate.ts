@@ -1,6 +1,6 @@
 /**
- * Enforces quotas at the leader, before writes enter the log. Only the leader knows all in-flight writes, so a quota
- * holds however many clients and members write.
+ * Enforces quotas at the leader, before writes enter the log. Only the leader knows all in-flight writes, so only it
+ * can keep concurrent writes within a quota.
  *
  *   refused   the write would exceed a quota, judging by the applied state
  *   later     it would exceed the quota only together with in-flight writes; the forwarding member retries it
@@ -152,8 +152,8 @@ export class QuotaGate implements ProposalQuotaGate {
     const likely = effectIfAppliedNow(store, command, possible);
     const growth = netQuotaUsageChange(store, limit.name, likely)[quota];
     if (growth > 0 && growth > remainingQuota) return "refused";
-    // A limit in dry-run mode must not delay the write, as "later" would. For that mode, "refused" is harmless: the
-    // violation is counted and logged, and the write proceeds.
+    // A dry-run limit must not delay a write, so it returns "refused" instead of "later". In a dry run, a refusal is
+    // only counted and logged.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
     // The write fits the quota only if two predictions hold: which branch it takes, and how much space it frees. Retry
     // later if an in-flight write changes a key on which these predictions depend.
@@ -166,9 +166,8 @@ export class QuotaGate implements ProposalQuotaGate {
   }
 
   /**
-   * Returns whether this write may use quota that an in-flight write relies on. An in-flight write may have been
-   * admitted only because it frees space by shrinking or deleting a key. Putting that key again would take the space
-   * back.
+   * An in-flight write may fit the quota only because it also shrinks or deletes a key. Returns whether the new write
+   * might take that freed space back by putting the key again.
    */
   #mayReuseFreedQuota({ writtenBytesByKey }: WriteEffect, limit: UsageLimit, quota: QuotaKind): boolean {
     const reserved = this.#usageReservedByInFlightWrites(limit)[quota];

@@ -229,7 +229,7 @@ class RateLimitedCall implements CallHandler {
     const { remainingMs } = call;
     if (remainingMs === null) return;
     // Reject the call well before its deadline. The error needs time to reach the client, and a call that is admitted
-    // at the last moment needs time to run. A burst needs even more margin: its calls have used up part of their
+    // at the last moment needs time to run. Calls that arrive in a burst need even more: they have used up part of their
     // timeout before they get here, and thousands of rejections must be sent together.
     const marginMs = Math.min(MAX_EARLY_REJECTION_MARGIN_MS, remainingMs / 3);
     this.#deadlineTimer = gate.dependencies.clock.setTimer(remainingMs - marginMs, () =>

@@ -22,15 +22,15 @@ const BURST_WINDOW_MS = 200;
  */
 const ARRIVAL_ORDER_TOLERANCE_MS = 150;
 /**
- * A call is large if the bucket needs longer than this to regain the tokens that the call costs. A large call gets no
- * ARRIVAL_ORDER_TOLERANCE_MS: it waits as long as another member reports an older waiting call. Otherwise every member
- * would admit a large call at the same time.
+ * A call is costly if refilling its tokens takes longer than this. Costly calls are admitted in strict order of arrival
+ * across members, without ARRIVAL_ORDER_TOLERANCE_MS. With the tolerance, every member would admit a costly call at the
+ * same time.
  */
 const COSTLY_CALL_REFILL_THRESHOLD_MS = 100;
 
 /**
- * Calls of at least this size are spaced out even if tokens are available, because a burst of them would stall other
- * clients. The pause after a call is half the time that the bucket needs to regain the tokens spent on the call.
+ * After admitting a call of at least this size, the queue pauses even if tokens are left, because a burst of large
+ * calls would stall other clients. The pause is half the refill time: 10 ms if the call's tokens take 20 ms to refill.
  */
 const LARGE_CALL_THRESHOLD_BYTES = 256 * 1024;
 const MAX_PAUSE_AFTER_LARGE_CALL_MS = 25;
@@ -254,9 +254,8 @@ export class TokenBucketQueue {
   }
 
   /**
-   * Returns the next deletion that may skip the queue, or undefined if no deletion is waiting. Also returns undefined
-   * if skipping is pointless: all calls in this queue have the deletion's priority, and no other member reports waiting
-   * calls.
+   * Returns the next deletion that may skip the queue. Returns undefined if no deletion is waiting, or if there is
+   * nothing to overtake: no call of lower priority waits here, and no other member reports waiting calls.
    */
   #findDeletionThatMayOvertake(nowMs: number): TokenBucketWaiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
@@ -289,12 +288,11 @@ export class TokenBucketQueue {
   }
 
   /**
-   * Returns how many tokens this member leaves in the bucket for other members, expressed as milliseconds of refill
-   * time.
+   * Returns how full the bucket must be before this member admits a call, in milliseconds of refill time.
    *
-   * If all members with waiting calls spent tokens as soon as the bucket had any, they would spend the same tokens at
-   * once, and admit calls in bursts. So each member waits for a different fill level. With three waiting members, the
-   * levels are 0, 1/3 and 2/3 of the bucket, in order of member id.
+   * Each member has its own copy of the bucket, and learns only later what the others have spent. If all acted on the
+   * first new token, each would spend it, and calls would be admitted in bursts. So each member waits for a different
+   * level. With three waiting members, the levels are 0, 1/3 and 2/3 of the bucket, in order of member id.
    */
   #delayToStaggerMembersMs(nowMs: number): number {
     let [waiting, lower] = [1, 0];
@@ -306,7 +304,10 @@ export class TokenBucketQueue {
     return (BURST_WINDOW_MS * lower) / waiting;
   }
 
-  /** Schedules the queue to be served. Using a timer keeps handlers from running in the middle of other work. */
+  /**
+   * Uses a timer even for a delay of 0, so that an admitted call's handler does not run inside the code that called
+   * this method.
+   */
   #scheduleAdmission(delayMs: number): void {
     this.#admissionTimer?.cancel();
     this.#admissionTimer =

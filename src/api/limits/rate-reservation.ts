@@ -21,8 +21,8 @@ export class RateReservation {
   readonly #dependencies: ReservationDependencies;
   readonly #appliedCharges: QueuedCharge[] = [];
   /**
-   * The queues of dry-run limits that would have delayed the call. The size of the response must still be added to
-   * their usage statistics.
+   * The queues that would have delayed the call if their limits were not in dry-run mode. Each queue must still count
+   * the response's size in its usage statistics.
    */
   readonly #queuesOfExceededDryRunLimits: TokenBucketQueue[] = [];
   #queuedCharge: QueuedCharge | null = null;

@@ -30,8 +30,8 @@ type Store = StateReader["store"];
 
 /**
  * Matches the keys that health checks read: "health" for `etcdctl endpoint health`, and "/registry/health" for
- * Kubernetes. A delay would fail these checks, so reading such a key is exempt from rate limits as long as the key has
- * no value.
+ * Kubernetes. A delay would fail these checks, so these reads are exempt from rate limits. A matching key that holds a
+ * value is limited like any other.
  */
 const HEALTH_CHECK_KEY_PATTERN = /(?:^|\/)health$/;
 

@@ -1,8 +1,9 @@
 /**
- * Counts the load from this member's clients, in one set of tables per recent second. The counts are not replicated.
+ * Counts the load from this member's clients in each recent second, by client, host and key prefix. The counts are not
+ * replicated.
  *
- * Busy seconds are sampled. Example: after a second with 10,000 calls, about 1 small call in 50 is counted, with weight
- * 50.
+ * Busy seconds are sampled. Example: after a second with 10,000 calls, about 1 call in 50 is counted, with weight 50.
+ * Calls that transfer much data are always counted.
  */
 import type { Clock, Timer } from "../../base/clock.ts";
 import { COST_WEIGHTS, loadOfCall, accessedKeyPrefix, splitLoadByKeyPrefix } from "./call-cost.ts";
@@ -14,10 +15,10 @@ import { METHODS } from "../../net/methods.ts";
 import { summarizeKeyOperation } from "./key-uses.ts";
 
 /**
- * The first calls of each second, up to this number, are all counted. Among the further calls, only a random sample is
- * counted. If the previous second had more calls than this, all calls of the current second are subject to sampling.
+ * A second with more than 1000 calls is busy. Normally, the first 1000 calls of a second are counted exactly, and the
+ * rest are sampled. After a busy second, sampling starts with the first call.
  *
- * Failed calls have an extra allowance: in every second, this many are counted even while other calls are sampled.
+ * In either case, up to 1000 failed calls per second are exempt from sampling.
  */
 const CALLS_PER_SECOND_BEFORE_SAMPLING = 1000;
 const DEFAULT_CALLS_PER_SAMPLE = 16;
@@ -26,7 +27,7 @@ const TARGET_SAMPLES_PER_SECOND = 200;
 /** A call of at least this size is always counted, because counting is cheap compared with serving it. */
 const MIN_CALL_BYTES_TO_ALWAYS_COUNT = 32 * 1024;
 
-/** The load tables of the last `seconds` seconds keep up to `rows` rows each. Older tables are cut to MAX_ROWS_IN_OLDER_LOAD_TABLES. */
+/** Each second has its own LoadTables. Those of the last 6 seconds keep up to 256 rows per table, and older ones keep fewer. */
 const RECENT_LOAD_TABLE_LIMITS = { seconds: 6, rows: 256 };
 const MAX_ROWS_IN_OLDER_LOAD_TABLES = 64;
 
@@ -67,7 +68,10 @@ export class LoadAccounting {
     parts.finishedCallPublisher.addListener((finished) => this.#sampleCall(finished));
   }
 
-  /** Returns the load of the last `seconds` whole seconds and the current one, including open watches. */
+  /**
+   * Returns the load of calls and open watches. The period is the current partial second plus `seconds` whole seconds
+   * before it.
+   */
   recentLoad(seconds: number): LoadWindow {
     const nowMs = this.#dependencies.timeOfDay();
     const now = Math.floor(nowMs / 1000);
@@ -143,7 +147,7 @@ export class LoadAccounting {
     const past = this.#perSecondBuckets.filter(
       (each) => each.epochSecond >= number - TOP_COMMAND_MAX_SAMPLING_SECONDS && each.epochSecond <= number,
     );
-    // If `#endOfSecondTimer` fired early, the newest bucket still belongs to the current second, so keep using it.
+    // `#endOfSecondTimer` can fire before the wall-clock second is over. That second already has a bucket, so reuse it.
     const last = past.at(-1);
     const second = last?.epochSecond === number && !last.isAddedToMinuteTotals ? past.pop() : undefined;
     for (const each of past)
@@ -170,8 +174,8 @@ export class LoadAccounting {
     this.#failedCallsUntilSamplingStarts = CALLS_PER_SECOND_BEFORE_SAMPLING;
     this.#callsThisSecond = 0;
     this.#loadTablesForThisSecond = null;
-    // After a busy second, calls are sampled until `#endOfSecondTimer` finds that a second was not busy. Opening the
-    // tables starts that timer. Open them now, so that exact counting resumes even if no call arrives.
+    // Sampling stops only when `#endOfSecondTimer` ends a quiet second. Normally the first counted call starts that
+    // timer. Start it now, so that sampling stops even if no call arrives.
     if (isBusy) this.#startCountingLoadForThisSecond();
   }
 

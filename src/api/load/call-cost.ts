@@ -1,5 +1,5 @@
 /**
- * Estimates a call's cost from its operations and sizes, and attributes it to key prefixes. Latency would mislead:
+ * Estimates a call's cost from its operations and sizes, and attributes it to key prefixes. Latency is no measure of cost:
  * under load, cheap calls wait as long as the expensive calls that delay them.
  */
 import type { ByteString } from "../../base/byte-string.ts";
@@ -57,9 +57,9 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSu
 }
 
 /**
- * Divides a call's load among the key prefixes of its operations. Cost, bytes and writes are split across the whole
- * transaction. Calls, time and errors count in full in each key directory, such as /registry/pods/, that the
- * transaction touches.
+ * Divides a call's load among the key prefixes of its operations. Each operation gets a share of the cost, bytes and
+ * writes. But calls, time and errors count in full for each two-level prefix. For example, a transaction on
+ * /registry/pods/ and /registry/leases/ counts as one call for each.
  */
 export function splitLoadByKeyPrefix(
   load: LoadCounters,

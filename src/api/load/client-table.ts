@@ -22,9 +22,9 @@ export interface ClientLoadRow extends CallingClient {
   method: string;
   key: ByteString;
   /**
-   * How far `method` is ahead of the client's other methods. A call of `method` adds its cost, and any other call
-   * subtracts its cost. A call that uses up the margin replaces `method` with its own. This is the Boyer-Moore majority
-   * vote, which finds a method that causes more than half of the client's cost.
+   * The counter of a Boyer-Moore majority vote, which finds the method that causes more than half of the client's cost.
+   * `method` is the current candidate. A call of that method adds its cost, and any other call subtracts its cost. When
+   * a call uses up the counter, its method becomes the candidate.
    */
   costLeadOverOtherMethods: number;
 }

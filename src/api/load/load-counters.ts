@@ -54,7 +54,7 @@ export function roundLoadToIntegers(load: LoadFigures, isEstimate: boolean): Loa
 
 /**
  * Returns the `limit` costliest rows, highest first. Up to a quarter of the result is reserved for rows with lagging
- * watches, whose cost could otherwise be too low to be shown.
+ * watches, so that they appear even if their cost is low.
  */
 export function costliestRows<R extends { readonly load: LoadFigures }>(
   rows: readonly R[],

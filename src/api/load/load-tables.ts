@@ -1,4 +1,7 @@
-/** The load during a period, by client, host and prefix. Tables are summed both across seconds and across members. */
+/**
+ * The load during a period, in three tables: by client, by host and by key prefix. The tables of several seconds or
+ * members can be added up.
+ */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/wire.ts";
 import { ClientLoadTable, type SampleCall } from "./client-table.ts";

@@ -36,12 +36,15 @@ export class PrefixLoadTable {
     this.hasMergedRows ||= other.hasMergedRows;
   }
 
-  /** Returns the rows, sorted by key. */
+  /** Returns the rows, sorted by prefix. */
   rows(): readonly PrefixRow[] {
     return [...this.#rows.values()].toSorted((a, b) => (a.prefix < b.prefix ? -1 : 1));
   }
 
-  /** Folds the table into at most `count` rows, each with at least 1/`count` of the cost, plus one row for the remainder. */
+  /**
+   * Merges cheap rows by common prefix. At most `count` rows remain, each with at least 1/`count` of the table's total
+   * cost, plus one row for the remainder.
+   */
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
     const rows = this.rows();

@@ -98,8 +98,8 @@ function childPrefixGroups({ prefix, rows }: PrefixGroup): readonly PrefixGroup[
 }
 
 /**
- * Groups keys without slashes by a leading word, such as "user:" in "user:17". The word begins at offset `start`.
- * `equal` is the length of a prefix that all the keys are known to share.
+ * Groups keys by their first word, such as "user:" in "user:17". Used for keys that have no slashes. The word begins at
+ * offset `start`. All the keys are known to agree in their first `equal` bytes.
  */
 function groupByFirstWordOfKey(
   rows: readonly PrefixRow[],

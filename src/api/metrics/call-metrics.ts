@@ -62,7 +62,7 @@ interface MethodCounters {
   errorReplyCount: number;
   /** Calls that have ended with one of SERVER_FAILURE_STATUSES or SERVER_FAILURE_REPLY_CODES. */
   serverFailureCount: number;
-  /** The number of finished calls per status. `read` fills in the count for OK from `successLatency`. */
+  /** The number of finished calls per status. The count for OK is updated only in `collect()`, from `successLatency`. */
   readonly finishedCountByStatus: Map<number, number>;
   readonly successLatency: Histogram;
   readonly failureLatency: Histogram;

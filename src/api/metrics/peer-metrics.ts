@@ -48,7 +48,7 @@ class SnapshotTransferStats {
 
 /** A longer round trip counts as slow. etcd's alert for slow links uses the same threshold. */
 const SLOW_ROUND_TRIP_MS = 150;
-/** This many consecutive slow round trips mark a link as slow. Fewer may come from a pause of either process. */
+/** A link is flagged after this many slow round trips in a row. A shorter run may only mean that one process was paused. */
 const SLOW_ROUND_TRIPS_TO_FLAG_LINK = 20;
 
 class PeerStats {

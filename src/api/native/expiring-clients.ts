@@ -32,8 +32,8 @@ export function createExpiringClientCertsHandler(
       },
       (answers) => {
         const replies = answers.flatMap(({ reply }) => reply ?? []);
-        // A frontend relies on the members to check the caller's permissions. It therefore adds its own clients to the
-        // list only if a member has accepted the call.
+        // `own` is null in a frontend. A frontend relies on the members to check the caller's permissions, so it
+        // reveals the clients connected to it only if a member has accepted the call.
         if (own === null && replies.length > 0) replies.push(localClientsWithExpiringCerts());
         const earliest = buildExpiringClientsReply(
           replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),

@@ -170,9 +170,10 @@ export async function getValue(
   // `parseKey` returns a copy of the key. The response must use `key`, because `request.arg` points into the request's
   // buffer, and would keep that buffer in memory until the client has read the response.
   const key = parseKey(request.arg, limits);
-  // A member that is catching up may have stale permissions, so with TLS even a LOCAL read waits for a read index. That
-  // wait needs a leader. Without TLS it is skipped for compatibility: raft.proto clients of plaintext ports expect
-  // LOCAL reads to work while there is no leader.
+  // A member that is catching up may have stale permissions, so even a LOCAL read waits for a read index.
+  //
+  // Plaintext ports are exempt, for compatibility: a read index needs a leader, and their raft.proto clients expect
+  // LOCAL reads to work without one.
   if (request.consistency === "LINEARIZABLE" || (authorizer.isMemberCatchingUp && isEncrypted)) {
     call.record.raftWaitBeganAtMs = context.clock.nowMs();
     let readiness = await node.awaitLinearizableRead();
@@ -231,8 +232,8 @@ function catchPermissionDenial(check: () => void): Refusal | null {
 }
 
 /**
- * Returns whether the call's deadline leaves time to retry a linearizable read. A call without a deadline is not
- * retried, so that its client can try another member.
+ * Returns whether the call's deadline leaves time to retry a linearizable read. Returns false without a deadline: the
+ * retries could go on forever, while an error lets the client try another member.
  */
 function hasTimeToRetryRead(call: CallContext): boolean {
   return (call.remainingMs ?? 0) > READ_APPLY_TIMEOUT_MS && !(call instanceof ServerCall && call.isOver);

@@ -139,8 +139,8 @@ export class FrontEndServicesOnMember {
   }
 
   /**
-   * If `member` is this member and was reported as unreachable, fills in its status locally. This can happen in a
-   * one-member cluster, which works even if its advertised peer URL is unreachable.
+   * A member can fail to reach itself when it collects the statuses: a one-member cluster works even if its advertised
+   * peer URL is unreachable. In that case, this fills in the member's own status directly.
    */
   #fillInLocalStatus(member: MemberStatus): MemberStatus {
     if (member.reachable || member.id !== this.#context.identity.serverId) return member;

@@ -48,8 +48,8 @@ export class OpenSnapshotCache {
     }
     this.#markRecentlyUsed(name, open.source);
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
-      // Close the unreadable snapshot. Otherwise, if a new snapshot had the same map key, `add` would discard the new
-      // one as a duplicate.
+      // Close the unreadable snapshot, so that a new one can replace it. `add` discards a snapshot whose key is already
+      // in the map.
       if (this.#snapshotsInLruOrder.get(name)?.source === open.source) this.#closeAndRemove(name);
       if (!isCorruptionError(error)) throw error;
       const advice = 'The member tries to repair the file: try again, or see "raftkv check"';

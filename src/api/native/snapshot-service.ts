@@ -39,8 +39,8 @@ export function snapshotHandlers(
 }
 
 /**
- * Takes a snapshot that contains every write acknowledged before the call. If `withoutLeader` is set, it may contain
- * only what this server has applied.
+ * Takes a snapshot that contains every write acknowledged before the call. With `withoutLeader`, writes that this
+ * server has not applied yet can be missing.
  */
 async function takeSnapshot(
   node: Node,

@@ -56,10 +56,11 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
   const notes = decodeStandbyNotes(standby.notes);
-  // A standby that took over from a lost source may have stale user accounts, which the operator must review. To mark
-  // the review as done, the operator creates a role with this name. The standby's notes cannot hold that mark, because
-  // they cannot change after a takeover. The name differs for each takeover, because a later standby copies all roles
-  // and would inherit the mark.
+  // After a takeover from a lost source, the user accounts may be stale. The operator reviews them, and then creates
+  // the role below to confirm the review. A role is used because the notes cannot change after a takeover.
+  //
+  // The role's name is unique to this takeover. A future standby of this cluster will copy the role, and must not
+  // mistake it for its own review.
   const role = `users-checked-${standby.agent.toString(36)}`;
   const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
   return {

@@ -1,5 +1,5 @@
 /**
- * Handles the request of a server that was started with --auto-join, and adds the server as a learner. The server then
+ * Handles the Admit RPC, with which a new server started with --auto-join asks to be added as a learner. The server then
  * enters the cluster by the same rejoin procedure as a member that has lost its disk.
  *
  * Repeating the request is harmless. The learner is added only once. Each rejoin raises its incarnation number, so the

@@ -158,8 +158,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
         );
       await requireMemberReachable(context, id);
       const outcome = node.changeConfiguration({ kind: "reincarnate", id });
-      // The reply must describe the entry that was just appended. Its configuration is already in effect, so read the
-      // status now. By the time of the commit, the status may have changed again.
+      // The reply must describe the new configuration entry. A configuration takes effect when it is appended, so
+      // `status()` already shows it. After the `await`, the status may have changed again.
       const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
       const refusal = refusalForMemberChange(id, await outcome);
       if (refusal !== null) throw new RaftKvError("failedPrecondition", refusal.error);
@@ -212,9 +212,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 }
 
 /**
- * Rejects unless a process responds at the member's configured address. A rejoin invalidates the member's earlier
- * files. If nothing responds there, the request may come from a process elsewhere, such as a clone, while the real
- * member is merely down.
+ * Rejects unless a process responds at the member's configured address. Without this check, a clone at another address
+ * could rejoin while the real member is merely down. That would invalidate the real member's files.
  */
 async function requireMemberReachable(
   { node, identity, ...caller }: PeerContext,

@@ -1,6 +1,7 @@
 /**
- * Stores a member's per-minute metric records in memory and in a file. The oldest records are dropped when the total
- * duration or size exceeds its limit. Retention ignores timestamps, so a clock jump drops no records. If the member
+ * Stores a member's per-minute metric records in memory and in a file. The oldest records are dropped when the sum of
+ * the records' sizes or of their `durationMs` exceeds its limit. Retention ignores timestamps, so a clock jump drops no
+ * records. If the member
  * restarts or its clock jumps back, several records can start within the same minute.
  *
  * A record is a JSON array of two base64 strings. The first is a SeriesPoint. The second is a deflated TopReply, or ""
@@ -82,8 +83,8 @@ export class PerMinuteStatsStore {
   }
 
   /**
-   * A warning if the file cannot be read or written, and otherwise "". Clients can read this text without a login, so
-   * it omits the path and the cause, which are logged.
+   * A warning if the file of per-minute records cannot be read or written, or "". Clients see it without a login, so
+   * the path and the cause appear only in the log.
    */
   get warningAboutFileError(): string {
     return this.#file.fileError === null ? "" : "its file of series is not read or not saved: see its log";

@@ -17,7 +17,7 @@ import {
 } from "./points.ts";
 import { PerMinuteStatsStore, type PerMinuteStatsStoreDependencies } from "./saved-minutes.ts";
 
-/** A sample is taken this long after its interval ends, so that load accounting has finished the interval's last second. */
+/** Load accounting closes each second with its own timer. This delay lets that timer fire before the sample is taken. */
 const DELAY_BEFORE_TAKING_SAMPLE_MS = 10;
 /**
  * The longest duration that one sample may cover. If more time has passed, the process was paused, and the excess
@@ -46,7 +46,7 @@ interface TimestampedCounters extends CallAndResourceCounters {
 export class TimeSeriesRecorder {
   readonly perMinuteStatsStore: PerMinuteStatsStore;
   readonly #dependencies: TimeSeriesRecorderDependencies;
-  /** Each sample is also added to a per-minute record. `minuteMs` is the start time of that record. */
+  /** The recent samples. `minuteMs` is the start time of the per-minute record that includes the sample. */
   readonly #recentSamples: { readonly step: SeriesPoint; readonly minuteMs: number }[] = [];
   #currentMinuteTotals: SeriesPoint | undefined;
   #currentMinuteLoad = new LoadTables();

@@ -97,8 +97,8 @@ export class BackupAgent {
       const successor = await backup.run();
       const retired =
         successor === null ? null : this.#finishUploadsOfReplacedCluster(backup, clusterId, successor);
-      // If the next backup is for the same cluster, let the old backup finish its uploads first. The next backup finds
-      // the last archived entry by listing the archive, and would miss the pending uploads.
+      // A new ClusterBackupTask lists the archive to find where to continue, and would miss uploads that are still
+      // pending. So if the cluster is the same, wait for the old task's uploads.
       if (successor === clusterId) await Promise.race([retired, backup.untilPausedForMissingVolume()]);
       if (successor !== clusterId) this.#replacedClusterIds.add(clusterId);
       if (successor !== null && this.#replacedClusterIds.has(successor)) this.#replacedClusterIds.clear();

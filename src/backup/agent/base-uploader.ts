@@ -19,7 +19,10 @@ import type { BackupAgentDependencies } from "./agent-parts.ts";
 
 /** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
 const SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS = 600_000;
-/** The minimum log size that triggers a new base snapshot, however small the data is. */
+/**
+ * A new base is due when the log since the last base outgrows that base. For a smaller base, the log must still reach
+ * this size.
+ */
 const MIN_LOG_BYTES_FOR_NEW_BASE = 1024 * 1024;
 
 interface BaseUploaderDependencies {
@@ -38,13 +41,13 @@ interface BaseUploaderDependencies {
 
 export class BaseUploader {
   /**
-   * The name of the newest usable base snapshot, or null if there is none. A base is usable if every later log entry
-   * that the agent has read is archived or queued for upload.
+   * The name of the newest base snapshot. Null if there is none, or if the log after it has a gap. Entries that are
+   * queued for upload do not count as a gap.
    */
   latestBaseName: string | null = null;
   /**
-   * The last log index that the archive can restore after a gap in its log. It is reported as the progress only while
-   * `latestBaseName` is null.
+   * When a gap opens in the archived log, this is set to the last restorable index before the gap. The agent reports it
+   * as its progress while `latestBaseName` is null.
    */
   lastRestorableIndex: LogIndex = 0;
   /**
@@ -82,9 +85,12 @@ export class BaseUploader {
   }
 
   /**
-   * Schedules a base snapshot if a listing of the folder shows lost objects, or if the log since the last base is
-   * large or covers more than half of the retention period. Uploads continue during a listing, so `base`, `neededIndex`
-   * and `uploadedBytes` must be the values from before the listing began.
+   * Examines a listing of the archive folder, and schedules a base snapshot if:
+   * - uploaded objects are missing, or
+   * - the log since the last base is large, or covers more than half of the retention period.
+   *
+   * `base` is the latest base's name, and `neededIndex` is the next index to upload. Read them and `uploadedBytes`
+   * before the listing begins, because uploads continue during it.
    */
   scheduleBaseSnapshot(
     { clusterId, spans }: ArchivedHistory,
@@ -97,7 +103,8 @@ export class BaseUploader {
     const { baseBytes, logBytes } =
       span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesOfNewestBaseAndLaterLog(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
-    // List again when a new base may be due. `uploadedBytes` ignores compression, so that listing may come early.
+    // List the folder again when enough log may have been uploaded for a new base. `uploadedBytes` counts uncompressed
+    // bytes, so the estimate may be early.
     this.listArchiveAtUploadedLogBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
     if (base === null || base !== this.latestBaseName) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
@@ -136,7 +143,8 @@ export class BaseUploader {
           () => needsBase() || this.#stateHashSchedule.isHashNeededNow || queue.uploadedBytes > seenBytes,
         );
       } catch (error) {
-        // If the disk is full and no base is stored, drop the queued entries to leave the space for the base.
+        // If the archive's disk is full and has no usable base, drop the queued entries. Uploading them would take
+        // space that the base needs.
         if (this.latestBaseName === null && (queue.awaitsBase ||= isDiskFull(error)))
           this.#logReader.continueAt(0, 0);
         if (!this.#hasBackupTaskEnded())
@@ -157,7 +165,8 @@ export class BaseUploader {
     if (this.gaplessSinceIndex === 0) this.#gapTracker.recordArchivingStart(index);
     if (queue.nextIndexToRead === 0 && index >= this.gaplessSinceIndex)
       this.positionReaderAfter(index, runningChecksum);
-    // First upload the entries up to the base. A restarted agent resumes at the base, so it would never upload them.
+    // Upload the entries up to the base before the base itself. A restarted agent resumes at the newest base, and would
+    // skip any earlier entries that were still queued.
     queue.requestUploadThrough(index);
     await this.#condition.until(() => queue.nextUploadIndex > index || !isWanted());
     if (!isWanted())
@@ -171,7 +180,8 @@ export class BaseUploader {
     this.isBaseDue = false;
     this.#stateHashSchedule.isHashNeededNow = true;
     queue.awaitsBase = false;
-    // List the folder now to record the new base, so that later listings can detect if it is altered.
+    // Trigger a listing now. It notes the new base's size and modification time, so that later listings can detect a
+    // change.
     this.listArchiveAtUploadedLogBytes = 0;
     this.#restoreTester.requestTest();
   }

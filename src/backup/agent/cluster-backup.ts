@@ -40,8 +40,8 @@ const FINAL_REPORT_AND_UPLOAD_TIMEOUT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
 const CLUSTER_UNREACHABLE_AFTER_MS = 1000;
 /**
- * A new agent has not verified the archive yet, so its reports set `isUnsure`. It stops doing that when its first test
- * restore ends, or after this long.
+ * Until its first test restore ends, a new agent does not know whether the archive is intact. It sets `isUnsure` in its
+ * reports to say so, but for no longer than this.
  */
 const MAX_WAIT_FOR_FIRST_TEST_RESTORE_MS = 3000;
 
@@ -67,7 +67,7 @@ export class ClusterBackupTask {
   #historyName: HistoryName;
   /** The start time of the last successful listing of the archive folder. */
   #lastListingAtMs = -Infinity;
-  /** When `finish` asked for a new listing of the archive folder. A listing that began earlier does not count. */
+  /** The time at which `finish` requested a listing of the archive folder. `finish` waits for a listing that began no earlier. */
   #listingRequestedAtMs = -Infinity;
 
   /**

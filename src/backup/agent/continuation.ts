@@ -25,7 +25,7 @@ import { listArchivedHistories, writeMarker } from "../archive/archive-objects.t
 import type { ObjectStore } from "../objects/object-store.ts";
 
 const CALL_TIMEOUT_MS = 5000;
-/** How many log entries to search backwards for a timestamp, when matching an archive of release 0.3 to a cluster. */
+/** Only commands have timestamps. `memberConfirmsArchivedTimestamp` looks back over at most this many entries to find one. */
 const MAX_ENTRIES_TO_SCAN_FOR_TIMESTAMP = 32;
 
 export interface HistoryToAppendTo {
@@ -48,11 +48,13 @@ export async function readUpToDateLogPosition(source: SourceMember, clusterId: s
 }
 
 /**
- * Finds the archive folder whose log the cluster continues, or else chooses a new folder. Rejects with RaftKvError.
+ * Returns the archive folder whose log is a prefix of the cluster's log, or else a new folder. Rejects with
+ * RaftKvError.
  *
- * `member` is a member's ReadLog reply. The caller must list `histories` first, and request the reply afterwards.
- * `divergedFolders` are skipped, because their entries are known to differ from the cluster's even though their lineage
- * samples match.
+ * `member` is a member's ReadLog reply. Request it after listing `histories`, or a recently uploaded object would seem
+ * to be ahead of the cluster.
+ *
+ * `divergedFolders` are skipped: their lineage samples match the cluster's, but their entries are known to differ.
  */
 export async function chooseHistoryToAppendTo(
   histories: readonly ArchivedHistory[],
@@ -90,9 +92,9 @@ export async function chooseHistoryToAppendTo(
 }
 
 /**
- * After a restore drill, a newer folder in the archive may claim to have replaced the agent's cluster, whose history is
- * `own`. If the agent's cluster is still running, this function writes a marker that corrects the claim. Resolves to
- * the histories of all folders.
+ * An operator may restore a copy of the cluster as a test, and back the copy up to the same archive. The copy's origin
+ * marker then says that it has replaced `own`, the history of this agent's cluster. If this agent's cluster is still
+ * running, this function writes a marker that says so. Resolves to the histories of all folders.
  */
 export async function recordClusterWasNotReplaced(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
@@ -106,8 +108,7 @@ export async function recordClusterWasNotReplaced(
     if (await isRunning())
       await writeMarker(store, {
         kind: "origin",
-        // This marker corrects the one in which `other` claims to have replaced `own`. Use the same format, so that a
-        // release that can read the claim can also read the correction.
+        // Use the format of the marker that this one corrects, so that any release that can read one can read both.
         ...markerFormatVersionField(findOriginMarker(other, own)?.format !== 1),
         clusterId,
         branch,

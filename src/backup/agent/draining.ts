@@ -13,13 +13,13 @@ export interface UploadWaitOptions {
   /** Resolves to whether the mounted archive volume has the base snapshot that the queued entries follow. */
   readonly volumeHasBase: () => Promise<boolean>;
   /**
-   * Resolves to whether the running cluster has applied the queued entries. If so, the queue can be dropped: the
-   * cluster has these writes, and they reach the archive when the agent starts to back that cluster up.
+   * Resolves to whether the cluster still has the queued entries. If so, dropping the queue loses nothing: the writes
+   * reach the archive when the agent next backs up the cluster.
    */
   readonly clusterHasAppliedQueuedEntries: () => Promise<boolean>;
 }
 
-/** Resolves when the queue is uploaded or no longer needed, or when `condition` ends. There is no timeout. */
+/** Resolves when the queued writes are uploaded or can be dropped, or when `condition` is closed. There is no timeout. */
 export async function waitForQueuedUploads(
   queue: LogUploadQueue,
   condition: ConditionVariable,

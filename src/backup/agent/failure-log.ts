@@ -17,7 +17,7 @@ export class FailureLog {
   #suppressLogUntilMs = -Infinity;
   #hasLoggedFailure = false;
 
-  /** `task` completes the message "cannot …". */
+  /** Failures are logged as "cannot <task>; trying again". */
   constructor(clock: Clock, log: Logger, task: string) {
     this.#clock = clock;
     this.#log = log;

@@ -1,6 +1,6 @@
 /**
  * Watches the archive folder of a running backup. It detects changed objects, which invalidate the last test restore
- * (rule K6 in RULES.md). It also detects other folders that make it unclear which cluster to restore (rule K7).
+ * (rule K6 in RULES.md). It also detects when the archive holds several histories and it is unclear which one to restore (rule K7).
  */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ArchiveObject, ArchivedHistory } from "../archive/catalogue.ts";
@@ -15,11 +15,11 @@ import type { BackupAgentDependencies } from "./agent-parts.ts";
 import { recordClusterWasNotReplaced } from "./continuation.ts";
 
 /**
- * A listing shows which objects are new or changed, but not which key encrypted them. So after each listing, the agent
- * tries to decrypt some of those objects: up to this many of each kind.
+ * A listing of the folder does not show which key encrypted an object. So the agent tries to decrypt a sample of the
+ * new or changed objects: up to this many per object kind (base, log or hash).
  */
 const MAX_TRIAL_DECRYPTIONS_PER_KIND = 3;
-/** A conflict with another agent's encryption key is cleared after this many listings in which no new object needs that key. */
+/** The agent stops reporting a key conflict once this many listings in a row found no new object whose key it lacks. */
 const LISTINGS_TO_CLEAR_ENCRYPTION_CONFLICT = 3;
 
 /** The problem that is reported when two agents use different encryption keys. It completes the sentence "The archive …". */
@@ -46,9 +46,10 @@ export class ArchiveFolderMonitor {
   }
 
   /**
-   * Lists the archive folder to which this agent writes. Another volume may have been mounted at the archive's path.
-   * Resolves to null if the agent cannot continue on that volume, because the volume lacks the snapshot `base` or has a
-   * log that diverges from `lineage`.
+   * Lists the archive folder to which this agent writes.
+   *
+   * If a different volume is now mounted at the archive's path, the agent accepts it only if it has the snapshot `base`
+   * and its log agrees with `lineage`. Resolves to null if the volume is not accepted.
    */
   async listOwnFolder(
     { clusterId, branch }: HistoryName,

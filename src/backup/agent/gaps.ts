@@ -17,8 +17,8 @@ const OTHER_AGENT_UPLOAD_GRACE_MS = 3000;
 /** Tracks the gaps in one archive folder. A gap is a range of the log that cannot be restored. */
 export class ArchiveGapTracker {
   /**
-   * There may be a gap between the folder's older objects and the agent's base snapshot. To find out, the agent must
-   * list the folder once it has a usable base snapshot. This is true after that listing.
+   * Whether the agent has listed the folder since it got a usable base snapshot. Only that listing can reveal a gap
+   * between the folder's older objects and the base.
    */
   hasCheckedForGaps = false;
   readonly #dependencies: BackupAgentDependencies;
@@ -31,9 +31,8 @@ export class ArchiveGapTracker {
   }
 
   /**
-   * A second agent that shares the archive may still be uploading the entries from before this agent began to archive.
-   * Returns the log index at which this agent began, or 0 once the second agent has had time to finish (see
-   * OTHER_AGENT_UPLOAD_GRACE_MS).
+   * The log index at which this agent began to archive. Another agent that shares the archive may still be uploading
+   * the entries up to it. Becomes 0 once that agent has had time to finish (see OTHER_AGENT_UPLOAD_GRACE_MS).
    */
   get lastIndexOtherAgentMayUpload(): LogIndex {
     const { clock, uploadIntervalMs } = this.#dependencies;
@@ -63,10 +62,9 @@ export class ArchiveGapTracker {
 }
 
 /**
- * An object that is still being uploaded is missing from a listing, and so looks like a gap. Returns `gaps` without
- * those that an unfinished upload could explain:
- * - This agent may be uploading entries from `neededIndex` on. `neededIndex` is 0 if it is unknown.
- * - Another agent may be uploading entries up to `sharedIndex`.
+ * Removes the gaps that may only be unfinished uploads, which a listing does not show:
+ * - This agent may be uploading the entries from `neededIndex` on (0 if unknown).
+ * - Another agent may be uploading the entries up to `sharedIndex`.
  */
 export function excludeGapsStillUploading(
   gaps: readonly ArchiveGap[],
@@ -80,8 +78,10 @@ export function excludeGapsStillUploading(
 
 /**
  * Describes the gaps within the retention period, as text that completes the sentence "The archive …". Returns null if
- * there are none. Older gaps are ignored, because they appear whenever expired objects are only partly deleted: the
- * deletion may be unfinished, or the storage may have refused part of it.
+ * there are none.
+ *
+ * Older gaps are normal. Deleting expired objects leaves holes while it is in progress, or if the storage refuses to
+ * delete some.
  */
 function gapsText(all: readonly ArchiveGap[], nowMs: number, keepMs: number): string | null {
   const gaps = all.filter((gap) => nowMs < gapEndTimeMs(gap) + keepMs);

@@ -44,8 +44,8 @@ export class LogUploadQueue {
    */
   awaitsBase = false;
   /**
-   * Whether log uploads are paused because the archive's volume was replaced. They resume when the volume with the base
-   * snapshot is mounted again.
+   * Whether log uploads are paused because the volume now mounted at the archive's path lacks the agent's base
+   * snapshot. They resume when the original volume is back.
    */
   awaitsVolumeRemount = false;
   isUploading = false;
@@ -151,8 +151,7 @@ export class LogUploadQueue {
 
   /**
    * Returns the batches to upload as the next log object. The object's name records the store revision after its last
-   * entry, but members cannot report that revision for every batch. If possible, the object ends with a batch that has
-   * it.
+   * entry, but members cannot report that revision for every batch. If possible, the object ends with a batch whose revision is known.
    */
   #batchesForNextObject(): readonly QueuedLogBatch[] {
     let bytes = 0;

@@ -1,9 +1,9 @@
 /**
- * Reads one cluster's log into the queue from one member at a time, preferably an up-to-date follower.
+ * Reads one cluster's log into the upload queue from one member at a time, preferably an up-to-date follower.
  *
  * Calls are hedged. Example: member 2 is asked at 0 ms, and should answer by 200 ms even without new entries. If it is
- * still silent at 400 ms, member 3 is asked too, and the first answer is queued. A member that is partitioned or behind
- * reports that, and is skipped.
+ * still silent at 400 ms, member 3 is asked too, and the first answer is queued. A member is skipped if it replies that
+ * it is partitioned or behind.
  */
 import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -33,9 +33,12 @@ const READ_LOG_PAUSE_MS = 50;
  * avoids that member for this long.
  */
 const AVOID_LEADER_OR_FAILED_MEMBER_MS = 5000;
-/** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
+/** Failing reads are reported only after this long, so that an election or a member's restart causes no warning. */
 const REPORT_READ_FAILURE_AFTER_MS = 3000;
-/** How long all members must be silent before another cluster at their addresses counts as a replacement. */
+/**
+ * A different cluster may answer at a configured address. The agent switches to it only if the archived cluster has
+ * been silent for this long.
+ */
 const CLUSTER_REPLACED_AFTER_SILENCE_MS = 500;
 
 export class LogReader {
@@ -46,7 +49,7 @@ export class LogReader {
   caughtUpAtMs = -Infinity;
   /** The wall-clock time that the member reported when the reader last caught up, or Infinity if it reported none. */
   memberWallClockAtCatchUpMs = Infinity;
-  /** When a source last served the log. Initially the reader's start time. */
+  /** The time at which a member last served the log. Initially the reader's start time. */
   lastReadAtMs: number;
   /**
    * Set when the members' log no longer continues the archived log, and null until then:
@@ -55,8 +58,8 @@ export class LogReader {
    */
   successorClusterId: string | null = null;
   /**
-   * Whether the running checksum of the entries that were read differs from the one that the member reports. If so, the
-   * member's log has diverged from those entries, even though the lineage samples match.
+   * Whether the running checksum of the entries read differs from the member's. This reveals a log that has diverged
+   * since the last lineage sample, which the samples cannot show.
    */
   hasChecksumMismatch = false;
   /** The lineage with the highest applied index that any member has reported. */
@@ -100,8 +103,8 @@ export class LogReader {
   }
 
   /**
-   * Drops the queue, and continues reading at `index`. With index 0, the reader fetches no entries and only tracks a
-   * reachable member.
+   * Empties the upload queue, and continues reading at `index`. With index 0, the reader fetches no entries, but keeps
+   * polling so that `source` is a reachable member.
    */
   continueAt(index: LogIndex, checksum: number): void {
     this.#logUploadQueue.clearAndRestartAt(index);
@@ -119,7 +122,7 @@ export class LogReader {
     if (member.appliedIndex > this.lineage.appliedIndex) this.setLineage(member);
   }
 
-  /** Resolves to whether an up-to-date member confirms that the cluster still has every entry that this reader has read. */
+  /** Resolves to whether an up-to-date member has applied every entry that this reader has read, including the queued ones. */
   async clusterHasAppliedQueuedEntries(): Promise<boolean> {
     const { appliedIndex } = this.lineage;
     const asked = this.#sourceMembers.all.map((source) => readUpToDateLogPosition(source, this.#clusterId));
@@ -214,7 +217,8 @@ export class LogReader {
           this.successorClusterId = reply.clusterId;
         throw new RaftKvError("unavailable", `a member belongs to cluster ${reply.clusterId}`);
       }
-      // If an up-to-date member has applied fewer entries than were seen before, the cluster was rolled back.
+      // `isCurrent` means that the member has every acknowledged write. If it is still behind an index that this reader
+      // saw earlier, the whole cluster was rolled back.
       if (reply.isCurrent && reply.appliedIndex < knownIndex) this.stopReading();
       if (
         !this.#matchesLineage(reply) &&
@@ -250,9 +254,9 @@ export class LogReader {
       this.#runningLogChecksum === 0
         ? runningChecksum
         : entries.reduce(lineageChecksumAfter, this.#runningLogChecksum);
-    // Lineage samples are taken at the start of a term, not at every entry. A VM that resumes from a memory snapshot
-    // can write different entries in the middle of a term. So also compare the running checksum, which covers every
-    // entry.
+    // A VM that resumes from a memory snapshot can rewrite its log without starting a new term. Lineage samples would
+    // miss that, because they are taken at the start of a term. So also compare the running checksum, which covers
+    // every entry.
     this.hasChecksumMismatch = runningChecksum !== 0 && runningChecksum !== checksum;
     if (this.hasChecksumMismatch) return this.stopReading();
     this.#runningLogChecksum = checksum;

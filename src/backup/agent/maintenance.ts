@@ -40,8 +40,7 @@ export async function runArchiveMaintenance(
   for (;;) {
     await condition.pause(pauseMs);
     const { uploadedBytes } = queue;
-    // Merge small log objects only after a new write. A merge uploads an object, and an idle cluster should not cause
-    // that.
+    // Merge small log objects only after a new write, so that no log objects are uploaded while the cluster is idle.
     const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
     if (condition.isClosed()) return;
     const { faultyObjectCount } = maintenance;

@@ -13,8 +13,8 @@ import type { LogUploadQueue } from "./log-queue.ts";
 import type { LogReader } from "./log-reader.ts";
 
 /**
- * If a folder has this many markers, old ones are not being deleted, for example because of a retention lock. The agent
- * then writes idle markers less often, to keep listings short.
+ * Markers pile up if old ones cannot be deleted, for example under a retention lock. Once a folder has this many, the
+ * agent writes idle markers less often, to keep listings short.
  */
 const THROTTLE_AT_MARKER_COUNT = 300;
 const MARKER_INTERVAL_WHEN_TOO_MANY_MS = 3_600_000;
@@ -58,9 +58,9 @@ export class IdleMarkerWriter {
       });
     this.#wasThrottled = hasMany;
     if (hasMany && clock.nowMs() < this.#lastMarkerAtMs + MARKER_INTERVAL_WHEN_TOO_MANY_MS) return;
-    // The marker needs a time from before the member confirms that there are no new entries, so read the wall clock
-    // now. Calculating this time later from the monotonic clock would go wrong if the machine is suspended during the
-    // wait.
+    // The marker says "no writes until time T". So read T first, and then wait for a member to confirm that there are
+    // no new entries. Computing T afterwards from the monotonic clock would go wrong if the machine is suspended during
+    // the wait.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
     this.#isWritingMarker = true;
@@ -96,10 +96,7 @@ export class IdleMarkerWriter {
       await this.#writeIdleMarker(history, index, timeMs);
   }
 
-  /**
-   * Returns the earlier of two times: `agentMs`, and the time reported by the member with which the log reader last
-   * caught up. One clock that is ahead therefore cannot overstate the idle period.
-   */
+  /** Takes the earlier of the agent's time and the member's time, so that one fast clock cannot overstate the idle period. */
   #confirmedIdleUntilMs(agentMs: number): number {
     return Math.floor(Math.min(agentMs, this.#logReader.memberWallClockAtCatchUpMs));
   }
@@ -109,8 +106,8 @@ export class IdleMarkerWriter {
       return false;
     const { nextUploadIndex, userWritesUploadedThroughIndex, nextIndexToRead } = this.#logUploadQueue;
     const isWriteQueued = userWritesUploadedThroughIndex < nextIndexToRead - 1;
-    // `index` is the archive's last entry. Another agent may have uploaded that entry while this agent still has it
-    // queued. That is fine as long as the queue holds no user writes, only entries such as no-ops.
+    // `index` is the archive's last entry. It can still be in this agent's queue, if another agent uploaded it. The
+    // cluster counts as idle as long as no queued entry is a user write.
     return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndexToRead;
   }
 

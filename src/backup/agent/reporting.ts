@@ -29,8 +29,8 @@ export async function keepReportingProgress(
 }
 
 /**
- * Sends the archive's progress to `source`, and rejects with RaftKvError if that fails. The `further` members get it on
- * a best-effort basis.
+ * Sends the report to the member `source`, and rejects with RaftKvError if that fails. Also sends it to the members in
+ * `further`, but does not wait for them.
  */
 export async function reportProgressToMembers(
   report: BackupAgentProgressReport & { readonly clusterId: string },

@@ -4,8 +4,8 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { ConditionVariable } from "./condition.ts";
 
 /**
- * After a successful test restore, the tester pauses for the test's duration multiplied by this ratio, but no longer
- * than the test interval. A new base snapshot does not shorten the pause.
+ * After a successful test restore, the tester rests for this many times the test's duration, but at most for the test
+ * interval. Even the test of a new base snapshot waits until the rest is over.
  */
 const COOLDOWN_TO_RUNTIME_RATIO = 10;
 const FIRST_RETRY_DELAY_MS = 1000;

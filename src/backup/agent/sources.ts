@@ -27,7 +27,7 @@ const FORCE_GC_AFTER_RECEIVED_BYTES = 16 * 1024 * 1024;
 
 const NO_ADDRESSES: ReadonlySet<string> = new Set();
 
-/** A route to one member, direct or through a frontend. */
+/** A member of the cluster that is backed up. The agent reaches it directly or through a frontend. */
 export interface SourceMember {
   /**
    * Whether the address was configured, not discovered. The agent switches to another cluster only if it finds that
@@ -43,7 +43,7 @@ export interface SourceMember {
 }
 
 export interface SourceMembers {
-  /** The known sources, never empty. Discovery keeps the objects of known sources, so callers can compare them by identity. */
+  /** The known members, never empty. `discoverMembers` reuses existing instances, so callers can compare them with `===`. */
   readonly all: readonly SourceMember[];
   /** Looks for members that were added or removed. */
   discoverMembers(): Promise<void>;
@@ -79,7 +79,7 @@ export class RemoteSourceMembers implements SourceMembers {
    * cannot invalidate the token that is used for other members.
    */
   readonly #logins = new Map<string, LoginManager>();
-  /** Bytes received since the last forced garbage collection. */
+  /** Bytes received since the last `Bun.gc()` call. */
   #bytesReceivedSinceForcedGc = 0;
   #sources = new Map<string, SourceMember>();
 
@@ -141,8 +141,8 @@ export class RemoteSourceMembers implements SourceMembers {
   }
 
   /**
-   * Records and returns the member addresses in a reply from `address`. The reply is ignored unless `address` is
-   * configured, or is already known as a member of the cluster that replied.
+   * Records and returns the member addresses that a ReadLog reply lists. The reply is used only if its sender,
+   * `address`, is one of the agent's configured endpoints or a known member of the reply's cluster.
    */
   #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
     const known = this.#addressesByCluster.get(clusterId) ?? NO_ADDRESSES;
@@ -287,8 +287,8 @@ export class RemoteSourceMembers implements SourceMembers {
   }
 
   #newTransport(address: string): SingleAttemptTransport {
-    // The credentials may contain a timestamped HMAC of the cluster secret (auth/cluster-secret.ts). A restarted server
-    // rejects an HMAC from before its start. So pass a function, which computes new credentials for each connection.
+    // `metadata` is a function, so each connection gets fresh credentials. They may contain a timestamped HMAC of the
+    // cluster secret (auth/cluster-secret.ts), and a restarted server rejects an HMAC from before its start.
     const metadata = this.#loginOptions === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,

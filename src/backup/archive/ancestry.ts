@@ -32,8 +32,8 @@ export function checkObjectAncestry(
 }
 
 /**
- * Returns whether an archive folder has objects from a log that diverges from the member's. The caller must list the
- * folder first, and afterwards fetch the lineage `member` from an up-to-date member.
+ * Returns whether an archive folder has objects from a log that diverges from the member's. Read the lineage from an
+ * up-to-date member after listing the folder, or a recent object would seem to diverge.
  */
 export function hasDivergedObjects({ objects, notes }: ArchivedHistory, member: AppliedLineage): boolean {
   return (
@@ -65,10 +65,7 @@ export function lastCommonIndex(
   }, 0);
 }
 
-/**
- * Finds the newest archive folder that has this cluster id or shares log entries with `lineage`. Returns that folder's
- * last restorable range.
- */
+/** Returns the last span of the newest history that has this cluster id, or whose checksums match `lineage` at some index. */
 export function lastSpanOfSameClusterOrLineage(
   histories: readonly ArchivedHistory[],
   clusterId: string,

@@ -42,7 +42,10 @@ const MAX_BYTES_PER_PAGE = 1024 * 1024;
 
 type RevisionOrTimePoint = Exclude<RestoreTargetPoint, { readonly kind: "entry" }>;
 
-/** Reads past revisions from an archive. Calls must not run concurrently, but may run between the pages of an iteration. */
+/**
+ * Reads past revisions from an archive. Only one method may run at a time. A generator such as `changes` does not count
+ * as running while it is suspended at a `yield`.
+ */
 export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposable {
   readonly kind = "archive";
   readonly #readContext: ArchiveReadContext;
@@ -56,7 +59,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
    * to find it, and this field caches the result.
    */
   #cachedNewestRevision: Revision | null = null;
-  /** The replays that running iterators still read, and that must therefore stay open. A replay is listed once per iterator. */
+  /** Each unfinished iterator adds its replay here, to keep the replay open. A replay can appear more than once. */
   readonly #replaysInUse: ArchiveReplay[] = [];
 
   /** `warn` receives a message for each incomplete result and each damaged object that was skipped. */

@@ -137,7 +137,7 @@ export function archiveEndsBeforeTime(
   return point.timeMs > knownIdleUntilMs(history, wallMs());
 }
 
-/** Returns a copy of the catalogue without the damaged objects, with its restorable ranges recalculated. */
+/** Returns a copy of the history without the damaged objects, and with its spans recalculated. */
 export function withoutDamagedObjects(
   { clusterId, objects, ...rest }: ArchivedHistory,
   damaged: DamageByObjectName,
@@ -176,8 +176,9 @@ export async function replayTo(
     store: { location: store.location, get, list: (prefix: string) => store.list(prefix) },
   };
   return replaySkippingDamage(avoiding, cluster, asked, damaged).catch((error: unknown) => {
-    // If an object could not be read, throw that error instead of the corruption error. A read failure may be
-    // temporary, and the corruption error would advise the user to restore an earlier state.
+    // `get` above reports an unreadable object as corrupt, so that the replay skips it. If the replay still fails,
+    // throw the original read error. That failure may be temporary, whereas "corruption" advises the user to restore an
+    // earlier state.
     throw unreadable.entries().find(([name]) => damaged.has(name))?.[1] ?? error;
   });
 }

@@ -1,4 +1,4 @@
-/** Loads a base (snapshot-stream.ts) in one pass, as it arrives. */
+/** Loads a base snapshot (snapshot-stream.ts) in one pass, while it is being downloaded. */
 import { setImmediate } from "node:timers/promises";
 import type { SizeAndChecksum } from "../../engine/kv/store/value-segment.ts";
 import { corruptFileError } from "../../engine/storage/refusal.ts";
@@ -19,7 +19,7 @@ import type { ScratchFile } from "./scratch-file.ts";
 export interface SegmentDestinations {
   readonly fileSharedBySegments: ScratchFile;
   /**
-   * Creates a separate file for a segment's values, which a new member can adopt without copying. If null, values go to
+   * Creates a separate file for a segment's values. A restored member can use that file as its own segment without copying it. If null, values go to
    * `fileSharedBySegments`.
    */
   readonly createSegmentFile: (() => Promise<ScratchFile>) | null;

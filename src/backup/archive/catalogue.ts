@@ -29,7 +29,7 @@ export type LogObject = ParsedLogObjectName & ListedObject;
 export type StateHashObject = ParsedStateHashName & ListedObject;
 export type ArchiveObject = BaseSnapshotObject | LogObject | StateHashObject;
 
-/** A part of the log in which the state after every entry can be restored. */
+/** A part of the log that can be restored at any of its indexes. */
 export interface RestorableSpan {
   readonly first: ArchivePosition;
   readonly last: ArchivePosition;
@@ -68,7 +68,10 @@ export interface ArchivedHistory {
   readonly bytes: number;
 }
 
-/** Groups an archive's objects into one catalogue per cluster and branch, sorted by end time. Throws NewerFormatError. */
+/**
+ * Groups an archive's objects into one history per folder. The histories are sorted by the time of their last
+ * restorable state. Throws NewerFormatError.
+ */
 export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonly ArchivedHistory[] {
   const named = listing.flatMap((listed): (ParsedObjectName & ListedObject)[] => {
     const parsed = parseObjectName(listed.name);

@@ -35,12 +35,14 @@ export function lastKnownCommittedIndex({ objects, notes }: ArchivedHistory): Lo
 }
 
 /**
- * Chooses which of an archive's cluster histories to restore. A history fits if it may contain the revision, time or
- * entry that `point` names. If `point` is null, the history that has replaced all others fits. If `clusterId` is given,
- * the history must match it too.
+ * Chooses the history to restore from the candidates in `clusters`. Throws RaftKvError "failedPrecondition" unless
+ * exactly one candidate meets these conditions:
+ * - With a `point`, it may contain that revision, time or entry.
+ * - Without a `point`, it has replaced all the others.
+ * - With a `clusterId`, it matches that id.
  *
- * Throws RaftKvError "failedPrecondition" unless exactly one of `clusters` fits. `known` lists all histories in the
- * archive, and is used to check that a requested time is not ambiguous.
+ * `known` lists every history in the archive, candidate or not. It is used to check that a requested time is
+ * unambiguous.
  */
 export function chooseHistoryToRestore(
   location: string,
@@ -138,8 +140,8 @@ function clusterKeptRunningAfterStartOf(history: ArchivedHistory, later: Archive
 }
 
 /**
- * Returns whether `child` may have created `revision` after it diverged from `parent`. The parent's revisions do not
- * show that, because the child may have started with a revision bump.
+ * Returns whether `child` may have created `revision` after it diverged from `parent`. The child may have started with
+ * a revision bump, so its first revision cannot be derived from the parent's.
  *
  * Example: the logs diverge after index 100, and the child's first restorable state has index 110 and revision 5000.
  * Assuming at most one revision per entry, the child started at revision 4990 or higher. So it can only have created
@@ -189,9 +191,11 @@ export function historiesThatMayContainPoint(
     const reaching = clusters.filter((history) =>
       hasRevisionMatching(history, (each) => each >= point.revision),
     );
-    // `covering` has the histories with objects on both sides of the revision. But the candidates are taken from
-    // `reaching`, because a history may have had the revision although it can no longer restore it. If that history
-    // were dropped, the restore would silently use another one, in which the same revision has different data.
+    // `reaching` has the histories that got as far as the revision. `covering` has those that also still have objects
+    // at or before it.
+    //
+    // The candidates come from `reaching`, although some can no longer restore the revision. Without them, the restore
+    // could silently pick another history, in which the same revision has different data.
     const covering = reaching.filter((history) =>
       hasRevisionMatching(history, (each) => each <= point.revision),
     );
@@ -211,9 +215,9 @@ export function historiesThatMayContainPoint(
       );
   }
   const writing = historiesActiveAt(clusters, point.timeMs, nowMs);
-  // Return the histories that were active at the requested time, and every history that ran concurrently with one of
-  // them. A concurrent history may cover that time without having objects for it: its cluster may have been idle, or
-  // the objects may have expired.
+  // A cluster may have been running at the requested time without having objects for it: it was idle, or the objects
+  // have expired. So besides the histories in `writing`, return every history whose cluster ran alongside one of
+  // theirs.
   const isBeside = (each: ArchivedHistory, other: ArchivedHistory): boolean =>
     clusterKeptRunningAfterStartOf(each, other) ||
     (clusterKeptRunningAfterStartOf(other, each) &&
@@ -259,8 +263,8 @@ function checkTimeIsUnambiguous(
 }
 
 /**
- * Returns when an origin marker was written, by the backup agent's clock. If that clock was clearly wrong
- * (`isInFutureOrImplausiblyOld`), returns the marker's modification time in the storage instead.
+ * Returns when a history began, which the agent recorded in the history's origin marker. If the agent's clock was
+ * clearly wrong, returns the marker's modification time in the storage instead.
  */
 function historyStartTimeMs({ timeMs, modifiedMs }: ParsedOriginMarkerName & ListedObject): number {
   return modifiedMs && isInFutureOrImplausiblyOld(timeMs, modifiedMs) ? modifiedMs : timeMs;
@@ -295,7 +299,7 @@ function historiesActiveAt(
   return [latest, ...rivals].map(({ history }) => history);
 }
 
-/** Whether a history's cluster was active before and after a queried time, judging by the timestamps in object names. */
+/** What the timestamps in a history's object names show about its cluster's activity before and after a queried time. */
 interface ClusterActivityAroundTime {
   readonly history: ArchivedHistory;
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
@@ -345,8 +349,8 @@ export function lastSpanStartingBefore(
 }
 
 /**
- * Returns whether a span extends as far as `point`. Assumes that the span begins before `point`. `all` is the span's
- * whole history, including the damaged objects.
+ * Returns whether a span extends as far as `point`. Assumes that the span begins before `point`. `all` is the history
+ * that contains the span, including the damaged objects.
  */
 export function spanCoversRestorePoint(
   { last, logs }: RestorableSpan,
@@ -367,12 +371,12 @@ export function spanCoversRestorePoint(
   );
 }
 
-/** Returns the newest base that is not after the point, or else the oldest. */
+/** Returns the newest base from which a replay can reach the restore point, or else the oldest base. */
 export function chooseBaseSnapshot({ bases }: RestorableSpan, point: RestoreTargetPoint): BaseSnapshotObject {
   const isBefore = ({ index, revision, timeMs }: BaseSnapshotObject): boolean => {
     if (point.kind === "entry") return index <= point.index;
-    // The base's revision must be strictly lower. Users and leases can change without a new revision, so a base at the
-    // same revision may contain changes from after the restore point.
+    // Restoring revision 50 means the state right after the write that created it. A base at revision 50 may be later
+    // than that, because users and leases change without a new revision. So the base's revision must be lower.
     return point.kind === "revision" ? revision < point.revision : timeMs <= point.timeMs;
   };
   return (bases.findLast(isBefore) ?? bases[0]) as BaseSnapshotObject;

@@ -20,8 +20,8 @@ export interface HashCheckContext {
 }
 
 /**
- * Replays up to the last stored state hash that certainly precedes the restore point. Rejects with RaftKvError
- * "corruption" if the replayed state has another hash.
+ * Replays up to the last stored state hash that precedes the restore point, as far as the object names prove. Rejects
+ * with RaftKvError "corruption" if the replayed state has a different hash.
  */
 export async function verifyLastHashBeforeRestorePoint(
   context: HashCheckContext,

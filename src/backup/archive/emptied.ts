@@ -27,7 +27,7 @@ export function findHistoryReplacedByEmptyCluster(
   return lost.find((other) => !lost.some((later) => isSuccessorHistory(later, other))) ?? null;
 }
 
-/** Returns whether `later` began after `earlier`, and no backup agent has seen `earlier` running since then. */
+/** Returns whether `later` began after `earlier`, and no agent has recorded that the cluster of `earlier` kept running. */
 function isSuccessorHistory(later: ArchivedHistory, earlier: ArchivedHistory): boolean {
   return (
     (findOriginMarker(later, earlier)?.parentIndex ?? 0) > 0 &&

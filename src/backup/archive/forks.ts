@@ -12,12 +12,12 @@ export function mixedHistoriesText(one: ListedObject, other: ListedObject): stri
 }
 
 /**
- * Looks for a fork: an index at which the objects of one folder disagree about the log. All objects from the fork on
- * are marked as damaged, because it is unknown which side the user wants. Resolves to true if the folder certainly has
- * no fork, and to false if it has one or an object could not be read.
+ * Looks for a fork: an index from which one folder holds two different logs. It is unknown which log the user wants, so
+ * all objects from the fork on are marked as damaged. Resolves to true if there is certainly no fork, and to false if
+ * there is one or an object could not be read.
  *
- * Most objects need no download, because each name includes a lineage sample. A log object is downloaded only if
- * another object ends within its index range, and the samples in their names differ.
+ * Most objects need no download, because each name includes a lineage sample. For example, the object with entries 10
+ * to 20 is downloaded only if another object ends between 10 and 20 and has a different sample in its name.
  */
 export async function markObjectsPastForkAsDamaged(
   store: ReadableObjectStore,

@@ -33,7 +33,7 @@ export interface AuthContext extends EtcdContext {
 
 /** The maximum length of a user or role name. Tokens contain the user name, and must fit in an HTTP header. */
 const MAX_USER_OR_ROLE_NAME_BYTES = 256;
-/** The maximum length of a password. Any client can send login requests, and they can stay queued in memory for seconds. */
+/** Bounds the memory that logins use. Anyone can send a login request, and it may wait in a queue for seconds. */
 export const MAX_PASSWORD_BYTES = 1024;
 /** The highest bcrypt cost accepted. Checking such a hash takes about 4 s, and all other logins wait meanwhile. */
 const MAX_BCRYPT_COST = 16;

@@ -183,9 +183,9 @@ async function commitMemberAttributes(
 }
 
 /**
- * Stores the members' missing peer URLs, if `newUrls` would mix http and https in the cluster. URLs can be missing
- * because earlier releases did not store all of them. The scheme of a missing URL is inferred from this member's flags,
- * which is correct only while all members use the same scheme.
+ * Earlier releases did not store every member's peer URLs. For a member without stored URLs, this server infers the
+ * scheme (http or https) from its own flags. That works only while all members use one scheme. So if `newUrls` would
+ * mix the schemes, this function stores the inferred URLs first.
  */
 async function backfillPeerUrlsIfSchemesDiffer(
   context: MembershipChangeContext,

@@ -1,7 +1,7 @@
 /**
  * Keeps the HashKV results of compacted revisions. As in etcd, the hashes of the last ten compactions stay in memory.
- * Each hash is stored with the compacted revision that the store had when the hash was computed. Two hashes can be
- * compared only if these revisions are equal.
+ * A hash depends on how far the store was already compacted, so it is saved with that `compactedRevision`. Two hashes
+ * are comparable only if these are equal.
  *
  * etcd hashes all values at every compaction. In a large store that would take seconds, and delay the freeing of space.
  * So RaftKV computes no hash if the store is large or the compaction is automatic. It only keeps the result of an
@@ -64,9 +64,9 @@ export class CompactedRevisionHashes {
    */
   saveHashBeforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
-    // In a cluster that is too old for lineage checksums, `raftkv check` may compare the members by their HashKV
-    // results. That works only if all results have the same compacted revision. A saved hash has the compacted revision
-    // from before this compaction, so save nothing.
+    // If the cluster version has no lineage checksums, `raftkv check` may compare the members' HashKV results instead.
+    // The results must all have the same `compactedRevision`. A saved hash would report the `compactedRevision` from
+    // before this compaction, and break the comparison.
     if (clusterInfo.version < MIN_VERSION_FOR_LINEAGE) return;
     const { cachedHashKvResults, compactionHashes } = this.#hashesOf(store);
     const answer = cachedHashKvResults.get(revision);

@@ -90,8 +90,8 @@ function hashKvHandler(
 /**
  * Hashes the keys at `revision`. Members with the same compacted revision get the same hash.
  *
- * In any later turn, the member may install a snapshot, which replaces `machine.store`. So the first step of hashing
- * runs synchronously, and pins the store against which `revision` was checked.
+ * The first step of hashing runs synchronously and pins `revision`. If it waited for a later turn, an installed
+ * snapshot could replace `machine.store` after `revision` was validated.
  */
 function hashKeysAtRevision(
   { machine, queue }: EtcdContext,

@@ -123,7 +123,7 @@ function* readChunksAndResumeAfterRepair(
   }
 }
 
-/** Resolves to true when this member has applied everything that was acknowledged, and to false if no leader can confirm that. */
+/** Waits as a linearizable read does, and resolves to true. Resolves to false if no leader can provide a read index. */
 async function tryCatchUpWithLeader(
   { node, authorizer, clock }: SnapshotContext,
   stream: ServerStream,

@@ -16,7 +16,7 @@ import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
  */
 const BYTES_RESERVED_PER_LARGE_RESPONSE = 28 * 1024;
 
-/** A response up to this size reserves no extra memory, because the amount that every call reserves roughly covers it. */
+/** Every call reserves a base amount of the memory budget. That is roughly enough for a response up to this size. */
 export const SMALL_RESPONSE_BYTES = 32 * 1024;
 
 /** The estimator decodes requests of any size. The handler enforces the configured size limit later. */

@@ -75,8 +75,8 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
 
 /**
  * Creates the Compact method. Normally a compaction is routed like any other write, which gives it retry ids. But a
- * standby refuses compactions that have retry ids. On a standby, the request is therefore passed to the leader, which
- * proposes the compaction without them.
+ * standby treats a compaction with retry ids as a client write, and refuses it. So a standby bypasses write routing,
+ * and asks its leader to propose the compaction without retry ids.
  */
 function createCompactionMethod(context: EtcdContext): ServedMethod {
   const { access, headerEncoder, machine, authorizer } = context;
@@ -212,7 +212,7 @@ function executeRead(
   return buildPinnedResponse(context, call, oldest, steps(), true);
 }
 
-/** Returns the log command for a put. A put without options uses a compact form that applies twice as fast. */
+/** Returns the log command for a put. A put without options gets a compact form, which takes half the time to apply. */
 function toPutCommand(operation: PutOperation): CommandContent {
   const { key, value, lease, wantsFormer } = operation;
   const isPlain = value !== null && lease === NO_LEASE && !wantsFormer;
@@ -297,9 +297,8 @@ function executeTransaction(
     },
     (error: unknown) => {
       if (reader !== call || callerToAuthorizeForReadOnlyTxn(context, call, operation) === call) throw error;
-      // While preparing the read, this member learned that authentication is enabled, so it refuses the anonymous
-      // client. But a transaction without keys needs no login. Start again: the transaction now runs as an internal
-      // call.
+      // While catching up, this member learned that authentication is enabled, and the anonymous client failed the
+      // permission check. But this transaction has no keys, so it needs no login. Retry it as an internal call.
       return executeTransaction(context, call, request, operation);
     },
   );

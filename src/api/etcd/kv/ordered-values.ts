@@ -1,7 +1,7 @@
 /**
- * Some operations need stored values, because they sort by value, or compare a value with "greater" or "less". If one
- * of those values were lost, the log entry could not be applied and would block all later entries. This module
- * therefore checks that the values can be read before the operation is proposed.
+ * To sort by value, or to compare a value with "greater" or "less", the state machine must read stored values. If one
+ * is damaged beyond repair, the operation cannot be applied, and blocks all later log entries. So this module checks
+ * that the values are readable before the operation is proposed.
  *
  * A put with `ignore_value` is checked too, because it reuses the key's old value, whose file may be unreadable.
  */
@@ -24,7 +24,7 @@ export function dependsOnValueOrder(operation: KvOperation): boolean {
   );
 }
 
-/** Returns whether a put with `ignore_value` would keep a damaged value. Reads each such value to find out. */
+/** Reads the current value of each key that the operation puts with `ignore_value`, and returns whether any is damaged. */
 export function hasIgnoreValuePutOnDamagedValue(machine: StateReader, operation: KvOperation): boolean {
   if (operation.kind === "transaction")
     return [operation.success, operation.failure].some((branch) =>
@@ -40,9 +40,10 @@ export function hasIgnoreValuePutOnDamagedValue(machine: StateReader, operation:
 }
 
 /**
- * Reads the stored values that the operation needs. Throws DamagedValueError if a value is lost that is needed for
- * sorting, or for a "greater" or "less" comparison. The old value of a put with `ignore_value` is read too, but its
- * loss is not an error.
+ * Reads the values that the operation sorts by, or compares with "greater" or "less". Throws DamagedValueError if one
+ * of them is damaged beyond repair.
+ *
+ * Also reads the old value of a put with `ignore_value`, but does not throw if that value is beyond repair.
  */
 export function* prefetchRequiredValues(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")

@@ -105,8 +105,8 @@ async function sendChunks(
 }
 
 /**
- * Streams a range that is sorted by a field other than the key. The whole range must be read and sorted before the
- * first chunk is sent. Only requests without a sort order get here. They are sorted in ascending order, which is also Range's default.
+ * Reads and sorts the whole range before it sends the first chunk. Only a request that sets `sort_target` and leaves
+ * `sort_order` at NONE gets here. As in Range, that means ascending order.
  */
 async function sendRangeSortedByNonKeyField(
   { queue, headerEncoder }: EtcdContext,

@@ -11,9 +11,9 @@ import {
 } from "../../../net/requests/request-limits.ts";
 
 /**
- * Returns how many of a transaction's range scans may cover the same key. Scans are limited because they block later
- * writes, and are repeated when the log is replayed. A transaction without nesting cannot exceed the limit, because
- * each of its three lists (compare, success and failure) has at most `maxOperations` items.
+ * Returns the limit on overlapping range scans in one transaction. There is a limit because each scan blocks later
+ * writes, and runs again whenever the log is replayed. Only a nested transaction can exceed the limit: a flat one has
+ * three lists (compare, success and failure) of at most `maxOperations` items each.
  */
 export function maxRangeScansCoveringOneKey({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);

@@ -50,8 +50,8 @@ const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
 
-// These decoders return the first value if a field occurs twice. The leader must use that value, because a follower of
-// an older release checks permissions only for the first value, and forwards the request unchanged.
+// A request can contain a field twice. A follower of an older release checks permissions only for the first value, and
+// forwards the request unchanged. The leader must use the value that was checked, so these decoders return the first.
 const decodeRequestedLeaseId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
 const decodeTimeToLiveKeysFlag = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
@@ -201,9 +201,8 @@ function createKeepAliveMethod(context: EtcdContext): GrpcMethodImplementation {
     const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST_FIELDS.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, leaderRequest, needsOf(ids));
-      // The leader asks for a retry by sending an empty reply (REPLY_ASKING_TO_RETRY_RENEWAL). But protobuf omits
-      // zeros, so for lease id 0 both the request and the regular reply are empty. An empty request is therefore not
-      // retried.
+      // An empty reply normally asks for a retry (REPLY_ASKING_TO_RETRY_RENEWAL). The exception is lease id 0: protobuf
+      // omits zeros, so its request and its regular reply are both empty.
       if (fields.length > 0 || leaderRequest.length === 0) return decodeTtls(new MessageCursor(fields));
     }
     throw etcdError("request timed out");

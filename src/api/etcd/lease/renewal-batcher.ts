@@ -24,8 +24,8 @@ export interface LeaseRenewer {
   /** Resolves to the new TTL of each lease, in seconds. */
   renew(ids: readonly LeaseId[]): Promise<readonly number[]>;
   /**
-   * Returns whether a lease may be renewed in the same request as other leases. Returns false if this lease could delay
-   * the request or make it fail.
+   * Returns whether a lease may share a request with other leases without delaying or failing their renewal. For
+   * example, it returns false for a lease that this member does not know, or that the caller may not renew.
    */
   mayBatchRenewal(id: LeaseId): boolean;
 }

@@ -158,7 +158,7 @@ class ElectionObserver implements WatchReceiver {
   }
 
   whenDrained(action: () => void): void {
-    // A rejection means that the client has disconnected. It can be ignored, because the watch is then closed.
+    // The promise rejects if the client has disconnected. That also closes the watch, so the error is ignored.
     Promise.resolve(this.#pendingSend)
       .then(() => this.#stream.waitUntilDrained())
       .then(

@@ -56,8 +56,8 @@ const INTERNAL_CALLER: StoreCaller = {
 };
 
 /**
- * Returns the caller to use for writes to the queue: the stream's client, but without a deadline. A write that timed
- * out could still commit, and leave a key that blocks the queue.
+ * Returns the stream's caller without its deadline. With a deadline, a write could time out and still commit, which
+ * would leave a key that blocks the queue.
  */
 function callerForLockQueueWrites({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
@@ -183,10 +183,10 @@ function findPreviousKeyInLockQueue(
 }
 
 /**
- * Finds the key in the range for which `rankOf` is lowest, passes it to `read`, and returns the result. Keys ranked
- * Infinity are skipped; returns null if no key remains.
+ * Finds the key in the range with the lowest `rankOf`, and returns `read(version)` for it. Skips keys ranked Infinity,
+ * and returns null if no key remains.
  *
- * This is a generator, so it does not pin `revision` until the first `next()`. Call that before a compaction can occur.
+ * The generator pins `revision` only at its first `next()`. Start it before a compaction can discard that revision.
  */
 export function* findKeyWithLowestScore<R>(
   store: StoreReader,

@@ -49,8 +49,7 @@ export class FilteredEvents {
   }
 
   /**
-   * Runs one step of filtering the events and summing their sizes. Returns true when done. The changes must not have
-   * been compacted.
+   * Runs one step of filtering the events and summing their sizes. Returns true when done. The events' revisions must not have been compacted.
    */
   runFilterStep(): boolean {
     if (this.#remainingFilterSteps?.next().done === true) this.#remainingFilterSteps = null;
@@ -153,7 +152,7 @@ export class WatchResponseEncoder {
     return selection;
   }
 
-  /** Builds the WatchResponses for events whose filtering is complete. Values are read only when their chunk is sent. */
+  /** Builds the WatchResponses for `selection`, which must be fully filtered. Values are read later, as each chunk is sent. */
   buildResponses(
     selection: FilteredEvents,
     watchId: WatchId,
@@ -163,8 +162,8 @@ export class WatchResponseEncoder {
     const header = this.#headerEncoder.encodeHeaderField(revision);
     const messages: ChunkedMessage[] = [];
     let [first, bytes] = [0, 0];
-    // All chunks share one work budget. With a separate budget each, a series of small chunks might never yield, even
-    // on a slow disk.
+    // All chunks share one work budget. A small chunk might not use up a budget of its own, so a long series of small
+    // chunks could block the event loop.
     let pace: WorkBudget | undefined;
     for (const [at, chunk] of selection.chunks.entries()) {
       bytes += chunk.bytes;

@@ -88,8 +88,8 @@ export class WatchOnStream implements WatchReceiver {
   }
 
   /**
-   * Returns whether to send a periodic progress notification: the client asked for them, and got no event in the last
-   * interval. Call it once per interval, because each call starts the next one.
+   * Ends the current progress interval and starts the next. Returns true if the client wants progress notifications,
+   * the watch has caught up to `revision`, and it sent no event in the interval.
    */
   endIntervalAndCheckProgressDue(revision: Revision): boolean {
     const isIdle = !this.#hasSentEventsThisInterval && this.isSyncedTo(revision);
@@ -143,8 +143,10 @@ export class WatchOnStream implements WatchReceiver {
   }
 
   /**
-   * Sends a queued change list, or drops it if its pin or that of an earlier list has expired. Returns false if
-   * filtering the list needs more steps, in which case the caller must call this method again.
+   * Sends one queued batch of events. If the batch's pin has expired, all queued batches are dropped instead, and the
+   * watch is rewound to `first`.
+   *
+   * Returns false if the batch is not fully filtered yet. The caller must then call this method again.
    */
   #sendQueuedChanges(
     selection: FilteredEvents,
@@ -199,8 +201,8 @@ export class WatchOnStream implements WatchReceiver {
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
       this.#parentStream.fail(new GrpcError(STATUS.resourceExhausted, what));
     } else if (selection.dataLossError !== null) {
-      // Fail before sending: etcd's Go client ignores a status that arrives mid-message, and would resume the watch
-      // forever.
+      // An event's value is damaged beyond repair. Report that before sending any bytes. After part of a message,
+      // etcd's Go client would ignore the error status and resume the watch forever.
       pin?.release();
       this.#parentStream.fail(toGrpcErrorIfDamagedValue(selection.dataLossError));
     } else if (pin !== null && selection.bytes > MAX_EAGER_ENCODE_BYTES) this.#sendInChunks(messages, pin);
