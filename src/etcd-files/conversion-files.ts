@@ -9,8 +9,8 @@
  * The server starts only after step 4. If etcd is started here by mistake, the plain file makes it exit instead of
  * serving an empty store. The running server later replaces the file with a placeholder database (member-directory.ts).
  *
- * Recovery at startup, by what the directory contains:
- *   the marker and "member/"                  erase RaftKV's unused files and start over: etcd may have run again
+ * Recovery at startup, by what the directory contains ("member/" counts only if it has real etcd data):
+ *   the marker and "member/"                  erase RaftKV's unused files and start over: etcd may have new writes
  *   the marker without "member/"              finish step 4
  *   RaftKV's files and "member/", no marker   refuse: each may have writes that the other lacks
  */
@@ -37,8 +37,8 @@ ${SET_ASIDE_DIRECTORY} has etcd's files as they were before the conversion, with
 export async function needsConversion(fs: FileSystem, directory: string): Promise<boolean> {
   const isMarked = fs.exists(`${directory}/${CONVERSION_MARKER_FILE}`);
   if (!(await hasEtcdFiles(fs, directory))) {
-    // The previous process may have crashed after it renamed etcd's directory (step 3), but before it synced. Make that
-    // rename durable before step 4.
+    // The previous process may have crashed after it renamed etcd's directory, but before it synced. Make that rename
+    // durable before the marker file takes the directory's name.
     if (isMarked) await fs.syncDirectory(directory).then(() => lockEtcdOut(fs, directory));
     return false;
   }

@@ -192,9 +192,9 @@ export async function inspectEtcdDirectory(
 }
 
 /**
- * Returns the index of a WAL entry in `later` whose effect is missing from the database, or null. Comparing indexes is
- * not enough: etcd 3.4 advances its consistent index only for changes of keys and users, so entries after that index
- * may have been applied too.
+ * Returns the index of a WAL entry whose effect is missing from the database, or null. `later` holds the candidates,
+ * which all lie after the database's consistent index. etcd may have applied them nevertheless, because etcd 3.4
+ * advances that index only for changes of keys and users.
  */
 function findWalIndexMissingFromDatabase(
   bolt: BoltReader,
@@ -203,9 +203,9 @@ function findWalIndexMissingFromDatabase(
 ): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
   /**
-   * The leases that have appeared so far in the scan, which goes from the newest entry to the oldest. An older grant of
-   * one of these leases is not checked, because the newer entry supersedes it. An older revoke is still checked,
-   * because it also deletes the lease's keys.
+   * The entries are compared with the database from the newest to the oldest. This set holds the leases seen so far. An
+   * older grant of one of these leases need not show in the database, because the newer entry supersedes it. An older
+   * revoke must still be compared, because it also deletes the lease's keys.
    */
   const decided = new Set<bigint>();
   const has = (change: EtcdLog["changes"][number]): boolean => {

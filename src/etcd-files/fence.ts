@@ -2,7 +2,7 @@
  * A fence blocks writes to etcd: it is a CORRUPT alarm for a member id that never existed. A fenced etcd still appends
  * changes of keys and leases to its WAL, and rejects them only when it applies them.
  *
- * Example: entry 100 raises the fence, and entries 101 to 105 are puts. A database at index 100 is complete, because
+ * Example: entry 100 raises the fence, and entries 101 to 105 are puts. A database at index 100 lacks no write, because
  * etcd rejects those five puts.
  *
  * Functions that take a BoltReader also throw the reader's errors.
@@ -29,9 +29,9 @@ export function readMemberIdsOfCorruptionAlarms(bolt: BoltReader): readonly HexM
 /**
  * Returns the WAL changes after `appliedIndex` that the database may lack.
  *
- * `fences` are the write-blocking alarms found in the database. A fence shortens the result in two ways. etcd applies
- * entries in order, so a database that has the fence also has all earlier changes. And etcd has rejected the writes
- * that follow the fence.
+ * `fences` are the write-blocking alarms found in the database. They rule out two groups of changes:
+ * - Changes before a fence. etcd applies entries in order, so a database that has the fence has them too.
+ * - Changes that a fence made etcd reject. Other changes after the fence, such as those of users, stay in the result.
  *
  * If the WAL no longer has the entry that raised a fence, all changes after `appliedIndex` are returned.
  */
@@ -42,19 +42,22 @@ export function possiblyUnappliedChanges(
 ): WalChanges {
   const raisedAt = fences.flatMap((fence) => fenceActivationIndex(changes, appliedIndex, fence) ?? []);
   if (raisedAt.length < fences.length) return changes.filter(({ index }) => index > appliedIndex);
-  // If the database contains a fence alarm, etcd has applied every entry before the one that raised it. That holds even
-  // if `appliedIndex` is lower, because etcd 3.4 does not advance its consistent index for every entry.
+  // The database contains the fences, so etcd has applied the log up to every index in `raisedAt`. `appliedIndex` may
+  // be lower, because etcd 3.4 does not advance it for every entry.
   const reachedIndex = Math.max(appliedIndex, ...raisedAt);
-  // Also keep the membership changes between `appliedIndex` and the fence. The database has them, but the membership is
-  // rebuilt from the WAL.
+  // Also return the membership changes between `appliedIndex` and `reachedIndex`. The database has them, but the import
+  // rebuilds the membership from the WAL.
   return withoutFencedWrites(changes, fences).filter(
     ({ kind, index }) => index > (kind === "member" ? appliedIndex : reachedIndex),
   );
 }
 
 /**
- * Returns the index of the WAL entry that raised `fence`, an alarm found in the database. If the entry lies after
- * `appliedIndex` and several could be it, returns the earliest. Returns null if the WAL lacks the entry.
+ * Returns the index of the WAL entry that raised `fence`, an alarm found in the database. Returns null if the WAL lacks
+ * that entry.
+ *
+ * The alarm may have been raised several times. If it was active at `appliedIndex`, the last raise up to that index
+ * counts. If it was not, the first raise after that index counts.
  */
 function fenceActivationIndex(
   changes: WalChanges,

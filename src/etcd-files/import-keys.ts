@@ -36,7 +36,7 @@ interface KeyValue extends KeyRecordHeader {
 /** Progress callbacks. Each receives the bytes processed since its last call. */
 export interface KeyImportCallbacks {
   readonly onSegmentIndexed: (bytes: number) => void;
-  /** Called while the imported segments are copied to their own files. */
+  /** Called while the values are copied from etcd's database to the segment files. */
   readonly onValueBytesCopied: (bytes: number) => void;
 }
 
@@ -130,8 +130,8 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
 }
 
 /**
- * A segment that is being imported from etcd. It stores the keys, but only the file offsets of the values. When the
- * segment's values are read, they come directly from etcd's database file.
+ * A segment that is being imported from etcd. It holds the keys itself. The values stay in etcd's database file: the
+ * segment records their offsets, and reads them from there.
  */
 class ImportedSegment implements BackingFileReader {
   readonly #bolt: BoltReader;

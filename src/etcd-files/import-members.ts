@@ -74,9 +74,8 @@ function findMemberNameAndUrls(
 }
 
 /**
- * Returns whether etcd accepted a MemberAdd that is in its WAL. The files do not record etcd's limit on learners, which
- * may have made it refuse a second learner. A second learner therefore counts as accepted only if the database lists
- * it.
+ * Returns whether etcd accepted a MemberAdd that is in its WAL. etcd refuses a learner beyond its configured limit, but
+ * the files do not record that limit. A second learner therefore counts as accepted only if etcd's database lists it.
  */
 function wasMemberAddAccepted(
   bolt: BoltReader,

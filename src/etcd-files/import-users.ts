@@ -105,7 +105,7 @@ function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permi
       granted.push(permission);
     } else cursor.skip(tag & 7);
   }
-  // Merge duplicate ranges: etcd can list a range twice, and then grants both kinds of access.
+  // Merge duplicate ranges. If a role lists a range once for reading and once for writing, etcd grants both.
   const permissions: Permission[] = [];
   for (const next of granted.toSorted(comparePermissionRanges)) {
     const last = permissions.at(-1);

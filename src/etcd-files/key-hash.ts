@@ -22,7 +22,7 @@ const MAX_BUFFER_BYTES = 512 * 1024;
  * RaftKvError if a value is corrupt.
  *
  * Some versions at or below the compacted revision survive compaction. As in etcd, a surviving version is skipped if
- * its key was overwritten or deleted by `revision`. etcd has one exception, which is copied here: if no key at all
+ * its key was overwritten or deleted at or before `revision`. etcd has one exception, which is copied here: if no key at all
  * exists at `revision`, all surviving versions except tombstones are hashed.
  */
 export function* computeEtcdHashKv(
@@ -33,8 +33,8 @@ export function* computeEtcdHashKv(
   const { store } = machine;
   const frozen = machine.openFrozenViewOfStore();
   try {
-    // The first step only freezes the store. The caller may run it while applying a compaction, and hashing here would
-    // delay that entry.
+    // The first step only freezes the store. The caller may run this step while it applies a compaction, which must not
+    // wait for the hashing.
     yield;
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countKeysAt(FULL_KEY_RANGE, revision, pace)) > 0;

@@ -94,8 +94,8 @@ function classifyRaftRequest(data: Buffer): WalChange | null {
     const request = cursor.readBytes();
     switch (field) {
       case REQUEST_FIELD_NUMBERS.v2:
-        // A v2 request is either nested in field 2 of an InternalRaftRequest, or is the entry's whole data. Field 3
-        // tells them apart: an unwrapped v2 request has its method in field 2 and its path in field 3.
+        // Field 2 is ambiguous. If `data` is an InternalRaftRequest, field 2 is a nested v2 request. If `data` is
+        // itself a v2 request, field 2 is its method. Only in the second case is there also a field 3, the path.
         return classifyV2Request(findProtoField(data, bytesTag(3)) === null ? request : data);
       case REQUEST_FIELD_NUMBERS.put:
       case REQUEST_FIELD_NUMBERS.deleteRange:

@@ -3,8 +3,8 @@
  * RaftKV's files lie outside that directory, so RaftKV keeps a placeholder in it. At startup, RaftKV moves its own
  * files to match what happened to the placeholder.
  *
- *   member/snap/db           the placeholder: text with a random id. etcd exits on it, and so serves no empty store
- *   raftkv-id                the same id, written after the placeholder, and empty until then
+ *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of starting empty
+ *   raftkv-id                the same id. This file is empty until the placeholder has been written
  *   raftkv-set-aside-<id>/   the data files whose placeholder was removed
  *
  * What startup may find, and what it does:
@@ -46,13 +46,19 @@ id: `;
  */
 const MAX_PLACEHOLDER_DB_BYTES = 1024;
 
-/** What `moveDataFilesToMatchPlaceholder` has moved. Each field is null if there was no such move. */
+/**
+ * Where `moveDataFilesToMatchPlaceholder` has set files aside, and from where it has restored files. A field is null if
+ * that step did not happen.
+ */
 export interface LocationsOfMovedDataFiles {
   readonly directoryOfSetAsideFiles: string | null;
   readonly originOfRestoredFiles: string | null;
 }
 
-/** Resolves to whether "member" holds real etcd data, rather than a placeholder, a conversion marker or empty directories. */
+/**
+ * Resolves to whether the subdirectory "member" holds real etcd data. A placeholder and empty directories do not count.
+ * Nor does the plain file "member" that a conversion leaves (conversion-files.ts).
+ */
 export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
   if (!(await hasMemberDirectory(fs, directory)) || (await readPlaceholderId(fs, directory))) return false;
   const [snap, wal] = await Promise.all(
@@ -61,10 +67,7 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
   return [...(snap ?? []), ...(wal ?? [])].some((name) => name !== "db.tmp");
 }
 
-/**
- * Creates an empty file "raftkv-id". It tells `writePlaceholderDb` that the new data files need a placeholder at the
- * path of etcd's database.
- */
+/** Records that `writePlaceholderDb` should later write a placeholder here. The record is an empty file "raftkv-id". */
 export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string): Promise<void> {
   const path = `${directory}/${FILE_WITH_EXPECTED_PLACEHOLDER_ID}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
@@ -72,11 +75,10 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
 
 /**
  * Writes a placeholder with `newId` at member/snap/db, the path of etcd's database. Does nothing if the file
- * "raftkv-id" already holds an id. The caller must hold the server's lock.
+ * "raftkv-id" already holds a placeholder's id. The caller must hold the server's lock.
  *
- * A data directory that release 0.1 created gets no "member" directory. If an operator went back to 0.1, that release
- * would refuse to start because "member" exists. Its message would hide the real obstacle, which is the newer data
- * format.
+ * A data directory that release 0.1 created gets no placeholder. If it had one and an operator went back to 0.1, that
+ * release would complain that "member" exists. This would hide the real obstacle, which is the newer data format.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
@@ -86,8 +88,8 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
     await readExpectedPlaceholderId(fs, directory),
     await readPlaceholderId(fs, directory),
   ];
-  // The id file is written after the placeholder. So if the id exists and the placeholder is missing, the operator
-  // removed the placeholder to reset this member. Leave it missing, so that the next start sets the data files aside.
+  // An id in "raftkv-id" shows that the placeholder was written before. Never write it again: if it is missing now, the
+  // operator removed it to reset this member, and the next start must set the data files aside.
   if (own !== null) return;
   if (!idInPlaceholder) {
     if (!(await hasMemberDirectory(fs, directory)))
@@ -103,14 +105,13 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
 }
 
 /**
- * Moves RaftKV's data files to match what the operator did to the placeholder for etcd's database (member/snap/db).
+ * Moves RaftKV's data files to match what the operator did to the placeholder for etcd's database (member/snap/db):
  *
- * If the operator has removed the placeholder, sets the data files aside. With `needsData`, rejects instead. If the
- * operator has put an earlier placeholder back, restores the files that belong to it. `newId` names the set-aside
- * directory for files without an id.
+ * - The placeholder was removed. Sets the data files aside, or rejects if `needsData` is true.
+ * - An earlier placeholder was put back. Restores the files that belong to it.
  *
- * Rejects with RaftKvError "failedPrecondition" for an unknown placeholder or a running server, and with "io" or
- * "diskFull".
+ * A set-aside directory is named after the id in "raftkv-id", or after `newId` if there is none. Rejects with
+ * RaftKvError "failedPrecondition" for an unknown placeholder or a running server, and with "io" or "diskFull".
  */
 export async function moveDataFilesToMatchPlaceholder(
   fs: FileSystem,
@@ -221,8 +222,8 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
 }
 
 /**
- * Resolves to the id in the file "raftkv-id", which the placeholder should also contain. Resolves to null if that file
- * is missing or empty.
+ * Resolves to the id that the placeholder should contain. Reads it from the file "raftkv-id", and resolves to null if
+ * that file is missing or empty.
  */
 export async function readExpectedPlaceholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const bytes = await fs.readFile(`${directory}/${FILE_WITH_EXPECTED_PLACEHOLDER_ID}`);

@@ -89,10 +89,9 @@ export async function mergeRaftkvBucket(
   const written = Number(bolt.get(RAFTKV_BUCKET, STORE_REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
-  // The bucket is stale if etcd has applied writes since the export. `readRaftkvBucket` usually detects that etcd has
-  // run, because etcd saves its cluster version in the file. But etcd can apply writes before it saves the version, so
-  // look for new writes in the history too. A higher store revision would not prove a write, because etcdutl can bump
-  // the revision.
+  // The bucket "raftkv" is stale if etcd has applied writes since RaftKV exported this file. `readRaftkvBucket` detects
+  // that only once etcd has saved its cluster version, and etcd can apply writes before then. So look for new writes in
+  // the history too. A higher store revision would not prove a write, because etcdutl can bump the revision.
   const hasChanges = store.history.firstChangeSince(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
   importStamps(bolt, store.stamps);
@@ -115,7 +114,8 @@ export async function mergeRaftkvBucket(
  * run on the file. Rejects with the errors of `loadSnapshot`.
  */
 export async function readRaftkvBucket(bolt: BoltReader): Promise<SnapshotContent | null> {
-  // A stored cluster version shows that etcd has run on the file: "etcdutl snapshot restore" does not write one.
+  // Neither RaftKV's export nor "etcdutl snapshot restore" stores a cluster version. If the file has one, an etcd
+  // server has run on it.
   if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, KEYS_IN_CLUSTER_BUCKET.version) !== null)
     return null;
   async function* lines(): AsyncGenerator<Uint8Array> {

@@ -1,13 +1,14 @@
 /**
  * Relays a member's response to an etcd client within the client's memory budget (net/grpc/http2/memory-semaphore.ts).
- * The size is known only from the response's first bytes:
+ * The response's first bytes give its size, which decides how it is relayed:
  *
  *   up to 4 MiB   The response is buffered, so the call can be retried if the member fails.
- *   longer        It is streamed. If the member fails, a Range or read-only Txn resumes at the next leader,
- *                 and a write fails. Other reads cannot resume, so they are buffered up to 64 MiB.
+ *   larger        It is streamed. If the member fails, a Range or read-only Txn resumes at the next leader,
+ *                 and a write fails. Other reads cannot resume, so for them streaming starts only above 64 MiB.
  *
- * All clients share one connection to a member, where a slow client would delay the others. So a read that exceeds its
- * client's budget is cancelled and retried when memory is free. A long read is retried on a dedicated connection.
+ * All clients share one connection to a member. A response that waited there for a slow client would delay the other
+ * clients. So a read that exceeds its client's budget is cancelled, and retried when memory is free. A read whose
+ * response must be streamed is retried on a dedicated connection.
  *
  * Example: the leader fails after 6 MiB of a 10 MiB Range at revision 80. The frontend asks the next leader for
  * revision 80, checks that the first 6 MiB have the same checksum, and sends the remaining 4 MiB.
@@ -44,8 +45,8 @@ export interface RelayedCall {
   /** Returns whether the call is read-only. Called only for large responses. */
   readonly isReadOnly: () => boolean;
   /**
-   * If a member fails in the middle of a response, this function builds the request for the next member, which reads at
-   * the same revision. Null if the method cannot resume.
+   * If a member fails in the middle of a response, this function builds the request for the next member. The new
+   * request asks for the revision of the interrupted response. Null if the method cannot resume.
    */
   readonly rewriteRequestToResume: ReadRevisionRewriter | null;
 }
@@ -74,8 +75,8 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
       }
       const isLong = !isBuffered(answer.totalMessageBytes);
       // The reservation for the response may not be granted at once. A read can drop its response and fetch it again
-      // later, but a write must keep its response. So for a write, also count the stream's buffer as memory that the
-      // handler already holds.
+      // later. A write cannot, so its stream's buffer takes memory even without the grant. Add that buffer to the
+      // handler's reservation, so that it counts against the client's budget right away.
       if (isLong)
         call.memory.reserveForProxiedResponse(
           LARGE_RESPONSE_HTTP2_WINDOW_BYTES,
@@ -130,8 +131,8 @@ async function streamResponseToClient(
       shouldBuffer: () => false,
       usesDedicatedConnection: true,
     }).catch((error: unknown) => {
-      // The resent request asks for the revision of the interrupted response. The frontend added that revision, so hide
-      // errors such as "compacted" from the client.
+      // The resent request asks for a specific revision, so it can fail with errors such as "compacted". The frontend
+      // chose that revision, not the client, so tell the client only that the answer was lost.
       throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST_ERROR : error;
     });
     if (next instanceof Uint8Array) throw ANSWER_LOST_ERROR;

@@ -1,6 +1,6 @@
 /**
- * A member delays a call that would exceed a rate limit. The frontend tracks these calls here, and releases their
- * memory reservations so that other calls can proceed.
+ * When a member delays a forwarded call because of a rate limit, it notifies the frontend. The frontend tracks these
+ * calls here. It releases the memory that it has reserved for them, so that other calls can proceed.
  */
 import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "../api/limits/delay-notice.ts";
 import type { ReplyFromFrontend } from "../leader-proxy/frontend-reply.ts";
@@ -30,7 +30,7 @@ export class DelayedCalls {
     this.#maxBytes = maxBytes;
   }
 
-  /** Returns `metadata`, with `TOO_MANY_DELAYED_CALLS_HEADER` added if too many calls are delayed. */
+  /** Returns `metadata`, with `TOO_MANY_DELAYED_CALLS_HEADER` added if too many calls are waiting for rate limits. */
   withHeaderIfTooManyDelayed(metadata: Metadata): Metadata {
     const isCrowded =
       this.#requestBytesByCall.size >= this.#maxCalls || this.#totalRequestBytes >= this.#maxBytes;
@@ -42,9 +42,9 @@ export class DelayedCalls {
     this.#requestBytesByCall.set(caller, bytes);
     this.#totalRequestBytes += bytes;
 
-    // Releasing a call's reservation lets another call in, although the delayed request is still in memory. Far beyond
-    // the limits, keep the reservation, so that memory use stays bounded. This case arises with members of release 0.3,
-    // which ignore TOO_MANY_DELAYED_CALLS_HEADER.
+    // Releasing a call's reservation lets another call in, although the delayed request is still in memory. To bound
+    // memory use, stop releasing at 1.5 times `#maxCalls` or `#maxBytes`. That many delayed calls pile up with members
+    // of release 0.3, which ignore TOO_MANY_DELAYED_CALLS_HEADER.
     if (
       this.#requestBytesByCall.size > 1.5 * this.#maxCalls ||
       this.#totalRequestBytes > 1.5 * this.#maxBytes
@@ -64,9 +64,9 @@ export class DelayedCalls {
 }
 
 /**
- * Returns whether to resend a rate-limited call. The frontend sends each call with its own timeout. The member delays
- * the call until that timeout is nearly over, and then rejects it. The client's deadline may be later, and leave time
- * for another attempt.
+ * Returns whether to resend a rate-limited call. The frontend sets a timeout for each attempt. The member delays the
+ * call until that timeout is nearly over, and then rejects it. The client's deadline may be later, and leave time for
+ * another attempt.
  */
 export function shouldRetryRateLimited(
   { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,

@@ -100,7 +100,8 @@ export function etcdRoutes(
     throw reply.status ?? unservedCallError(reply, kind, call);
   };
   const route = (path: string, kindOf: (request: Buffer) => ForwardedCallKind): ServedMethod => {
-    // Reserve memory in advance, because the member sends its response whether or not the client can receive it.
+    // This estimate is used to reserve memory for the response before the call is forwarded. The member will send its
+    // response whether or not the client can receive it.
     const answerSize = responseSizeEstimator(requireDefined(METHODS.get(path), path));
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);

@@ -88,9 +88,9 @@ export interface SupervisingFrontend extends Frontend {
 }
 
 /**
- * Starts a frontend that supervises servers, and resolves when it and any initial cluster are serving. It binds its
- * port first, so that a second frontend fails before it changes anything. Rejects with RaftKvError "io" if the port is
- * in use, or with the error from adopting or creating the cluster.
+ * Starts a frontend that supervises servers. Resolves when the frontend is serving, and so is its initial cluster if it
+ * has one. The port is bound first, so that a second frontend fails before it changes anything. Rejects with
+ * RaftKvError "io" if the port is in use, or with the error from taking over an existing cluster or creating a new one.
  */
 export async function startFrontend(options: FrontendOptions): Promise<SupervisingFrontend> {
   const { config, authenticator, initialServerCount, stop, forced = null, agentCommand = null } = options;

@@ -49,7 +49,10 @@ interface UpstreamConnection {
 
 type DownstreamCall = Pick<ServerStream, "call" | "signal">;
 
-/** Relays a client's call over one upstream call. Rejects with GrpcError, for example if `upstream` fails. */
+/**
+ * Passes messages between a client and `upstream`, a call to one member. Rejects with GrpcError, for example if
+ * `upstream` fails.
+ */
 export type RelayFunction = (upstream: ClientStream) => Promise<void>;
 
 /**
@@ -69,8 +72,8 @@ export class LeaderStreamRelay {
   }
 
   /**
-   * Relays a client's call to the leader until `relay` resolves, and retries at the next leader if the upstream call
-   * breaks. Rejects with GrpcError, but resolves if the client cancels while there is no leader.
+   * Opens a call to the leader, and runs `relay` on it. If that call breaks, does the same at the next leader. Resolves
+   * when `relay` resolves, or when the client cancels while there is no leader. Rejects with GrpcError.
    */
   async relayToLeader({ call, signal }: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
     const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
@@ -179,8 +182,8 @@ export class LeaderStreamRelay {
   }
 
   /**
-   * Closes a connection when its last stream ends. One shared connection per member stays open, because most Lock calls
-   * are short and would otherwise each open a new one.
+   * Closes a connection when its last stream ends. As an exception, one shared connection per member stays open,
+   * because most Lock calls are short and would otherwise each open a new one.
    */
   #release(connection: UpstreamConnection): void {
     connection.openStreamCount -= 1;

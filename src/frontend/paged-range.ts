@@ -43,8 +43,8 @@ async function sendPages(read: RangeRequestSender, stream: ServerStream, request
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
   for (;;) {
-    // A call has only one reservation for responses, which is released when a chunk has been sent. Wait for that
-    // release first, or it would cancel the reservation for the next chunk.
+    // A call has only one reservation for responses, and finishing a chunk releases it. So wait until the previous
+    // chunk has been sent. A reservation made any earlier would be released along with that chunk.
     await stream.waitUntilDrained();
     await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
     // These fields are appended to the request. They override it, because protobuf uses a field's last occurrence.

@@ -166,7 +166,10 @@ function encodeResumeRequest(id: WatchId, { encodedCreateRequest, resumeRevision
   return encodeMessage([[WATCH_REQUEST_FIELDS.create_request, Buffer.concat([cursor.readBytes(), changes])]]);
 }
 
-/** Turns a refusal to resume a watch into a cancellation of the watch id that the client knows. */
+/**
+ * A member has refused to re-create a watch. To the client, that watch already exists under `id`, so this function
+ * turns the refusal into a cancellation of `id`.
+ */
 function toCancelResponse(response: Buffer, id: WatchId): Buffer {
   // Override `watch_id` and `created` by appending them, because protobuf uses a field's last occurrence.
   return Buffer.concat([

@@ -154,7 +154,10 @@ function streamingOutcome(arriving: StreamedResponse): AttemptOutcome {
   return { kind: "answered", reply };
 }
 
-/** Serves a Get. A value that exceeds the client's memory budget is dropped, and read again when memory is free. */
+/**
+ * Serves a Get. If the client's memory budget has no room for the value right now, the frontend discards the reply,
+ * waits for room, and repeats the Get.
+ */
 async function getWithinMemoryBudget(
   router: Router,
   request: GetKey,
@@ -198,8 +201,8 @@ export class Router {
   }
 
   /**
-   * Sends a Put to the leader, and reports failures in the reply. `callerMs` is the caller's remaining time, or null
-   * without a deadline. The servers authorise the `credentials`.
+   * Sends a Put to the leader, and reports failures in the reply. `callerMs` is the time until the caller's deadline,
+   * or null if it has none. The `credentials` are passed on, because the servers check the permissions.
    */
   async put(
     message: KeyValue,
@@ -221,7 +224,7 @@ export class Router {
     );
   }
 
-  /** Sends a PutMany like `put`. The individual writes are validated only by the leader, which decodes them. */
+  /** Like `put`, but for a PutMany. The individual writes are validated only by the leader, which decodes them. */
   async putMany(
     message: PutManyArgs,
     callerMs: number | null,
@@ -243,7 +246,7 @@ export class Router {
     );
   }
 
-  /** Sends a Get, with the same parameters as `put`. For a missing key the value is "" and `found` is false. */
+  /** Sends a Get. For a missing key the value is "" and `found` is false. See `put` for `callerMs` and `credentials`. */
   async get(
     message: GetKey,
     callerMs: number | null,

@@ -6,7 +6,7 @@ import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
 export interface ResumableStreamState {
-  /** A request that the frontend sends to the server every 10 s. */
+  /** A request that the frontend sends to the server every 10 s. Watches use it to keep their resume revision up to date. */
   readonly periodicRequest?: Buffer;
   /** Records a client request, so that it can be replayed at the next leader. */
   trackClientRequest(request: Buffer): void;

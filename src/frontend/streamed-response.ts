@@ -20,8 +20,8 @@ export type ResponseCallback = (answer: Buffer | StreamedResponse | null, end: C
 const RESPONSE_HEADER_PEEK_BYTES = 128;
 
 /**
- * A streamed response has no deadline. Instead, it fails if the server sends nothing for this long although flow
- * control allows it to send.
+ * A streamed response has no deadline. Instead, it fails if the server is silent for this long. Silence that flow
+ * control forces on the server does not count.
  */
 const STALL_TIMEOUT_MS = 10_000;
 const RESPONSE_STALLED_ERROR = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");

@@ -190,8 +190,8 @@ export function replicate(
       sendAppendEntries(state, peer, progress, request);
       isDue = false;
     }
-    // Send an idle follower the new commit index. Unless it has watches, do so at most once per tick: the next entries
-    // usually carry the index, and a message after every write would double the traffic.
+    // Send an idle follower the new commit index. A follower with watches gets it at once. Any other follower gets it
+    // at most once per tick: the next entries usually carry it, and a message per write would double the traffic.
     const isIdle = !progress.paused && (progress.inflightCount === 0 || isDue);
     const isTold = progress.highestIndexAwaitedByClients === state.commitIndex;
     const isWanted =
@@ -246,12 +246,12 @@ export function sendFetchedEntries(
 }
 
 /**
- * Returns whether replication to follower `peer` can be delayed. It can if none of its clients is waiting for the
+ * Returns whether replication to follower `peer` can be delayed. It can if no client of `peer` is waiting for the
  * entries, and the other voters form a quorum without `peer`. Two kinds of voters do not count towards that quorum:
  *
  *   - A voter that lacks committed entries. It is slow, so relying on it would keep delaying commits.
- *   - A voter with a longer election timeout than `peer`. A shorter timeout marks `peer` as the preferred next leader.
- *     To win the next election, `peer` must not fall behind that voter.
+ *   - A voter with a longer election timeout than `peer`. The member with the shorter timeout is meant to win the next
+ *     election, so `peer` must not fall behind this voter.
  */
 function canDelayReplication(
   state: RaftState,
@@ -277,9 +277,9 @@ function canDelayReplication(
 }
 
 /**
- * Returns whether the leader can postpone writing new entries to its disk, because they are still waiting to be sent. A
- * commit needs a follower's fsync too, so the leader gains nothing by syncing before it sends. Postponing lets more
- * entries share one fsync, which runs in parallel with the follower's.
+ * Returns whether the leader can postpone writing new entries to its disk. It can while the entries are still waiting
+ * to be sent. A commit needs a follower's fsync too, so the leader gains nothing by syncing before it sends. Postponing
+ * lets more entries share one fsync, which runs in parallel with the follower's.
  */
 export function mayDelayDiskWrite(state: RaftState, leader: LeaderRole): boolean {
   const first = state.durability.firstIndexIfOnlyAppendPending;
@@ -329,9 +329,8 @@ export function handleAppendEntriesReply(
     // request.
     progress.restartProbingAt(nextIndexAfterRefusal(state, request, reply));
     // A conflict at or before `matchIndex` suggests that the follower has lost acknowledged entries. Normally the
-    // leader confirms the loss with a heartbeat that names `matchIndex` as the previous entry. If the leader has
-    // compacted that entry, it must send a snapshot instead. `needsSnapshot` learns this from
-    // `replicationFailedAtIndex`.
+    // leader checks this by sending a heartbeat whose prevLogIndex is `matchIndex`. It cannot if it has compacted that
+    // entry. Setting `replicationFailedAtIndex` makes it send a snapshot instead (`needsSnapshot`).
     const { matchIndex } = progress;
     if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
       progress.replicationFailedAtIndex = progress.nextIndex;

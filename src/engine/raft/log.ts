@@ -36,7 +36,7 @@ export class Log {
     return this.#terms.base;
   }
 
-  /** The index of the last entry, or of the base if the log is empty. */
+  /** The index of the last entry. For an empty log, it is the index of the last compacted entry (`base`). */
   get lastIndex(): LogIndex {
     return this.#terms.lastIndex;
   }
@@ -124,14 +124,14 @@ export class Log {
     this.#cachedEntries.splice(0, index - first);
   }
 
-  /** Discards the entries up to `through`, which becomes the base. */
+  /** Discards the entries up to and including `through`. */
   compact(through: LogIndex): void {
     this.#terms.compact(through);
     this.markEvictable(through);
     this.evictFromCache(through, 0);
   }
 
-  /** Discards all entries and continues after `base`. */
+  /** Discards all entries. The next appended entry gets the index `base.index + 1`. */
   reset(base: LogPosition): void {
     this.#terms = new TermsByLogIndex(base);
     this.#cachedEntries = [];

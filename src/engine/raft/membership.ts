@@ -67,7 +67,7 @@ function hasQuorumWithout(state: RaftState, { progress }: LeaderRole, id: Member
   return hasMajority(state.configurations.voters, new Set([state.id, ...others.map(([peer]) => peer)]));
 }
 
-/** Returns why no change at all is possible now, or null. */
+/** Returns why the leader must refuse every membership change for now, or null. */
 function reasonToRefuseAnyChange(
   { commitIndex, configurations }: RaftState,
   leader: LeaderRole,

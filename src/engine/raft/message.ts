@@ -1,12 +1,12 @@
 /**
- * The RPCs of Raft (figures 2 and 13) as values. A reply is always handed to the core together with the request that it
+ * The message types of Raft (figures 2 and 13). A reply is always handed to the core together with the request that it
  * answers, so replies repeat nothing from their request.
  */
 import type { Configuration } from "./configuration.ts";
 import type { LogPosition } from "./snapshot-position.ts";
 import type { Entry, LogIndex, MemberId, Term } from "./entry.ts";
 
-/** The entries of one term in a log. */
+/** The range of log indexes whose entries have the term `term`. */
 export interface TermRun {
   readonly term: Term;
   readonly first: LogIndex;
@@ -14,8 +14,8 @@ export interface TermRun {
 }
 
 /**
- * A summary of a log, by which drivers detect diverged histories (node/checks/history-guard.ts). raft.proto documents
- * the fields.
+ * A summary of a log. Members compare these summaries to detect that their logs have diverged
+ * (node/checks/history-guard.ts). raft.proto documents the fields.
  */
 export interface LogHistory {
   readonly term: Term;
@@ -71,8 +71,8 @@ export interface AppendEntries extends RequestFieldsAddedByDriver {
   readonly leaderCommit: LogIndex;
   /**
    * The leader's heartbeat round at the time of sending (read-rounds.ts). If a request from round 5 is answered during
-   * round 6, the reply must not confirm the reads of round 6. The field is not transmitted: the leader keeps the
-   * request until the reply arrives.
+   * round 6, the reply must not confirm the reads of round 6. The field is not transmitted. When the reply arrives, the
+   * leader reads the round from its own copy of the request.
    */
   readonly round: number;
   readonly runId?: number | undefined;
@@ -85,7 +85,7 @@ export interface AppendEntriesReply {
   readonly success: boolean;
   /** Where the follower's log differs from the leader's. Null unless the request was rejected for a log mismatch. */
   readonly conflict: Conflict | null;
-  /** The follower has no free disk space, so it cannot become leader. */
+  /** Whether the follower has no free disk space, and so cannot become leader. */
   readonly diskFull: boolean;
   readonly history?: LogHistory | undefined;
   /** Whether the follower has watches, and so wants each commit index at once. The follower's driver sets this field. */
@@ -95,7 +95,11 @@ export interface AppendEntriesReply {
    * follower's driver adds this field.
    */
   readonly electionTimeoutMs?: number | undefined;
-  /** These two fields help the leader detect its own faults (node/checks/follower-report.ts). The core ignores them. */
+  /**
+   * The follower reports in these two fields that its calls to the leader go unanswered, or that its own disk is slow.
+   * They help the leader tell its own faults from the follower's (node/checks/follower-report.ts). The core ignores
+   * them.
+   */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
   /** The follower's free disk space, if it is low. Only the drivers use it (node/maintenance/disk-admission.ts). */

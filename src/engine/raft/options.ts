@@ -8,16 +8,18 @@ export interface RaftOptions {
   readonly electionTimeoutMinTicks: number;
   readonly electionTimeoutMaxTicks: number;
   /**
-   * The minimum election timeout in milliseconds, which is comparable between members whose ticks differ. The member
-   * with the shortest timeout is preferred as leader.
+   * The minimum election timeout. Members compare their timeouts, and prefer the member with the shortest one as
+   * leader. The unit is milliseconds, because the length of a tick may differ between members.
    */
   readonly electionTimeoutMs?: number;
   readonly heartbeatTicks: number;
   /** The maximum number of entries in one AppendEntries. */
   readonly maxBatchEntries: number;
   /**
-   * The byte limit of one AppendEntries (see also FAST_LINK_BATCH_SIZE_MULTIPLIER). A larger entry is sent alone. The same limit
-   * caps the entries applied per turn, because a single entry may hold thousands of writes.
+   * The byte limit of one AppendEntries (see also FAST_LINK_BATCH_SIZE_MULTIPLIER). A larger entry is sent alone.
+   *
+   * It also limits the bytes applied per turn. Limiting the number of entries is not enough, because a single entry may
+   * hold thousands of writes.
    */
   readonly maxBatchBytes: number;
   /** The maximum number of outstanding AppendEntries requests to one follower. Only requests that carry entries count. */

@@ -10,7 +10,7 @@ import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./messa
  *
  * - `probe`: it is not known where the logs differ. The leader sends one AppendEntries at a time, at nextIndex.
  * - `replicate`: the logs match. nextIndex runs ahead of the replies, and several AppendEntries are outstanding.
- * - `snapshot`: the follower needs entries that the leader cannot fetch. One InstallSnapshot is outstanding.
+ * - `snapshot`: the follower needs entries that the leader cannot read from its log. One InstallSnapshot is outstanding.
  *
  *   probe      accepted up to nextIndex - 1 ------------> replicate
  *   replicate  an AppendEntries was refused or lost ----> probe
@@ -28,7 +28,7 @@ export class Progress {
   /** While `state` is "probe", the AppendEntries that awaits a reply. Null if there is none. */
   inflightProbe: AppendEntries | null = null;
   lastHeartbeat: AppendEntries | null = null;
-  /** The outstanding InstallSnapshot of state `snapshot`, or null. */
+  /** While `state` is "snapshot", the InstallSnapshot that awaits a reply. Null if there is none. */
   #inflightSnapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
   pendingFetchFromDisk: LogFetchFromDisk | null = null;

@@ -277,11 +277,11 @@ export class Raft {
   }
 
   /**
-   * Records that a follower's clients are waiting for the entry at `index`, so that replication to this follower is not
-   * delayed. Returns true if the entry has yet to be sent.
+   * Records that a follower's clients are waiting for the entry at `index`, so that the leader does not hold the entry
+   * back (`canDelayReplication`). Returns true if the entry has yet to be sent.
    *
-   * This speeds up only the entry, not the commit index. The follower gets the commit index from the driver's reply to
-   * its forwarded write or ReadIndex request.
+   * The clients also need the new commit index, but this call does not send it any sooner. The follower gets it in the
+   * driver's reply to its forwarded write or ReadIndex request.
    */
   markEntryAwaitedByFollower(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
@@ -348,7 +348,7 @@ export class Raft {
   }
 
   /**
-   * Reports whether the disk is full. While it is, this server refuses proposals and any requests that need a disk
+   * Sets whether the disk is full. While it is, this server refuses proposals and any requests that need a disk
    * write, and takes no part in elections. A leader transfers leadership to a follower that has space.
    */
   setDiskFull(full: boolean): void {
@@ -431,8 +431,8 @@ export class Raft {
   }
 
   /**
-   * Whether the driver should call `takeBatch` again now, to get more committed entries to apply, or a request to read
-   * them from disk.
+   * Whether the driver should call `takeBatch` again now. The batch will either contain more committed entries to
+   * apply, or ask the driver to read them from disk.
    */
   get hasCommittedEntriesToDeliver(): boolean {
     const from = this.#lastIndexHandedOutToApply + 1;

@@ -45,9 +45,9 @@ export function minReachableMatchIndex(state: RaftState, leader: LeaderRole): Lo
  * Returns whether a majority of `voters` is reachable and has both the leader's no-op and the latest configuration
  * entry.
  *
- * A server that has joined or lost its disk does not vote until it has caught up (`HardState.abstainsUntil`). A server
- * that lacks either entry may still be abstaining. Without a majority that can vote, no leader could be elected if this
- * one crashed.
+ * If this leader crashes, a new one can be elected only if a majority is able to vote. A server that has joined or lost
+ * its disk does not vote until it has caught up (`HardState.abstainsUntil`). The leader takes the two entries as the
+ * sign that a server has caught up.
  */
 export function isMajorityCaughtUp(
   state: RaftState,

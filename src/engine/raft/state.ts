@@ -22,8 +22,8 @@ export interface EarlyElection {
 
 /**
  * The most that one message can raise currentTerm. Without a limit, a faulty request with the largest possible term
- * would leave no term for any later election. Callers that use tests/python/contract.proto send terms as int32. The
- * limit is high enough that any of those terms is adopted at once.
+ * would leave no term for any later election. The limit is high enough that any int32 term is adopted at once. Clients
+ * of the original API (tests/python/contract.proto) send terms as int32.
  */
 const MAX_TERM_INCREASE = 2 ** 31;
 
@@ -61,17 +61,14 @@ export class RaftState {
    * cleared when this server votes for another server or learns of a leader.
    */
   earlyElection: EarlyElection | null = null;
-  /**
-   * The last term in which this server campaigned early because a rival's election timeout was longer than its own
-   * (`campaignAheadOfRival`).
-   */
+  /** The last term in which `campaignAheadOfRival` made this server campaign. It may do so only once per term. */
   lastTermCampaignedAheadOfRival: Term | null = null;
   /** Whether the disk is full or stalled, so that nothing can be persisted. */
   diskFull = false;
   /** After giving up leadership, this server does not campaign before this tick. */
   earliestCampaignTick = 0;
 
-  /** The contents of the next batch (batch.ts). */
+  /** These fields collect the work that the driver gets from its next call of `takeBatch` (batch.ts). */
   outgoingRequests: OutgoingRequest[] = [];
   outgoingReplies: OutgoingReply[] = [];
   readIndexOutcomes: ReadIndexOutcome[] = [];
@@ -153,8 +150,9 @@ export class RaftState {
   }
 
   /**
-   * Handles the term of a reply to a request that this server sent as leader of `term`. Returns the progress of `peer`,
-   * or null if the reply no longer matters or its higher term made this server step down.
+   * Call this when `peer` answers a request that this server sent as leader of `term`. Steps down if `replyTerm` is
+   * higher than the current term. Returns the progress of `peer`, or null if this server has stepped down or the reply
+   * no longer matters.
    */
   getProgressOrStepDown(peer: MemberId, term: Term, replyTerm: Term): Progress | null {
     if (replyTerm <= this.#currentTerm) return this.progressOf(peer, term);
@@ -192,7 +190,7 @@ export class RaftState {
     return this.#abstention.hasLostEnd === true ? !mayStopAbstaining(this.#abstention, end) : this.abstains;
   }
 
-  /** Takes part in elections again once the durable log is long enough (HardState.abstainsUntil). */
+  /** Lets this server vote and campaign again once its durable log is long enough (HardState.abstainsUntil). */
   endAbstentionIfCaughtUp(): void {
     if (!this.abstains) return;
     const { durableIndex: index } = this.durability;
@@ -219,8 +217,8 @@ export class RaftState {
    */
   stepDown(term: Term, reason: StepDownReason): void {
     if (term > this.#currentTerm) this.enterTerm(Math.min(term, this.#currentTerm + MAX_TERM_INCREASE));
-    // Only a leader restarts its election timer. Other roles keep theirs running: a higher term does not prove a live
-    // leader.
+    // A leader that steps down needs a fresh election timer. A follower or candidate keeps its timer running, because a
+    // higher term does not prove that there is a live leader.
     if (this.role.kind === "leader") {
       this.resetElectionTimer();
       this.readIndexOutcomes.push(...this.role.readRounds.abandon());
@@ -270,7 +268,7 @@ export class RaftState {
     this.events.push({ kind: "compacted", through, snapshotIndex: snapshot.index });
   }
 
-  /** Replaces the state and the whole log by a leader's snapshot. */
+  /** Replaces the whole log with a leader's snapshot, and asks the driver to load the snapshot into the state machine. */
   installSnapshot(snapshot: LogPosition, configuration: Configuration): void {
     assert(
       snapshot.index > this.#commitIndex,

@@ -27,7 +27,7 @@ export class TermsByLogIndex {
     return this.#lastIndex;
   }
 
-  /** The term of the last entry, or of the base if there are no entries. */
+  /** The term of the last entry. If there are no entries, it is the term of the last compacted entry (`#base`). */
   get lastTerm(): Term {
     return this.#lastTerm;
   }

@@ -60,8 +60,9 @@ export function transferLeadership(state: RaftState, to: MemberId | null): Leade
 }
 
 /**
- * How long a leader that resigns refrains from campaigning: enough for a failed transfer and four elections. The other
- * servers may split the vote several times, and the former leader would then win with its longer log.
+ * After resigning, a leader does not campaign for this many election timeouts: enough for a failed transfer and four
+ * elections. The other servers may split the vote several times. If the former leader campaigned meanwhile, it would
+ * win with its longer log.
  */
 const RESIGN_COOLDOWN_ELECTION_TIMEOUTS = 5;
 
@@ -105,8 +106,8 @@ export function continueLeaderTransfer(state: RaftState, leader: LeaderRole): vo
 }
 
 /**
- * Chooses another successor if a request to the current one was lost, unless the target was named explicitly. Waiting
- * for a dead successor would block writes until the transfer times out.
+ * Chooses another target for the transfer if a request to the current target was lost. Waiting for a dead target would
+ * block writes until the transfer times out. A target that was named explicitly is never replaced.
  */
 function switchTargetIfUnresponsive(
   state: RaftState,

@@ -1,6 +1,6 @@
 /**
  * Checks all files of a running member except its segments, and tracks the damaged files until they are replaced
- * (rule P13). Each file can be replaced from the member's memory:
+ * (rule P13). A damaged file can be replaced from the member's memory:
  *
  *   state file, checkpoint    The next checkpoint replaces both.
  *   log file                  It gets no more entries, and is deleted once a checkpoint covers it.
@@ -96,8 +96,9 @@ export class FileScrubber {
   }
 
   /**
-   * A new checkpoint gets rid of a damaged log file only if the log is compacted past that file. Given the new
-   * checkpoint's `index`, returns how far to compact. Returns null if the checkpoint would replace no damaged file.
+   * Returns how far to compact the log after a new checkpoint at `index`, in order to get rid of damaged files. A
+   * damaged log file is deleted only if the log is compacted past its end. Returns null if the checkpoint would make no
+   * damaged file obsolete.
    */
   compactionIndexForRepair(index: LogIndex): LogIndex | null {
     const needed = this.#damagedFiles.filter(
@@ -156,7 +157,7 @@ export class FileScrubber {
     for (const chunks of [this.#checkCheckpoint(), this.#checkLog()]) {
       for await (const bytes of chunks) {
         unpausedBytes += bytes;
-        // Yield once per CHUNK_BYTES read. A large entry causes several pauses, so it does not raise the average read
+        // Pause once per CHUNK_BYTES read. After a large entry, pause several times, to keep the same average read
         // rate.
         for (; unpausedBytes >= CHUNK_BYTES / 2; unpausedBytes -= CHUNK_BYTES) yield;
       }
@@ -210,7 +211,10 @@ export class FileScrubber {
     }
   }
 
-  /** Reads all log files, and yields the size of each chunk. `log.read` reports unreadable entries through `log.onDamage`. */
+  /**
+   * Reads all log files in chunks, and yields each chunk's size so that the caller can limit the read rate.
+   * `diskLog.read` reports unreadable entries through `diskLog.onDamage`.
+   */
   async *#checkLog(): AsyncGenerator<number> {
     const { directory, diskLog } = this.#dependencies;
     const { logFiles, lastIndex } = diskLog;
@@ -235,7 +239,7 @@ export class FileScrubber {
     }
   }
 
-  /** Resolves to whether a range of a file is readable and passes `test`. A missing file passes. */
+  /** Resolves to false if a range of an existing file is unreadable or fails `test`. Resolves to true for a missing file. */
   async #isRangeIntact(
     path: string,
     offset: number,

@@ -26,8 +26,8 @@ export interface ServerIdentity {
    */
   readonly yieldsToClaims?: true;
   /**
-   * Present if the cluster uses 64-bit, etcd-style ids. It lists the ids that are inherited rather than computed
-   * (member-ids.ts).
+   * Present if the cluster uses 64-bit, etcd-style ids. Most of these ids are computed by hashing (member-ids.ts). This
+   * field lists the exceptions, which were inherited from etcd or from before --force-new-cluster.
    */
   readonly longIds?: InheritedEtcdIds;
   /**

@@ -26,15 +26,18 @@ export interface InheritedEtcdIds {
 
 export interface EtcdIdSettings {
   readonly clusterId: string;
-  /** The settings for 64-bit, etcd-style member ids. If absent or null, a member's id in etcd's API is its server id plus one. */
+  /**
+   * Present if the cluster uses 64-bit, etcd-style ids. If absent or null, a member's id in etcd's API is its server id
+   * plus one.
+   */
   readonly longIds?: InheritedEtcdIds | null | undefined;
 }
 
 export const NO_INHERITED_ETCD_IDS: InheritedEtcdIds = { keptCluster: "", keptMembers: [] };
 
 /**
- * Set in every hashed member id, so that the id has all 16 hexadecimal digits. It then cannot equal a `legacyMemberId`,
- * or be a substring of another id.
+ * This bit is set in every hashed member id, so that the id has all 16 hexadecimal digits. It then cannot equal a
+ * `legacyMemberId`, or be a substring of another id.
  */
 const BIT_TO_FORCE_16_HEX_DIGITS = 1n << 60n;
 
@@ -76,7 +79,10 @@ export function etcdClusterIdOf({ clusterId, longIds }: EtcdIdSettings): bigint 
   return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hash64(clusterId) | 1n;
 }
 
-/** Returns `{ longIds }`, or `{}` if the cluster uses small ids. Used to build the `ServerIdentity` of a joining server. */
+/**
+ * Returns `{ longIds }` if the cluster uses 64-bit ids, and `{}` if not. Used to build the `ServerIdentity` of a
+ * joining server.
+ */
 export function longIdsField({ longIds }: Pick<EtcdIdSettings, "longIds">): {
   readonly longIds?: InheritedEtcdIds;
 } {

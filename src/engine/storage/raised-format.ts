@@ -2,9 +2,8 @@
  * Maps cluster versions to file format numbers. Earlier releases check the format first, so they report a newer file as
  * unsupported instead of damaged.
  *
- * The state file has the format of the highest cluster version in the log or the snapshot (rule V3). Its format is
- * raised
- * before the entry with the new version is appended, and lowered again if a leader replaces that entry.
+ * The highest cluster version in the log or the snapshot determines the state file's format (rule V3). The format is
+ * raised before the entry with the new version is appended, and lowered again if a leader replaces that entry.
  */
 import { FIRST_CLUSTER_VERSION, MAX_SUPPORTED_CLUSTER_VERSION } from "../kv/cluster-version.ts";
 import { decodeCommand, mayChangeClusterInfo } from "../kv/commands/command-codec.ts";
@@ -26,8 +25,8 @@ export function clusterVersionAt(raisedAt: ClusterUpgradeIndexes = [], index: Lo
 }
 
 /**
- * Records that the entry or snapshot at `index` has cluster version `version`. The list has one element per version, so
- * a jump from version 1 to 3 at index 70 appends 70 twice.
+ * Returns the list `before`, extended to show that the entry or snapshot at `index` has cluster version `version`. The
+ * list has one element per version, so a jump from version 1 to 3 at index 70 appends 70 twice.
  */
 export function extendClusterUpgradeIndexes(
   version: number,

@@ -37,7 +37,7 @@ export function corruptFileError(path: string, offset: number | null, what: stri
   return new FileError("corruption", path, `${place}: ${what}. ${RESTORE_COPY_ADVICE}`);
 }
 
-/** Returns the error for a complete file that belongs to another server or cluster, or has another format. */
+/** Returns the error for an undamaged file that belongs to another server or cluster, or has another format. */
 export function unusableFileError(path: string, what: string): RaftKvError {
   return new FileError("failedPrecondition", path, `${path}: ${what}`);
 }

@@ -41,7 +41,7 @@ import type { ReplacedFiles } from "./retention/replaced-files.ts";
 
 const PERSISTS_PER_FILE_EXISTS_CHECK = 16;
 
-/** A complete snapshot. */
+/** A snapshot that has been fully written or received. */
 interface Snapshot {
   readonly info: SnapshotInfo;
   readonly fileSizeAndChecksum: SizeAndChecksum;
@@ -419,8 +419,8 @@ export class RunningStorage implements Storage {
     this.#snapshot = { ...snapshot, name };
     if (this.#preparedSnapshot === finished) this.#preparedSnapshot = null;
     valueFiles.noteSegmentsListedInStateFile(segmentNumbers);
-    // Delete unused segments in the background, so that log writes do not wait. A failed deletion is retried at the
-    // next cleanup.
+    // Releasing the segments deletes the unused ones. Do it in the background, so that log writes do not wait. A failed
+    // deletion is retried at the next cleanup.
     void releaseSegments().catch(() => {});
     if (previous === null) return;
     await replacedFiles.add("checkpoint", `${directory}/${previous.name}`, previous.fileSizeAndChecksum.size);

@@ -42,20 +42,20 @@
  *   a server without a state file                  refuse: it was being created or erased, or has lost the file
  *
  * What else it may find:
- *   a listed file is missing, except for values    refuse
+ *   a missing listed file, unless a values file    refuse
  *   a values file is missing or damaged            open, and mark its segment: the running member repairs the values
  *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
  *   a log that ends before the snapshot or synced-end   refuse: it has lost its end
  *   a file that cannot be opened or read           refuse, with the error of the system
  *   a log or snapshot term above currentTerm       refuse: the state file is older than the rest
- *   a log that goes on in unreferenced files       refuse: the state file is an older copy
+ *   later log entries in unlisted log files        refuse: the state file is an older copy
  *   files of format 1                              convert them first, irreversibly (legacy/format1-migration.ts)
  *   a file of another server, cluster or format    refuse
  *   a lock held by another process                 refuse
  *   files with other names                         leave them alone
  *
  * A refusal names the file and changes no data. Startup may still succeed: server/files.ts repairs damage with rebuild/, and opens
- * the files again. Before the first attempt, copies/ repairs a directory that was copied while its member ran.
+ * the files again. Before any of this, copies/ repairs a directory that was copied while its member ran.
  */
 import { assert } from "../../base/assert.ts";
 import { FIRST_CLUSTER_VERSION } from "../kv/cluster-version.ts";
@@ -137,8 +137,8 @@ export interface OpenOptions extends LogOptions {
 }
 
 /**
- * Creates the files of a new server. Rejects with RaftKvError "failedPrecondition" if the server has any files: erase
- * them first. After any other error, erase what was created.
+ * Creates the files of a new server. Rejects with RaftKvError "failedPrecondition" if the server already has any files,
+ * so the caller must erase them first. After any other error, the caller must erase the partly created files.
  */
 export async function createServerStorage(
   fs: FileSystem,
@@ -301,10 +301,10 @@ async function truncateSegmentFiles(
   segments: readonly OpenSegment[],
 ): Promise<void> {
   for (const { fileNumber, segment, valuesFile } of segments) {
-    // Skip the segment if its values file has not grown since the checkpoint. Deletions may still have added a few
-    // bytes to its keys file. Those bytes stay until the segment is garbage-collected.
+    // If the values file has not grown since the checkpoint, truncating would free almost nothing. Key deletions may
+    // have added a few bytes to the keys file. Those bytes stay until the segment is garbage-collected.
     if (valuesFile.file.size <= segment.values.size) continue;
-    // Do not truncate a damaged segment. Its file might be a different one than the checkpoint describes.
+    // A segment that seems damaged may have the wrong file under its name. Truncating that file could destroy data.
     if (segment.damage !== null) continue;
     for (const part of SEGMENT_PARTS) {
       const file = await fs.openAppend(valueFiles.pathOf(fileNumber, part));

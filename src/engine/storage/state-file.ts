@@ -12,7 +12,7 @@
  *     "snapshot": "snapshot-812.jsonl",         null if there is none
  *     "log": ["log-0000000000000801.bin"],    in order
  *     "raisedAt": [2, 9],                       from format 6 on: the log indexes that raised the cluster version
- *                                               (raised-format.ts); one number in format 5
+ *                                               (raised-format.ts); in format 5, a number instead of an array
  *     "segments": [3, 1, 2],                    from format 5 on: the numbers of the snapshot's value segments
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }
@@ -21,7 +21,7 @@
  * everything that changes together changes at once: a log and the snapshot that replaces it, for example.
  *
  * The checksum is there because a wrong digit in a term or vote is still JSON, and would let a server vote twice. A file
- * with a right checksum and format is what a raftkv wrote, so its shape is not checked again.
+ * with a right checksum and format must have been written by RaftKV, so its shape is not checked again.
  *
  * `server_<i>/state-copy.json` is written after the state file, and never synced. It may therefore lack the latest
  * vote. It is used to detect an outdated state file, and to find a member's files if the state file is damaged.
@@ -139,7 +139,6 @@ export function isStateOlderThanItsCopy(
   return order < 0;
 }
 
-/** Returns the file's whole content. */
 export function encodeStateFile({
   identity,
   hardState,

@@ -84,7 +84,7 @@ export interface Storage {
   readonly snapshotInfo: SnapshotInfo | null;
   /** The current snapshot file's size, and whether the keys are in it rather than in segments. */
   readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
-  /** The approximate size of the log files, which may begin with compacted entries. */
+  /** The approximate size of the log files, including any compacted entries that they still contain. */
   readonly logBytes: number;
   /** Returns the lowest log index such that the entries from there through `index` take at most `maxBytes` on disk. */
   oldestIndexWithinBytesOf(index: LogIndex, maxBytes: number): LogIndex;
@@ -134,8 +134,8 @@ export interface Storage {
   /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
   openSnapshot(): Promise<SnapshotSource | null>;
   /**
-   * Opens the snapshot from `prepareSnapshot` that is completely written, but that `persist` has not yet made the
-   * snapshot in use. Resolves to null if there is none.
+   * Opens the snapshot from `prepareSnapshot` after it is completely written, and before `persist` makes it the current
+   * snapshot. Resolves to null at any other time.
    */
   openPreparedSnapshot(): Promise<SnapshotSource | null>;
   /** Closes the files. With `keepsValues`, values stay readable until the process ends, for in-flight requests. */
@@ -156,7 +156,7 @@ export interface SnapshotWriter {
   append(section: string): Promise<void>;
   /** Completes the file and makes it durable. */
   finish(): Promise<void>;
-  /** Deletes the file, finished or not, unless it is in use. */
+  /** Deletes the file, finished or not, unless it has become the server's current snapshot. */
   abandon(): Promise<void>;
 }
 
@@ -169,7 +169,7 @@ export interface IncomingSnapshot {
   append(data: Uint8Array): Promise<void>;
   /**
    * Makes the file durable, verifies every checksum and reads the content. Rejects with RaftKvError "corruption" or
-   * "failedPrecondition" if the file does not match `info`. The caller must then call `abandon`.
+   * "failedPrecondition" if the file does not match `info`. After a rejection, the caller must call `abandon`.
    */
   finish(): Promise<SnapshotContent>;
   /** Deletes the file, finished or not, unless it is in use. */

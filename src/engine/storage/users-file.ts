@@ -1,8 +1,8 @@
 /**
- * `<stateDir>/users_<i>.jsonl`: the users and roles that server i has applied last. The frontend's StartRaft RPC, which
+ * `<stateDir>/users_<i>.jsonl`: a copy of the latest users and roles of server i. The frontend's StartRaft RPC, which
  * replaces the cluster with an empty one, keeps these files. They supply the permissions when the log cannot:
  *
- *   - StartRaft creates the next cluster with them.
+ *   - StartRaft gives their users and roles to the new cluster, which has no keys.
  *   - While no server runs, the frontend uses them to check who may start servers.
  *   - A restarted server uses them while it does not know which entries of its log are committed.
  *

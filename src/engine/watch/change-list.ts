@@ -4,7 +4,7 @@ import type { ChangeNumber, StoreReader, VersionId } from "../kv/store/store-rea
 /**
  * An ordered list of changes in the store's history. It holds only ranges of consecutive change numbers, so even a
  * large range deletion takes almost no memory. The changes are readable until the current turn ends. To read them
- * later, pin the revision before the first change.
+ * later, pin revision R - 1, where R is the revision of the first change.
  */
 export class ChangeList {
   readonly store: StoreReader;

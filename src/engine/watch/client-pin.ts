@@ -14,7 +14,7 @@ const MAX_CHECKS_WITH_OBSOLETE_REVISION = 5;
 /**
  * Pins a revision while a client reads it. A slow client must not hold history or disk space forever. The pin therefore
  * expires about five minutes after its revision is compacted or a snapshot replaces the store. It is released sooner if
- * the store nears a limit in node/maintenance/pin-limit.ts.
+ * the store is about to run out of quota, memory or disk space (node/maintenance/pin-limit.ts).
  */
 export class ExpiringRevisionPin {
   readonly store: StoreReader;
@@ -26,7 +26,7 @@ export class ExpiringRevisionPin {
   #checksWithObsoleteRevision = 0;
   readonly #onEvict = (): void => this.release();
 
-  /** Pins `revision` in the store that `machine` has now. If `clock` is null, the five-minute limit does not apply. */
+  /** Pins `revision` in the current store of `machine`. If `clock` is null, the pin has no time limit. */
   constructor(
     machine: Pick<StateReader, "store">,
     clock: Pick<Clock, "setTimer"> | null,

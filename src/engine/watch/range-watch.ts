@@ -31,8 +31,8 @@ export class RangeWatch implements WatchSubscriber {
   #nextRevision: Revision;
   #state: "inStep" | "behind" | "closed" = "behind";
   /**
-   * Protects the unsent changes from being freed, so that a compaction does not cancel a watch whose client is still
-   * reading a large revision.
+   * Protects the unsent changes from being freed. A revision with many changes takes a while to send, and without the
+   * pin, a compaction in that time would cancel the watch.
    */
   #pin: ExpiringRevisionPin | null = null;
   /** The generator that is reading the next batch of events from the history, if any. */

@@ -1,7 +1,7 @@
 /**
  * Delivers changes to watches. A watch is in one of two states, which etcd calls synced and unsynced:
  *
- * - "inStep": it has every change up to the hub's revision. The hub finds the watches for each new change by its key.
+ * - "inStep": it has every change up to the hub's revision. When a key changes, the hub notifies that key's watches.
  * - "behind": it began in the past, or its client is slow. It reads the history at its own speed until it is synced.
  *
  * So a change costs nothing for unrelated watches, and a slow client needs no buffer. Delivering many changes takes
@@ -21,7 +21,7 @@ import { RangeIndex } from "./range-index.ts";
 
 const MAX_EVENT_BATCH_BYTES = 512 * 1024;
 
-/** Notifying one watch counts as this many keys of work, when `WorkBudget` decides whether to yield. */
+/** In the `WorkBudget`, notifying one watch costs as much as processing this many keys. */
 const WORK_UNITS_PER_NOTIFICATION = 16;
 
 export interface WatchSubscriber {

@@ -152,7 +152,7 @@ export class BoltReader {
 
   #latestMeta(): Meta {
     const first = this.#readMeta(0);
-    // Both meta pages must be valid. Falling back to one, as bbolt does, can silently lose a transaction.
+    // Both meta pages must be valid. If one is damaged, bbolt uses the other, which can silently lose a transaction.
     const second = this.#readMeta(first.pageBytes);
     return second.txid > first.txid ? second : first;
   }

@@ -13,9 +13,9 @@ import { PAGE_ELEMENT_HEADER_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
 export const PAGE_BYTES = 4096;
 
 /**
- * When the next entry does not fit into a leaf, a new leaf begins only if at most this fraction of the current leaf is
- * unused. If more is unused, the current leaf gets overflow pages and takes the entry. Without overflow pages, each 2
- * KB value would occupy a whole page, and half of the file would be wasted.
+ * The largest fraction of a leaf that may be left unused. If the next entry does not fit and more than this is unused,
+ * the leaf grows by overflow pages to take the entry. For example, two 2 KB values and their keys do not fit into one 4
+ * KB page. Without overflow pages, each would occupy a whole page, and half of the file would be wasted.
  */
 const MAX_UNUSED_FRACTION_OF_LEAF = 1 / 32;
 

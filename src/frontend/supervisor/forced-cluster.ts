@@ -30,9 +30,9 @@ import type { ForceNewClusterIntent } from "../../server/lifecycle/model/intent.
 import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
 
 /**
- * Carries out --force-new-cluster. Call it even if the flag is not given (`forced` is null), because an earlier start
- * may have left the last steps undone. The caller must hold the frontend lock. Errors come from findBestSurvivor,
- * forceNewCluster and setServerAside.
+ * Carries out --force-new-cluster. Call it even if the flag is not given (`forced` is null), because it also finishes a
+ * --force-new-cluster that an earlier start did not complete. The caller must hold the frontend lock. Errors come from
+ * findBestSurvivor, forceNewCluster and setServerAside.
  */
 export async function runPendingForceNewClusterSteps(
   local: LocalServers,
@@ -98,13 +98,13 @@ async function switchToSurvivorsNewCluster(local: LocalServers, graceMs: number)
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     if (isMember(id)) continue;
     // A former member's users file also holds the former cluster's key for signing tokens. Delete the file, so that the
-    // frontend does not verify tokens with that key. The surviving server still has the users.
+    // frontend does not verify tokens with that key. No user is lost, because the survivor has its own copy.
     await removeFile(fs, usersPath(stateDirectory, id), "requested");
     const oldFiles = await setServerAside(fs, stateDirectory, id, new Date());
     if (oldFiles !== null) logger.info("a server of the former cluster is set aside", { id, oldFiles });
   }
-  // If cluster.json is missing, do not create it from `survivor.members`, which lacks any members that were added after
-  // --force-new-cluster. lost-record.ts finds the members from all state files instead.
+  // If cluster.json is missing, do not create it from `survivor.members`. That list dates from --force-new-cluster, and
+  // the cluster may have grown since. lost-record.ts finds the members from all state files instead.
   if (record === null) return;
   await local.saveClusterRecord({
     clusterId,
@@ -113,8 +113,8 @@ async function switchToSurvivorsNewCluster(local: LocalServers, graceMs: number)
 }
 
 /**
- * Returns the identities in the servers' state files, and skips files that are damaged or in format 1. The server on
- * which --force-new-cluster ran is not skipped, because that operation writes a new state file in a later format.
+ * Returns the identities in the servers' state files, and skips files that are damaged or in format 1. Skipping them
+ * cannot hide the survivor of --force-new-cluster, because that operation writes a new state file in a later format.
  */
 async function readIntactIdentities({
   fs,

@@ -40,7 +40,7 @@ export interface ReplaceClusterOptions {
   /** Whether the old files are moved aside instead of erased. */
   readonly keepsOldFiles: boolean;
   readonly deadline: Deadline;
-  /** Aborts the wait for the new cluster, which then fails with the signal's reason. */
+  /** Aborts the wait for the new cluster to start. The wait fails with the signal's reason. */
   readonly signal: AbortSignal;
   /**
    * Called with "changing" before the first server is stopped. Called again at the end with the resulting cluster, or

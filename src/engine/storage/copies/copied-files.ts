@@ -32,8 +32,10 @@ export interface CopiedFiles extends DataFilesProvenance {
 }
 
 /**
- * Checks whether a tool such as cp or rsync may have copied the member's files. Resolves to null if they are the
- * originals, are marked as corrupt, or lack this member's state or end mark. Reads only small files.
+ * Checks whether a tool such as cp or rsync may have copied the member's files. Reads only small files.
+ *
+ * Resolves to null if the files are the originals or are marked as corrupt. Also resolves to null if this member's
+ * state file or end mark is missing.
  */
 export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Promise<CopiedFiles | null> {
   const state = await readNewestStateFile(localFileChunkReader(fs, files));
@@ -42,9 +44,10 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
   const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOfDataFiles(fs, files.directory, mark.origin);
-  // "touched" is ambiguous: either `cp -a` overwrote the files, or chown or chmod ran on the originals. Copying does
-  // not damage a state file, so a damaged one points to originals. The member may then have forgotten its term and
-  // vote, and only the recovery of damaged originals guards against that.
+  // "touched" is ambiguous: either `cp -a` overwrote the files, or chown or chmod ran on the originals. If the state
+  // file is damaged, treat the files as originals, because copying does not damage it. The member may have lost its
+  // term and vote with that file. The recovery from damage guards against this loss, but the recovery of a copy does
+  // not.
   if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null
@@ -52,8 +55,9 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
 }
 
 /**
- * Finds a consistent set of files in a copied data directory, without changing anything. A copy may lack data that the
- * member wrote while it was being copied. If it lacks more than that, it counts as damaged, and the result is null.
+ * Finds a consistent set of files in a copied data directory, without changing anything. The copy is allowed to lack
+ * data that the member wrote during the copying. A copy that lacks older data counts as damaged, and the result is
+ * null.
  */
 export async function findRecoverableFileSetInCopy(
   fs: FileSystem,
@@ -67,8 +71,8 @@ export async function findRecoverableFileSetInCopy(
       !mayLogBeCopiedBeforeEndMark(fs, directory, copy, found)
     )
       continue;
-    // A gap in the log is harmless if it extends beyond the end mark's index. The file that follows the gap was created
-    // after the tool had copied the end mark, so the copy is complete without it.
+    // A gap in the log is harmless if it ends after the end mark's index. The member created the file that follows the
+    // gap after the end mark had been copied, so the copy is complete without that file.
     if (found.firstKnownMissingIndex > copy.endMark.index) return found;
     if (copy.isOriginalDirectory && (best === null || isLessUpToDate(best.lastPosition, found.lastPosition)))
       best = found;
@@ -88,9 +92,9 @@ function mayLogBeCopiedBeforeEndMark(
 ): boolean {
   if (copy.wasStoppedCleanly) return false;
   if (copy.kind === "copy") return true;
-  // The log ends before the end mark's position, but only file attributes have changed. These may be chowned originals
-  // that have really lost entries. Blame copying only if nothing suggests a crash or damage: no torn record, no reboot,
-  // no missing log file, and no log file modified after the end mark.
+  // The log ends before the position in the end mark, and the files are only "touched" (origin.ts). They may be a copy,
+  // or originals that were chowned and have really lost entries. Assume a copy only if nothing suggests a crash or
+  // damage: no torn record, no reboot, no missing log file, and no log file modified after the end mark.
   const name = stateFileContent.log.at(-1) ?? "";
   const modifiedMs = (each: string): number => fs.metadataOf(`${directory}/${each}`)?.modifiedAtMs ?? 0;
   return (
@@ -104,8 +108,8 @@ function mayLogBeCopiedBeforeEndMark(
 /**
  * Makes a recovered set of files the member's current state. The caller must hold the data directory's lock.
  *
- * The end mark is rewritten last, because its mismatched fingerprint is what identifies the directory as a copy
- * (origin.ts). If a crash interrupts this function, the next start therefore repeats the recovery.
+ * The directory counts as a copy until its end mark is rewritten (origin.ts). That step comes last, so that the next
+ * start repeats the recovery if a crash interrupts this function.
  */
 export async function switchToRecoveredFiles(
   fs: FileSystem,

@@ -1,7 +1,7 @@
 /**
  * Distinguishes the files that a member wrote from a copy of them (rule P20). The end mark, the file that records where
- * the log ends, stores a fingerprint of file metadata. The fingerprint covers the end mark itself, the directory, and
- * the lock file, to which no member ever writes.
+ * the log ends, stores a fingerprint of file metadata. The fingerprint covers the file ids of the end mark, the
+ * directory and the lock file. It also covers the timestamps of the lock file, to which no member ever writes.
  *
  *   what has happened                                      what differs                   verdict
  *   mv, a reboot, a snapshot of the volume, damage         nothing                        original
@@ -17,8 +17,9 @@ import { END_MARK_FILE, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
 /**
- * An end mark without a fingerprint counts as a copy if it was last modified less than this long after its creation. A
- * copy tool is assumed to write a small file within this time, even on a busy machine.
+ * Used for an end mark that stores no `directoryFingerprint`. A member keeps rewriting its end mark, whereas a copy
+ * tool writes the file only once. So the file counts as a copy if it was last modified less than this long after its
+ * creation. A copy tool is assumed to write a small file within this time, even on a busy machine.
  */
 const COPY_DETECTION_THRESHOLD_MS = 250;
 

@@ -1,10 +1,11 @@
 /**
- * Finds recoverable file sets in a directory whose state file is older or newer than the other files. A file set
- * consists of a checkpoint, its segments and the log after it.
+ * If a directory is copied while its member runs, the copied state file may not match the other files. This module
+ * searches the directory for file sets that can be recovered. A file set consists of a checkpoint, its segments and the
+ * log after it.
  *
- * Every file set is a state that the member really had. A checkpoint has only committed entries and identifies its
- * segments by checksum, and each log file names the entry before it (Log Matching, Raft §5.3). The caller decides
- * whether a file set is recent enough.
+ * Every file set is a state that the member really had, because unrelated files do not fit together. A checkpoint has
+ * only committed entries and identifies its segments by checksum, and each log file names the entry before it (Log
+ * Matching, Raft §5.3). The caller decides whether a file set is recent enough.
  */
 import { crc32 } from "node:zlib";
 import { isCorruptionError } from "../../../base/errors.ts";
@@ -56,8 +57,8 @@ export interface RecoverableFileSet {
    */
   readonly hasHoleInLog: boolean;
   /**
-   * A file's name can show that the log once reached a certain index. This is the lowest of those indexes after
-   * `lastPosition`, or Infinity if there is none.
+   * The lowest index after `lastPosition` that the log is known to have reached, or Infinity if there is none. The
+   * evidence is the names of the log files and checkpoints in the directory.
    */
   readonly firstKnownMissingIndex: LogIndex;
 }
@@ -126,9 +127,10 @@ async function readFileSetForCheckpoint(
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   const { logFileNames: log, entries, ...chain } = await readConsecutiveLogFilesAfter(directory, base);
-  // A file set may have no log files, because a member deletes a log file that a checkpoint covers completely. But
-  // files are missing if the state file pairs this checkpoint with a log file that starts at or before it, or if the
-  // set has no checkpoint although the state file names one.
+  // Finding no log files can be normal, because a member deletes a log file that a checkpoint covers completely. But it
+  // means that files are missing in two cases:
+  // - The state file names this checkpoint, and lists a log file that starts at or before the checkpoint's index.
+  // - The state file names a checkpoint, but this file set has none.
   const lacksLog = stateFileContent.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
   if (log.length === 0 && (name === stateFileContent.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList
@@ -175,8 +177,8 @@ function lastIndexImpliedByName(name: string): LogIndex {
 }
 
 /**
- * Reads the log files that follow the entry `base` without a gap. Rejects if a record is damaged. A record that was
- * copied while the member was still writing it does not count as damaged.
+ * Reads the log files that follow the entry `base` without a gap. Rejects if a record is damaged. A copy of a running
+ * member's log may contain a half-written record, which does not count as damage.
  */
 async function readConsecutiveLogFilesAfter(
   directory: FileSetSearchContext,
@@ -229,16 +231,17 @@ async function readConsecutiveLogFilesAfter(
 }
 
 /**
- * Returns whether the record at `offset` was copied before it was fully written, so that it ends in NULs. Returns false
- * if the NULs start at a sector boundary inside the record, because that indicates a lost disk block.
+ * Returns whether the record at `offset` was copied while the member was writing it. In the copy, the unwritten part of
+ * the record consists of NULs. A lost disk block leaves NULs too, so the result is false if they start at a sector
+ * boundary inside the record.
  */
 function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
   const nul = bytes.indexOf(0, offset);
   const end = bytes.indexOf(RECORD_TERMINATOR, offset);
   if (nul === -1 || (end !== -1 && end < nul)) return false;
   if (nul > offset && nul % SECTOR_BYTES === 0) return false;
-  // A tool such as cp reads a whole sector at once. If the writer had not reached `nul` by then, it had not reached the
-  // rest of the sector either, so the rest must be NULs too.
+  // A tool such as cp reads a whole sector at once. If the member had written only up to `nul` at that moment, the rest
+  // of the sector must be NULs too.
   return bytes.subarray(nul, nul - (nul % SECTOR_BYTES) + SECTOR_BYTES).every((byte) => byte === 0);
 }
 

@@ -1,4 +1,4 @@
-/** Changes of files and directories that survive a power loss. */
+/** Functions that change files and directories durably, so that a power loss cannot undo the change. */
 import { dirname } from "node:path";
 import { errnoOf, isUnsupportedSyscallError, RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "./file-system.ts";

@@ -99,7 +99,7 @@ export class OsFileSystem implements FileSystem {
     const stats = statIfExists(path);
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
-    // Prefer the creation time as the id: device numbers change at a reboot, and a restore often reuses inodes.
+    // A device number and inode make a poor id: the first changes at a reboot, and a restore often reuses the second.
     return {
       id: String(createdMs || stats.ino),
       createdAtMs: createdMs,
@@ -339,7 +339,7 @@ class ReopenableReadableFile implements ReadableFile {
     this.size = size;
   }
 
-  /** Opens the file again, because `descriptorPool` may close the descriptor of `#file` during an asynchronous read. */
+  /** Reads through a new descriptor, because `descriptorPool` may close that of `#file` during an asynchronous read. */
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
     const { path } = this.#file;
     const file = new OsReadableFile(
@@ -420,7 +420,7 @@ async function syncPath(path: string, what: string): Promise<void> {
 
 /**
  * Completes a sync on macOS, where fsync leaves the data in the drive's cache, and a power loss would lose it. Unlike Node.js,
- * Bun does not use F_FULLFSYNC by itself. The event loop waits for this call.
+ * Bun does not use F_FULLFSYNC by itself. This call blocks the event loop.
  */
 function flushDriveCache(handle: FileHandle, path: string): void {
   if (MACOS_LIBC?.symbols.fcntl(handle.fd, F_FULLFSYNC) !== -1) return;
@@ -449,7 +449,7 @@ function tryLockWithSqlite(path: string): Database | null {
   let database: Database | null = null;
   try {
     database = new Database(path);
-    // Do not wait for the lock. Keep the journal in memory, because nothing is ever written.
+    // The database serves only as a file lock, so SQLite needs no journal file. Fail at once if the lock is taken.
     database.run("PRAGMA busy_timeout = 0");
     database.run("PRAGMA journal_mode = MEMORY");
     database.run("BEGIN EXCLUSIVE");

@@ -19,7 +19,8 @@ export interface DirectoryBoundFileSystem extends FileSystem {
 
 /**
  * Returns a view of `fs` that is bound to `directories`. Once one of them is replaced, for example by a mount, all
- * asynchronous operations that take a path reject. Open files stay usable, because they still belong to the member.
+ * asynchronous operations that take a path reject. Open handles stay usable, because they still refer to the files in
+ * the original directory.
  */
 export function guardAgainstReplacedDirectories(
   fs: FileSystem,

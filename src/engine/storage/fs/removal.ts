@@ -3,8 +3,8 @@
  * `tests/architecture.test.ts`). Each caller must pass the reason why no acknowledged data is lost. If no reason
  * applies, the file is set aside instead (rebuild/set-aside.ts).
  *
- * If a member's directory is replaced while it runs, the new directory's files are safe too, because the member's
- * `FileSystem` refuses to touch them (pinned-file-system.ts).
+ * Another directory may take the place of a running member's directory, for example through a mount. The member cannot
+ * remove the files in the new directory, because its `FileSystem` refuses to touch them (pinned-file-system.ts).
  */
 import { basename } from "node:path";
 import { assert } from "../../../base/assert.ts";
@@ -22,7 +22,7 @@ export type SafeRemovalReason =
   | "uncommitted"
   /** The data is also in the checkpoint and log files that the durable state file refers to. */
   | "covered"
-  /** A durable copy of the data has passed its checksums. */
+  /** The data has been copied. The copy is durable, and its checksums have been verified. */
   | "verifiedCopy"
   /** An operator has requested the removal. */
   | "requested";

@@ -52,7 +52,10 @@ export class DescriptorPool {
   }
 }
 
-/** A file that is opened again when it is needed. It must stay at its path until `close`. */
+/**
+ * A file whose descriptor the `DescriptorPool` may close. It is reopened on demand, so it must stay at its path until
+ * `close`.
+ */
 export class ReopenableFile {
   readonly path: string;
   readonly #descriptorPool: DescriptorPool;

@@ -32,14 +32,16 @@ let incompressibleFiller: Uint8Array | null = null;
 export class DiskReserve {
   /** Resolves to the free space on the disk; null if that is not known. */
   readonly measureFreeDiskBytes: () => Promise<number | null>;
-  /** Called when a write has found the disk full. */
+  /** Called when a write has found the disk full, just before the reserve shrinks to make room for it. */
   onReserveUsed: () => void = () => {};
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
   readonly reserveUnitBytes: number;
   /**
    * The file operations that have failed on a full disk and are being retried. The reserve does not grow while there
-   * are any. An operation may keep failing however much space is freed, as when the disk is out of inodes. It would
-   * drain each refill of the reserve, in an endless loop.
+   * are any.
+   *
+   * An operation may keep failing however much space is freed, as when the disk is out of inodes. If the reserve were
+   * refilled meanwhile, the retries would drain it again, in an endless loop.
    */
   readonly operationsAwaitingSpace = new Set<object>();
   readonly #fs: FileSystem;
@@ -65,7 +67,7 @@ export class DiskReserve {
     return this.#fs.exists(this.#path) ? this.#sizeBytes : 0;
   }
 
-  /** If this count has grown since a failed write began, a retry of that write may succeed. */
+  /** How often the reserve has freed space. If the count has grown since a failed write began, a retry may succeed. */
   get timesSpaceFreed(): number {
     return this.#timesSpaceFreed;
   }
@@ -110,7 +112,7 @@ export class DiskReserve {
       if (size === file.size || this.operationsAwaitingSpace.size > 0) return;
       while (file.size < size)
         await file.append((incompressibleFiller ??= makeIncompressibleBytes()).subarray(0, size - file.size));
-      // Nothing depends on this sync, so it may fail.
+      // The sync only spreads out the disk writes (MAX_UNSYNCED_BYTES), so a failure is harmless.
       if (size > MAX_UNSYNCED_BYTES) await this.#fs.syncFile(this.#path).catch(nullIfRaftKvError);
     });
   }

@@ -56,8 +56,8 @@ type Line = Format1Entry & { readonly synced?: LogIndex; readonly nextIndex?: Lo
 const NEWLINE = 0x0a;
 const ENTRY_KINDS: ReadonlySet<string> = new Set(["noop", "configuration", "put", "putMany"]);
 /**
- * The maximum size of a header. A larger file has entries, so its header cannot be a torn write: the header is synced
- * before any entry is appended.
+ * The maximum size of a header. The header is synced before any entry is appended. A file above this size already has
+ * entries, so its header cannot be a torn write.
  */
 const MAX_HEADER_BYTES = 512;
 

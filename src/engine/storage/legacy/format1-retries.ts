@@ -16,9 +16,8 @@ interface Session {
   /** The highest call number that was evicted from `appliedCalls` for lack of capacity, although the frontend could still retry it. */
   highestEvictedCall: number;
   /**
-   * Retries of calls below this number are refused, because an earlier, expired session may have applied them. If any
-   * session had expired when this one was opened, it is the number of the opening call. If none had, it is 0, which
-   * refuses nothing.
+   * Retries of calls below this number are refused, because an earlier, expired session may have applied them. The
+   * value is the number of the call that opened this session, or 0 if no session had expired before that call.
    */
   readonly firstCallNumber: number;
 }

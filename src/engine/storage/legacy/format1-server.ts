@@ -26,7 +26,7 @@ export interface LoadedFormat1Files {
    * writes into no-ops, and it is no longer known which of those entries were duplicates.
    */
   readonly entries: readonly Entry[];
-  /** One message for the operator about each change that startup makes to the files. */
+  /** Messages that tell the operator how startup changes the files, one per change. */
   readonly descriptionsOfRepairs: readonly string[];
 }
 

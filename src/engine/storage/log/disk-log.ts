@@ -43,7 +43,7 @@ const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_APPENDS_PER_PREALLOCATION = 8;
 /**
  * An intact log file may end at a disk block boundary, or at the maximum log file size. Both are multiples of this
- * number, so `isPossibleLogFileSize` covers both cases with one test.
+ * number, so `isPossibleLogFileSize` accepts every multiple.
  */
 const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */
@@ -102,7 +102,7 @@ export class DiskLog {
   #hasUnsyncedWrites = false;
   /** The offset at which the last log file's padding ends, or 0 if it has not been padded since it was opened or truncated. */
   #paddingEndOffset = 0;
-  /** The records that are being appended. */
+  /** Holds the encoded records of the append in progress. */
   readonly #recordEncoder = new LogRecordEncoder();
   /** The first entry that is being appended or removed. */
   #firstIndexBeingWritten: LogIndex = Infinity;
@@ -211,7 +211,7 @@ export class DiskLog {
 
   /**
    * Marks a file as damaged. It gets no more appends, so that a checkpoint can cover all its entries and replace it.
-   * May be called at any time.
+   * This call may overlap with other calls.
    */
   async markDamaged(logFile: LogFile): Promise<void> {
     if (
@@ -359,8 +359,8 @@ export class DiskLog {
   /** Begins a new log file after the last entry. */
   async #startNewLogFile(): Promise<void> {
     if (this.#handleOfLastLogFile !== null && this.#handleOfLastLogFile.size < this.#maxLogFileBytes) {
-      // The file is not full, so it is being closed early because of damage. Remove its padding, because only the last
-      // log file may have padding.
+      // Only damage makes the log start a new file before the current one is full. Remove the current file's padding,
+      // because only the last log file may have padding.
       await truncateOpenFile(this.#handleOfLastLogFile, this.#handleOfLastLogFile.size, "noData");
       this.#hasUnsyncedWrites = true;
     }

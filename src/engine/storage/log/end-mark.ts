@@ -153,7 +153,7 @@ export class EndMark {
     return this.#syncQueueTail;
   }
 
-  /** Records a clean stop durably: the member acknowledges no further entries. */
+  /** Records a clean stop durably. The member must not acknowledge any entries after this call. */
   recordCleanStop(): Promise<void> {
     this.#bootId = "";
     this.#write();

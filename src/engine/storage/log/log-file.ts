@@ -140,7 +140,7 @@ export function readIntactPart(
 
 /**
  * Calls `onEntry` for each entry, without checking which server owns the file. Throws RaftKvError at the first damage,
- * or for another format.
+ * or if the file's format is not supported.
  */
 export function scanLogFile(path: string, file: Buffer, onEntry: (entry: Entry) => void): void {
   const bytes = stripLogPadding(file);
@@ -148,7 +148,7 @@ export function scanLogFile(path: string, file: Buffer, onEntry: (entry: Entry) 
   readEntries(path, bytes, headerEnd, header, onEntry);
 }
 
-/** Returns whether the first MAX_LOG_HEADER_BYTES of a log file begin with a header. */
+/** Returns whether a log file's header is intact. `start` holds the first MAX_LOG_HEADER_BYTES of the file. */
 export function hasIntactHeader(start: Uint8Array): boolean {
   return firstRecordOf(start) !== null;
 }
@@ -246,8 +246,8 @@ function lacksOnlyTerminator(bytes: Buffer, offset: number): boolean {
 }
 
 /**
- * Returns whether an intact record after `offset` was written right after a sync, which proves that all earlier records
- * were durable.
+ * Returns whether an intact record after `offset` has the flag `wereEarlierRecordsSynced`. The flag proves that the
+ * record at `offset` was once durable.
  */
 function laterRecordProvesSync(bytes: Buffer, offset: number): boolean {
   for (let start = offset; start < bytes.length;) {

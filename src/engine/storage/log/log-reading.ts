@@ -15,13 +15,13 @@ import {
 } from "./log-file.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "./log-record.ts";
 
-/** Log files are read in slices of this size, so that decoding one blocks the event loop for only about a millisecond. */
+/** Log files are read in slices of this size. Decoding a slice blocks the event loop for only about a millisecond. */
 const READ_SLICE_BYTES = 256 * 1024;
 
 /**
- * Reads entries from a log file, starting at index `from`. They must already be written. Resolves to null if the file
- * is missing, or if an entry is damaged or unreadable. Rejects with RaftKvError "diskFull" if there is no free file
- * descriptor.
+ * Reads entries from a log file, starting at index `from`. The caller must not request entries that are still being
+ * written. Resolves to null if the file is missing, or if an entry is damaged or unreadable. Rejects if there is no
+ * free file descriptor, with the same RaftKvError code as for a lack of space: "diskFull".
  */
 export async function readEntries(
   fs: FileSystem,

@@ -1,16 +1,17 @@
 /**
  * A log record contains one entry:
  *
- *   checksum     4 bytes, little-endian: the CRC-32 of the whole record, with zeros in this place
+ *   checksum     4 bytes, little-endian: the CRC-32 of the whole record, computed with this field set to zero
  *   position     a varint: twice the entry's index, plus 1 if `wereEarlierRecordsSynced` is set
  *   entry        the message LogEntry of raft.proto, as in AppendEntries
  *   terminator   the byte RECORD_TERMINATOR
  *
- * `wereEarlierRecordsSynced` is set in the first record after each sync. It proves that no earlier record is a torn write.
+ * `wereEarlierRecordsSynced` is set in the first record after each sync. It proves that no earlier record is a torn
+ * write.
  *
- * The terminator and NUL never occur inside a record. So the next record can be found after any damage, and a sector of
- * NULs is known to be unwritten. Where the data contains these bytes, each is replaced by ESCAPE and the byte with one
- * bit flipped (byte stuffing, as in RFC 1662). That is rare in typical values, and UTF-8 never contains the terminator.
+ * Inside a record, the terminator and NUL are escaped (byte stuffing, as in RFC 1662). Each becomes two bytes: ESCAPE,
+ * then the original byte XOR 0x20. So the next record can be found after any damage, and a sector of NULs is known to
+ * be unwritten. Typical values need little escaping, and UTF-8 never contains the terminator.
  */
 import { crc32 } from "node:zlib";
 
@@ -32,8 +33,8 @@ const TERMINATOR_BUFFER = Buffer.of(RECORD_TERMINATOR);
 
 const INITIAL_BUFFER_BYTES = 16 * 1024;
 /**
- * An encoding buffer above this size is freed after use. The size fits a 1 MiB write of disk-log.ts plus a last entry
- * of 1.5 MiB, which escaping can double to 3 MiB.
+ * An encoding buffer above this size is freed after use. disk-log.ts adds entries to the buffer until it holds 1 MiB.
+ * The last entry may have 1.5 MiB, which escaping can double to 3 MiB. That makes 4 MiB in all.
  */
 const MAX_REUSED_BUFFER_BYTES = 4 * 1024 * 1024;
 
@@ -90,7 +91,8 @@ export class LogRecordEncoder {
 
   add({ entry, wereEarlierRecordsSynced }: LogRecord): void {
     const { payload } = entry;
-    // The command comes last in an encoded entry, so a long one can be appended separately.
+    // A long command bypasses the scratch buffer: the entry is encoded without it, and the command is appended
+    // afterwards. This works because the command is the last part of an encoded entry.
     const long =
       payload.kind === "command" && payload.command.length > MAX_SHORT_RECORD_BYTES ? payload.command : null;
     writer.clear();

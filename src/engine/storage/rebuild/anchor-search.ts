@@ -4,7 +4,7 @@
  * Searching every offset for a lost value's CRC-32 is unsafe: in 128 MiB, one search in 32 finds a false match. So the
  * search looks for the value's neighbours instead. It learns them from any other keys file that lists the value, or
  * from the readable part of the damaged one. The neighbours yield a few candidate offsets, and the lost value's
- * checksum is tested only there.
+ * checksum is tested only there. A false match of a neighbour merely adds one more candidate.
  *
  * Example: a keys file lists A (100 bytes) right before the lost B. A scan finds A's checksum at offset 4000, so B's
  * checksum is tested at offset 4100.
@@ -19,10 +19,13 @@ import { scanForRecordHeaders } from "./key-records.ts";
  * may be damaged too.
  */
 const NEIGHBOURING_VALUES_PER_SIDE = 2;
-/** Each offset tried risks an accidental checksum match. These two limits bound the offsets tried per value and file. */
+/**
+ * A lost value's checksum is tested at several candidate offsets, and each test risks a false match. These two limits
+ * bound the number of candidates per value and file.
+ */
 const MAX_NEIGHBOURS_PER_LOST_VALUE = 16;
 const MAX_MATCHES_PER_CHECKSUM = 8;
-/** For values of up to this many bytes, the length and the CRC-32 identify the value uniquely. */
+/** Up to this length, two different values of equal length never have the same CRC-32. */
 const MAX_VALUE_BYTES_IDENTIFIED_BY_CRC = 4;
 /** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
@@ -74,9 +77,11 @@ export class LostValueSearch {
   }
 
   /**
-   * Searches a values file for the lost values by looking for their neighbours. Neighbours of equal length share one
-   * scan of the file. Skips the neighbours in `failedAnchors`, and adds to that set each neighbour that locates nothing
-   * in this file.
+   * Searches a values file for the lost values by looking for their neighbours, the values stored next to them.
+   * Neighbours of equal length share one scan of the file.
+   *
+   * `failedAnchors` holds the neighbours that have led to no lost value in this file. The search skips them, and adds
+   * new failures to the set.
    */
   async searchInValuesFile(file: ReadableFile, failedAnchors: Set<string>): Promise<void> {
     const all = [...this.#neighboursByLostValue.values()].flatMap((anchors) => anchors.values().toArray());
@@ -121,8 +126,8 @@ export class LostValueSearch {
   }
 
   /**
-   * Tests whether the lost value `first` is at `firstOffset`. Other lost values may lie at a known distance from
-   * `first`. After a match, they are tested too, without another scan.
+   * Tests whether the lost value `first` is at `firstOffset`. If it is, and some of its neighbours are lost too, their
+   * offsets follow from `firstOffset`. They are tested in the same way, without scanning the file.
    */
   async #lookForValueAtOffset(
     file: ReadableFile,

@@ -1,6 +1,6 @@
 /**
- * Verifies every value of a member's checkpoint before its set-aside files are deleted (rule P15). File checksums are not
- * enough, because a segment may have been written with an already damaged value (rule G11).
+ * Before a member deletes the files that it has set aside, it verifies every value of its checkpoint (rule P15). File
+ * checksums are not enough, because a segment may have been written with an already damaged value (rule G11).
  */
 import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";
 import type { SizeAndChecksum, SegmentInfo } from "../../kv/store/value-segment.ts";

@@ -41,10 +41,7 @@ export class NeedsRebuildError extends RaftKvError {
   }
 }
 
-/**
- * The error that stops a member which runs on the files of an earlier incarnation. The member has since rejoined its
- * cluster with new files.
- */
+/** Stops a member that runs with outdated files: those that it used before it rejoined its cluster with new ones. */
 export class EarlierIncarnationError extends RaftKvError {
   constructor(id: MemberId) {
     super(

@@ -1,8 +1,10 @@
 /**
- * Keeps copies of the most recent damaged files in the member's directory, for inspection.
+ * Keeps copies of the most recent damaged files in the member's directory, for inspection. There are two series of
+ * copies, each with its own counter N:
  *
- * A member's Nth rebuild saves `damaged-<N>-<name>`. After a restart, these names tell how many rebuilds there have
- * been. A repair by a running member saves `damaged-running-<N>-<name>`, with separate numbers.
+ * - `damaged-<N>-<name>` is saved by the Nth rebuild of the stopped member's files. After a restart, these names tell
+ *   how many rebuilds there have been.
+ * - `damaged-running-<N>-<name>` is saved when the member repairs a file while it runs.
  */
 import { basename } from "node:path";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -52,8 +54,8 @@ export async function saveDamagedCopy(
 }
 
 /**
- * Saves a copy of a running member's damaged file, if possible. Not synced, because a failed sync would have to stop
- * the member.
+ * Saves a copy of a running member's damaged file, if possible. The copy is not synced: a member must stop after a
+ * failed sync, and the copy is not worth that risk.
  */
 export async function copyDamagedFileWithoutSync(
   fs: FileSystem,

@@ -10,8 +10,8 @@ import { decodeStateFileOrNull, isStateOlderThanItsCopy, type StateFileContent }
 /** The name by which the state file is requested from a `FileChunkReader`. */
 export const STATE_FILE_NAME_FOR_CHUNK_READER = "state";
 /**
- * The name of a virtual file. A member that starts from a copied directory serves its last log position to peers under
- * this name.
+ * The name of a virtual file. While a member is starting from a copied directory, its peers read this file to learn
+ * where the copy's log ends.
  */
 export const LAST_LOG_POSITION_PSEUDO_FILE = "copy-end";
 /** A chunk of this size takes two seconds on a 1 Mbit/s link. */

@@ -22,8 +22,8 @@ import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import type { MemberId } from "../../raft/entry.ts";
 
 /**
- * Restores the state file from its copy, if the copy is consistent with the other files. Only a cluster's sole voter
- * may do so, because the copy may lack the latest vote.
+ * Restores the state file from its copy, if the copy is consistent with the other files. The copy may lack the latest
+ * vote, so the member could vote twice in one term. The repair is therefore allowed only for a cluster's sole voter.
  */
 export async function restoreStateFile(fs: FileSystem, files: ServerPaths): Promise<boolean> {
   const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY_FILE}` };
@@ -40,18 +40,17 @@ export async function restoreStateFile(fs: FileSystem, files: ServerPaths): Prom
 }
 
 /**
- * Cuts off the damaged end of the log, so that the member can start. The file is truncated in place, so an operator who
- * has an intact copy can still overwrite it.
+ * Cuts off the damaged end of the log, so that the member can start. The file stays at its path, so an operator who has
+ * an intact copy can still put it back.
  *
- * If acknowledged entries are lost, the member must abstain from elections until it has them again. The repair is
- * refused when that cannot work:
+ * If acknowledged entries may be lost, the repair depends on the number of voters:
  *
- * - The last acknowledged entry is unknown.
- * - There are fewer than three voters, so no leader could be elected while one abstains.
- *
- * Abstaining is unnecessary if there are two voters, and the other one has intact files (`hasIntactPeer`). That peer is
- * part of every majority, so it has every committed entry, and every leader needs its vote. This does not hold for
- * three or more voters, so there `hasIntactPeer` is ignored.
+ * - Three or more: the member abstains from elections until it has the entries again. The repair is refused if the last
+ *   acknowledged entry is unknown. `hasIntactPeer` is ignored.
+ * - Two, and the other voter has intact files (`hasIntactPeer`): the member need not abstain. The peer is part of every
+ *   majority, so it has every committed entry, and every leader needs its vote.
+ * - One, or two without an intact peer: the repair is refused, because no leader could be elected while the member
+ *   abstains.
  */
 export async function truncateDamagedLogTail(
   fs: FileSystem,

@@ -27,14 +27,14 @@ export interface SparseLog {
 /** The entries that could be read from one log file, which may be damaged. */
 export interface LogFragment extends SparseLog {
   readonly firstIndex: LogIndex;
-  /** Whether the file has records whose indexes and terms cannot come from one log. */
+  /** Whether the file mixes records of different logs: their indexes and terms contradict each other. */
   hasConflictingEntries: boolean;
   /** Whether unreadable bytes follow the last entry. */
   hasDamagedEnd: boolean;
   lastIndex: LogIndex;
 }
 
-/** The entries at the end of a log that follow each other without a gap. */
+/** The last entries of a log, without gaps. */
 export interface LogSuffix {
   readonly baseIndex: LogIndex;
   /** The term of the entry at `baseIndex`, just before `entries`; null if unknown. */
@@ -89,8 +89,9 @@ function couldBeFromOneLog(positions: readonly LogPosition[]): boolean {
 }
 
 /**
- * Removes misplaced entries from the fragments of one log, which must be in log order. A file is dropped entirely if it
- * mixes records of different logs. An entry is dropped if its index is at or after the start of the next file.
+ * Removes misplaced entries from one member's log. `log` has one fragment per log file, in log order. A fragment with
+ * `hasConflictingEntries` is dropped entirely. An entry is dropped if its index is at or after the start of the next
+ * fragment.
  */
 export function withoutOverlapsOrConflicts(log: readonly LogFragment[]): readonly SparseLog[] {
   return log.flatMap(({ entries, terms, hasConflictingEntries }, at) => {

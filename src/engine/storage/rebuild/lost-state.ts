@@ -51,8 +51,9 @@ export async function replaceLostStateFile(
     await switchToRecoveredFiles(fs, files, found, hardState);
     return true;
   }
-  // The log or the checkpoint is damaged too. Restore only the state file. Leave the recorded end of the log
-  // (end-mark.ts) unchanged, because the next repair needs it.
+  // No complete set of files was found, so the log or the checkpoint is damaged as well as the state file. Restore only
+  // the state file, and leave the rest to a later repair. That repair needs the recorded end of the log (end-mark.ts),
+  // so do not change it.
   if (!synced.coversAllAckedEntries || !(await hasDamagedStateFile(fs, files))) return false;
   await replaceFile(fs, files.stateFile, encodeStateFile({ ...copy, hardState }));
   return true;

@@ -5,9 +5,9 @@
  *
  *   1. Reconstruct the log, backwards from its end, from the log files of all members (log-fragment.ts).
  *   2. Find a snapshot, on any member, that covers all entries before the reconstructed log. A snapshot has only
- *      committed entries, so it may also replace a shorter or conflicting log. If all snapshots are damaged, repair one
+ *      committed entries, so it is usable even if the log is shorter or conflicts with it. If all are damaged, repair one
  *      (snapshot-copy.ts).
- *   3. Write the snapshot's files that are missing or damaged here (segment-copy.ts), and the entries after it.
+ *   3. Write the snapshot's files that are missing or damaged here (segment-copy.ts), and the entries after the snapshot.
  *   4. Replace the state file. If the snapshot came from a peer, set the old files aside.
  *
  * The member then has every entry that it has acknowledged, and can vote at once. A crash before step 4 loses nothing:
@@ -165,8 +165,9 @@ async function openSourceMember(
 }
 
 /**
- * Reads each of a donor's log files twice, and keeps the prefix on which both reads agree. Files are read in chunks,
- * and a running donor may replace entries between two chunks. A single read could therefore mix old and new entries.
+ * Reads each log file of a source member twice, and keeps the prefix on which both reads agree. Files are read in
+ * chunks, and a running member may replace entries between two chunks. A single read could therefore mix old and new
+ * entries.
  */
 async function readLogFragments({
   readChunk,
@@ -183,8 +184,8 @@ async function readLogFragments({
 }
 
 /**
- * Wraps a position as a log fragment without entries. The log's reconstruction can then use a term that is known only
- * from the snapshot or from the recorded end of the log.
+ * Returns a sparse log that has no entries, and knows only the term at `position.index`. This passes the position of a
+ * snapshot or of the end mark to `reconstructLogSuffix`, which may not find that term in any log file.
  */
 function positionAsSparseLog(position: LogPosition | null): readonly SparseLog[] {
   if (position === null) return [];
@@ -212,8 +213,9 @@ async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogS
       (each) => each !== donor && snapshotIndexOfMember(each) === snapshotIndexOfMember(donor),
     );
     const copies = (await Promise.all(alike.map(readSnapshotOfMember))).filter((copy) => copy !== null);
-    // The repaired snapshot exists only in memory. But if `donor === localMember`, `rebuildFrom` assumes that the
-    // snapshot and its segments are already on this disk. Passing a clone makes that comparison false.
+    // Pass a clone of `donor`, so that `rebuildFrom` treats it as a peer even if it is `localMember`. For
+    // `localMember`, it would assume that the snapshot and its segments are on this disk, but the repaired snapshot
+    // exists only in memory.
     for (const mended of snapshotRepairCandidates(bytes, copies))
       if (await rebuildFrom(rebuild, { ...donor }, mended, suffix)) return true;
   }
@@ -221,8 +223,8 @@ async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogS
 }
 
 /**
- * Rebuilds the member's files from the donor's snapshot, given as `bytes`, and the log entries in `suffix`. Resolves to
- * whether that was possible.
+ * Rebuilds the member's files from the snapshot in `bytes` and the log entries in `suffix`. `donor` is the member that
+ * supplied the snapshot. Resolves to whether the rebuild was possible.
  */
 async function rebuildFrom(
   rebuild: RebuildContext,
@@ -312,8 +314,8 @@ async function fetchNeededSegments(
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.sourceMembers.map((each) => () => readSegmentFile(each, at, info, part));
         const bytes = await findOrMergeIntactCopy(info[part], readers);
-        // If no member has an intact copy of a values file, this member may keep its own damaged one. Once it runs, it
-        // repairs the values one by one. A damaged file is never taken from a peer.
+        // If no member has an intact copy of a values file, this member may keep its own damaged file, and repair the
+        // values one by one after startup. A damaged file is never taken from a peer.
         if (bytes === null && donor === localMember && part === "values" && rebuild.allowsDamagedValues)
           continue;
         if (bytes === null) return null;
@@ -354,9 +356,9 @@ async function writeLog(
   if (entries.length === 0) return [];
   const firstIndex: LogIndex = index + 1;
   const records = new LogRecordEncoder();
-  // This file is synced as a whole before it is used, so it cannot contain a torn write. Setting
-  // `wereEarlierRecordsSynced` on every record tells recovery that a bad record before it is damage, and must not be
-  // cut off.
+  // This file is synced as a whole before it is used, so it cannot contain a torn write. Set `wereEarlierRecordsSynced`
+  // on every record. If recovery later finds a bad record followed by an intact one, it reports damage instead of
+  // cutting the log off.
   for (const entry of entries) records.add({ entry, wereEarlierRecordsSynced: true });
   const header = encodeLogFileHeader(rebuild.localMember.stateFileContent.identity, firstIndex, term);
   await writeAtomically(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));

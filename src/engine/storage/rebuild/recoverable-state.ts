@@ -42,7 +42,7 @@ export interface RecoverableState {
   readonly isAuthEnabledInSnapshot: boolean;
   /** How far the log was synced; null if unknown. */
   readonly syncedLogEnd: SyncedLogEnd | null;
-  /** The snapshot's last entry; null unless its header is intact. */
+  /** The last entry that the snapshot covers; null unless the snapshot file has an intact header. */
   readonly snapshotPosition: LogPosition | null;
 }
 
@@ -150,8 +150,8 @@ function logFilesWithIndexOrLater(index: LogIndex, names: readonly string[]): re
 }
 
 /**
- * Returns the index at which the log ended before the damage. Returns null if an unknown number of entries may have
- * followed the last readable one.
+ * Returns the last index that the log had when it was still intact. Returns null if an unknown number of entries may
+ * have followed the last readable one.
  */
 export function lastIndexBeforeDamage({
   stateFileContent,

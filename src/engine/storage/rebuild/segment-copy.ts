@@ -4,7 +4,7 @@ import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 
 /**
  * `mergeDamagedCopies` gives up if two copies differ in more than this many ranges. Each range doubles the number of
- * combinations to try, and so the chance that a wrong one passes the checksum.
+ * combinations to try. That also doubles the chance that a wrong one passes the checksum.
  */
 const MAX_DIFF_RANGES = 6;
 /** When two copies of a file are compared, differences that are closer together than this are merged into one range. */

@@ -89,9 +89,11 @@ export async function setAside(fs: FileSystem, files: ServerPaths, names: readon
 }
 
 /**
- * Sets aside the files of garbage-collected segments. Their live values were moved to other segments, but a moved value
- * may be damaged. A marker file records that the directory holds only such files, which are redundant if the current
- * checkpoint is intact.
+ * Sets aside the files of garbage-collected segments. Their live values were copied to other segments, but if a copy is
+ * damaged, these files may hold the only intact one.
+ *
+ * A marker file records that the new set-aside directory holds nothing else. The directory is therefore redundant if
+ * the current checkpoint is intact.
  */
 export async function setAsideGarbageCollectedFiles(
   fs: FileSystem,
@@ -105,7 +107,7 @@ export async function setAsideGarbageCollectedFiles(
     await fs.writeFile(`${created.directory}/${GARBAGE_COLLECTED_MARKER_FILE}`, new Uint8Array());
 }
 
-/** Returns whether a set-aside directory holds only garbage-collected files. */
+/** Returns whether a set-aside directory was created by `setAsideGarbageCollectedFiles`. */
 export function hasOnlyGarbageCollectedFiles(fs: FileSystem, aside: ServerPaths): boolean {
   return fs.exists(`${aside.directory}/${GARBAGE_COLLECTED_MARKER_FILE}`);
 }
@@ -137,8 +139,8 @@ export async function deleteSetAsideDirectory(
 }
 
 /**
- * Resolves to the directory for files that are set aside. Reuses the one from `beginSetAside`, unless it already
- * contains one of `names`.
+ * Resolves to the directory in which to set aside the files `names`. Reuses the directory from `beginSetAside` if none
+ * of these names is taken there. In all other cases it creates a new one.
  */
 async function ensureSetAsideDirectory(
   fs: FileSystem,

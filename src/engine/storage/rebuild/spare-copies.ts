@@ -1,7 +1,7 @@
 /**
- * Finds intact copies of damaged values in a member's log and in its set-aside files (rule G12). The search needs no
- * state file and no checkpoint, because key, length and checksum identify a value. If a segment's keys file is damaged,
- * anchor-search.ts locates its values.
+ * Finds intact copies of damaged values in a member's log and in its set-aside files (rule G12). A copy is recognised
+ * by its key, length and checksum alone, so the search needs no state file and no checkpoint. If a segment's keys file
+ * is damaged, anchor-search.ts searches the segment's values file without it.
  */
 import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
@@ -36,8 +36,8 @@ export class IntactValueFinder {
   readonly #foundCopies = new Map<string, Uint8Array>();
   #idsOfValuesNotFound = new Set<string>();
   /**
-   * A lost value can be located through its neighbours (anchor-search.ts). These are the neighbours that each values
-   * file was already scanned for in vain. A repeated search skips them.
+   * A lost value can be located through its neighbours (anchor-search.ts). For each values file, this map holds the
+   * neighbours that led to no lost value. A repeated search skips them.
    */
   readonly #neighboursNotFoundByFile = new Map<string, Set<string>>();
   readonly #queuedLookups = new Map<string, ValueIdentity>();
@@ -66,7 +66,10 @@ export class IntactValueFinder {
     return "unknown";
   }
 
-  /** Like `getCachedOrStartSearch`, but waits for the search. "unknown" then means that a file cannot be read. */
+  /**
+   * Looks for an intact copy of a value, and waits until the search ends. The result "unknown" means that a file could
+   * not be read.
+   */
   async find(name: ValueIdentity): Promise<IntactCopyLookupResult> {
     this.#queuedLookups.set(cacheKey(name), name);
     if (this.#cachedResult(cacheKey(name)) === null) await this.#runQueuedLookups();
@@ -75,7 +78,7 @@ export class IntactValueFinder {
 
   /**
    * Forgets which values were not found, so that they are searched for again. That is worthwhile after a snapshot has
-   * arrived, because its segments' keys files may help to locate the values.
+   * arrived, because it brings new keys files that may help to locate the values.
    */
   clearCachedMisses(): void {
     this.#idsOfValuesNotFound = new Set();
@@ -142,8 +145,9 @@ export class IntactValueFinder {
         }
       }
     }
-    // A segment's two files can end up in different directories: if an operator puts back only the values file, only
-    // that file is set aside. So try each remaining values file with every keys file that has the matching name.
+    // A segment's two files can end up in different directories. For example, an operator puts back only the values
+    // file, and the member later sets it aside on its own. So try each remaining values file with the keys files of the
+    // matching name from all directories.
     for (const path of unindexed)
       for (const keys of keysFiles.filter(({ name }) => name === keysFileNameFor(path)))
         await this.#searchSegment(keys, path, wanted).catch(failed);

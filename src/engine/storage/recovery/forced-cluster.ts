@@ -1,10 +1,10 @@
 /**
  * Makes a stopped server the only member of a new cluster, with all its data (rule B5):
  *
- *   1. Apply the whole log, which appends its values to new segments. The segments of the checkpoint stay as they are.
+ *   1. Apply the whole log. The values go into new segments. The segments of the checkpoint stay as they are.
  *   2. Sync the new segments, and write a checkpoint with the new cluster id and this server as the only voter.
  *   3. Replace the state file: it names that checkpoint and no log.
- *   4. Delete the old snapshot and the log, or set them aside if the log has lost its end or a value is damaged.
+ *   4. Delete the old snapshot and the log, or set them aside if the last log entries are lost or a value is damaged.
  *
  * Step 3 is the commit point: if the server crashes earlier, it restarts as a member of the old cluster. Startup sets
  * any unused files aside. Every message between servers carries the cluster id, so the two clusters refuse each other's
@@ -145,8 +145,8 @@ async function rewriteAsNewCluster(
     valueFiles.writeBufferedSegmentData(segments),
   );
   const state = stateForNewCluster(old, serverId, newClusterId, revisionBump);
-  // The checkpoint's index is one past the end of the log, as if a new leader had appended a no-op. Its file name
-  // therefore differs from the old checkpoint's even if the log is empty.
+  // `stateForNewCluster` has advanced `appliedIndex` to one past the end of the log, as if a new leader had appended a
+  // no-op. The new checkpoint's file name therefore differs from the old one's, even if the log is empty.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
   const { version } = state.clusterInfo;
   const header = { clusterId: newClusterId, position, configuration: members, version };

@@ -19,8 +19,8 @@ export interface LineageOfSetAsideFiles {
   /**
    * If true, the files must be kept unless their lineage provably matches the running cluster's.
    *
-   * It is false for files that belong to the running cluster and are not marked as diverged. A majority of that cluster
-   * has every committed entry, unless its disks were rolled back.
+   * It is false for files that belong to the running cluster and are not marked as diverged. They need no proof,
+   * because a majority of that cluster still has every committed entry, provided that its disks were not rolled back.
    */
   readonly requiresLineageMatch: boolean;
   /**
@@ -34,7 +34,8 @@ export interface LineageOfSetAsideFiles {
 
 /**
  * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. If it is null,
- * the files are treated like those of another cluster. Rejects with RaftKvError if the directory cannot be read.
+ * `requiresLineageMatch` is set, as for files of another cluster. Rejects with RaftKvError if the directory cannot be
+ * read.
  */
 export async function readLineageOfSetAsideFiles(
   fs: FileSystem,

@@ -17,8 +17,9 @@ import { readRequiredFile } from "./log-recovery.ts";
 
 export interface LatestReadableState {
   /**
-   * The state file's content, changed to list the files that `chooseLatestReadableFiles` selected. Log files that start
-   * after the last readable entry stay listed, so that loading the log reports their entries as lost.
+   * The state file's content, with a new list of files: those that `chooseLatestReadableFiles` selected, plus any
+   * previously listed log files that start after the last readable entry. The extra files make the log's loader report
+   * their entries as lost.
    */
   readonly stateFileContent: StateFileContent;
   /**
@@ -34,9 +35,10 @@ interface StateFileAndLogEnd {
 }
 
 /**
- * Chooses, among the readable combinations of a snapshot and log files, the one that is most up to date. If none is
- * readable, returns the content of the state file, or of its spare copy if that is newer, so that the caller gets an
- * error when it loads the files.
+ * Chooses, among the readable combinations of a snapshot and log files, the one that is most up to date.
+ *
+ * If none is readable, returns the unchanged content of the state file or of its spare copy, whichever is newer. The
+ * caller gets the error later, when it tries to load the listed files.
  */
 export async function chooseLatestReadableFiles(
   fs: FileSystem,

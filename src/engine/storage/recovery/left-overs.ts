@@ -79,8 +79,8 @@ export async function findLeftoverFiles(
     if ((await (isOld ? reading.catch(nullIfUnreadable) : reading)) !== true) areCovered = false;
     else if (!isOld) await throwIfUnlistedFileExtendsLog(fs, files, state, name, lastPosition.index);
   }
-  // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index. Its different cluster id
-  // is expected, so the check below skips it.
+  // A crash during --force-new-cluster leaves a checkpoint of the new cluster at `forcedIndex`. That checkpoint is
+  // expected to have a different cluster id, so the loop below skips it.
   const forcedIndex = Math.max(lastPosition.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;
   for (const name of names.filter((each) => (snapshotIndexOf(each) ?? forcedIndex) !== forcedIndex))
     if (!(await isOfThisCluster(fs, `${files.directory}/${name}`, state))) areCovered = false;

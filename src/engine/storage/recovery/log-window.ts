@@ -8,11 +8,11 @@ import type { RecoveredLog } from "./log-recovery.ts";
 const READ_SLICE_BYTES = 1024 * 1024;
 
 /**
- * Loads the end of the log into memory for the Raft core at startup. It loads whichever is longest: the entries after
- * `commitIndex`, the last `windowBytes` bytes, or the last entry. Rejects with RaftKvError.
+ * Loads the end of the log into memory for the Raft core at startup. It loads enough to include all entries after
+ * `commitIndex`, the last `windowBytes` bytes, and the last entry. Rejects with RaftKvError.
  *
- * The core also needs the membership changes from the older part of the log. The caller must pass the log's membership
- * changes, and no other entries, in `found.entries`.
+ * The core also needs the membership changes from the older part of the log. They are taken from `found.entries`, which
+ * must hold all of the log's membership changes and nothing else.
  */
 export async function loadRecentEntries(
   log: DiskLog,

@@ -12,9 +12,9 @@ import type { IntactValueFinder } from "../rebuild/spare-copies.ts";
  * Applies the next entry as a running member would, but never waits for a peer to repair a value. Normally resolves to
  * null.
  *
- * A less-than or greater-than comparison cannot be evaluated if its value is lost. The whole transaction is then
- * skipped, and the result is a message that says so. Rejects with DamagedValueError if a file that may have the value
- * cannot be read.
+ * A transaction that tests a stored value with less-than or greater-than must read that value. If the value is damaged
+ * and has no intact copy, the whole transaction is skipped, and the result is a message that says so. Rejects with
+ * DamagedValueError if a file that may have a copy cannot be read.
  */
 export async function applyOffline(
   machine: KvStateMachine,

@@ -1,6 +1,6 @@
 /**
- * Reads a stopped server's data. No leader can be asked which entries are committed, so the whole log is treated as
- * committed. A follower learns of a commit later than the client does, so any entry may have been acknowledged.
+ * Reads a stopped server's data, and treats its whole log as committed. The leader may have acknowledged any entry to a
+ * client before this server learned of the commit, and there is no leader to ask.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";
@@ -45,7 +45,7 @@ export interface StoppedServerData {
   readonly lastPosition: LogPosition;
   /** Describes the entries that the log has lost after `lastPosition`; null if it has lost none. */
   readonly lostLogTailMessage: string | null;
-  /** Why the state file was not used; null if it was. */
+  /** Why recovery chose other files than those that the state file lists. Null if it used the listed files. */
   readonly stateFileDamage: string | null;
   readonly leftOvers: LeftoverFiles;
   /** Every membership in the server's files, latest first. */

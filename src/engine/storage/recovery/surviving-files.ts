@@ -142,8 +142,8 @@ async function readUsingStateFileCopy(
 ): Promise<ServerFilesExceptSegments | null> {
   const stateFile = `${files.directory}/${STATE_COPY_FILE}`;
   const content = await loadServerFilesExceptSegments(fs, { ...files, stateFile }).catch(nullIfRaftKvError);
-  // Reject an outdated copy of the state file. It lists log files that were deleted since, which would look like lost
-  // entries.
+  // A snapshot that is ahead of the log shows that the copy of the state file is outdated. Reject the copy: it lists
+  // log files that were deleted since, so their entries would seem to be lost.
   return content === null || hasLeftoverSnapshotAheadOfLog(content) ? null : content;
 }
 

@@ -7,7 +7,7 @@ export interface LogEnd {
 }
 
 export interface SurvivorRankCriteria {
-  /** The last readable entry of the member's log, even if the log once had later entries. */
+  /** The last readable entry of the member's log. Entries that were lost to damage do not count. */
   readonly last: LogEnd;
   readonly damagedValues: number;
   /** False if the member has lost the end of its log, has other damage, or has not caught up after a rejoin. */

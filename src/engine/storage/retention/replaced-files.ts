@@ -15,7 +15,10 @@ import { tryRead } from "../read-outcome.ts";
 import { firstIndexOfLogFile, isLogFile } from "../server-files.ts";
 import { totalFileBytes, type ReplacedFile } from "./retention-rule.ts";
 
-/** Decides which replaced files are still needed, for example by followers or archives. */
+/**
+ * Decides how long to keep the files that a checkpoint has made obsolete. A follower or a continuous backup may still
+ * need them.
+ */
 export interface RetentionPolicy {
   nowMs(): number;
   /** Returns the files that may be deleted now. */
@@ -106,8 +109,8 @@ export class ReplacedFiles {
   }
 
   /**
-   * Tracks a replaced segment or checkpoint file, or deletes it if it need not be kept. Keeping it cannot block a new
-   * file, because these file names are never reused. Rejects with file system errors.
+   * Tracks a replaced segment or checkpoint file, or deletes it if it need not be kept. A kept file never collides with
+   * a new file, because these file names are not reused. Rejects with file system errors.
    */
   add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
     return this.#trackOrDelete([
@@ -151,8 +154,8 @@ export class ReplacedFiles {
   }
 
   /**
-   * Tracks newly replaced files, and deletes those that are not needed. Older files are left to the periodic cleanup,
-   * because log writes wait for this call.
+   * Tracks the files in `added`, and deletes those that are not needed. Log writes wait for this call, so it must be
+   * quick. It therefore leaves previously tracked files to the periodic cleanup.
    */
   async #trackOrDelete(added: readonly ReplacedFile[]): Promise<void> {
     this.#files = [...this.#files, ...added];

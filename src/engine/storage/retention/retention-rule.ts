@@ -5,7 +5,7 @@
  *
  * Example: the budget is 48 MiB, and there are four old log files of 16 MiB, A to D. An archive needs C and D, and gets
  * them. A follower needs all four, which do not fit. B is of no use to the follower without A, so nothing is kept for
- * the follower. A running rsync needs D. So A and B are deleted.
+ * the follower. An rsync that is copying the data directory needs D. So A and B are deleted.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 
@@ -22,8 +22,9 @@ export interface ReplacedFile {
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
 export interface RetentionRequest {
   /**
-   * If files are deleted while the consumer still needs them, a warning with this name is logged. Null suppresses the
-   * warning. Use null if the files are kept only as a precaution, for example in case rsync is copying the directory.
+   * Names the consumer in the warning that is logged if files are deleted while it still needs them. Null suppresses
+   * the warning. Use null if the files are kept only as a precaution, for example in case rsync is copying the
+   * directory.
    */
   readonly consumerName: string | null;
   readonly fileKinds: readonly ReplacedFile["kind"][];

@@ -18,8 +18,8 @@ import { isDamagedOrUnreadable } from "../read-outcome.ts";
 import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
 
 /**
- * The stand-in for a missing values file. Reads fail with an I/O error instead of reporting damage, because an operator
- * may put the file back.
+ * The stand-in for a missing values file. An operator may still put the file back, so its values must not be given up
+ * as damaged. Reads therefore fail with an I/O error.
  */
 const MISSING_FILE_STUB: ReadableFile = {
   size: 0,
@@ -69,10 +69,10 @@ export async function loadSegments(
 }
 
 /**
- * Loads the segment files with these numbers into a snapshot's store. The caller must close the result. Rejects with
+ * Loads the segment files with these numbers into the store of `content`. The caller must close the result. Rejects with
  * RaftKvError "corruption" or "io".
  *
- * - `verifiedBytes` limits how much of the newest values is verified.
+ * - `verifiedBytes` limits how many bytes of values are verified. The newest values have priority.
  * - With `repairsValues`, a segment with a damaged values file is marked for repair. An I/O error on opening the file still rejects.
  * - With `mayBlock`, reading and sorting block the event loop, which is faster for a process that is not serving yet.
  */

@@ -50,7 +50,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     this.releaseSegments = to.valueFiles.retainSegments(this.segmentNumbers);
   }
 
-  /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
+  /** Creates the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
   static async create(
     to: SnapshotDestination,
     path: string,

@@ -9,8 +9,8 @@
  *   <crc> {"end":{"sections":5,"checksum":"<CRC-32 of all lines before this one>"}}
  *
  * A snapshot is put to use only after it is complete and durable, so a crash cannot leave a half-written snapshot in
- * use. Any damage therefore makes the whole file invalid. The checksum in the last line detects missing, repeated or
- * swapped lines.
+ * use. A bad line is therefore never a torn write that could be cut off: it makes the whole file invalid. The checksum
+ * in the last line detects missing, repeated or swapped lines.
  */
 import { crc32 } from "node:zlib";
 
@@ -35,7 +35,7 @@ export interface SnapshotHeader {
   readonly position: LogPosition;
   /** The cluster's members at `position`. */
   readonly configuration: Configuration;
-  /** The state's cluster version, used only when writing. Default: the first version. */
+  /** The cluster version, which selects the format in which the file is written. Default: FIRST_CLUSTER_VERSION. */
   readonly version?: number;
 }
 
@@ -155,7 +155,7 @@ export async function loadSnapshot(
 
 /** Finds the end of the snapshot file in a stream that continues with segments. */
 export class SnapshotEndDetector {
-  /** The beginning of the current line. */
+  /** The first characters of the current line. */
   #currentLinePrefix = "";
   #hasReachedEnd = false;
 

@@ -4,8 +4,8 @@ import { VanishedFileError, type DataToAppend, type AppendableFile } from "../fs
 export class GrowingFile {
   readonly #file: AppendableFile;
   /**
-   * The promise of the latest sync. After one failure, all later syncs reject too. A later fsync could falsely succeed,
-   * because the kernel reports a lost write only once.
+   * The promise of the latest sync. Syncs are chained, so after one failure all later ones reject too. This is
+   * deliberate: the kernel reports a lost write only once, so another fsync could falsely succeed.
    */
   #syncQueueTail: Promise<void> = Promise.resolve();
   #sizeAtLastSync = 0;
@@ -34,8 +34,9 @@ export class GrowingFile {
   }
 
   /**
-   * Syncs the data written so far, so that the next `sync` is faster. Unlike `sync`, it does not fail if somebody has
-   * deleted the file. The data need not be durable yet, and a repair may replace the lost file before the next `sync`.
+   * Flushes the data written so far, only to make the next `sync` faster. It does not promise durability, so unlike
+   * `sync` it does not fail if somebody has deleted the file. A repair may replace the lost file before the next
+   * `sync`.
    */
   flushDirtyPages(): Promise<void> {
     return this.#enqueueSync(() => this.#file.sync().catch(ignoreVanishedFileError));

@@ -70,7 +70,7 @@ export class ChecksumVerifier {
   }
 }
 
-/** Yields a file part in chunks. Throws RaftKvError "corruption" if it does not match `sum`. */
+/** Yields `sum.size` bytes from `startOffset` on, in chunks. Throws RaftKvError "corruption" if they do not match `sum`. */
 export async function* verifiedChunks(
   { path, file, startOffset }: OpenFileWithOffset,
   sum: SizeAndChecksum,
@@ -139,7 +139,7 @@ export class BlockingSegmentReader {
       this.#fillBuffer(part, check, 0);
   }
 
-  /** Reads the next bytes into the buffer from `at` on. Returns where they end. */
+  /** Reads the file's next bytes into the buffer, starting at buffer offset `at`. Returns the buffer offset at which they end. */
   #fillBuffer({ file, startOffset }: OpenFileWithOffset, check: ChecksumVerifier, at: number): number {
     const buffer = this.#buffer;
     const end =

@@ -2,9 +2,9 @@
  * Manages the segment files of a running server. A segment gets a file number when its first bytes are written. Its
  * data is durable only after a checkpoint has synced it. Until then, recovery relies on the log.
  *
- * A segment's files are deleted once they are not listed in the state file, used by a store, or protected by
- * `retainSegments`. If garbage collection could not copy every value out of them, they are set aside instead (rule P15
- * in src/RULES.md).
+ * A segment's files are kept while the state file lists them, a store uses them, or `retainSegments` protects them.
+ * After that they are deleted. If garbage collection could not copy every value out of them, they are set aside instead
+ * (rule P15 in src/RULES.md).
  */
 import { assert } from "../../../base/assert.ts";
 import { keepSegmentsOpen, type PointInTimeSegment } from "../../kv/store/frozen-store.ts";
@@ -79,7 +79,8 @@ export class ValueFiles {
    * `named` holds the segments that the state file lists. The directory must contain no other segments.
    *
    * If garbage collection cannot copy a damaged value out of a segment, the segment's files are passed to `setAside`
-   * instead of being deleted. `setAside` may be null if the store never collects garbage.
+   * instead of being deleted, because they may hold the value's only copy. `setAside` may be null if the store never
+   * collects garbage.
    */
   constructor(
     fs: FileSystem,
@@ -208,14 +209,14 @@ export class ValueFiles {
     }).finally(release);
   }
 
-  /** Closes segments of a store that was never used. */
+  /** Closes the segments that were loaded for an incoming snapshot, if that snapshot is abandoned. */
   closeNeverUsedSegments(segments: readonly KeyValueSegment[]): Promise<void> {
     return this.#enqueue(() => this.#closeSegments(segments));
   }
 
   /**
-   * Closes the segment files. With `keepsValues` they stay open, so that in-flight requests can still read values. The
-   * files of obsolete segments stay on disk until the next start deletes them.
+   * Stops deleting the files of obsolete segments, which stay on disk until the next start. Also closes the segment
+   * files, unless `keepsValues` is set so that in-flight requests can still read values.
    */
   close(keepsValues = false): Promise<void> {
     return this.#enqueue(async () => {
@@ -354,8 +355,8 @@ export class ValueFiles {
 /**
  * Resolves to whether a values file is unchanged since it was written, according to its whole-file checksum.
  *
- * An unchanged file can still contain a value that was already damaged when it was written. The file never held the
- * correct bytes of that value, so the caller need not keep it for recovery.
+ * If an unchanged file contains a damaged value, the value was already damaged when it was written. The file never held
+ * the correct bytes, so keeping the file would not help to recover them.
  */
 async function isValuesFileIntact({ values }: KeyValueSegment, part: OpenFileWithOffset): Promise<boolean> {
   return (await tryRead(() => verifyFileChecksum(part, values))).kind === "intact";
