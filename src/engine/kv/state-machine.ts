@@ -135,7 +135,10 @@ export class KvStateMachine {
     return this.#store;
   }
 
-  /** The store that a standby is building from a full copy of its source. Its segments must be written to disk, too. */
+  /**
+   * The store that a standby is building from a full copy of its source. The driver must write its segments to disk, as
+   * it does for `store`.
+   */
   get storeBeingCopiedFromSource(): RevisionStore | null {
     return this.#storeBeingCopiedFromSource;
   }
@@ -249,7 +252,7 @@ export class KvStateMachine {
     if (this.#clusterInfo.version >= MIN_VERSION_FOR_LINEAGE) this.#lineage.add(entry);
   }
 
-  /** Returns a point-in-time view of the state for a snapshot. Only valid between two entries. */
+  /** Returns a point-in-time view of the state for a snapshot. Must not be called while an entry is partly applied. */
   openFrozenView(): FrozenState {
     return freezeState(this.state);
   }
@@ -260,8 +263,8 @@ export class KvStateMachine {
   }
 
   /**
-   * Returns a point-in-time view of the store, which the caller must release. Unlike `frozenCopy`, this may be called while
-   * an entry is partly applied.
+   * Returns a point-in-time view of the store, which the caller must release. This may be called even while an entry is
+   * partly applied.
    */
   openFrozenViewOfStore(): FrozenStore {
     return new FrozenStore(this.#store, "history");
@@ -403,9 +406,10 @@ export class KvStateMachine {
   }
 
   /**
-   * Commits the revision and encodes the response. If the response contains a damaged value that may still be repaired,
-   * returns that value without committing. If the value is lost for good, the command is committed and only its
-   * response fails.
+   * Encodes the response, and commits the store's transaction.
+   *
+   * The response may need a value that is damaged. If a repair is still possible, this returns the error and commits
+   * nothing. If the value is lost for good, the transaction is committed, and only the response fails.
    */
   #encodeResultAndCommitToStore(result: OperationResult | Buffer): ApplyResult | DamagedValueError {
     if (Buffer.isBuffer(result)) return this.#commitStoreWrites(result.toString("latin1"));
@@ -433,8 +437,8 @@ export class KvStateMachine {
 }
 
 /**
- * Returns whether a command is a client write, which a standby refuses. A compaction that a client requested is a
- * client write, but an automatic compaction is not. Only the client's compaction has retry ids (`routed`).
+ * Returns whether a command is a client write, which a standby refuses. A compaction counts only if it has retry ids
+ * (`routed`), which show that a client requested it. Automatic compactions have none.
  */
 function isClientWrite(command: Command): boolean {
   if (command.kind === "compact") return command.routed !== null;

@@ -110,9 +110,9 @@ export class LeaseExpiryManager {
   }
 
   /**
-   * Clears the remaining TTL that the log holds for a lease renewed in this turn. A later leader would otherwise resume
-   * from that value and expire the lease early. Resolves to true if the change commits. Returns null if there is
-   * nothing to clear.
+   * Must be called in the turn that renews a lease. The log may hold the lease's remaining TTL from before the renewal,
+   * with which a later leader would expire the lease early. This clears that saved TTL. Returns null if there is
+   * nothing to clear, or a promise of whether the change committed.
    */
   clearSavedTtl(id: LeaseId): Promise<boolean> | null {
     const term = this.#termIfAllowedToExpireLeases();

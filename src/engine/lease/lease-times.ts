@@ -69,7 +69,10 @@ export class LeaseDeadlines implements LeaseListener {
     this.leases.listener = null;
   }
 
-  /** Starts the timers of up to `count` leases from earlier terms. Returns whether there may be more. */
+  /**
+   * A new leader has no timers for the leases that already exist. Starts up to `count` of them, and returns whether
+   * there may be more.
+   */
   startTimersOfExistingLeases(count: number): boolean {
     for (let left = count; left > 0; left--) {
       const next = this.#leasesAwaitingTimers.next();

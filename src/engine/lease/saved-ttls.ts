@@ -1,11 +1,11 @@
 /**
  * Saves the remaining TTL of long leases in the log, like etcd's lease checkpoints, so that leader changes do not keep
- * them alive forever. A renewal is not logged, but it makes the saved TTL too short. The leader therefore commits an
- * entry that clears the saved TTL before it acknowledges the renewal. A save that is proposed but not yet committed
- * must be cleared too.
+ * them alive forever. For example, a 600 s lease is saved with 580 s left, then with 560 s. A new leader resumes from
+ * 560 s.
  *
- * Example: a 600 s lease is saved with 580 s left, then with 560 s. A new leader would resume from 560 s. A renewal
- * first clears that value, so that a new leader starts from 600 s.
+ * A renewal gives the lease 600 s again, but is not logged. A new leader would still resume from 560 s, and expire the
+ * lease early. The leader therefore commits an entry that clears the saved TTL before it acknowledges the renewal. A
+ * save that is proposed but not yet committed must be cleared too.
  */
 import type { SavedTtl } from "../kv/leases.ts";
 import type { Node } from "../node/node.ts";
@@ -21,7 +21,7 @@ interface BatchOfSavedTtlsToClear {
 
 export class LeaseTtlSaver {
   readonly #node: Pick<Node, "execute">;
-  /** The leases renewed in this turn whose saved TTLs must be cleared. One log entry clears them all. */
+  /** The saved TTLs that this turn's renewals have made outdated. One log entry clears them all. */
   #batchOfSavedTtlsToClear: BatchOfSavedTtlsToClear | null = null;
   /** How many lease TTLs `saveDueTtls` put into its last log entry, or 0 if that entry is no longer in flight. */
   #leaseCountInPendingProposal = 0;
@@ -61,8 +61,8 @@ export class LeaseTtlSaver {
   }
 
   /**
-   * Starts collecting renewed leases, so that one log entry can clear all their saved TTLs. The entry is proposed in a
-   * microtask, so it is proposed in the same term in which the leases were renewed.
+   * Starts collecting renewed leases, so that one log entry can clear all their outdated TTLs. The entry is proposed in
+   * a microtask, which runs before a message or timer can end the term in which the leases were renewed.
    */
   #startBatchOfSavedTtlsToClear(): BatchOfSavedTtlsToClear {
     const savedTtls: SavedTtl[] = [];

@@ -15,8 +15,8 @@ export interface AppliedCommand {
 type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 
 /**
- * A batch of entries is postponed to the next turn only if it has at least this many. Applying a smaller batch at once
- * costs less than running an extra turn.
+ * A turn's I/O starts only when the turn ends, so applying entries delays it. If I/O is queued, a batch of at least
+ * this many entries is therefore left for the next turn. A smaller batch is not worth an extra turn.
  */
 const MIN_BATCH_SIZE_TO_APPLY_NEXT_TURN = 4;
 

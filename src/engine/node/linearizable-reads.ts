@@ -9,8 +9,7 @@
  * already sent its request. If the round trip to the leader is short, only one request is in flight at a time
  * (pipeline.ts).
  *
- * When the leader is lost, pending reads fail at once (rule C5). A read keeps waiting only if this server knows that
- * its read index is committed.
+ * When the leader is lost, a pending read fails at once, unless its read index is known to be committed (rule C5).
  */
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -36,8 +35,9 @@ export type ReadReadiness =
   | { readonly kind: "overloaded" }
   | { readonly kind: "stopping" }
   /**
-   * The leader does not reply, or this server lags too far. If it lags, `resume` waits again for the same read index. A
-   * new read would get a newer index, which a lagging server might never reach in time.
+   * Either the leader does not reply, or this server has not applied the read index in time. In the second case, the
+   * caller can keep waiting for that index with `resume`. A new read would get a newer index, which a lagging server
+   * might never reach in time.
    */
   | {
       readonly kind: "unavailable";
@@ -47,11 +47,11 @@ export type ReadReadiness =
 
 /** The two stages of confirming leadership. Both promises resolve to whether this server leads. */
 export interface LeadershipConfirmation {
-  /** Resolves when a majority has confirmed this server's leadership since the read began. */
+  /** Resolves to whether a majority has confirmed this server's leadership since `confirmLeadership` was called. */
   readonly majorityAcknowledged: Promise<boolean>;
   /**
    * Resolves to true when the leadership is confirmed, and this server has applied every write that completed before
-   * the read began.
+   * `confirmLeadership` was called.
    */
   readonly waitUntilApplied: () => Promise<boolean>;
 }
@@ -64,8 +64,8 @@ const LEADERSHIP_NOT_CONFIRMED: LeadershipConfirmation = {
 };
 
 /**
- * How long a linearizable read waits for its read index to be applied. It then fails as "unavailable", and its caller
- * may resume the wait.
+ * How long a linearizable read waits for its read index to be applied. After that, its outcome is "unavailable", with a
+ * `resume` function that starts another wait.
  */
 export const READ_APPLY_TIMEOUT_MS = 2000;
 
@@ -182,8 +182,8 @@ export class LinearizableReads {
       (await new Promise<LogIndex | null>((settle) => this.#joinNextGroup().readIndexCallbacks.push(settle)));
     if (asker !== undefined && readIndex !== null && raft.markEntryAwaitedByFollower(asker.id, readIndex))
       wake();
-    // The requester takes `indexTerm` as proof that the read index is committed, so send it only in that case. A new
-    // leader's read index is its no-op, which may never commit.
+    // Send `indexTerm` only if the read index is committed, because the requester takes it as proof of the commit. A
+    // new leader's read index is its no-op, which may never commit.
     const indexTerm =
       readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;
     return { kind: "readIndexReply", readIndex, ...(indexTerm === null ? {} : { indexTerm }) };
@@ -350,9 +350,8 @@ export class LinearizableReads {
   }
 
   /**
-   * The reads in `late` timed out before their read index was applied. Returns their `ReadReadiness.resume` callback,
-   * which waits again for the same index. Reads that call it concurrently wait together, in one new
-   * `ConfirmedReadGroup`.
+   * The reads in `late` timed out before their read index was applied. Returns the `resume` function for their outcome,
+   * which waits again for the same index. Concurrent calls of that function share one new group.
    */
   #createCallbackToAwaitApplyAgain(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
     let group: ConfirmedReadGroup | null = null;
@@ -381,8 +380,8 @@ export class LinearizableReads {
   }
 
   /**
-   * Answers the ReadIndexRequest requests of other servers. It empties the list, so that they are not answered again if the
-   * read group fails later.
+   * Answers other servers' requests for a read index. Empties `remoteReaders`, so that a later failure does not answer
+   * them again.
    */
   #answerReadIndexRequests(remoteReaders: ReadIndexCallback[], readIndex: LogIndex | null): void {
     this.#pendingReadCount -= remoteReaders.length;

@@ -53,11 +53,14 @@ export interface SnapshotOptions {
    * entries.
    */
   readonly keepsWhenQuiet?: boolean;
-  /** The combined rate limit for sending followers snapshots and old entries from retained log files. */
+  /** The rate limit for catching followers up. It covers snapshots and entries from retained log files together. */
   readonly transferBytesPerSecond: number;
   /** The size of a snapshot chunk, at most MAX_LEGACY_OR_BACKUP_CHUNK_BYTES. */
   readonly chunkBytes: number;
-  /** The chunk size for checkpoints, if `transferBytesPerSecond` allows it. At most MAX_CHECKPOINT_CHUNK_BYTES. */
+  /**
+   * A larger chunk size for snapshots that are checkpoints, at most MAX_CHECKPOINT_CHUNK_BYTES. The sender reduces it
+   * if `transferBytesPerSecond` is low.
+   */
   readonly checkpointChunkBytes?: number;
 }
 
@@ -156,8 +159,8 @@ export interface NodeContext extends Omit<NodeDependencies, "recovered" | "onFai
   readonly incarnation: number;
   /** Requests a turn with housekeeping. Every input to the core must be followed by this or `requestTurn`. */
   readonly wake: () => void;
-  /** Requests a turn that runs housekeeping only if the state has changed. */
+  /** Requests a turn without forcing housekeeping. The turn still runs it after a change, such as an applied entry. */
   readonly requestTurn: () => void;
-  /** Stops the node, and calls `onFailure`. */
+  /** Stops the node, and calls `NodeDependencies.onFailure`. */
   readonly fail: (error: unknown) => void;
 }

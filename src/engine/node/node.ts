@@ -3,7 +3,7 @@
  * event loop has read everything that is ready. Each turn (turn-runner.ts) takes one batch of effects from the core and
  * does this:
  *
- *   1. Send requests and replies. The core holds back any message that depends on the writes of step 2.
+ *   1. Send requests and replies. The batch contains only messages that need not wait for an fsync.
  *   2. Write: hand entries, term and vote to the persister, which starts one fsync for all queued writes.
  *   3. Apply: install a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
  *      If steps 1 and 2 started I/O, a large batch is applied in the next turn, so that it does not delay that I/O.
@@ -149,9 +149,9 @@ export class Node {
       },
       () => {
         this.#stepRaft((raft) => raft.handleProcessPause());
-        // An idle node sets one timer for several ticks. If the process is paused, that timer fires late, and the
-        // ticker discards all of those ticks. Mark the node as busy, so that it sets a timer for each tick, and
-        // frequent pauses do not cost it most of its ticks.
+        // The ticker discards the ticks of a timer that a process pause has delayed. An idle node's timer covers
+        // several ticks, so frequent pauses would discard most ticks. Mark the node as busy, so that each timer covers
+        // only one.
         this.#housekeepingSchedule.recordActivity();
       },
       (lateTicks) => this.#computeTicksToSleep(lateTicks),
@@ -481,7 +481,7 @@ export class Node {
       this.wake();
       await (drain === undefined ? transferred : transferred.then(drain));
     }
-    // The disk may have failed in the meantime.
+    // Check the state again, because a disk failure during the wait may already have halted the node.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
     await Promise.all([this.#persister.waitUntilIdle(), this.maintenance.stop(), this.#messenger.stop()]);
     if (this.#state === "stopping")

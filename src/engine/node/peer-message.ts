@@ -36,8 +36,8 @@ export interface SnapshotChunk {
   /** The chunk's bytes, at most MAX_CHECKPOINT_CHUNK_BYTES. An empty chunk only asks for the receiver's `nextOffset`. */
   readonly data: Uint8Array;
   /**
-   * Identifies the leader's process. A follower accepts chunks only from a process whose log it has already checked for
-   * divergence (checks/history-guard.ts).
+   * Identifies the leader's process. A follower accepts the chunk only if it has compared logs with the leader since
+   * that process started (checks/history-guard.ts).
    */
   readonly runId?: number | undefined;
 }
@@ -73,7 +73,10 @@ export interface ReadIndexReply {
    * confirm that it is the leader.
    */
   readonly readIndex: LogIndex | null;
-  /** The term of the entry at `readIndex`. It is sent only if that entry is committed, and never by release 0.1. */
+  /**
+   * The term of the entry at `readIndex`, if that entry is committed. A new leader's read index is its no-op, which may
+   * not be committed yet. Release 0.1 never sends this.
+   */
   readonly indexTerm?: Term;
 }
 

@@ -30,8 +30,8 @@ export class PendingIncomingRpcs {
   }
 
   /**
-   * Passes a request to the core like `submitToRaft`, but rejects with RaftKvError "overloaded" when too many are pending. It
-   * must not be used for InstallSnapshot.
+   * Like `submitToRaft`, but rejects with RaftKvError "overloaded" when too many requests are pending. It must not be
+   * used for InstallSnapshot, whose reply is not a PeerReply.
    */
   submitUnlessOverloaded(feed: (rpc: RpcId) => void): Promise<Reply & PeerReply> {
     if (this.#pending.length < this.#maxCount) return this.submitToRaft(feed) as Promise<Reply & PeerReply>;

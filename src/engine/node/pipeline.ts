@@ -23,15 +23,12 @@ const LOW_LATENCY_RTT_MS = 5;
 const ASSUME_LOW_LATENCY_FOR_MS = 500;
 
 /**
- * The minimum interval between appends to a low-latency follower that is not needed for the quorum. If a needed
- * follower stalls, commits are delayed by up to this time.
+ * The minimum interval between appends to a low-latency follower that is not needed for the quorum. If another follower
+ * stalls, the quorum may need this one after all, and a commit waits up to this long for the next append.
  */
 const THROTTLED_APPEND_INTERVAL_MS = 5;
 
-/**
- * This time has two uses. A link counts as high-bandwidth if it delivers a large batch within this time. The link also
- * keeps that rating for this long.
- */
+/** A link that delivers a large batch within this time counts as high-bandwidth, and keeps that rating for the same time. */
 const BANDWIDTH_SAMPLE_PERIOD_MS = 250;
 
 const MAX_MESSAGES_PER_ROUND_TRIP = 100;
@@ -59,8 +56,9 @@ export class PeerRequestPacer {
   #assumeHighBandwidthUntilMs = -Infinity;
 
   /**
-   * `roundTrips` multiplies LOW_LATENCY_RTT_MS, for requests whose receiver makes a network call of its own before it
-   * replies. `batchBytes` is the normal size limit of a message.
+   * `roundTrips` is the number of network round trips per request: more than 1 if the receiver makes a call of its own
+   * before it replies. The threshold for a low-latency link grows with it. `batchBytes` is the normal size limit of a
+   * message.
    */
   constructor(
     clock: Pick<Clock, "nowMs" | "setTimer">,

@@ -27,8 +27,8 @@ import type { NodeContext } from "./node-parts.ts";
  */
 const COMMIT_INDEX_SAVE_INTERVAL_MS = 100;
 /**
- * The timer that saves the commit index has a second job. On every Nth run, it fsyncs the end mark, a separate file
- * that records how far the log was synced.
+ * Once per this many saves of the commit index, the same timer also fsyncs the end mark (the file that records how far
+ * the log was synced).
  */
 const COMMIT_INDEX_SAVES_PER_FSYNC = 10;
 /** The delay between two requests for a read index. */
@@ -37,7 +37,7 @@ const READ_INDEX_RETRY_MS = 50;
 export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
-  /** An upper bound on the log index that clients may have read before the restart, or Infinity if the files give none. */
+  /** Before the restart, this server served no state newer than this log index. Infinity if no bound is known. */
   readonly #maxIndexServedBeforeRestart: LogIndex;
   readonly #commitIndexAtStart: LogIndex;
   readonly #replayCompletion = Promise.withResolvers<void>();
@@ -70,7 +70,7 @@ export class StartupReadBarrier {
     return this.#replayCompletion.promise;
   }
 
-  /** Tracks the log replay, and schedules read index requests and saves of the commit index. Called during housekeeping. */
+  /** Tracks the log replay. Also decides when to request a read index, and when to save the commit index. */
   runHousekeeping(status: RaftStatus): void {
     const { machine } = this.#context;
     // End the wait for the replay early if a damaged value blocks it. The member must go on to open its ports, because

@@ -30,8 +30,8 @@ export class Ticker {
   #wasLastTickSkipped = false;
 
   /**
-   * `onStall` is called after each pause of the process. `ticksToSleep` returns how many ticks the timer may sleep. It
-   * receives `lateTicks`: the timer can fire that many ticks late before the delay counts as a pause.
+   * `onStall` is called after each pause of the process. `ticksToSleep` returns how many ticks the timer may sleep. Its
+   * argument lets it leave a margin: the timer may fire up to `lateTicks` ticks late without that counting as a pause.
    */
   constructor(
     clock: Clock,
@@ -57,7 +57,7 @@ export class Ticker {
     this.#timer = null;
   }
 
-  /** Whether ticks may have passed that are not counted yet. */
+  /** Whether the timer is set for more than one tick. If so, some ticks may have elapsed without having run yet. */
   get isSleeping(): boolean {
     return this.#plannedSleepTicks > 1;
   }

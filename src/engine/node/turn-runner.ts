@@ -1,4 +1,4 @@
-/** Executes one batch of effects from the core: sends, writes, applies, and runs housekeeping. node.ts explains the order. */
+/** Runs one turn, which executes one batch of effects from the core. node.ts lists the steps and explains their order. */
 import type { Raft } from "../raft/raft.ts";
 import type { RaftStatus } from "../raft/status.ts";
 import type { LogPosition } from "../raft/snapshot-position.ts";
@@ -78,7 +78,7 @@ export class TurnRunner {
   }
 
   run(isHousekeepingDue: boolean): void {
-    // Request read indexes first, so that this batch contains their heartbeats.
+    // A read index may need a round of heartbeats. Request it before `takeBatch`, so that they are sent in this turn.
     this.#reads.requestReadIndex();
     const batch = this.#messenger.takeBatch();
     const status = this.#raft.status();

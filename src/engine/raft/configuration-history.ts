@@ -61,8 +61,8 @@ export class ConfigurationHistory {
   /** Records any configuration entries in `entries`, which were just appended to the log. */
   append(entries: readonly Entry[]): void {
     for (const { index, payload } of entries) {
-      // Skip configurations older than the initial one. A server whose disk was replaced starts with the current
-      // members, but receives the log from its beginning.
+      // A server whose disk was replaced starts with the cluster's current configuration, but receives the log from its
+      // beginning. Skip the older configurations in that log.
       if (payload.kind !== "configuration" || index <= this.#first.index) continue;
       assert(index > this.latestIndex, `configuration ${index} after ${this.latestIndex}`);
       this.#configurations.push(indexedConfiguration(index, payload.configuration));
@@ -82,7 +82,7 @@ export class ConfigurationHistory {
     this.#configurations = this.#configurations.slice(Math.max(0, inEffect));
   }
 
-  /** Replaces everything by the configuration of a leader's snapshot at `index`. */
+  /** Forgets all configurations, and starts over with the one in a leader's snapshot at `index`. */
   reset(index: LogIndex, configuration: Configuration): void {
     this.#configurations = [indexedConfiguration(index, configuration)];
   }

@@ -101,8 +101,8 @@ export class DurabilityTracker {
   }
 
   /**
-   * Returns the sequence number of the write batch that must be synced for both the hard state and the log up to
-   * `index` to be durable.
+   * Returns the sequence number of the write batch to wait for. Once it is synced, the hard state is durable, and so is
+   * the log up to `index`.
    */
   sequenceOfWriteCovering(index: LogIndex): number {
     if (index <= this.#durableIndex) return this.#lastHardStateWriteSequence;

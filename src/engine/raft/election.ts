@@ -58,7 +58,8 @@ export function handlePeerReconnected(state: RaftState): void {
 
 /**
  * Retries an early election, which is one that began before the election timeout, for example after the leader crashed.
- * A peer denies the pre-vote until it notices the crash too, so a pre-candidate asks again at every tick.
+ * A peer denies the pre-vote until it notices the crash too, so a pre-candidate asks again at every tick. In any other
+ * role, the server waits until `preVoteRetryTick`.
  */
 function tickEarlyElection(state: RaftState): boolean {
   const { earlyElection, role } = state;
@@ -91,7 +92,7 @@ function mayCampaign({ id, isVoter, configurations, commitIndex }: RaftState): b
   return findMemberById(configurations.at(latestIndex - 1), id)?.voter === true;
 }
 
-/** Used when this server may not campaign. It becomes a follower without a leader, until another server is elected. */
+/** Makes a server that may not campaign a follower without a leader, until another server is elected. */
 function forgetLeader(state: RaftState): void {
   state.earlyElection = null;
   state.resetElectionTimer();
@@ -184,7 +185,7 @@ function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {
 
 /**
  * Follows up on a rival's pre-vote request during an early election (early-election.ts). If this server granted the
- * pre-vote, it stops campaigning. If it is the better candidate (`outranksCandidate`), it requests the rival's pre-vote
+ * request, it stops campaigning. If it denied the request and outranks the rival, it asks for the rival's pre-vote
  * again.
  */
 function yieldToRivalOrRetryPreVote(state: RaftState, rival: RequestVote, isGranted: boolean): void {
@@ -197,8 +198,8 @@ function yieldToRivalOrRetryPreVote(state: RaftState, rival: RequestVote, isGran
     outranksCandidate(state, rival) &&
     state.configurations.voters.includes(rival.candidateId)
   ) {
-    // The rival may have denied this server's last pre-vote request before noticing that the leader was gone. The rival
-    // is campaigning now, so ask again.
+    // The rival may have denied this server's last request because it still believed in the leader. Its own campaign
+    // shows that it no longer does, so ask again.
     state.send(rival.candidateId, voteRequest(state, state.currentTerm + 1, true));
   }
 }

@@ -64,8 +64,8 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
     if (tag === integerTag(TERM_FIELD)) {
       const isFirst = cursor.offset === start + 1;
       term = cursor.readInteger();
-      // The term and the command are fields of the same message. The term normally comes first, so the command is the
-      // rest. A term in any other position stays in the command's bytes, where the command decoder ignores it.
+      // The term shares one protobuf message with the command's fields. If the term comes first, as is normal, cut it
+      // off. In any other position it stays in the command's bytes, where the command decoder ignores it.
       if (isFirst) commandStart = cursor.offset;
     } else if (tag === integerTag(KIND_FIELD)) kind = cursor.readInteger();
     else if (tag === bytesTag(MEMBERS_FIELD)) (members ??= []).push(decodeMember(cursor.readBytes()));

@@ -38,7 +38,7 @@ export interface Entry {
 /** The approximate encoded size of one member: its id, voter flag and address. */
 const APPROX_ENCODED_MEMBER_BYTES = 64;
 
-/** Approximate size of what surrounds a command: terms, ids and framing. */
+/** The approximate size of an entry without its payload: terms, ids and framing. */
 const ENTRY_OVERHEAD_BYTES = 32;
 
 /** Returns the approximate size of the entry in a message, in bytes. */

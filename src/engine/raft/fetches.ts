@@ -24,7 +24,7 @@ import type { RaftState } from "./state.ts";
  */
 const LOG_CACHE_FRACTION_ALWAYS_KEPT = 1 / 16;
 
-/** Bounds the memory of one fetch. */
+/** The most bytes of log entries to read from disk at once, which bounds the memory use. */
 const MAX_FETCH_BYTES = 4 * 1024 * 1024;
 
 /** Evicts applied, durable entries from memory unless a follower needs them soon. Called once per turn. */
@@ -43,11 +43,11 @@ export function evictCachedEntries(state: RaftState): void {
  * Asks the driver to read a follower's next entries from disk. Does nothing if a fetch is pending or the follower is
  * not responding.
  *
- * A fetch has two limits:
+ * One fetch may read enough bytes for several messages. A disk read takes several turns, so at one message per read, a
+ * follower would never catch up with a leader that is busy with large entries.
  *
- * - Its byte limit covers several messages. A disk read takes several turns, so a follower that got only one message of
- *   large entries per read would never catch up with a busy leader.
- * - Its entry limit is that of a single message, because decoding many small entries delays client requests.
+ * But a fetch reads no more entries than one message may hold, because decoding many small entries delays client
+ * requests.
  */
 export function fetchEntriesForFollower(
   state: RaftState,
@@ -69,7 +69,10 @@ export function fetchEntriesForFollower(
   state.logFetches.push(progress.pendingFetchFromDisk);
 }
 
-/** Replays committed entries from disk after a restart. To bound memory, each batch is fetched after the last one is applied. */
+/**
+ * Replays committed entries from disk after a restart. To bound memory, a batch is fetched only after the previous one
+ * is applied.
+ */
 export class StartupLogReplay {
   #pendingFetchFromDisk: LogFetchFromDisk | null = null;
   #fetchedEntries: readonly Entry[] = [];
@@ -82,8 +85,8 @@ export class StartupLogReplay {
   }
 
   /**
-   * Returns the entries from `from` on if they have been read from disk. Otherwise returns none, and requests the read
-   * once all earlier entries are applied.
+   * Returns the fetched entries, which start at index `from`. If there are none, and all entries before `from` are
+   * applied, this call starts the next fetch.
    */
   takeEntriesOrStartFetch(state: RaftState, from: LogIndex): readonly Entry[] {
     const entries = this.#fetchedEntries;

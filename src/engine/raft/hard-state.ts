@@ -8,7 +8,7 @@ import { type LogPosition, isLessUpToDate } from "./snapshot-position.ts";
 export interface HardState {
   /** The latest term that this server has seen. It only grows. */
   readonly currentTerm: Term;
-  /** The server that got this server's vote in `currentTerm`, or null. It never changes within a term. */
+  /** The server that got this server's vote in `currentTerm`, or null. Once cast, the vote is fixed for the term. */
   readonly votedFor: MemberId | null;
   /**
    * The server neither votes nor campaigns until its last durable entry has at least this index and this term. Null if

@@ -47,7 +47,7 @@ export class KvStateLoader {
   /** Collects the keys of a format 4 snapshot. Null before the "revisions" section, and if the keys are in segments. */
   #format4KeyLoader: Format4KeyLoader | null = null;
   #segmentList: (SegmentManifest & { readonly segments: SegmentInfo[] }) | null = null;
-  /** The retry window is null until the first section gives its capacity. */
+  /** Null until the snapshot's "retryCapacity" section is loaded. */
   #retryWindow: RetryWindow | null = null;
   #currentSectionKind: SectionKind = "revisions";
   /**

@@ -3,8 +3,8 @@
  * because both can be reused after all disks have been rolled back.
  *
  * A running checksum covers all applied entries. After a rollback, the cluster restarts and begins a new term, so the
- * old and the new log diverge at the start of a term. It is therefore enough to save samples of the checksum there.
- * They show whether a state descends from a given entry, even after the log has been discarded.
+ * old and the new log diverge at the start of a term. It is therefore enough to save the checksum where each term starts.
+ * These samples show whether a state descends from a given entry, even after the log has been discarded.
  *
  * A sample is saved at each entry without a command, such as the no-op that begins a term. Both logs may have the same
  * no-op, so the next entry is sampled too: its timestamp makes the checksum unique.
@@ -39,8 +39,8 @@ export interface Lineage {
   /** The lineage samples, oldest first. Empty before the first command of cluster version 4. */
   readonly samples: readonly LineageSample[];
   /**
-   * Commands are not normally sampled. This flag makes an exception for the very first command, and for a command that
-   * directly follows a no-op or a configuration entry.
+   * A no-op or a configuration entry is always sampled. A command is sampled only if this flag is set: at the start of
+   * the log, and directly after a no-op or a configuration entry.
    */
   readonly shouldSampleNextEntry: boolean;
 }

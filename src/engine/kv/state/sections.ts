@@ -11,14 +11,14 @@ export type Scalar = string | number | null;
 const JSON_OVERHEAD_CHARS_PER_VALUE = 8;
 
 /**
- * A null item adds nothing to a section, but skipping it takes time. Counting it as this many characters ends a section
- * after at most 1,024 nulls, which limits the time to produce one section.
+ * Skipping a null item in `packSections` adds no text, but takes time. Each null counts as this many characters, so a
+ * section ends after at most 1,024 nulls.
  */
 const CHARS_CHARGED_PER_SKIPPED_ITEM = TARGET_SECTION_CHARS / 1024;
 
 /**
- * Packs items into JSON sections, and skips null items. The caller can let the event loop run only between sections. So
- * after many nulls, a section is emitted even if it is empty.
+ * Packs items into JSON sections. A null stands for an item to skip, such as a deleted key. A long run of nulls
+ * produces empty sections, because the caller can let the event loop run only between sections.
  */
 export function* packSections<T>(
   name: string,

@@ -1,7 +1,9 @@
 /**
- * The hash by which members compare their states (rule D2). Members of different releases compare it too, so its
- * definition can change only with the cluster version. It does not depend on how the state is stored. It covers the
- * times and authors of older revisions, but not their values.
+ * The hash by which members compare their states (rule D2). The members may run different releases, so the hash's
+ * definition can change only with the cluster version.
+ *
+ * The hash does not depend on how the state is stored. It covers when and by whom older revisions were written, but
+ * leaves out values that have since been overwritten or deleted.
  */
 import { createHash } from "node:crypto";
 import { authSectionItems } from "../auth/auth-sections.ts";
@@ -22,7 +24,7 @@ type HashedParts = Omit<UnencodedFrozenState, "retryCapacity">;
 /** The fields to hash next. Null adds nothing to the hash, but counts as work, so that hashing still yields regularly. */
 type HashInput = readonly [fields: readonly unknown[] | null];
 
-/** Hashes a frozen state, while the state machine continues. */
+/** Hashes a point-in-time view of the state in steps. The state machine can apply entries between the steps. */
 export class IncrementalStateHash {
   readonly #store: FrozenStore;
   readonly #hashInputs: Iterator<HashInput, void>;

@@ -76,7 +76,10 @@ export class FrozenStore {
         : keepSegmentsOpen(this.segments);
   }
 
-  /** Returns each key's version at `revision`, in key order. Yields null for a key that does not exist at that revision. */
+  /**
+   * Yields one item for each key in the index, in key order: the key's version at `revision`, or null if the key was
+   * deleted or not yet created at that revision.
+   */
   keyVersionsAtRevision(revision: Revision = this.revision): Iterable<KeyVersionWithValue | null> {
     return this.#store.versionsAt(FULL_KEY_RANGE, revision);
   }
@@ -87,8 +90,8 @@ export class FrozenStore {
    */
   *versionIdsSurvivingCompaction(pace: WorkBudget): Steps<Uint32Array> {
     const store = this.#store;
-    // Collect the versions below revision `end`. Revision 1 is the store's initial state, and is never in the history
-    // of changes. So `end` is at least 2, which includes those versions even if nothing was compacted.
+    // A store can have initial keys at revision 1, which never appear in the history of changes. `end` is at least 2,
+    // so that the initial keys are collected even if nothing was compacted.
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
@@ -110,9 +113,9 @@ export class FrozenStore {
   }
 
   /**
-   * The times and authors of revisions are stored in blocks (stamps.ts). Finds the blocks needed for all changes in the
-   * history, and for `base`, the ids of the key versions that are older than the history. The newest block is left out,
-   * because `this.stamps` holds it.
+   * Finds the stamp blocks (stamps.ts) with the times and authors of two groups of key versions: the changes in the
+   * history, and the older versions whose ids are in `base`. The newest block is left out, because `this.stamps` holds
+   * it.
    *
    * Returns a function that reads the blocks in order. Reading throws RaftKvError if a block is damaged.
    */

@@ -24,7 +24,7 @@ export class ChangeHistory {
   #changeNumberOfFirstSlot: ChangeNumber = 0;
   #start: ChangeNumber = 0;
   #end: ChangeNumber = 0;
-  /** The disk space that the history retains for replaced versions and deletions. The store updates it. */
+  /** The size on disk of the replaced key versions and tombstones that are not yet freed. The store updates it. */
   retainedBytes = 0;
 
   constructor(tables: StoreTables) {
@@ -64,7 +64,7 @@ export class ChangeHistory {
     ] as VersionId;
   }
 
-  /** Returns the position in the history of the put or delete that created this version of a key. */
+  /** Returns the position in the history at which this key version was added. */
   changeNumberOf(id: VersionId): ChangeNumber {
     // The version table stores only the low 32 bits of the change number, so restore the high bits from `#start`.
     return this.#start + ((this.#tables.versions.get(id, CHANGE_NUMBER_COLUMN) - this.#start) >>> 0);

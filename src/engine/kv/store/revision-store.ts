@@ -1,7 +1,7 @@
 /**
  * The multi-version store, which holds the keys and values of every revision that is not compacted. Values are stored
  * in segments (value-segment.ts). A sorted in-memory index maps each key to a linked list of its versions, newest
- * first. A deletion is a version without a value.
+ * first. A deletion is a version without a value. The history lists the changes of all keys in revision order.
  *
  *   revision | change       | versions of "a" (revision)  | history
  *   2        | put a 1      | 1 (2)                       | 2
@@ -10,11 +10,11 @@
  *   4        | compact to 3 | deleted (4), 2 (3)          | 3, 4
  *
  * The compacted revision itself can still be read and watched. A transaction can span many turns, because it writes to
- * the next revision, which readers see only after `commit`.
+ * the next revision, which readers see only after `commitTransaction`.
  *
- * This class owns the tables and serves reads. Only `writer` adds versions, and only `reclaimer` frees them. A version
- * stays readable until the end of the turn, or for as long as its revision is pinned. Readers hold version ids instead
- * of file positions, so values can be moved between segments without affecting them.
+ * This class owns the tables and serves reads. Only `writer` adds versions, and only `reclaimer` frees them. Readers
+ * hold version ids instead of file positions, so values can be moved between segments without affecting them. An id is
+ * valid during the driver's turn in which it was looked up. To use it for longer, a reader must pin its revision.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";

@@ -21,16 +21,16 @@ import {
 import { isNonNegativeInteger } from "../state/sections.ts";
 import { isStagedStandbyChunk } from "../standby/staged-parts.ts";
 
-/** The description of a store's segments in a checkpoint. */
+/** What a checkpoint records about the store's segments. */
 export interface SegmentManifest {
-  /** The segments in loading order. Those with versions from before `historyStart` come first. */
+  /** The segments in loading order. Those with versions from before `oldestChangeRevision` come first. */
   readonly segments: readonly SegmentInfo[];
   readonly oldestChangeRevision: Revision;
 }
 
 /**
- * Loads one segment of a checkpoint, and rejects inconsistent records. The checkpoint's current and compacted revision
- * numbers, its leases and all its earlier segments must already be loaded into the store.
+ * Loads one segment of a checkpoint, and rejects inconsistent records. These parts of the checkpoint must already be in
+ * the store: the current revision, the compacted revision, the leases, and all earlier segments.
  */
 export class SegmentLoader {
   readonly segment: KeyValueSegment;
@@ -41,7 +41,7 @@ export class SegmentLoader {
   readonly #indexBuilder: KeyIndexBuilder | null;
   #valueOffset = 0;
 
-  /** If `unsorted` is given, keys are collected there instead of being inserted into the index. */
+  /** If `unsorted` is given, the loader adds the keys to that builder instead of to the store's index. */
   constructor(
     store: RevisionStore,
     info: SegmentInfo,

@@ -37,7 +37,10 @@ import { SegmentValueReader } from "./reading/segment-value-reader.ts";
  */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
-/** Values of at least this fraction of `chunkBytes` are written straight from their log entry, without a copy. */
+/**
+ * A value that would fill at least this fraction of a write buffer (`chunkBytes`) is not copied into the buffer. It is
+ * written to the segment straight from its log entry.
+ */
 const MIN_ZERO_COPY_SIZE_IN_CHUNKS = 1 / 8;
 
 /**
@@ -57,12 +60,13 @@ export class SegmentSet {
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
   readonly #reader: SegmentValueReader;
-  /** All segments by handle. Those that hold the change history are in revision order. */
+  /** All segments by handle. They are in revision order, except for those marked `predatesRetainedHistory`. */
   #segments = new Map<number, KeyValueSegment>();
   #nextSegmentHandle = 0;
   /**
-   * The handles of the two segments being appended to. One receives new writes. The other receives key versions from
-   * compacted revisions that are still live, for example when garbage collection moves them.
+   * The handles of the two segments being appended to. The first receives new writes. The second receives old live
+   * versions, for example from garbage collection. A version is old and live if its revision was compacted, but it is
+   * still needed because the key had not changed again by the compacted revision.
    */
   #segmentHandleForNewWrites = -1;
   #segmentHandleForOldLiveVersions = -1;
@@ -74,7 +78,7 @@ export class SegmentSet {
   #garbageCollectedBytes = 0;
   #hasUnwrittenBytes = false;
   #isStoreReplaced = false;
-  /** The `historyStart` at which GC last found no work. Reset when a record is freed or a segment is sealed. */
+  /** The oldest revision in the history when GC last found no work. Reset when a record is freed or a segment is sealed. */
   #oldestRevisionWhenGcHadNoWork: Revision | null = null;
 
   constructor(keys: KeyTable, versions: VersionTable) {
@@ -102,7 +106,7 @@ export class SegmentSet {
     return this.#garbageCollectedBytes;
   }
 
-  /** Returns all segments: first those for key versions from compacted revisions, then the others in revision order. */
+  /** Returns all segments: first those for key versions that have survived a compaction, then the others in revision order. */
   all(): readonly KeyValueSegment[] {
     return [...this.#segments.values()].toSorted(
       (a, b) => Number(b.predatesRetainedHistory) - Number(a.predatesRetainedHistory),
@@ -274,9 +278,9 @@ export class SegmentSet {
   }
 
   /**
-   * Runs one step of garbage collection, which moves about a chunk of live records out of a segment. Records whose
-   * revision is at least `historyStart` stay in revision order. Returns false if there is nothing to collect, or if a
-   * damaged value blocks the step.
+   * Runs one step of garbage collection, which moves about `chunkBytes` of live records out of a segment. Records from
+   * revision `historyStart` on form the history, so the move preserves their order. Returns false if there is nothing
+   * to collect, or if a damaged value blocks the step.
    */
   collectGarbage(historyStart: Revision): boolean {
     const victim = (this.#gcVictim ??= this.#chooseSegmentForGc(historyStart));
@@ -293,7 +297,7 @@ export class SegmentSet {
       const value = this.#readValueForGc(id, victim);
       if (value === null) {
         this.#reader.scanForDamage(segment, --victim.nextRecordToMove);
-        // A file may stay unreadable indefinitely, so move on to the other segments.
+        // A file may stay unreadable indefinitely. Give up on this segment, so that the next call can choose another.
         if (this.damagedValues.unrepaired.get(id)?.intactCopySearchState === "unreadable")
           this.#finishGcOfSegment(victim);
         return false;
@@ -319,7 +323,7 @@ export class SegmentSet {
     this.#gcVictim = null;
   }
 
-  /** Retires all segments when another store replaces this one. Readers with pins can still finish. */
+  /** Called when the store that owns these segments is replaced. The files stay open until all pins are released. */
   markAllForClosing(): void {
     this.#segmentsAwaitingClose = this.#segmentsAwaitingClose.concat([...this.#segments.values()]);
     this.pins.markStoreReplaced();
@@ -391,7 +395,7 @@ export class SegmentSet {
     return this.#reader.readUnverifiedValue(id);
   }
 
-  /** Moves a key version to the segment that replaces `victim`. If `victim` is null, moves it to the segment for old versions. */
+  /** Moves a key version to the segment that replaces `victim`, or to `#segmentHandleForOldLiveVersions` if `victim` is null. */
   #moveVersion(id: VersionId, value: Buffer, victim: GcVictim | null): void {
     const handle = victim === null ? this.#ensureActiveSegment(true) : this.#ensureReplacementSegment(victim);
     const to = this.#segmentAt(handle);
@@ -406,9 +410,9 @@ export class SegmentSet {
   }
 
   /**
-   * `victim` is the segment being garbage-collected. Returns the segment that receives its uncompacted changes. The new
-   * segment is placed directly before `victim`, so that a checkpoint taken during the collection still lists the
-   * changes in revision order.
+   * Garbage collection moves the uncompacted history out of `victim` into a replacement segment. Returns the handle of
+   * the replacement, which the first call creates. It is placed directly before `victim`, so that a checkpoint taken
+   * during the collection still lists the changes in revision order.
    */
   #ensureReplacementSegment(victim: GcVictim): number {
     if (victim.replacementSegmentHandle === -1)

@@ -91,8 +91,9 @@ export class BufferedAppendFile {
       this.#size + length > last.fileOffset + last.bytes.length
     ) {
       this.closeChunk();
-      // The chunk size grows with the file, so that a small store wastes little memory. After a large zero-copy value,
-      // use a small chunk too, because the next large value would close it while it is nearly empty.
+      // The chunk size grows with the file, so that a small store wastes little memory. A chunk that follows a
+      // zero-copy value is small too. Every zero-copy value closes the open chunk, so a series of them would leave
+      // large chunks nearly empty.
       const size = Math.max(
         length,
         Math.min(chunkBytes, Math.max(4096, this.#isLastChunkZeroCopy ? 0 : this.#size)),

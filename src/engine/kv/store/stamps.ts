@@ -19,14 +19,11 @@ type BackwardClockJump = readonly [revision: Revision, fromMs: number];
 
 /** The state of the stamps, as saved in a checkpoint. */
 export interface CheckpointedStamps {
-  /** The first revision with a timestamp, or 0 if there is none. */
+  /** The first revision that was ever given a stamp, even if it is now compacted. 0 if there is none. */
   readonly firstRevision: Revision;
-  /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
+  /** The cluster's clock, which follows the timestamps of the applied log entries. 0 if no entry has had a timestamp. */
   readonly clusterTimeMs: number;
-  /**
-   * The running CRC-32 of all stamp blocks before the newest one. It also covers blocks that were freed when their last
-   * key version was removed.
-   */
+  /** The running CRC-32 of all stamp blocks before the newest one, including blocks that have since been freed. */
   readonly sealedBlocksChecksum: number;
   /** The newest block in encoded form, or an empty buffer if there is no block. */
   readonly newestBlock: Buffer;
@@ -37,14 +34,17 @@ export interface CheckpointedStamps {
 interface RefCountedStampBlock {
   /** The number of stored key versions that were written in this block's revisions. */
   referenceCount: number;
-  /** The id of the segment record that stores the block. NO_VERSION if the block is still being filled, or was lost to damage. */
+  /** The row that locates the block in its segment. NO_VERSION if the block is still being filled, or was lost to damage. */
   versionTableRowId: VersionId;
 }
 
 /** The memory needed to track one stamp block, in addition to its entry in the VersionTable. */
 const BLOCK_OVERHEAD_BYTES = 80;
 
-/** A stamp block is marked by `createRevision` 0 and `version` 1. No real key has that combination. */
+/**
+ * Stamp blocks use the same segment records as key versions. A block's record has `createRevision` 0 and `version` 1,
+ * which no real key has.
+ */
 export function holdsRevisionStampBlock(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
   return record.createRevision === 0 && record.version === 1;
 }
@@ -62,7 +62,7 @@ export class Stamps {
   #lastBackwardJump: BackwardClockJump | null = null;
   #newestBlock: StampBlock | null = null;
   #lastReadBlock: StampBlock | null = null;
-  /** Each stamp block is stored like a value with the key "". This refers to that key, or is 0 until the key is allocated. */
+  /** Every stored value needs a key, so all stamp blocks share the key "". This is 0 until that key is allocated. */
   #sharedDummyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {
@@ -167,8 +167,8 @@ export class Stamps {
   }
 
   /**
-   * Records that the store has gained `versions` key versions from `revision`, or lost some if the number is negative.
-   * Frees the block with that revision's stamp once no key version needs it.
+   * Called when key versions of `revision` are added to the store or freed. `versions` is their number, negative if
+   * they are freed. Frees the revision's stamp block once no key version needs it.
    */
   adjustStampBlockRefCount(revision: Revision, versions: number): void {
     if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
@@ -181,8 +181,9 @@ export class Stamps {
   }
 
   /**
-   * Frees the damaged stamp blocks of which no member has an intact copy. Backups fail as long as the store has a lost
-   * value. A user can fix that for a key by deleting it, but cannot delete a stamp block.
+   * Frees the damaged stamp blocks of which no member has an intact copy. Each of them counts as a lost value, and
+   * backups fail while the store has a lost value. A user can delete a key whose value is lost, but cannot delete a
+   * stamp block.
    */
   freeUnrepairableStampBlocks(): void {
     for (const {
@@ -214,8 +215,8 @@ export class Stamps {
   }
 
   /**
-   * Called when a stamp block is found in a segment file. Allocates its row in the version table, where the caller must
-   * then set the file position. Returns null if the block is already known.
+   * Called when a stamp block is found in a segment file. Like every stored value, the block needs a row in the version
+   * table. Returns the new row, in which the caller must set the file position, or null if the block already has a row.
    */
   allocateIdForLoadedBlock(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);

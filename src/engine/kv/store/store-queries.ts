@@ -115,8 +115,9 @@ export function* findChangesInKeyRange(
 }
 
 /**
- * Finds a range's changes with numbers in [from, end) by walking each key's version list, and returns them sorted.
- * Returns null if that visits more than `maxRows` versions, or finds too many changes to sort in one step.
+ * Finds the changes to the keys in `range` by walking each key's version list. Returns their positions in the history,
+ * sorted and limited to [from, end). Returns null if the walk visits more than `maxRows` versions, or finds too many
+ * changes to sort in one step.
  */
 function* changesFromVersionChains(
   { history, versions, keyIndex }: QueryableStore,

@@ -1,5 +1,5 @@
 /**
- * The read-only interface of the store. It is the only access that api/, watch/ and lease/ have
+ * The read-only interface of the store. api/, watch/ and lease/ may use the store only through this interface
  * (tests/architecture.test.ts), and txn/ uses it for range requests.
  *
  * Key versions are referred to by numeric ids, so that large results take little memory. An id stays valid until the
@@ -53,12 +53,12 @@ export interface StoreReader {
   newWorkBudget(): WorkBudget;
 
   /**
-   * Protects a revision and all later changes from being freed, until the returned function is called. A reader that
-   * may wait for a client must pass an eviction callback.
+   * Protects a revision and all later changes from being freed, until the returned function is called. If a slow client
+   * can delay that call, the caller must pass `onEvict`, so that a store near its size limit can ask for the pin back.
    */
   pin(revision: Revision, onEvict?: PinEvictionHandler | null): () => void;
 
-  /** Returns a key's latest committed version, or null if the key does not exist. */
+  /** Returns a key's latest version, or null if the key does not exist. Ignores the writes of a transaction in progress. */
   get(key: ByteString): KeyVersionWithValue | null;
   /** Returns a key's version at `revision`, or null if the key did not exist then. The revision must be uncompacted or pinned. */
   getAtRevision(key: ByteString, revision: Revision): KeyVersionWithValue | null;
@@ -117,7 +117,7 @@ export interface StoreReader {
   numericField(id: VersionId, field: NumericFieldOfKeyVersion): number;
 }
 
-/** Read-only access to leases. The leader's LeaseExpiryManager may also set the listener. */
+/** Read-only access to leases, with one exception: the leader's LeaseExpiryManager sets `listener`. */
 export type LeaseReader = Pick<Leases, "size" | "has" | "get" | "all" | "listener">;
 
 export interface StoreUsage {

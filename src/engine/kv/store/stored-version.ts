@@ -83,8 +83,8 @@ export function readValueOf(
 }
 
 /**
- * Returns the value of a live version as a string. Set `isAlone` if no other values will be read with this one, to skip
- * the read-ahead.
+ * Returns a version's value as a string. The version must not be a deletion. Set `isAlone` if no other values will be
+ * read with this one, to skip the read-ahead.
  */
 export function readValueAsString(version: KeyVersion, isAlone: boolean): ByteString {
   return readIntoScratch(version, isAlone).toString("latin1", 0, version.valueLength);

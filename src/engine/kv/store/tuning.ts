@@ -26,8 +26,8 @@ const mutableAlgorithmThresholds = {
    */
   skipPointerSpacing: 16,
   /**
-   * A lookup of an old revision walks back through a key's versions, and leaves skip pointers for later lookups. A key
-   * gets its first skip pointers only when one walk is long enough to leave this many.
+   * A lookup of an old revision walks back through a key's versions, and creates skip pointers for later lookups. If
+   * the key has no pointers yet, the new ones are kept only if there are at least this many.
    */
   minSkipPointers: 4,
   /**
@@ -37,11 +37,15 @@ const mutableAlgorithmThresholds = {
   hintHashedBytes: 40,
   /** The number of keys assumed to fit in the CPU cache. */
   cachedKeys: 8192,
-  /** Keys are deleted in batches of this size, so that their prefetched metadata is still in the CPU cache when it is used. */
+  /**
+   * A deletion prefetches the metadata of this many keys at a time. The batch is small, so that the metadata is still
+   * in the CPU cache when it is used.
+   */
   deletionBatchKeys: 32,
   /**
-   * A watch can collect its changes by walking its keys' version chains. It must then sort them without yielding, so it
-   * collects at most `chainChangesPerStepKey * stepKeys` changes this way.
+   * A watch can find its changes by walking the version list of each watched key. The changes must then be sorted by
+   * revision, and that sort cannot yield. So the walk collects at most this number times `StoreTuning.stepKeys`
+   * changes.
    */
   chainChangesPerStepKey: 16,
   /** The number of blocks in the read-ahead cache. With the default block size, they take 5 MiB. */
@@ -51,11 +55,11 @@ const mutableAlgorithmThresholds = {
   /** The base of the radix sort by revision: a power of 2. */
   revisionRadix: 4096,
   /**
-   * The number of version table rows assumed to fit in the CPU cache. A response with more keys prefetches their rows
-   * as it is encoded.
+   * The number of version table rows assumed to fit in the CPU cache. If a response has more keys than this, the
+   * encoder prefetches their rows.
    */
   cachedRows: 4096,
-  /** For long keys, comparing whole substrings is faster than a loop over the bytes. This is the minimum substring length. */
+  /** Long keys are compared in substrings of at least this many bytes, which is faster than a loop over single bytes. */
   keyRunBytes: 128,
   /** The Hash RPC prefetches and hashes keys in batches of this size. */
   hashRunKeys: 64,
@@ -76,7 +80,10 @@ const mutableAlgorithmThresholds = {
   childNameBytes: 1024 * 1024,
   /** The approximate size of the batches in which applied log entries are streamed to a continuous backup. */
   feedMarkBytes: 512 * 1024,
-  /** A range deletion writes its tombstones in the background if they would fill this fraction of a segment. */
+  /**
+   * If a range deletion's tombstones would fill this fraction of a segment, they are written to the segment in the
+   * background. The deletion takes effect in memory without waiting for them.
+   */
   postponedSegmentShare: 1 / 2,
 };
 

@@ -45,8 +45,8 @@ export class VersionList {
   }
 
   /**
-   * Looks up the versions of a lazy list, yielding regularly. If this is not called, the first read does the whole
-   * lookup without yielding.
+   * A list can be created with only its length, and look up its versions later. This runs that lookup, yielding
+   * regularly. If it is not called, the first read does the whole lookup without yielding.
    */
   *materialize(): Steps<void> {
     if (!("lookUpVersions" in this.#idsOrDeferredLookup)) return;

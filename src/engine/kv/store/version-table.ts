@@ -80,7 +80,10 @@ export class VersionTable {
     return id;
   }
 
-  /** Allocates a row for an internal record, such as a block of stamps. `emptyKey` refers to the key "". */
+  /**
+   * Allocates a row for an internal record, such as a block of stamps. Every row needs a key, so the caller passes the
+   * KeyRef of the key "" as `emptyKey`.
+   */
   allocateRowWithoutUserKey(emptyKey: number, modRevision: number, version: number): VersionId {
     const id = this.allocate();
     this.setFloat64(id, MOD_REVISION_COLUMN, modRevision);

@@ -7,8 +7,9 @@ const MIN_DEAD_FRACTION_FOR_GC = 1 / 3;
 /** Small segments are merged when there are more than this many. They accumulate because every restart opens new segments. */
 const MAX_SMALL_SEGMENTS = 8;
 /**
- * A segment that still holds uncompacted history is collected only if its dead bytes reach this fraction of the store's
- * live bytes. Waiting is usually cheaper, because a compaction will soon free more of its records.
+ * If a segment still holds uncompacted history, a compaction will soon free more of it, so it is usually cheaper to
+ * garbage-collect it later. It is collected early only if (the segment's dead bytes) / (the whole store's live bytes)
+ * reaches this ratio.
  */
 const MIN_GARBAGE_RATIO_FOR_EARLY_GC = 1 / 16;
 
@@ -17,7 +18,10 @@ export interface GcVictim {
   readonly segmentHandle: number;
   /** The index of the next record to move, within the segment that is being collected. */
   nextRecordToMove: number;
-  /** The handle of the new segment to which the uncompacted history is moved, or -1 until that segment is needed. */
+  /**
+   * The handle of the new segment to which the uncompacted history is moved, or -1 until that segment is needed. Older
+   * live versions go to a separate, shared segment.
+   */
   replacementSegmentHandle: number;
   /** How many damaged values were replaced by intact copies. */
   repairedValueCount: number;

@@ -37,7 +37,7 @@ export function readSingleKey(
   return { kind: "range", revision: present, versions, more: false, count: Number(id !== null) };
 }
 
-/** Reads any range, in steps. The caller must pin the revision between steps. */
+/** Reads any range, in steps. The caller must keep the revision being read pinned until the last step. */
 export function* readRange(
   store: StoreReader,
   operation: RangeOperation,
@@ -105,16 +105,16 @@ function* findVersionIds(
  */
 export function shouldDeferReadingRange(store: StoreReader, operation: RangeOperation): boolean {
   const { range, limit, countOnly, sortBy } = operation;
-  // Never sort lazily, because a sort needs a lot of memory. Log entries are applied one at a time, but lazy results
-  // are evaluated while responses are sent, so many sorts could run at once.
+  // A sort needs a lot of memory, so it is never deferred. Deferred reads run while responses are sent, so many sorts
+  // could run at once. A read that is not deferred runs while its log entry is applied, one entry at a time.
   if (countOnly || sortBy !== "key" || hasRevisionFilters(operation)) return false;
   return (limit <= 0 || limit > store.stepKeys) && store.count(range) > store.stepKeys;
 }
 
 /**
- * Returns a range result that counts its keys now, but looks them up only when it is read. Later log entries therefore
- * do not wait for the lookup. Only the member that answers the client reads the result, so the lookup never runs on
- * other members or during log replay.
+ * A range in a transaction is read while its log entry is applied, which delays all later entries. So this only counts
+ * the keys, and returns a result that looks them up on first use. Only the member that answers the client uses the
+ * result, so the lookup never runs on other members or during log replay.
  */
 export function* lazyRangeResult(
   store: StoreReader,

@@ -19,8 +19,8 @@ import { REQUEST_OP_FIELDS } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
 /**
- * The value for a single-key result is normally read from disk without read-ahead. A transaction with more operations
- * than this may read many values in total, so it always uses read-ahead.
+ * Read-ahead does not pay off for a single value, so a result with one key skips it. But many of those results in one
+ * transaction add up. A transaction with more operations than this therefore always uses read-ahead.
  */
 const MAX_OPS_WITHOUT_READ_AHEAD = 16;
 
@@ -34,8 +34,8 @@ export function encodeResult(result: OperationResult): Buffer {
 }
 
 /**
- * Writes etcd's response without its header. `isAlone` means that the result is not part of a large transaction. If it
- * also has only one key, the value is read without read-ahead.
+ * Writes etcd's response without its header. `isAlone` means that the result is not part of a large transaction. A
+ * result that is alone and has only one key is read without read-ahead.
  */
 export function writeResponseFields(out: MessageWriter, result: OperationResult, isAlone = true): void {
   switch (result.kind) {

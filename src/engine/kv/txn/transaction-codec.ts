@@ -45,7 +45,7 @@ const SORT_TARGETS: readonly KeyValueFieldName[] = [
 const COMPARISON_OPERATORS = ["equal", "greater", "less", "notEqual"] as const;
 const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
-/** A Compare message has one operand field per target. They are numbered from here, in the order of `COMPARE_TARGETS`. */
+/** A Compare message has one operand field per target. Its field number is this plus the target's index in `COMPARE_TARGETS`. */
 const LOWEST_OPERAND_FIELD_NUMBER = COMPARE_FIELDS.version;
 
 /** etcd's `range_end` for "all keys from the start key on". */

@@ -177,9 +177,11 @@ function* valueComparisonHolds(
 }
 
 /**
- * Returns `error` if the transaction should wait for a damaged value to be repaired, and rethrows any other error. A
- * write transaction waits even if no intact copy was found, because failing on only this member would make the members
- * diverge.
+ * Decides whether a transaction can wait for a damaged value to be repaired. If so, returns `error` for the caller to
+ * yield. If not, rethrows it.
+ *
+ * A write transaction waits even after the search for an intact copy of the value has failed. If the transaction failed
+ * on only this member, the members would diverge.
  */
 function rethrowUnlessAwaitingRepair({ writer }: TxnContext, error: unknown): DamagedValueError {
   if (
@@ -323,8 +325,9 @@ function* executeBranch(
 }
 
 /**
- * Reads a range. In a write transaction, the keys of a long range are looked up only when the response is sent
- * (`lazyRangeResult`). That is not possible if a later write in the same transaction could change the result.
+ * Reads a range. A write transaction blocks later log entries while it runs, so it defers reading a long range until
+ * the response is sent (`lazyRangeResult`). It cannot defer the read if one of its own later writes could change the
+ * result.
  */
 function executeRange(
   { store, writer, workBudget }: TxnContext,
@@ -352,8 +355,8 @@ function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<O
     } catch (error) {
       if (error instanceof DamagedValueError && error.mayApplyLogWithoutRepair) {
         // A value in the range is lost, so the range cannot be sorted by value. The transaction's writes must still
-        // apply, so continue with the whole range in key order. The client never sees this wrong result: it includes
-        // the lost value, so encoding the response fails.
+        // apply, so continue with the whole range in key order. That result includes the lost value, so encoding it
+        // will fail. The client gets an error instead of wrongly ordered keys.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
         return yield* readRange(run.store, unsorted, requireWriter(run).revisionIfCommitted, run.workBudget);
       }

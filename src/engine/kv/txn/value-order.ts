@@ -15,9 +15,9 @@ import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
 
 /**
- * Each value is represented in the sort by a summary of eight 32-bit words:
+ * Each value is represented in the sort by a summary (its sort key) of eight 32-bit words:
  *
- *   0     the value's rank relative to a pivot value
+ *   0     negative if the value is below the pivot, positive if above; closer to 0 the longer their shared prefix
  *   1-6   the 24 bytes that follow the prefix shared with the pivot
  *   7     how many bytes follow that prefix, capped at 25
  */
@@ -26,8 +26,11 @@ const VALUE_BYTES_PER_SORT_KEY = 4 * (INT32S_PER_SORT_KEY - 2);
 const VALUE_TRUNCATED_SENTINEL = VALUE_BYTES_PER_SORT_KEY + 1;
 
 /**
- * Sorts `ids` by value, stably, until at least the first `count` are in order. `direction` is 1 for ascending or -1 for
- * descending. Yields a DamagedValueError to wait for its repair, and throws it if no repair is possible.
+ * Sorts `ids` by value, stably. Only the first `count` results are guaranteed to be in order. `direction` is 1 for
+ * ascending or -1 for descending.
+ *
+ * If a value is damaged, this yields a DamagedValueError, so that the caller waits for the repair. It throws the error
+ * if no repair is possible.
  */
 export function* sortByValue(
   store: StoreReader,
@@ -60,9 +63,8 @@ export function* sortByValue(
 }
 
 /**
- * `summaries` holds a fixed-size sort key for each value (see INT32S_PER_SORT_KEY). Returns the values' positions in
- * the order of those sort keys. Only the first `count` positions, and any that tie with them, are guaranteed to be in
- * order.
+ * Returns the indexes of the sort keys in `summaries`, in sorted order. The sort may stop early: only the first `count`
+ * results, and any that tie with them, are guaranteed to be in order.
  */
 function* orderBySortKeys(
   summaries: Int32Array,
@@ -78,8 +80,7 @@ function* orderBySortKeys(
       order,
       pace,
     );
-  // Radix-sort by the start of each sort key: word 0, which places the value relative to the pivot, and the next 3
-  // bytes. Together they fit into one number, and distinguish most values.
+  // Radix-sort by the first 7 bytes of each sort key. They fit into one number, and distinguish most values.
   const headOf = (at: number): number =>
     direction *
     ((summaries[INT32S_PER_SORT_KEY * at] as number) * 2 ** 24 +

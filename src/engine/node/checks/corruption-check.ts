@@ -58,8 +58,8 @@ export class CorruptionCheck {
     this.#node = node;
     this.#hasher = hasher;
     this.#propose = propose;
-    // With periodic checks off, state hashes are still compared on demand, to clear alarms that history-guard.ts has
-    // raised.
+    // Infinity turns off only the periodic checks. history-guard.ts can still raise a CORRUPT alarm, and
+    // `#probeAlarmedMembers` then triggers a check to clear it.
     this.#intervalMs = node.corruptCheckMs || Infinity;
     this.#nextCheckAtMs = node.clock.nowMs() + this.#intervalMs;
   }
@@ -153,8 +153,8 @@ export class CorruptionCheck {
   }
 
   /**
-   * A member's automatic CORRUPT alarm stays until a corruption check clears it. Starts that check early if the member
-   * answers a probe, as after a repair and restart, or if it has been removed from the cluster.
+   * A CORRUPT alarm that the cluster raised itself stays until a corruption check clears it. This method makes the next
+   * check due at once if the alarmed member has been removed, or if it answers a probe, as after a repair and restart.
    */
   #probeAlarmedMembers(): void {
     const { raft, machine, transport } = this.#node;
@@ -165,9 +165,8 @@ export class CorruptionCheck {
       if (named === undefined || named.id === id) this.#nextCheckAtMs = 0;
       else {
         transport.send(named.id, HASH_REQUEST_USED_AS_PING, (reply) => {
-          // The probe asks for the state hash at log index 0. A running member normally replies that it has already
-          // applied later entries (`isPast`). But a member that was first probed while still empty did compute that
-          // hash, and keeps returning it from its cache. Either reply shows that the member is running.
+          // The probe asks for the state hash at log index 0. A running member normally replies that it is past that
+          // index. If it was first probed before it had applied anything, it replies with a cached hash instead.
           if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== ""))
             this.#nextCheckAtMs = 0;
         });

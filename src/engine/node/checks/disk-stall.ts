@@ -4,7 +4,10 @@
  */
 const STALL_THRESHOLD_MS = 3000;
 
-/** Detects a disk write that hangs. It counts ticks, so a paused process is not mistaken for a stalled disk. */
+/**
+ * Detects a disk write that hangs. It measures time in ticks, which stop while the process is paused, so a pause is not
+ * mistaken for a stalled disk.
+ */
 export class DiskStallDetector {
   readonly #tickMs: number;
   readonly #onChange: (isStalled: boolean) => void;

@@ -38,7 +38,7 @@ interface LeaderProbeState {
 export class FollowerDiskAndNetworkCheck {
   readonly #transport: Pick<Transport, "send">;
   readonly #leaderUnreachableAfterMs: number;
-  /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
+  /** This clock stands still while the process is paused, so that a pause does not make the leader look unresponsive. */
   #tickBasedClockMs = 0;
   #leaderProbeState: LeaderProbeState | null = null;
   #durableIndex = 0;
@@ -82,9 +82,10 @@ export class FollowerDiskAndNetworkCheck {
     });
     if (this.#tickBasedClockMs < calls.nextProbeAtMs) return;
     calls.nextProbeAtMs = Infinity;
-    // ReadIndex is the call that this follower's reads depend on. Use it as the probe where it is cheap: if this
-    // follower and the leader form a majority, the leader needs no heartbeats to answer.
-    // If the two are not a majority, or the last probe failed, send a "versions" request. Every release answers that
+    // Test whether this follower can call the leader. ReadIndex is the best probe, because the follower's reads depend
+    // on it. But it costs a round of heartbeats, unless this follower and the leader form a majority.
+    //
+    // If they do not, or if the last probe failed, ask for the leader's versions instead. Every release answers that
     // without using its disk or state machine, so a missing answer means that the leader is unreachable.
     const voters = votersOf(configuration);
     const isCheap =

@@ -1,17 +1,17 @@
 /**
- * Keeps members with diverged logs from replicating to each other (rule D5). Raft assumes that two logs with the same
- * index and term are equal up to there, and that a leader has all committed entries. A disk rollback breaks both
- * assumptions. This guard therefore filters the messages between the network and the node:
+ * Keeps members with diverged logs from replicating to each other (rule D5). A disk rollback breaks two of Raft's
+ * guarantees: Log Matching and Leader Completeness. This guard therefore filters the messages between the network and
+ * the node:
  *
  *   1. A candidate sends a summary of its log (`history`) with each request. A leader sends the summary until the
  *      follower has accepted it, and from then on only the id of its process (`runId`).
  *   2. A member rejects a summary that conflicts with its log, and a run id that it has not accepted. The rejection
- *      carries the member's own summary. The guard hides the request and its rejection from the Raft cores. The
- *      member's files therefore stay unchanged, and the member does not count towards a quorum.
+ *      carries the member's own summary. The member's Raft core never sees the request, so its files stay unchanged.
+ *      The sender's core never sees the rejection, and does not count the member towards a quorum.
  *   3. The rejected leader proposes a CORRUPT alarm. If the alarm commits, a majority shares the leader's log.
  *   4. Only then does the leader notify the diverged member, which exits.
  *
- * Earlier releases ignore these fields, and send none.
+ * Earlier releases neither send nor read `history` and `runId`.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { CORRUPT_ALARM } from "../../kv/cluster-info.ts";
@@ -53,8 +53,8 @@ export class LogDivergenceGuard {
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
   readonly #termWhenEachFollowerLogMatched = new Map<MemberId, Term>();
   /**
-   * The log checksum of each member whose log has diverged. The leader sends the checksum back to the member, which
-   * makes the member exit. That must wait until the CORRUPT alarm has committed, so until then the value is undefined.
+   * The members whose logs have diverged. A member's value is undefined until its CORRUPT alarm commits. After that, it
+   * is the member's log checksum, which the leader sends to the member to make it exit.
    */
   readonly #checksumByDivergedMember = new Map<MemberId, number | undefined>();
   readonly #divergenceSeenAtMsByPeer = new Map<MemberId, number>();

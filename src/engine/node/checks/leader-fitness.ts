@@ -5,7 +5,7 @@
  * - Followers report that they cannot call the leader (follower-report.ts). The leader transfers its leadership.
  * - Followers are behind and make no progress, although no data is in transit and their disks are not slow. The leader
  *   steps down, because a transfer would need a follower with the complete log.
- * - The leader cannot read the entries or the snapshot that a follower needs from its disk. The leader transfers its
+ * - A follower needs entries or a snapshot that the leader cannot read from disk. The leader transfers its
  *   leadership if the followers can form a quorum without it, and one of them has every committed entry.
  *
  * The first two faults must affect a majority of the voters. Only reachable followers with free disk space count.
@@ -38,11 +38,15 @@ const TIME_UNTIL_HEALTHY_MULTIPLIER = 2;
  * that is 24 × 2.5 s = 1 minute.
  */
 const RESIGN_COOLDOWN_MULTIPLIER = 24;
-/** How long a leader may fail to read its files, as a multiple of `#replicationStallTimeoutMs`. It leaves time for a repair. */
+/**
+ * How long a leader that cannot read its files waits for a repair before it resigns, as a multiple of
+ * `#replicationStallTimeoutMs`.
+ */
 const FILE_REPAIR_TIMEOUT_MULTIPLIER = 4;
 /**
- * Each resignation during failing disk reads multiplies the repair timeout by this factor. If the same value is damaged
- * on every member, no leader can send a snapshot, and frequent resignations would not help.
+ * Each time a leader resigns while it cannot read its files, its repair timeout grows by this factor. The same value
+ * may be damaged on every member. No other leader could then send a snapshot either, so frequent resignations would not
+ * help.
  */
 const FILE_REPAIR_TIMEOUT_GROWTH_FACTOR = 4;
 
@@ -128,7 +132,7 @@ export class LeaderFitnessCheck {
     wake();
   }
 
-  /** Returns whether the transfer targets are a majority of the voters, and one of them has every committed entry. */
+  /** Returns whether the eligible successors are a majority of the voters, and one of them has every committed entry. */
   #canAnotherVoterTakeOver({ configuration, commitIndex }: RaftStatus): boolean {
     const { eligibleSuccessors } = this.#dependencies.raft;
     return (
@@ -166,9 +170,8 @@ export class LeaderFitnessCheck {
     this.#stallsByFollower = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));
     if (starved >= needed) return "entriesDoNotArrive";
-    // When a leader is unable to write, it usually waits for its followers to catch up, and then transfers its
-    // leadership. If the leader has run out of file descriptors, that wait never ends, because it cannot read the
-    // entries that the followers need.
+    // A leader that cannot write usually lets its followers catch up before it transfers its leadership. Without file
+    // descriptors, it cannot read the entries that they need, and would wait forever. So resign now.
     if (isOutOfFileDescriptors && starved > 0 && this.#canAnotherVoterTakeOver(status))
       return "diskBlocksFollower";
     return cutOff >= needed ? "followersCannotCall" : null;

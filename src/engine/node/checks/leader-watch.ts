@@ -7,7 +7,7 @@
  * - The connection has just closed, and a new one is refused.
  * - The connection has closed, and the member replies that it is not the leader, so it must have restarted.
  * - A connection is refused, and a heartbeat is overdue. A refusal alone is not enough, because a firewall or a
- *   connection limit could then depose every new leader.
+ *   connection limit can refuse connections to a healthy leader.
  */
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { RaftOptions } from "../../raft/options.ts";
@@ -70,8 +70,8 @@ export class LeaderCrashDetector {
    * Returns whether a refused connection should be taken to mean that the leader has crashed. That is the case if a
    * heartbeat is overdue, or if the previous connection closed within the last few ticks.
    *
-   * The suspicion lasts several ticks because the crash may have to be reported twice: after the first report, a
-   * delayed message from the dead leader can make this member follow it again.
+   * The suspicion lasts several ticks because the Raft core may have to be told twice. After the first time, a delayed
+   * message from the dead leader can make the core follow it again.
    */
   #isLeaderCrashSuspected({ disconnectedAtTick }: WatchedLeader): boolean {
     const { raft, raftOptions } = this.#dependencies;

@@ -74,12 +74,12 @@ export function haveLogsDiverged(a: LogHistory, b: LogHistory): boolean {
 }
 
 /**
- * Returns whether a member must refuse to follow a leader. That is the case if their logs have diverged, or if the
- * leader has lost entries. The leader must have every entry that the member has committed, and every entry that the
- * member holds from the leader's current term.
+ * Returns whether a member must refuse to follow a leader, given summaries of their logs. It must refuse if the logs
+ * have diverged, or if the leader has lost entries. The leader must have every entry that the member has committed, and
+ * every entry that the member holds from the leader's current term.
  *
- * The leader can also seem to lack entries merely because its summary is outdated. The result therefore proves a loss
- * only if the leader's summary is newer than the member's.
+ * The leader may have appended entries since its summary was made. Missing entries therefore prove a loss only if the
+ * leader's summary was made after the member's.
  */
 export function conflictsWithLeaderLog(member: LogHistory, leader: LogHistory): boolean {
   if (haveLogsDiverged(member, leader)) return true;

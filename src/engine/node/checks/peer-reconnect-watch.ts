@@ -25,8 +25,8 @@ export class PeerReconnectDetector {
   #lastSeenTerm: Term;
   #hasVoted: boolean;
   /**
-   * The number of reachable peers at the last poll. An increase triggers an early election. Setting this to Infinity
-   * disables the trigger while there is a leader or a candidate.
+   * The number of reachable peers at the last poll. An increase triggers an early election. It is set to Infinity,
+   * which no count can exceed, if there is a leader or an election that must not be interrupted.
    */
   #reachablePeerCount = 0;
   /**
@@ -61,8 +61,8 @@ export class PeerReconnectDetector {
     if (leaderId !== null || this.#campaignDelayTicks > 0) return;
     const before = this.#reachablePeerCount;
     this.#reachablePeerCount = transport.reachPeers?.() ?? 0;
-    // Campaign only if a majority is reachable. A hopeless campaign could block a member that can win, because in an
-    // early election this member denies its pre-vote to lower-ranked rivals (early-election.ts).
+    // Campaign only if a majority is reachable. While this member campaigns, it denies its pre-vote to rivals that it
+    // outranks (`outranksCandidate`). So a hopeless campaign could block a member that can win.
     if (
       this.#reachablePeerCount <= before ||
       2 * (this.#reachablePeerCount + 1) <= votersOf(configuration).length
@@ -73,9 +73,9 @@ export class PeerReconnectDetector {
   }
 
   /**
-   * Briefly delays this member's campaign, so that the candidate that started the new term can win. If this member
-   * votes for the candidate, `tick` extends the delay. If this member denies its vote, the candidate's log is behind
-   * and the candidate may lose, so the delay stays short.
+   * Briefly delays this member's campaign, so that the candidate that started the new term can win. `tick` extends the
+   * delay only if this member votes for the candidate. A candidate that does not get the vote has an outdated log, and
+   * may lose.
    */
   #giveOtherCandidateTimeToWin(term: Term): void {
     this.#lastSeenTerm = term;

@@ -87,8 +87,8 @@ export class StateHasher {
   /**
    * Returns whether a CORRUPT alarm records a majority hash that differs from this process's hash at the same index.
    *
-   * Comparing member ids would not work. If corrupt member 3 is replaced, the healthy new member 3 also applies the
-   * alarm's log entry, and would consider itself corrupt.
+   * It is not enough to check whether the alarm names this member. If corrupt member 3 is replaced, the healthy new
+   * member 3 also applies the alarm's log entry, and would consider itself corrupt.
    */
   differsFromMajority(): boolean {
     const last = this.#lastHash;

@@ -12,8 +12,8 @@ import type { Clock } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /**
- * If the leader's wall clock is further than this from the voters' median, the median is used. The margin allows for
- * delayed replies, which make a follower's clock seem behind.
+ * If the leader's wall clock is further than this from the median of the voters' clocks, new entries get the median as
+ * their timestamp. The margin allows for delayed replies, which make a follower's clock seem behind.
  */
 const MAX_CLOCK_SKEW_MS = 2000;
 /** Changes of a peer's clock offset below this are ignored as noise. */
@@ -29,13 +29,12 @@ export class ClusterWallClock {
   /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #peerClockOffsetsMs = new Map<MemberId, number>();
   /**
-   * The two middle clock offsets among the other voters. The median of all voters' clocks is this member's clock,
-   * clamped to these bounds. For example, with peers at 10 and 20, a local clock of 15 gives a median of 15, and 99
-   * gives 20.
+   * The two middle clock offsets among the other voters. Clamping this member's clock between them gives the median of
+   * all voters' clocks. For example, with peers at 10 and 20, a local clock of 15 gives 15, and one of 99 gives 20.
    */
   #lowerMedianPeerClockOffsetMs = -Infinity;
   #upperMedianPeerClockOffsetMs = Infinity;
-  /** The configuration for which the median was last computed. */
+  /** The configuration for which the two median offsets were last computed. */
   #configuration: RaftStatus["configuration"] = [];
   #usesMedianOfMemberClocks = false;
 

@@ -93,11 +93,12 @@ export class ClusterVersionMonitor {
   async #tryRaiseVersion(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
     const { raft, machine, clock } = this.#node;
     const { configuration, configurationIndex, commitIndex, currentTerm } = before;
-    // Wait until the pending membership change commits. If it removes a member that runs an old release, that removal
-    // could still be undone.
+    // Wait until the pending membership change commits. An uncommitted removal could be undone, and bring back a member
+    // whose release does not support the new version.
     if (configurationIndex > commitIndex) return;
-    // Raise the cluster version only if every member has applied the log up to `needed`. A member that makes no
-    // progress on its new binary may need a downgrade, and raising the version would make that impossible.
+    // A member that makes no progress on its new binary may need a downgrade, which a higher cluster version would
+    // prevent. So every member must have applied the entries of earlier terms, and all that were committed at the last
+    // poll.
     const needed = Math.max(noopIndex - 1, this.#commitIndexAtLastPoll);
     this.#commitIndexAtLastPoll = commitIndex;
     const sinceMs = clock.nowMs();

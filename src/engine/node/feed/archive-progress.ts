@@ -1,14 +1,14 @@
 /**
- * Tracks how far each backup archive has copied the log (rule K7). Only the names of archives are replicated. Their
- * progress is kept in memory, so backup agents report it repeatedly.
+ * Tracks how much of the log has been copied to each backup archive (rule K7). Only the names of the archives are
+ * replicated. A member keeps the progress only in memory, so backup agents report it repeatedly.
  */
 import type { ClusterInfo } from "../../kv/cluster-info.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { Clock } from "../../../base/clock.ts";
 
 /**
- * If a backup agent sends no progress report for this long, the member stops keeping log files for it. The exception is
- * an archive on which no other agent reports: its log files are still kept.
+ * A backup agent's progress report expires after this time. The member still keeps the log files that the agent needed,
+ * until another agent reports on the same archive.
  */
 const AGENT_REPORT_EXPIRY_MS = 30_000;
 /** If several backup agents send progress reports for one archive within this time, the worst status counts. */
@@ -16,8 +16,9 @@ const MERGE_AGENT_REPORTS_WITHIN_MS = 1000;
 const MAX_TRACKED_BACKUP_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
 /**
- * An operator can accept that data in a backup will not be restored. That decision is stored in the replicated list of
- * archives, as a pseudo-archive whose name is this prefix followed by the data's id (`lostHistory`).
+ * A cluster may start empty while its archive still holds the data of a lost cluster. An operator can decide not to
+ * restore that data. The decision is stored in the replicated list of archives, under a name that consists of this
+ * prefix and the report's `lostHistory`.
  */
 export const ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS = "accepted-loss:";
 
@@ -47,13 +48,13 @@ export interface BackupAgentProgressReport {
   /** How long ago the last successful restore verification began. */
   readonly proofAgeMs?: number;
   /**
-   * Whether the agent cannot vouch for its `archivedIndex`, because it has only just started, or because no member has
-   * served it the log for 1 s. The member then does not use that index to compute the archive's lag.
+   * Whether the agent cannot vouch for its `archivedIndex`, because it has only just started, or because its last
+   * successful read of the log was over 1 s ago. The member then does not use that index to compute the archive's lag.
    */
   readonly isUnsure?: boolean;
   /**
-   * Set if this cluster started empty, while the archive still holds the data of its predecessor. It is the id of the
-   * predecessor's history, in the form "CLUSTER.BRANCH".
+   * Set if this cluster started empty, while the archive still holds the data of an earlier cluster. It identifies that
+   * data as "CLUSTER.BRANCH", where BRANCH numbers the histories of one cluster (backup/archive/catalogue.ts).
    */
   readonly lostHistory?: string;
 }
@@ -80,8 +81,8 @@ interface PeriodOfUnarchivedWrites {
   readonly startMs: number;
   lastIndex: LogIndex;
   /**
-   * Whether the writes may be older than `startMs`. The real time is unknown for writes that came from log replay or a
-   * snapshot, and for writes that must be archived again.
+   * Whether the writes may be older than `startMs`. Their age is unknown if they came from log replay or a snapshot, or
+   * if the archive once had them and has lost them.
    */
   readonly mayIncludeOlderWrites: boolean;
 }
@@ -91,13 +92,10 @@ interface TrackedArchive {
   archivedIndex: LogIndex;
   /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
   firstIndexNeededByAgents: LogIndex;
-  /** The periods during which the writes after `archivedIndex` were applied, oldest first. */
+  /** The writes after `archivedIndex`, grouped by when they were applied (see LAG_RESOLUTION_MS), oldest first. */
   unarchivedWritePeriods: PeriodOfUnarchivedWrites[];
   report?: AgentReportWithArrivalTime;
-  /**
-   * The agents' description of the points in time to which the archive cannot restore the cluster. Backup agents of
-   * release 0.5 do not report this.
-   */
+  /** A text from the agents that says which points in time cannot be restored. Agents of release 0.5 do not send it. */
   gaps?: string | undefined;
   lastVerifiedAtMs?: number;
 }
@@ -172,8 +170,9 @@ export class ArchiveProgress {
   }
 
   /**
-   * Records that all user writes up to `index` have now been applied. The backup lag is measured from this moment.
-   * `mayBeOlder` means that the writes may have been made earlier, as during log replay.
+   * Records that all user writes up to `index` have now been applied. The backup lag is measured from this moment. Set
+   * `mayBeOlder` if clients may have made the writes long ago, as during log replay. The lag is then only a lower
+   * bound.
    */
   recordWrite(index: LogIndex, mayBeOlder: boolean = false): void {
     this.#lastUserWriteIndex = index;
@@ -226,8 +225,8 @@ export class ArchiveProgress {
     if (sure.length === 0) return true;
     archive.gaps = sure.find(({ gaps }) => gaps !== undefined)?.gaps;
     const lowest = Math.min(...sure.map(({ archivedIndex }) => archivedIndex));
-    // A backup agent that has just started may report a lower index than another agent. That does not mean that the
-    // archive has lost entries.
+    // A lower index than before can mean that the archive has lost entries, or just that one agent has recently
+    // started. Assume the latter if another agent still confirms the previous index.
     const isConfirmed = sure.some(({ archivedIndex }) => archivedIndex >= archive.archivedIndex);
     if (lowest < archive.archivedIndex && isConfirmed && lowest > 0 && !archive.report.fault) return true;
     if (lowest < archive.archivedIndex) archive.unarchivedWritePeriods = this.#periodsCoveringAllWrites();

@@ -124,7 +124,7 @@ export class LogFeedForBackups {
     return mark.index === index ? mark : null;
   }
 
-  /** Returns whether a reader at `from` is close enough to get all remaining applied entries with one `read`. */
+  /** Returns whether one `read` that starts at `from` would reach the last applied entry. */
   canReaderCatchUpInOneRead(from: LogIndex): boolean {
     return this.#stateSummaryAtOrAfter(from).index === this.#node.machine.appliedIndex;
   }

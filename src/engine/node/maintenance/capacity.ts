@@ -23,15 +23,15 @@ export type ExhaustedResource = "quota" | "memory" | "keyBuffers";
 
 /** Memory set aside for the runtime, the log and client buffers. */
 const MEMORY_FOR_RUNTIME_AND_BUFFERS_BYTES = 256 * 1024 * 1024;
-/** The hard limit of the index: 2^32 version ids of 64 bytes each. */
+/** The key index cannot grow beyond this: it can address 2^32 key versions, and each takes 64 bytes. */
 const KEY_INDEX_HARD_LIMIT_BYTES = 256 * 1024 ** 3;
 /**
- * The index stores the bytes of its keys in at most MAX_KEY_BUFFERS buffers. New keys are refused once this many are in
- * use. The remaining buffers are headroom for writes in flight.
+ * The index stores the bytes of its keys in buffers. New keys are refused before all MAX_KEY_BUFFERS are in use, to
+ * leave room for writes in flight.
  */
 const KEY_BUFFER_COUNT_SOFT_LIMIT = (7 / 8) * MAX_KEY_BUFFERS;
 
-/** The operations of the member that Capacity calls when the store reaches a limit. */
+/** What StoreCapacity can ask the member to do when the store reaches a limit. */
 export interface CapacityActions {
   /** Sends a command to the leader. Resolves when the command has been applied or has failed. */
   propose(command: Command): Promise<unknown>;
@@ -124,8 +124,8 @@ export class StoreCapacity {
   }
 
   /**
-   * The usage to compare with `quotaBytes`. If no quota is configured, the disk is the limit, so garbage in the segment
-   * files counts too.
+   * The usage to compare with `quotaBytes`. Without a configured quota, `quotaBytes` is what fits on the disk, so
+   * garbage in the segment files counts too.
    */
   get quotaUsageBytes(): number {
     const { liveAndHistoryBytes, segments } = this.#machine.store;
@@ -164,9 +164,9 @@ export class StoreCapacity {
    * Frees compacted versions if a command does not fit. Resolves to the reason to refuse the command, or to null if it
    * may be proposed.
    *
-   * A command that exceeds the quota raises the NOSPACE alarm, and may still be proposed. The state machine will refuse
-   * it, unless it is a retry of a write that has already taken effect. The result is "quota" only if raising the alarm
-   * failed.
+   * A command that exceeds the quota may be a retry of a write that has already taken effect. So this only raises the
+   * NOSPACE alarm, and leaves it to the state machine to refuse a new write. The result is "quota" only if raising the
+   * alarm failed.
    */
   async reclaimSpaceOrRefuseCommand(
     command: Command,
@@ -194,9 +194,11 @@ export class StoreCapacity {
   }
 
   /**
-   * Estimates the index's memory use, excluding the keys that the latest revision deleted. Compaction always keeps the
-   * changes of the latest revision, so those keys can be freed only after another write. If they were counted, a full
-   * store would refuse that write, and stay full forever even though all its keys were deleted.
+   * Estimates the index's memory use, excluding the keys that the latest revision deleted.
+   *
+   * Suppose that the index is full, and a user deletes all keys and compacts. A compaction keeps the latest revision's
+   * changes, so the keys stay in memory until there is a newer revision. If they counted, every put would be refused,
+   * and there would never be a newer revision.
    */
   #indexBytesIgnoringJustDeletedKeys(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;

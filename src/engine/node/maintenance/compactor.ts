@@ -63,7 +63,7 @@ export class Compactor implements HistoryLimits {
     this.#storeCapacity = capacity;
   }
 
-  /** The current limit on the number of key changes in the history. The limit drops when the index runs low on memory. */
+  /** The current limit on the history's length, counted in key changes. It drops when the key index runs low on memory. */
   get revisions(): number {
     const { history, memoryBytes } = this.#machine.store;
     const max = this.#storeCapacity.maxIndexBytes;
@@ -76,7 +76,7 @@ export class Compactor implements HistoryLimits {
   }
 
   /**
-   * The current size limit of the history. The history may use half of the sum of its own size and the free disk space.
+   * The current size limit of the history. The history may grow until it is as large as the remaining free disk space.
    *
    * On a standby, the history is also limited to half of the free quota. The source's compactions are not replicated,
    * so the history would otherwise fill the quota and leave clients no space after a failover.
@@ -117,7 +117,8 @@ export class Compactor implements HistoryLimits {
     const { history, revision: latest, compactedRevision, spaceReclaimer } = this.#machine.store;
     const { revisions, bytes } = this;
     if (history.length <= revisions && history.retainedBytes <= bytes) return;
-    // Wait until the last compaction's versions are freed, because they still count towards the history's size.
+    // The versions that the last compaction made obsolete count towards the history's size until they are freed, so
+    // wait.
     if (this.#isCompacting || spaceReclaimer.hasVersionsToFree) return;
     // Compact enough to bring the history back within both limits. That can be far more than the minimum fraction, if
     // recent changes are big or a limit has dropped.
@@ -159,7 +160,7 @@ export class Compactor implements HistoryLimits {
   #oldestRetainedRevision(retention: AutoCompactionRetention, atMs: number): Revision {
     const { revision } = this.#machine;
     if (retention.mode === "revision") return revision - retention.revisions;
-    // On a standby, a full copy of the source can lower the revision, which invalidates the samples.
+    // On a standby, a full copy of the source can lower the revision, which invalidates `#revisionSamples`.
     if (revision < (this.#revisionSamples.at(-1)?.revision ?? 0)) this.#revisionSamples.length = 0;
     this.#revisionSamples.push({ atMs, revision });
     const due = this.#revisionSamples.findLastIndex((each) => each.atMs <= atMs - retention.ms);

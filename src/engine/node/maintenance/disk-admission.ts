@@ -19,12 +19,9 @@ import {
   bytesReservedForSmallWrites,
 } from "./disk-policy.ts";
 
-/**
- * The leader computes how much space is free on a majority of the disks. It leaves out a follower that has been silent
- * for this many election timeouts.
- */
+/** The leader ignores a follower's report of its free disk space once the report is this many election timeouts old. */
 const DISK_REPORT_TTL_IN_ELECTION_TIMEOUTS = 2;
-/** Kubernetes must write this key before it compacts, so that write is admitted periodically even on a full disk. */
+/** Kubernetes must put this key before it can compact. Even a full disk therefore admits one such put every `pauseMs`. */
 const KUBERNETES_PUT_ALLOWED_ON_FULL_DISK = {
   key: "compact_rev_key",
   maxBytes: 512,
@@ -48,8 +45,8 @@ export class LowDiskWriteGuard {
   /** Whether any follower reports low disk space. */
   #isAnyFollowerLowOnDisk = false;
   /**
-   * A write needs disk space on enough followers to form a majority with this leader. With five voters, that takes two
-   * followers, so this field is the second largest free space that the followers have recently reported.
+   * The free space that enough followers have recently reported to form a majority with this leader. For example, five
+   * voters need two followers. If the followers report 9, 7, 2 and 1 GB, this is 7 GB.
    */
   #bytesFreeOnMajorityOfDisks = Infinity;
   /**
@@ -59,8 +56,8 @@ export class LowDiskWriteGuard {
   #nextLeaderIfDiskFills: MemberId | null = null;
   #nextLeaderTransferAllowedAtMs = 0;
   /**
-   * The bytes that small writes have taken from the emergency disk reserve. The leader counts them itself, because
-   * followers with full disks only report 0 free bytes.
+   * The bytes that small writes have taken from the emergency disk reserve. A follower with a full disk reports 0 free
+   * bytes, however much of its reserve is left. So the leader keeps count itself.
    */
   #usedReserveBytes = 0;
   #nextKubernetesPutAllowedAtMs = 0;
@@ -103,8 +100,8 @@ export class LowDiskWriteGuard {
   }
 
   /**
-   * Returns why a lack of disk space prevents proposing a command, or null if it may be proposed. After "overloaded",
-   * the forwarding member retries.
+   * Checks whether there is disk space for a command. Returns null if the command may be proposed. "overloaded" means
+   * that it may fit later or under another leader, and makes the forwarding member retry.
    */
   rejectionReason(command: Buffer, inFlightBytes: number): "diskFull" | "overloaded" | null {
     const { diskSpace, raft } = this.#node;

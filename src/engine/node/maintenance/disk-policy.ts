@@ -39,7 +39,10 @@ export const MAX_BYTES_PER_INSERT_ON_FULL_DISK = 1024;
 export const RESERVE_SHARE_FOR_EXISTING_KEYS = 3 / 4;
 /** Low disk space never shrinks the history below this size, so that watches survive when another program fills the disk. */
 export const HISTORY_BYTES_KEPT_ON_FULL_DISK = 16 * MIB;
-/** The share of the free space that the copy of a damaged file may take. */
+/**
+ * A member that repairs a file at startup saves a copy of the damaged version. The copy is cut off at this share of the
+ * free space.
+ */
 export const FREE_DISK_SHARE_TO_COPY_DAMAGED_FILE = 0.1;
 /** `raftkv check` warns when a member has less free disk space than this. */
 export const LOW_DISK_WARNING_BYTES = 16 * MIB;
@@ -73,7 +76,7 @@ export interface DiskMeasurement {
 }
 
 export interface DiskBudget {
-  /** The target size of the reserve file. `reserveBytesThatFitOnDisk` is the part of it for which the disk has space now. */
+  /** The target size of the reserve file, even if the disk has no room for all of it now. */
   readonly reserveBytes: number;
   readonly reserveBytesThatFitOnDisk: number;
   readonly availableBytes: number;

@@ -1,16 +1,17 @@
 /**
- * Decides how long to keep the files that checkpoints have replaced. It passes the following needs to
- * storage/retention/retention-rule.ts, highest priority first:
+ * Decides how long to keep the files that checkpoints have replaced. The files have four uses, listed here with the
+ * highest priority first. Each use becomes a RetentionRequest for storage/retention/retention-rule.ts.
  *
- * - Repairs need old log files, which contain copies of values. The files are kept while a segment is damaged. A sole
- *   voter also keeps them until it has verified the new segments.
+ * - Repairs need old log files, which contain copies of values. The files are kept while a segment is damaged. In a
+ *   cluster with one voter, they are also kept until the new segments are verified.
  * - A backup archive needs the log from the first entry that it lacks, even if its agent stops reporting.
- * - A follower needs the log from the first entry that it lacks, until a snapshot is cheaper.
- * - A tool that copies the data directory needs recently replaced files. It lists the directory once, and then copies
- *   the listed files. If one of them were deleted meanwhile, the copy would contain neither that file nor its
- *   replacement.
+ * - A follower needs the log from the first entry that it lacks, unless it is so far behind that sending a snapshot is
+ *   cheaper.
+ * - An external tool that copies the data directory needs recently replaced files. It lists the directory once, and
+ *   then copies the listed files. If one of them were deleted meanwhile, the copy would contain neither that file nor
+ *   its replacement.
  *
- * These needs are not persisted. After a restart, all remaining files are kept until the needs are known again.
+ * The requests are not persisted. After a restart, all remaining files are kept until the requests are known again.
  */
 import { isDiskFull } from "../../../base/errors.ts";
 import { votersOf } from "../../raft/configuration.ts";
@@ -131,8 +132,8 @@ export class FileRetention implements RetentionPolicy {
   }
 
   /**
-   * Resolves when this object no longer uses the storage. Also deletes the files that were kept only for an external
-   * directory copy.
+   * Resolves when this object no longer uses the storage. Also deletes the files that were kept only in case a tool is
+   * copying the data directory.
    */
   async stop(): Promise<void> {
     this.#isStopped = true;
@@ -161,11 +162,11 @@ export class FileRetention implements RetentionPolicy {
 
   /**
    * Returns which old log files to keep for repairing damaged values. A repair needs the entry that wrote the value.
-   * That entry is older than the damage, so the oldest files are preferred.
+   * Files written after the damage cannot contain that entry, so the oldest files are kept if not all fit.
    */
   #retentionRequestsForRepairs(budgetBytes: number): readonly RetentionRequest[] {
-    // A sole voter cannot fetch values from peers. Its repairs may therefore use the whole budget, even if none is left
-    // for backups.
+    // A sole voter cannot fetch values from peers. Its repairs may therefore use all of `budgetBytes`, even if that
+    // leaves nothing for backups.
     const maxBytes = this.#clusterHasOneVoter ? Infinity : RETENTION_BUDGET_SHARE_FOR_REPAIR * budgetBytes;
     if (this.#node.storage.hasDamagedValues)
       return [createRequestToKeepLogFiles("the repair of damaged values", 1, maxBytes, "oldest")];
@@ -205,8 +206,9 @@ export class FileRetention implements RetentionPolicy {
           ),
         );
     }
-    // Keep the old log files while no leader is known. This member may be elected, and its followers may need the
-    // files. Also, an entry that has not been replayed yet may register a backup archive that needs them.
+    // Keep the old log files while no leader is known, because it is not yet clear who needs them. This member may be
+    // elected, and have followers that lag. It may also learn of a backup archive from an entry that it has not
+    // replayed yet.
     if (raft.leaderId === null) unknown.push(createRequestToKeepLogFiles(null, 1, Infinity, "newest"));
     // An archive or follower needs the log without gaps. Once the first file that it needs is deleted, the later files
     // are useless to it.
@@ -223,7 +225,7 @@ export class FileRetention implements RetentionPolicy {
     };
     const hold = { consumerName: null, fileSelector: needs, maxBytes, keepWhenOverBudget: "newest" } as const;
     // Give old checkpoint files priority. They are small, and they are needed longest: a tool that copies files in name
-    // order reaches them only after all segments.
+    // order reaches them ("snapshot-…") only after all segments ("segment-…").
     return [
       { ...hold, fileKinds: ["checkpoint"] },
       {

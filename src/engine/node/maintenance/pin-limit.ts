@@ -8,21 +8,21 @@ import type { NodeContext } from "../node-parts.ts";
 
 /**
  * Slow readers keep compacted versions from being freed, so they are evicted when the store uses this fraction of its
- * quota, memory or disk. As the store fills, eviction comes after automatic compaction, but before etcd's quota alert.
+ * quota, memory or disk. The fraction is above the one that triggers automatic compaction, and below the one at which
+ * etcd's Prometheus alert for the quota fires.
  */
 const STORE_FULLNESS_TO_EVICT_READERS = 0.92;
 
 /**
- * Once a slow reader blocks a compaction, the store may grow by this fraction of its free space before the reader is
- * evicted, for example from 96% to 97% full. Without this allowance, a nearly full store could not finish sending large
- * responses.
+ * The store may already be nearly full when a reader begins to block a compaction. Evicting the reader at once would
+ * leave no time to send a large response. So the store may first grow by this fraction of its free space, for example
+ * from 96% to 97% full.
  */
 const FREE_SPACE_SHARE_FOR_SLOW_READERS = 1 / 4;
 
 /**
- * How much further the history may grow while a slow reader blocks its compaction, as a fraction of the history limit.
- * The reader is not cancelled as soon as the limit is reached, because a single revision can exceed the limit, and
- * watches need time to send that revision.
+ * Once a slow reader blocks a compaction, the history may grow by this fraction of its limit before the reader is
+ * evicted. A single large revision can take the history over the limit, and watches need time to send that revision.
  */
 const EXTRA_HISTORY_SHARE_FOR_SLOW_READERS = 1 / 8;
 
@@ -32,7 +32,7 @@ const EXTRA_HISTORY_SHARE_FOR_SLOW_READERS = 1 / 8;
  */
 const READER_EVICTION_RETRY_MS = 100;
 
-/** How long a write waits for compacted versions to be freed. This is less than the client's timeout of 7 s. */
+/** How long a write waits for compacted versions to be freed. This is less than the 7 s after which a request times out. */
 const MAX_WAIT_FOR_FREED_SPACE_MS = 4000;
 
 type SlowReaderEvictorContext = Pick<

@@ -6,8 +6,8 @@ import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-po
 const FREE_SPACE_CHECK_INTERVAL_MS = 1000;
 const LOW_FREE_SPACE_CHECK_INTERVAL_MS = 100;
 /**
- * A member cannot compute the free space from its own writes, because other members may fill the same disk. So it
- * measures the disk again early: once it has used this fraction of the space available for new data.
+ * The free space is measured periodically, and also whenever this member has used this fraction of the space that was
+ * available for new data. Just subtracting its own writes would not do, because other members may fill the same disk.
  */
 const FREE_DISK_SHARE_USED_BEFORE_RECHECK = 1 / 16;
 

@@ -19,8 +19,9 @@ const DISK_FULL_RETRY_MS = 500;
  */
 const WRITEBACK_THRESHOLD_IN_WRITE_BUFFERS = 1.5;
 /**
- * A put with `ignore_value` copies the key's old value into a write buffer (a chunk). To bound that memory, the node
- * stops applying entries if the copies fill more than this many chunks during one segment write.
+ * A put with `ignore_value` copies the key's old value into a write buffer. The buffers pile up while an earlier
+ * segment write is running. If the copies fill more than this many, the node applies no more entries until that write
+ * ends.
  */
 const MAX_BUFFERS_FOR_COPIED_OLD_VALUES = 16;
 
@@ -48,8 +49,8 @@ export class StoreMaintenance {
   /**
    * Runs one step of background work: frees compacted versions, collects garbage, and writes segments.
    *
-   * The result of a write can refer to old versions, which must not be freed too early. This method therefore runs at
-   * the start of a turn, when the handlers of the previous turn's requests have already read or pinned those versions.
+   * This must run at the start of a turn. A write's response can include old key versions, such as `prev_kv`, which
+   * this method might free. By the start of the next turn, the request's handler has read or pinned them.
    *
    * `owesCheckpoint` means that garbage-collected segments cannot be deleted until the next checkpoint. If disk space
    * is low, garbage collection waits for that checkpoint.
@@ -89,8 +90,8 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether the node must stop applying entries until segment writes catch up. The pause bounds the unwritten values in
-   * memory when a standby loads a full copy of its source, or when `ignore_value` puts copy many old values.
+   * Whether the node must stop applying entries until segment writes catch up. Unwritten values can pile up in memory
+   * for two reasons: a standby's full copy of its source, or many puts with `ignore_value`.
    */
   get mustPauseApplying(): boolean {
     if (this.#hasBufferedTooManyOldValues) return true;
@@ -101,11 +102,10 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether applying must wait for the running segment write, because puts with `ignore_value` have copied more than
-   * MAX_BUFFERS_FOR_COPIED_OLD_VALUES chunks of values into memory.
+   * Whether applying must wait for the running segment write (see MAX_BUFFERS_FOR_COPIED_OLD_VALUES).
    *
-   * If the segment write fails on a full disk, applying continues until the write is retried, because later entries may
-   * free space.
+   * This is false between the retries of a write that failed on a full disk, because applying later entries may free
+   * space.
    */
   get #hasBufferedTooManyOldValues(): boolean {
     if (this.#segmentWriteInProgress === null) return false;
@@ -189,7 +189,10 @@ export class StoreMaintenance {
     this.#dirtyPageFlushInProgress = null;
   }
 
-  /** Returns whether to retry a failed write. Stops the node unless the cause is a lack of disk space or file descriptors. */
+  /**
+   * Returns whether to retry a failed write. Stops the node unless the error is "diskFull", which also covers a lack of
+   * file descriptors.
+   */
   #failNodeUnlessRetryable(error: unknown): boolean {
     if (error instanceof RaftKvError && error.code === "diskFull") return !this.#isStopped;
     this.#node.fail(error);

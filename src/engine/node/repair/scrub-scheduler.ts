@@ -37,8 +37,8 @@ export class ScrubScheduler {
   readonly #scrubber: FileScrubber | undefined;
   readonly #scrubPasses: ScrubPass[];
   /**
-   * Wakes the node periodically until a new checkpoint has replaced a damaged file. In an idle single-member cluster,
-   * nothing else might wake it.
+   * Wakes the node periodically until a new checkpoint has replaced a damaged file. Checkpoints begin only during a
+   * turn, and an idle single-member cluster might not run any.
    */
   #wakeTimer: Timer | null = null;
   #isStopped = false;

@@ -35,8 +35,8 @@ const LOST_VALUE_RETRY_MS = 5000;
 const REPAIR_OVERDUE_AFTER_MS = 5000;
 /**
  * A lagging peer may not have the requested value yet, so the repair waits for it to catch up. The wait ends if the
- * peer applies nothing for this long. Such a peer probably needs a snapshot, and the damaged value may prevent sending
- * one.
+ * peer applies nothing for this long. That avoids a deadlock: the peer may need a snapshot, which this member cannot
+ * send until the value is repaired.
  */
 const PEER_PROGRESS_TIMEOUT_MS = 10_000;
 
@@ -49,7 +49,7 @@ interface RepairAttemptTimes {
   nextAttemptAtMs: number;
 }
 
-/** Returns the fields of the reply to a request for values. */
+/** Looks up the values that a peer has requested for its repair. A value that is not available is returned as an empty buffer. */
 export function lookUpRequestedValues(
   names: readonly ValueIdentity[],
   copyOf: (name: ValueIdentity) => IntactCopyLookupResult,
@@ -257,8 +257,8 @@ export class ValueRepair {
           nowMs + (machine.damagedValueBlockingApply === damaged ? FETCH_RETRY_MS : LOST_VALUE_RETRY_MS);
       onEvent({ kind: "valueMissing", what: damaged.clientMessage, why: withoutAdvice(damaged.message) });
       damaged.notifyWaiters();
-      // Garbage collection skips a segment while one of its values is "unreadable". That state has just ended, so make
-      // the collector reconsider the segment.
+      // Garbage collection skipped the segment while the value's search state was "unreadable". The state has just
+      // changed, so make the collector reconsider the segment.
       if (before === "unreadable") machine.store.segments.damagedValues.reportDamagedSegment();
       return wake();
     }
@@ -274,9 +274,9 @@ export class ValueRepair {
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
     if (ahead.length === 0) return;
-    // The peers in `ahead` have applied the entry that needs this value. Stop this node, so that it is rebuilt from
-    // them, in two cases:
-    // - No member has a copy of the value.
+    // The peers in `ahead` are past the blocked entry, so a member that is rebuilt from their state need not apply it.
+    // Stop this node for that rebuild in two cases:
+    // - No member has a copy of the value any more.
     // - The repair is overdue, and those peers are a majority. An unreachable member might have a copy, but may never
     //   return.
     const voters = votersOf(raft.status().configuration);
@@ -290,9 +290,9 @@ export class ValueRepair {
       return (
         clock.nowMs() - (this.#peerApplyProgress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS
       );
-    // If the peer has applied a newer compaction, keep waiting: once this member applies it too, the damaged value may
-    // be discarded and need no repair. But do not wait if a damaged value blocks this member from applying the log,
-    // because it would never reach that compaction.
+    // The reply is not final if the peer has applied a newer compaction. That compaction may discard the damaged value
+    // here too, so that no repair is needed. The exception is a member whose log is blocked by a damaged value, and
+    // which would therefore never reach the compaction.
     return (
       reply.compactedRevision <= machine.store.compactedRevision || machine.damagedValueBlockingApply !== null
     );

@@ -7,8 +7,9 @@
  *
  * Nothing changes before step 3. So a crash, a broken transfer or a damaged file leaves this server as it was (rule S4).
  *
- * One snapshot is received at a time. A chunk of a newer snapshot, or from a later leader, replaces an older one. A chunk
- * of the same snapshot continues it, whichever leader sends it (rule S6).
+ * One snapshot is received at a time. A chunk of the same snapshot continues the transfer, whichever leader sends it
+ * (rule S6). A chunk of a different snapshot starts a new transfer, if that snapshot is newer or comes from a later
+ * leader.
  */
 import { assert } from "../../../base/assert.ts";
 import { stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
@@ -22,7 +23,10 @@ import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 
-/** A leader sends one chunk at a time, so the queue reaches this limit only if something is wrong. */
+/**
+ * How many received chunks may wait to be written. A leader sends one at a time, so a full queue means that something
+ * is wrong.
+ */
 export const MAX_QUEUED_CHUNKS = 8;
 
 /** How long snapshots are refused after one did not fit on the disk, to leave the remaining space to the log. */
@@ -159,7 +163,10 @@ export class SnapshotReceiver {
     }
   }
 
-  /** Asks the Raft core to install the snapshot. `configuration` is empty if the log already has the snapshot's last entry. */
+  /**
+   * Asks the Raft core to install the snapshot. If the log already has the snapshot's last entry, the core needs none
+   * of the snapshot's content, and the caller passes an empty `configuration`.
+   */
   async #requestInstall(
     { term, leaderId, info }: SnapshotChunk,
     configuration: Configuration,

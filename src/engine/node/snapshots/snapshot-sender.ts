@@ -103,16 +103,16 @@ export class SnapshotSender {
     try {
       if (source !== null && isRequestedSnapshot(source, request))
         return await this.#sendChunks(transfer, source);
-      // The storage has not switched to the requested snapshot yet. Normally the core retries until it has. But a full
-      // disk blocks the switch. A leader with a full disk must hand over to an up-to-date follower, and this follower
-      // needs the snapshot to catch up. To avoid that deadlock, send the new snapshot before the switch.
+      // The requested snapshot is not yet the storage's current one. Normally the core retries until it is. On a full
+      // disk, it cannot become current, so send it as it is. This leader must hand over to an up-to-date follower, and
+      // the follower cannot catch up without the snapshot.
       return this.#node.diskSpace.isFull ? await this.#sendPreparedSnapshot(transfer) : null;
     } finally {
       await source?.close();
     }
   }
 
-  /** Sends a snapshot that is fully written but not yet current, because a full disk blocks the switch to it. */
+  /** Sends a fully written snapshot that a full disk keeps from becoming the current one. */
   async #sendPreparedSnapshot(transfer: SnapshotTransfer): Promise<InstallSnapshotReply | null> {
     const source = await this.#node.storage.openPreparedSnapshot();
     if (source === null) return null;

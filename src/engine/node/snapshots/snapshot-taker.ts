@@ -33,9 +33,9 @@ const FAILED_SNAPSHOT_RETRY_MS = 5000;
 const ENTRY_OVERHEAD_BYTES = 64;
 
 /**
- * A snapshot is due when the log has grown by this fraction of the last snapshot file's size, because larger snapshots
- * cost more. After IDLE_AFTER_MS without a new entry, IDLE_LOG_TO_SNAPSHOT_RATIO applies instead: a shorter log saves
- * memory and speeds up the next start.
+ * Larger snapshots cost more, so they are taken less often: when the log has grown by this fraction of the last
+ * snapshot file's size. After IDLE_AFTER_MS without a new entry, IDLE_LOG_TO_SNAPSHOT_RATIO applies instead: a shorter
+ * log saves memory and speeds up the next start.
  */
 const LOG_TO_SNAPSHOT_RATIO = 1 / 2;
 const IDLE_LOG_TO_SNAPSHOT_RATIO = 1 / 8;
@@ -46,10 +46,9 @@ const MIN_GC_CHECKPOINT_INTERVAL_MS = 1000;
 const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
- * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size or of one segment,
- * whichever is larger. `keepsWhenQuiet` disables the rule.
- *
- * A server is nearly idle if its log grew by under SEGMENT_SHARE_THAT_ENDS_QUIET of a segment in LOG_DROP_DELAY_MS.
+ * A server is quiet if its log grew by under SEGMENT_SHARE_THAT_ENDS_QUIET of a segment in LOG_DROP_DELAY_MS. A quiet
+ * server discards its whole log once the log exceeds this fraction of max(store size, segment size), unless
+ * `SnapshotOptions.keepsWhenQuiet` is set.
  */
 const MAX_LOG_TO_STORE_RATIO_IF_QUIET = 1 / 8;
 const SEGMENT_SHARE_THAT_ENDS_QUIET = 1 / 256;
@@ -97,7 +96,7 @@ export class SnapshotTaker {
   /** When the last snapshot began, and the total size of the segments that had been garbage-collected by then. */
   #lastSnapshotAtMs = -Infinity;
   #collectedBytesAtLastSnapshot = 0;
-  /** Since when a new checkpoint has been needed, so that the files of garbage-collected segments can be deleted. */
+  /** When the files of garbage-collected segments began to wait for the checkpoint that allows their deletion. */
   #checkpointNeededSinceMs: number | null = null;
   /** The number of segments repaired since the start, and how many of these repairs the last snapshot covers. */
   #segmentRepairCount = 0;
@@ -173,7 +172,7 @@ export class SnapshotTaker {
     );
   }
 
-  /** Called after each durable write. Resolves the waiters if the write has made a new snapshot the current one. */
+  /** Called after each durable write. If the write has activated a new snapshot, resolves the calls that wait for it. */
   onPersisted(): void {
     const info = this.#node.storage.snapshotInfo;
     if (info === null) return;
@@ -226,8 +225,8 @@ export class SnapshotTaker {
   }
 
   /**
-   * Abandons the snapshot in progress, because a standby is about to replace its store with a copy of its source. The
-   * -1 triggers `needsCheckpointAfterGc`, so that a new checkpoint lets the old store's files be deleted.
+   * Abandons the snapshot in progress when a standby replaces its store. Deleting the old store's files takes a new
+   * checkpoint. Any count of collected bytes exceeds -1, so `needsCheckpointAfterGc` will request one.
    */
   beforeStoreReplaced(): void {
     this.#releaseFrozenState();
@@ -285,16 +284,13 @@ export class SnapshotTaker {
     const turnMs =
       (this.#checkpointNeededSinceMs ?? -Infinity) +
       fractionalRankAmongVoters(status) * MIN_GC_CHECKPOINT_INTERVAL_MS;
-    // Do not wait after a repair, because a repaired value is durable only once the checkpoint is taken.
+    // Skip the staggering if values were damaged, because their repair is durable only after a checkpoint.
     const isUrgent = diskSpace.isLowOnSpace || storage.hasDamagedValues;
     if (isBusy && !isUrgent && nowMs < turnMs) return false;
     return this.needsCheckpointAfterGc || storage.snapshotFile?.hasKeys === true;
   }
 
-  /**
-   * Returns whether low disk space calls for a checkpoint that shortens the log. A checkpoint keeps the entries that
-   * followers still need. So it is repeated even without new entries, in case the followers have caught up.
-   */
+  /** Returns whether low disk space calls for trimming the log. Even an unchanged log can shrink once followers catch up. */
   #shouldTrimLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isLowOnSpace || !this.#takesCheckpoints) return false;
@@ -414,8 +410,8 @@ export class SnapshotTaker {
         );
       }
     } catch (error) {
-      // Stop the node before cleaning up. If a directory fsync failed here, the log's next fsync could falsely succeed,
-      // because the OS reports the error only once.
+      // Stop the node before the `await` lets it write again. The OS reports a failed directory fsync only once, so the
+      // log's next fsync of the same directory could falsely succeed.
       if (!isRetryableError(error)) this.#node.fail(error);
       await writer.abandon();
       if (isRetryableError(error)) throw error;
@@ -442,7 +438,7 @@ export class SnapshotTaker {
     return !this.#waits.isCancelled;
   }
 
-  /** Tells the core to compact its log. Returns false if the core no longer needs the snapshot. */
+  /** Tells the core to compact its log. Returns false if the core already has a snapshot that is at least as new. */
   #tryCompactLog(snapshot: LogPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
     const through = Math.max(

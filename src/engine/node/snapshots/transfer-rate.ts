@@ -1,6 +1,6 @@
 import type { NodeContext } from "../node-parts.ts";
 
-/** Limits the combined rate at which a leader sends snapshots and old entries to `transferBytesPerSecond`. */
+/** Enforces `transferBytesPerSecond` across all snapshots and old entries that a leader sends. */
 export class CatchUpBandwidthLimiter {
   readonly #node: Pick<NodeContext, "clock" | "snapshots">;
   #nextSendAtMs = 0;

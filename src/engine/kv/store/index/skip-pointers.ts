@@ -19,9 +19,10 @@ import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 export class VersionChainSkipPointers {
   readonly #versions: VersionTable;
   /**
-   * For each key, pairs of a revision and a version id, oldest first. Old pointers may lead to versions that a
-   * compaction has freed, but they are never followed. A lookup at revision R starts from a pointer above R, and while
-   * R is readable, no version above it is freed.
+   * For each key, pairs of a revision and a version id, oldest first.
+   *
+   * An old pointer may lead to a version that a compaction has freed. That is harmless: a lookup at revision R only
+   * uses pointers to versions newer than R, and none of those is freed while R is readable.
    */
   readonly #pointersByKey = new Map<KeyRef, number[]>();
 

@@ -140,8 +140,9 @@ export class KeyIndexBuilder {
   }
 
   /**
-   * Returns the length of the common prefix of the keys at sort positions `first` to `end`, but at least `known`. Their
-   * first `known` bytes must be equal once shorter keys are padded with zeros.
+   * Returns the length of the common prefix of the keys at sort positions `first` to `end`. The first `known` bytes are
+   * not compared, so the result is at least `known`. The keys must agree in those bytes, where a byte past the end of a
+   * key counts as zero.
    */
   #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
@@ -165,9 +166,10 @@ export class KeyIndexBuilder {
   }
 
   /**
-   * Sets each key's 32-bit sort value to its 4 bytes at offset `depth`, padded with zeros. If no key is longer than
-   * `depth`, the keys differ only in trailing zero bytes, like "a" and "a\0". The padding hides that difference, so
-   * each key's length becomes its sort value instead.
+   * Sets each key's 32-bit sort value to its 4 bytes at offset `depth`. A byte past the end of a key counts as zero.
+   *
+   * The keys already agree in their first `depth` bytes. So if no key is longer than `depth`, they differ only in
+   * trailing zeros, like "a" and "a\0". In that case, each key's length becomes its sort value.
    */
   #loadFourBytesOfEachKey(halves: Uint32Array, first: number, end: number, depth: number): void {
     const keys = this.#keys;

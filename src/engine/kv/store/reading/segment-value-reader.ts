@@ -23,7 +23,10 @@ import {
   type VersionTable,
 } from "../version-table.ts";
 
-/** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
+/**
+ * When garbage collection hits a damaged value, it checks the following records too, so that nearby damage is repaired
+ * in one go. The scan stops at either of these limits.
+ */
 const MAX_RECORDS_PER_DAMAGE_SCAN = 512;
 const MAX_BYTES_PER_DAMAGE_SCAN = 2 * 1024 * 1024;
 
@@ -42,7 +45,7 @@ export class SegmentValueReader {
   readonly #segmentOf: (id: VersionId) => KeyValueSegment;
   readonly #tuning: () => StoreTuning;
   readonly #readAhead = new ReadAhead();
-  /** The key version in the first record that `scanForDamage` last read. A second scan from that record is skipped. */
+  /** The key version at which `scanForDamage` last started. It does not scan from the same place twice in a row. */
   #startOfPreviousDamageScan: VersionId = NO_VERSION;
 
   constructor(dependencies: SegmentValueReaderDependencies) {

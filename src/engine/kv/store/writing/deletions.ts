@@ -23,12 +23,12 @@ import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { WorkBudget, Steps } from "../../steps.ts";
 
-/** Called with the last live version of each deleted key. */
+/** Called for each deleted key, with the version that it had just before the deletion. */
 type OnDeleted = (former: VersionId) => void;
 
 /**
- * The deletions whose tombstones have yet to be written to the segment `segmentHandle`, as a range of positions in the
- * history.
+ * A large range deletion takes effect in memory first, and writes its tombstones to a reserved segment later. This
+ * tracks the tombstones that are not yet written.
  */
 interface DeferredTombstones {
   nextChangeToWrite: ChangeNumber;
@@ -72,8 +72,8 @@ export class KeyDeleter {
   }
 
   /**
-   * Prepares to delete the keys in `rest`. If there are many, their tombstones are not written to disk until after
-   * `endRangeDeletion`.
+   * `rest` is the part of a range that is still to be deleted. If it has many keys, this reserves a segment for their
+   * tombstones, and defers writing them until after `endRangeDeletion`.
    */
   *beginRangeDeletion(rest: KeyRange, pace: WorkBudget): Steps<void> {
     const { history, segments } = this.#store;
@@ -93,8 +93,8 @@ export class KeyDeleter {
   }
 
   /**
-   * Writes one batch of deferred tombstones to their segment. Returns false if there are none, or their range deletion
-   * is still running.
+   * Writes one batch of the tombstones that `beginRangeDeletion` has deferred. Does nothing and returns false if no
+   * tombstones are waiting, or if the range deletion has not ended yet.
    */
   writeSomeDeferredTombstones(): boolean {
     const unrecorded = this.#deferredTombstones;
@@ -114,8 +114,8 @@ export class KeyDeleter {
   }
 
   /**
-   * Adds tombstones to the in-memory index and history. Until their records are written, they are provisionally
-   * assigned to the segment that `handle` identifies.
+   * Adds tombstones to the in-memory index and history. `handle` is recorded as each tombstone's segment, which may
+   * change when the tombstone is written.
    */
   #addTombstonesToIndex(
     places: readonly IndexPosition[],
@@ -148,9 +148,9 @@ export class KeyDeleter {
   }
 
   /**
-   * Writes the tombstones of the changes in [first, end). For deferred tombstones, `reserved` is the handle of the
-   * segment that their deletion has reserved. If it is null, the active segment is used. Returns the value to pass as
-   * `reserved` next time, which changes when a segment fills up.
+   * Writes the tombstones of the changes in [first, end). They go to the segment `reserved` (see `beginRangeDeletion`),
+   * or to the active segment if `reserved` is null. Returns the value to pass as `reserved` next time, which changes
+   * when a segment fills up.
    */
   #writeTombstones(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;

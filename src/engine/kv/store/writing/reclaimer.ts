@@ -13,7 +13,7 @@ import type { WritableStore } from "./writable-store.ts";
 export class SpaceReclaimer {
   readonly #store: WritableStore;
   readonly #keyDeleter: KeyDeleter;
-  /** Each change in the history may have replaced an older key version. Before this position, those versions have been freed. */
+  /** For every change before this position in the history, the key version that the change replaced has been freed. */
   #freedUpToHistoryPosition = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter) {
@@ -70,8 +70,8 @@ export class SpaceReclaimer {
     ) {
       const id = history.versionIdOf(this.#freedUpToHistoryPosition++);
       const former = versions.get(id, PREVIOUS_VERSION_ID_COLUMN);
-      // `end` is the oldest revision that must stay readable, so all of its changes are kept. If a key changed twice in
-      // that revision, the replaced version is itself one of those changes, and must not be freed.
+      // Revision `end` must stay readable, with all of its changes. If a key changed twice in that revision, `former`
+      // belongs to revision `end` too, and must not be freed.
       if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION_COLUMN) < end)
         this.freePreviousVersion(id);
     }
@@ -86,8 +86,8 @@ export class SpaceReclaimer {
   }
 
   /**
-   * Frees a tombstone and its key. Does nothing if the key was created again: the tombstone is then freed when that put
-   * is compacted.
+   * Frees a tombstone and its key. Does nothing if a later put has created the key again. In that case, the tombstone
+   * is freed when the put is compacted.
    */
   #freeTombstone(id: VersionId): void {
     const key = this.#store.versions.get(id, KEY_REF_COLUMN);

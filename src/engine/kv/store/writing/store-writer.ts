@@ -40,7 +40,7 @@ export class StoreWriter {
     this.#spaceReclaimer = reclaimer;
   }
 
-  /** The revision of the last commit. */
+  /** The revision after the last `commitTransaction`. */
   get revision(): Revision {
     return this.#revision;
   }
@@ -73,9 +73,9 @@ export class StoreWriter {
   }
 
   /**
-   * Sets a key as part of the store's initial content at revision 1, without a history event. The revision does not
-   * advance, so existing point-in-time views see the key too. Once the store is past revision 1, this is an ordinary
-   * put.
+   * Sets a key as part of the store's initial content at revision 1, without a history event. Beware that the revision
+   * does not advance, so the key also appears in a FrozenStore that was opened earlier. Once the store is past revision
+   * 1, this is an ordinary put.
    */
   putAtRevision1IfPossible(key: ByteString, value: ByteString): void {
     if (this.revisionIfCommitted > 1) return this.put(key, value, NO_LEASE);

@@ -4,7 +4,7 @@ import type { Revision } from "../../key-version.ts";
 import type { QueryableStore } from "../store-queries.ts";
 import type { StoreReader } from "../store-reader.ts";
 
-/** The parts of a store that the writer and the reclaimer use. */
+/** The parts of a store that StoreWriter, KeyDeleter and SpaceReclaimer use. */
 export interface WritableStore
   extends
     QueryableStore,
