@@ -29,8 +29,8 @@ import {
 /** Times are in microseconds. Probabilities are from 0 to 1; 0 disables a fault. */
 export interface SimulationSettings {
   /**
-   * If not null, the run simulates whole server processes and injects these faults. It ignores all other settings
-   * except sizes and latencies. If null, only the engine is simulated.
+   * The faults of a lifecycle run, or null for a run that simulates only the engine. A lifecycle run simulates whole
+   * server processes, and ignores all other settings except sizes and latencies.
    */
   readonly lifecycle: readonly LifecycleFault[] | null;
   /** The number of members with which the cluster is bootstrapped. */
@@ -71,9 +71,12 @@ export interface SimulationSettings {
   readonly maxInflight: number;
   /** The size limit of one log file. */
   readonly maxSegmentBytes: number;
-  /** How many bytes of applied log entries a leader keeps in memory for lagging followers. Older ones are read from disk. */
+  /** How many bytes of applied log entries a leader keeps in memory for lagging followers. Older entries are read from disk. */
   readonly windowBytes: number;
-  /** How many bytes of compacted log files a leader may keep for lagging followers. Unused if `lifecycle` is set. */
+  /**
+   * A leader may keep log files for lagging followers even after a snapshot has made the files obsolete. This is the
+   * budget for those files. It applies only to runs that simulate just the engine.
+   */
   readonly heldBytes: number;
   readonly snapshot: SnapshotSettings;
   readonly store: StoreTuning;
@@ -85,7 +88,7 @@ export interface SimulationSettings {
   readonly stepUs: number;
   /** The limits on the revision history that servers keep before they compact it. */
   readonly history: HistoryLimits;
-  /** The auto-compaction policy. If set, it replaces `history` from cluster version 2 on. */
+  /** The auto-compaction policy. From cluster version 2 on, a non-null policy overrides the setting `history`. */
   readonly retention: AutoCompactionRetention | null;
   /** The number of clients that watch keys. */
   readonly watchers: number;
@@ -115,8 +118,8 @@ export interface SimulationSettings {
   /** The probability that a frontend is restarted before a call. */
   readonly frontendRestart: number;
   /**
-   * How many recent writes the servers remember in order to recognise retries. The limit applies both to writes with a
-   * client's own request id, and to writes with a frontend's retry ids.
+   * How many recent writes the servers remember in order to recognise retries. They remember this many writes with a
+   * client's own request id, and separately this many writes with a frontend's retry ids.
    */
   readonly retryWindow: number;
   /**
@@ -281,7 +284,10 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
   };
 }
 
-/** Returns the cluster version at bootstrap: the latest, unless the run simulates an upgrade. */
+/**
+ * Returns the option that bootstraps the cluster at the latest version. If the run simulates an upgrade, the option is
+ * left out, so the cluster starts at version 1.
+ */
 export function initialClusterVersionOption({ upgradeAtUs }: SimulationSettings): {
   readonly firstVersion?: number;
 } {

@@ -244,7 +244,8 @@ class Simulation {
 
   /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */
   #runUntil(durationUs: number, isDone: () => boolean): boolean {
-    // Call `onStep` before the first event, because a fault may have been injected since this method last ran.
+    // `onStep` must be called after every injected fault, and a fault may have been injected since this method last
+    // ran.
     this.#onStep?.(this.#cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {

@@ -44,9 +44,9 @@ const AGENT_FAILOVER_DURING_TAKEOVER_MS = 15_000;
 const STARTUP_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_TIMEOUT_MS = 1000;
 /**
- * Each start of an agent logs in, which adds an entry to the source's Raft log. For each entry, the rate limiter adds
- * waiting time to the stored debt `logEntriesMs` (rpc/budget.ts). If a starting agent finds a debt above this value, it
- * assumes that it is in a crash loop.
+ * A starting agent assumes that it is in a crash loop if the rate limiter's debt `logEntriesMs` (rpc/budget.ts) exceeds
+ * this value. Each start logs in, which adds an entry to the source's Raft log and so raises the debt. The debt
+ * survives restarts and shrinks only with time, so rapid restarts make it pile up.
  */
 const CRASH_LOOP_DEBT_THRESHOLD_MS = 20_000;
 
@@ -186,8 +186,8 @@ export class StandbyAgent {
         await this.#writer.saveNotes({}, { kind: "changed" });
         continue;
       }
-      // `hasReleasedWriteAccess` comes from the stored notes, and a new agent's first write (sequence 1) does not
-      // update them. Ignore the flag until the second write, because it still describes the previous agent.
+      // A new agent's first write (sequence 1) does not update the stored notes. Until its second write,
+      // `hasReleasedWriteAccess` therefore still describes the previous agent, and must be ignored.
       const isReleased = hasReleasedWriteAccess && state.sequence > 1;
       if (state.isOpen || isReleased || state.agent === this.#writer?.agentId) return state;
 

@@ -17,7 +17,10 @@ import { fetchLastChangedKeys } from "./continuation.ts";
 import { BULK_DATA_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
-/** How many key versions are sampled from before the standby's current revision, and how many from after it. */
+/**
+ * The sample of the source's snapshot has this many key versions that the standby should already have, and as many that
+ * are newer than the standby's revision.
+ */
 const SAMPLED_KEY_COUNT = 256;
 /** This many keys fit into one response even if all have values of the maximum size. */
 const KEYS_PER_PAGE = 16;
@@ -31,7 +34,7 @@ interface SampledKeyVersion extends Pick<
 
 interface SampleOfSnapshotKeys {
   readonly keyVersions: readonly SampledKeyVersion[];
-  /** The highest create revision or mod revision of any key in the snapshot, ignoring those above the standby's revision. */
+  /** Among the create revisions and mod revisions in the snapshot, the highest that does not exceed the standby's revision. */
   readonly newestKeyRevisionStandbyReached: number;
 }
 
@@ -95,16 +98,17 @@ async function sampledKeyVersionsMatchStandby(
       .kvs;
     if (own === undefined || Number(own.create_revision) !== createRevision) return false;
     const isSame = Number(own.mod_revision) === modRevision && crc32(own.value) === valueChecksum;
-    // Each put of a key raises its version by one, and needs its own revision. If the version has grown by more than
-    // the number of new revisions, the source has rewritten earlier history.
+    // A key's version grows by at most one per revision. For example, if the standby is at revision 100 and the
+    // snapshot's key was modified at 103, its version can be at most 3 higher than in the standby. A larger difference
+    // means that the source has rewritten earlier history.
     const [puts, revisions] = [version - Number(own.version), modRevision - state.revision];
     if (!(revisions > 0 ? puts > 0 && puts <= revisions : isSame)) return false;
   }
   if (samples.length > 0) return true;
   if (!(await hasKeys(snapshot))) return (await countKeysAtRevision(standby, 0)) === 0;
-  // The snapshot shares no key with the standby. It can plausibly descend from the standby's data only if all keys are
-  // short-lived. So check that the standby has no old key. For example, at revision 1000, a key counts as old if it was
-  // created before about revision 500.
+  // The snapshot shares no key with the standby. If both have the same history, the source must have deleted every key
+  // that the standby has. That is plausible only if all keys are short-lived, so check that the standby has no old key.
+  // For example, at revision 1000, a key counts as old if it was created before about revision 500.
   const old = {
     ...ALL_KEYS_REQUEST,
     max_create_revision: Math.ceil(state.revision / 2) + 1,
@@ -120,10 +124,10 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
 }
 
 /**
- * Chooses the snapshot's keys to compare with the standby. Only keys that were created at or before the standby's
- * revision qualify, because the standby cannot have newer ones. Among these, it picks:
- * - the last keys that were modified at or before the standby's revision
- * - the first keys that were modified after it
+ * Chooses the snapshot's keys to compare with the standby, which is at revision R. Only keys that were created at or
+ * before R qualify, because the standby cannot have newer ones. Among these, it picks:
+ * - the keys with the highest mod revisions up to R
+ * - the keys with the lowest mod revisions above R
  * - the keys that changed most recently in the standby
  */
 async function sampleSnapshotKeys(
@@ -138,8 +142,9 @@ async function sampleSnapshotKeys(
   for await (const [head] of snapshot.keyVersions()) {
     const { createRevision, modRevision, version, valueChecksum } = head;
     const key = head.key.toString("latin1");
-    // Among a key's versions up to the standby's revision, sample only the newest. The snapshot may still contain older
-    // ones, because etcd removes compacted versions slowly.
+    // Versions arrive in revision order. If the standby should have this version, drop any older sample of the key,
+    // which would no longer match. The snapshot can contain old versions because etcd removes compacted versions
+    // slowly.
     if (modRevision <= revision) samples.delete(key);
     if (version === 0 || createRevision > revision || samples.has(key)) continue;
     common = Math.max(common, modRevision > revision ? createRevision : modRevision);

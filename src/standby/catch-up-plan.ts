@@ -88,8 +88,8 @@ async function planForSameHistory(context: StandbySyncContext): Promise<CatchUpP
   const { sourcePosition, meanRevisionBytes } = writer.notes.progress;
   const [own, now] = [writer.state.revision, await readSourcePosition(source)];
   writer.applyPhaseEvent({ kind: "continued" });
-  // If the source still has the fence alarm that this standby raised, a takeover is unfinished. The standby forgets a
-  // takeover whenever it stops following, so apply the event "fencing" to put it back into the phase "fenced".
+  // If the source still has this standby's fence alarm, a takeover is unfinished. The standby's phase may no longer
+  // show that, because the phase "held" replaces "fenced" when the histories seem to diverge. So go back to "fenced".
   if ((await fetchMemberIdsOfCorruptAlarms(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
     writer.applyPhaseEvent({ kind: "fencing" });
   writer.updateNotes({ source: { addresses: dependencies.source.addresses } });

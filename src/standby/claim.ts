@@ -30,8 +30,8 @@ import type { StandbyClient } from "./standby-client.ts";
 const STANDBY_WRITE_RPC = typedRpc("raft.Standby", "TakeStep");
 const AGENT_HEARTBEAT_INTERVAL_MS = 1000;
 /**
- * A large write is uploaded in chunks, and its timeout grows by this much per chunk. The standby does not answer the
- * agent's writes until it has applied all chunks.
+ * Large data is uploaded in chunks, and a final write applies them all. The standby answers the final write only after
+ * it has applied every chunk, so that write's timeout grows by this much per chunk.
  */
 const TIMEOUT_PER_CHUNK_MS = 1000;
 const MAX_ATTEMPTS_TO_GET_WRITE_ACCESS = 10;
@@ -40,7 +40,7 @@ const DUMMY_LEASE_ID_FOR_TEST_WRITE = 0x52414654_524f4f4dn;
 
 type StandbyWrite = Partial<Omit<StandbyUpdate, "agent" | "sequence" | "notes">>;
 
-/** What copying needs: a connection to the source, and the standby's exclusive writer. */
+/** The context for copying data: a connection to the source, and the `StandbyWriter` through which the standby is changed. */
 export interface StandbySyncContext<C = StandbyWriter> {
   readonly dependencies: StandbySyncDependencies;
   readonly source: ClusterLink;
@@ -96,8 +96,9 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Like `acquireWriteAccess`, but for an operator's command, which may race with a running agent. The agent registers as the
-   * writer whenever it reconnects. If it does so between this method's read and write, the method tries again.
+   * Like `acquireWriteAccess`, but for an operator's command, which may race with a running agent. The command reads
+   * who the current writer is, and then registers as its successor. That fails if the agent reconnects and registers
+   * between the two steps, in which case this method tries again.
    */
   static async acquireWriteAccessWithRetries(
     parts: StandbySyncDependencies,
@@ -131,7 +132,7 @@ export class StandbyWriter implements Disposable {
     return requireDefined(this.#state, "a claim begins with a step");
   }
 
-  /** The standby's time of day. */
+  /** An estimate of the standby's current wall-clock time, based on the time in its reply to the last write. */
   get standbyWallClockMs(): number {
     return Math.floor(this.#dependencies.clock.nowMs() + this.#standbyClockOffsetMs);
   }
@@ -145,8 +146,8 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Records that the source has reached this revision. If the standby lacks that revision, its copy is incomplete, so a
-   * standby in the phase "sealed" goes back to "fenced".
+   * Records that the source has reached this revision. If the standby lacks that revision, a takeover goes back from
+   * the phase "sealed" (fully copied) to "fenced" (still copying).
    */
   recordSourceRevision(sourceRevision: Revision): void {
     if (sourceRevision > this.notes.progress.sourceRevision)
@@ -173,8 +174,9 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Sends one write to the standby, after all earlier writes have ended. If the write succeeds, `outcome` is applied to
-   * the notes, and `phaseEvent` is applied to the phase. Rejects with RaftKvError.
+   * Sends one write to the standby, after all earlier writes have ended. The write also stores the agent's progress:
+   * `outcome` updates the notes (notes.ts), and `phaseEvent` advances the phase (phase.ts). Both take effect only if
+   * the write succeeds. Rejects with RaftKvError.
    */
   write(step: StandbyWrite, outcome: NotesUpdate = {}, phaseEvent?: StandbyPhaseEvent): Promise<void> {
     assert(
@@ -191,9 +193,9 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Splits encoded keys and leases into chunks of about `maxWriteBytes`, and uploads all but the last. Resolves to the
-   * last chunk and the number of uploaded chunks. The caller sends both in a final write, which applies all chunks
-   * atomically. Calls must not overlap.
+   * Splits encoded keys and leases into chunks of about `maxWriteBytes`, and uploads all but the last. The caller must
+   * pass the result to `write`, which applies all chunks atomically. In the result, `items` is the last chunk, and
+   * `parts` counts the uploaded chunks. Calls must not overlap.
    */
   async uploadInChunks(items: Iterable<Buffer>): Promise<Pick<StandbyUpdate, "items" | "parts">> {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];
@@ -237,8 +239,8 @@ export class StandbyWriter implements Disposable {
     const { agentId, standby } = this;
     const { clock, retryTimeoutMs, source } = this.#dependencies;
     const phase = phaseEvent ? nextPhase(this.phase, phaseEvent) : this.phase;
-    // The rate limiter's state is saved as part of the notes, but the standby ignores the notes of a "claim" write. So
-    // skip `captureStateForSaving` for a claim, which would wrongly mark the state as saved.
+    // `captureStateForSaving` marks the rate limiter's state as saved in the notes. Do not call it for a "claim", the
+    // write that registers an agent, because the standby ignores the notes of that write.
     const cost = step.action === "claim" ? null : source.budget.captureStateForSaving();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
     const notes = codecOfNativeMessage("raft.StandbyNotes")

@@ -20,14 +20,14 @@ import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 /** How many revisions are compared with the source, counting back from the standby's current revision. */
 const REVISIONS_CHECKED_FOR_DIVERGENCE = 64;
 /**
- * How many keys of each revision are compared. One is not enough, because two different transactions can make the same
- * change to one key, such as a counter.
+ * How many keys of each revision are compared. One is not enough: two different transactions may both set a counter to
+ * 5, and differ only in their other keys.
  */
 const COMPARED_KEYS_PER_REVISION = 4;
 /**
- * The time limit for comparing the standby's last revisions with the source, which is slow with large values or a rate
- * limit. A source with a new leader needs a more thorough check, because it may have been restored from a backup.
- * `otherLeader` is therefore long enough for all reads, even at a round trip of 50 ms.
+ * The time limit for comparing the standby's last revisions with the source, key by key. That is slow with large values
+ * or a rate limit. A restore from a backup causes an election, so a source with a new leader needs a more thorough
+ * check. `otherLeader` is long enough to finish the comparison even at a round trip of 50 ms.
  */
 const HISTORY_COMPARISON_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 
@@ -36,7 +36,7 @@ const HISTORY_COMPARISON_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } a
  * - "continued": the source has the standby's history.
  * - "compacted": the source has compacted the standby's revision.
  * - "parted": the histories have diverged.
- * - "different": the last changes match, but other keys differ.
+ * - "different": the standby's newest revisions match the source's, so the history seems the same, yet some keys differ.
  */
 export type HistoryComparisonResult = "continued" | "compacted" | "parted" | "different";
 

@@ -11,7 +11,10 @@ export interface StandbySyncDependencies {
   readonly standby: ClusterLinkOptions;
   readonly clock: Clock;
   readonly log: Logger;
-  /** How long calls to the standby, and the first call to a new source, are retried. */
+  /**
+   * The time limit for retrying a call to the standby. It also limits the retries of an agent's startup checks and of a
+   * takeover.
+   */
   readonly retryTimeoutMs: number;
   /** The pause between two comparisons of all keys of the source and the standby. */
   readonly keyspaceComparisonIntervalMs: number;

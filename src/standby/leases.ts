@@ -10,7 +10,7 @@ const LIST_LEASES_RPC = typedRpc("etcdserverpb.Lease", "LeaseLeases");
 const LEASE_TTL_RPC = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const MAX_PARALLEL_TTL_CALLS = 32;
 const MAX_LEASES_PER_WRITE = 32_768;
-/** Cached TTLs are refetched at least this far apart on average. Refreshing 1,000 leases thus takes at least 10 s. */
+/** The period in which all cached TTLs are refetched lasts at least this long per lease, so 10 s or more for 1,000 leases. */
 const MIN_TTL_REFETCH_SPACING_MS = 10;
 /** A prime multiplier that spreads the refresh times of consecutive lease ids over the refresh period. */
 const ID_HASH_PRIME = 2_654_435_761n;
@@ -41,9 +41,9 @@ export async function fetchStandbyLeases({ standby }: StandbyWriter): Promise<Tt
 }
 
 /**
- * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period of
- * wall-clock time, at an offset that is derived from its id. Restarting the agent therefore does not postpone a
- * refresh.
+ * Drops the cached TTLs that are due to be refetched from the source between `fromMs` and `toMs`. Each lease is due at
+ * fixed wall-clock times that depend on its id. For example, with a period of one minute, a lease may be due at second
+ * 17 of every minute. Restarting the agent therefore does not postpone a refetch.
  */
 export function expireCachedTtls(
   known: TtlSecondsByLease,
@@ -51,8 +51,8 @@ export function expireCachedTtls(
   toMs: number,
   minPeriodMs: number,
 ): void {
-  // More leases need a longer period. Grow it by doubling so that it seldom changes, because each change moves the
-  // refresh times of all leases.
+  // Each TTL is refetched once per `periodMs`, so more leases need a longer period. Any change of the period
+  // reschedules all leases, so grow it by doubling, which keeps changes rare.
   let periodMs = Math.max(MIN_TTL_REFETCH_SPACING_MS, Math.ceil(minPeriodMs));
   while (periodMs < known.size * MIN_TTL_REFETCH_SPACING_MS) periodMs *= 2;
   for (const id of known.keys()) {
@@ -64,8 +64,8 @@ export function expireCachedTtls(
 
 /**
  * Fetches and encodes the leases to which these key versions are attached, so that they can be stored together with the
- * keys. Polling would copy the TTLs later, but a backup taken from the standby in between would lack them. Fetches only
- * as many leases as the source's rate limit allows without waiting.
+ * keys. `copyLeasesPeriodically` would copy the TTLs too, but only later. Until then, a backup of the standby would
+ * have the keys without their TTLs. Fetches only as many leases as the source's rate limit allows without waiting.
  */
 export async function fetchLeasesOfKeys(
   source: ClusterLink,
@@ -101,9 +101,9 @@ async function fetchLeaseTtls(
 }
 
 /**
- * Makes the standby's leases equal to `wanted`. If the standby and `wanted` disagree on a lease's TTL, the TTL in
- * `wanted` is first refreshed from the source. Resolves to true if the standby needed no change. Rejects with
- * RaftKvError.
+ * Makes the standby's leases equal to `wanted`, the cached list of the source's leases. If the two disagree on a TTL,
+ * the cache may be stale, so that TTL is first refetched into `wanted`. Resolves to true if the standby needed no
+ * change. Rejects with RaftKvError.
  */
 export async function reconcileLeases(
   source: ClusterLink,

@@ -40,8 +40,8 @@ async function runPeriodically(
     const tookMs = clock.nowMs() - startMs;
     if (isThorough)
       thoroughMs = startMs + Math.max(keyspaceComparisonIntervalMs, PAUSE_TO_TASK_DURATION_RATIO * tookMs);
-    // The pause is based on the faster of the last two calls of `work`, because one slow call may only have waited for
-    // an election.
+    // The more expensive `work` is, the longer the pause. Use the shorter of its last two durations, because even cheap
+    // work is slow once if an election delays it.
     await session.pause(Math.max(everyMs, PAUSE_TO_TASK_DURATION_RATIO * Math.min(tookMs, formerMs)));
     formerMs = tookMs;
   }
@@ -90,7 +90,7 @@ export function pollSourceMembers(session: StandbySyncSession): Promise<void> {
   });
 }
 
-/** Returns the standby to normal following if a takeover was interrupted and the source's fence has since been lifted. */
+/** Abandons an interrupted takeover once the source's fence has been lifted, so that the standby follows normally again. */
 export function pollFence(session: StandbySyncSession): Promise<void> {
   const { source, writer } = session;
   return runPeriodically(session, FENCE_POLL_MS, async () => {
@@ -137,8 +137,9 @@ export async function compareAllKeys(session: StandbySyncSession): Promise<void>
   while (!comparison.isFinished) {
     try {
       await comparison.compareNextPage(revision);
-      // Postpone the time at which this comparison is reported as overdue, in proportion to how long this attempt has
-      // run. Earlier attempts do not count, so a comparison that keeps restarting still becomes overdue.
+      // A slow comparison should not be reported as overdue while it makes progress. So extend its deadline in
+      // proportion to the time since `startMs`. A restart resets `startMs`, so a comparison that keeps restarting still
+      // becomes overdue.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + MAX_COMPARISON_LATENESS_MS);
       const last = writer.notes.comparison;
       const dueMs =

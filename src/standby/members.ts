@@ -88,7 +88,7 @@ function identityFromHeader(
 
 /**
  * Resolves to whether every member runs etcd 3.`minor` or later. A member that does not report its version is assumed
- * to be one minor version behind the connected one.
+ * to be one minor version behind the member that `source` is connected to.
  */
 export async function allMembersHaveMinVersion(
   cluster: ClusterLinkOptions,

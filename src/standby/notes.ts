@@ -45,7 +45,7 @@ interface ProgressNotes {
 interface NotesOnLastSnapshotLoad {
   /** Why the last snapshot was loaded, or is being loaded. */
   readonly reason: string;
-  /** The highest source revision that was seen before a snapshot replaced the standby's data. */
+  /** The highest source revision that an agent had seen before a snapshot replaced the standby's data. */
   readonly revisionBeforeLoad: Revision;
 }
 
@@ -63,8 +63,8 @@ interface NotesOnKeyspaceComparison {
 
 interface NotesOnCopiedUsers {
   /**
-   * Whether the source had authentication enabled, and its auth revision, when its users were last copied. For example
-   * "true 7".
+   * The source's auth status when its users were last copied. For example, "true 7" means that authentication was
+   * enabled, and the auth revision was 7.
    */
   readonly authStatusText: string;
   /**
@@ -90,8 +90,9 @@ interface AgentNotes {
   /** Why the agent does not follow the source. Empty while it follows. */
   readonly notFollowingReason: string;
   /**
-   * The error that ended the last connection to the source. If the rate limiter delays the next snapshot download, the
-   * agent quotes this error to tell the operator why the previous attempt failed.
+   * The error that ended the last connection to the source. After a failed attempt, the rate limiter may delay the next
+   * snapshot download. The agent's message about that delay quotes this error, so that the operator sees the original
+   * cause.
    */
   readonly lastConnectionError: string;
   /** When the notes were stored. */
@@ -130,7 +131,10 @@ export function storedNotesOrDefaults(state: StandbyState | null): StandbyNotes 
   return state?.notes ?? codecOfNativeMessage("raft.StandbyNotes").decode(Buffer.alloc(0));
 }
 
-/** Converts the stored notes to their form in memory. It accepts any combination of fields, since any release may have written them. */
+/**
+ * Converts the stored notes to their form in memory. Any field may be missing, because a different release may have
+ * written the notes.
+ */
 export function readStandbyNotes(state: StandbyState | null): Notes {
   const stored = storedNotesOrDefaults(state);
   return {

@@ -5,7 +5,7 @@
  * - following: The agent copies each revision.
  * - held: The source's history has diverged, so the standby keeps its data until --reload.
  * - fenced: A takeover has begun. It has fenced the source (made it refuse writes), or is about to.
- * - sealed: The source is fenced and fully copied. The standby has recorded its cluster id, revision, users and members.
+ * - sealed: The source is fenced and fully copied. The standby has recorded the source's cluster id, revision, users and members.
  * - open: The standby has taken over, and accepts writes.
  */
 import { assert } from "../base/assert.ts";

@@ -47,7 +47,7 @@ export class StandbySyncSession implements StandbySyncContext {
   #usersMayBeStale = true;
   #userCopyingQueueTail: Promise<void> = Promise.resolve();
 
-  /** When the session runs, it watches the source for the revisions after `start`. */
+  /** `start` is the revision after which `run` begins to watch the source. */
   constructor({ dependencies, source, writer }: StandbySyncContext, start: Revision = writer.state.revision) {
     this.dependencies = dependencies;
     this.source = source;
@@ -132,7 +132,8 @@ export class StandbySyncSession implements StandbySyncContext {
     if (writer.state.loads === 0 || lacking[0]?.revision !== writer.state.revision + 1)
       throw this.source.unavailableError(`revision ${writer.state.revision + 1} has not arrived`);
     const versions = lacking.flatMap(({ items }) => items);
-    // Errors are ignored here, because the revisions must be stored even if the source has just failed.
+    // Ignore a failure to fetch the leases, because the revisions must be stored even if the source has just failed.
+    // `copyLeasesPeriodically` can copy the leases later.
     const leases = (await fetchLeasesOfKeys(this.source, versions).catch(nullIfRaftKvError)) ?? [];
     await writer.write(await writer.uploadInChunks([...leases, ...versions]));
     this.#progressConditionVariable.notifyAll();
@@ -160,8 +161,9 @@ export class StandbySyncSession implements StandbySyncContext {
         if (fault !== null) throw this.source.unavailableError(fault);
       }
     } catch (error) {
-      // If a revision is too large for a watch response, only a snapshot can deliver it. The next connection chooses a
-      // snapshot if the backlog, estimated from `meanRevisionBytes`, is too large for a watch. So store a huge mean.
+      // If a revision is too large for a watch response, the next connection must catch up from a snapshot. To force
+      // that, store a huge `meanRevisionBytes`. The next connection estimates its backlog from this value, and will
+      // find the backlog too large for a watch.
       if (isResponseTooLarge(error))
         this.writer.updateNotes({
           progress: { meanRevisionBytes: (this.#watchLagMonitor.meanRevisionBytes = MAX_LINK_MESSAGE_BYTES) },
@@ -214,11 +216,13 @@ export class StandbySyncSession implements StandbySyncContext {
     if (this.#backlog.batchCount === 0 || this.#lastReceivedSourceRevision <= writer.state.revision) return;
     if (this.#usersMayBeStale || writer.notes.users.isCopyPending) {
       if (!(await hasAuthEnabled(writer.standby))) return;
-      // `isCopyPending` is set below, and the agent that next connects to the source must clear it. An agent of release
-      // 0.5 clears it only after downloading the users, so force that download.
+      // The write below marks the standby's users as stale (`isCopyPending`). The next agent must clear that mark, but
+      // an agent of release 0.5 does so only after downloading the users. So also invalidate the auth status in the
+      // notes, which makes the next agent download them.
       forceRecheckOfUsers(this);
-      // `isCopyPending` restricts reads to root, and must take effect before the new revisions are readable. It needs its
-      // own write, because members apply a write's revisions before its notes.
+      // While `isCopyPending` is set, only root may read keys. Store the flag in a separate write, before the
+      // revisions. In a combined write, members would apply the revisions first, so other users could briefly read
+      // them.
       await writer.saveNotes({ users: { isCopyPending: true } });
     }
     while (this.#backlog.batchCount > 0) await this.copyRevisions(this.#backlog.take());

@@ -19,7 +19,7 @@ const LIST_LIMITS_RPC = typedRpc("raft.Limits", "ListLimits");
 const GRACE_AFTER_FIRST_ANSWER_MS = 200;
 
 /**
- * Connects to the first listed member of the source that has a leader. Calling `until.end()` cancels the attempt.
+ * Connects to the source. Uses the first listed member that knows of a leader. Closing `until` cancels the attempt.
  * Rejects with RaftKvError.
  */
 export async function connectSource(
@@ -129,8 +129,10 @@ export async function adoptSourceRateLimits(
  * How the connected cluster compares with the source that the standby has recorded:
  * - "source": it is the recorded source.
  * - "stranger": it has a different cluster id.
- * - "copy": it has the same id but entirely different members, and the recorded members still seem to exist.
- * - "elsewhere": it looks like the source but has a new address, and the old address still accepts connections.
+ * - "copy": it has the same cluster id, but advertises none of the recorded member addresses. The recorded members
+ *   still seem to exist, so it is probably a clone of the source.
+ * - "elsewhere": it has the same cluster id, but was reached at a new address. An address that the agent used before
+ *   still accepts connections, so the real source may still be there.
  */
 type RelationToRecordedSource = "source" | "stranger" | "copy" | "elsewhere";
 

@@ -48,7 +48,10 @@ export class StandbyClient implements Disposable {
     return state;
   }
 
-  /** Resolves to the standby's cluster id in etcd's API, in hexadecimal. */
+  /**
+   * Resolves to the cluster id in the standby's etcd response headers, in hexadecimal. `clusterId` is the id in
+   * RaftKV's own API.
+   */
   async etcdClusterId(): Promise<string> {
     return (await this.call(STATUS_RPC, {})).header?.cluster_id.toString(16) ?? "";
   }
@@ -61,7 +64,10 @@ export class StandbyClient implements Disposable {
     return this.withMemberConnection((link) => link.call(method, request, timeoutMs));
   }
 
-  /** Runs `use` at a member that has applied all earlier writes, and retries transient errors. Rejects with RaftKvError. */
+  /**
+   * Calls `use` with a connection to a standby member, and retries transient errors. The member has applied all writes
+   * that this client has completed. Rejects with RaftKvError.
+   */
   async withMemberConnection<R>(
     use: (link: ClusterLink) => Promise<R>,
     retryTimeoutMs: number = this.#dependencies.retryTimeoutMs,

@@ -1,12 +1,14 @@
 /**
- * Copies users and roles. They cannot be watched, and polling them is costly, because etcd writes every such query to
- * its log. So the agent polls only the source's auth version, if possible through etcd's metrics. The auth version is a
- * text such as "true 7": whether authentication is enabled, and the auth revision. When it changes, the agent downloads
- * a snapshot, because only a snapshot has the password hashes.
+ * Copies users and roles. They cannot be watched, and listing them is costly, because each query adds an entry to
+ * etcd's Raft log. So the agent polls only the source's auth status, if possible through etcd's metrics. The status
+ * "true 7" means that authentication is enabled, and the auth revision is 7. When the status changes, the agent
+ * downloads a snapshot, because only a snapshot has the password hashes.
  *
- * Example: the stored auth version is "true 7". The source revokes a permission, and then writes revision 500. Before
- * copying 500, the agent reads "true 8", so it copies the users first. If the rate limiter allows no snapshot yet, the
- * agent sets `isCopyPending` instead, and only root can read the standby's keys until the users arrive (rule Y7).
+ * Example: the users were last copied at "true 7". The source revokes a permission, and then writes revision 500.
+ * Before the agent copies revision 500, it reads the status "true 8", so it copies the users first.
+ *
+ * Snapshot downloads are rate-limited (rpc/budget.ts). If the download must wait, the agent marks the standby's users
+ * as stale (`isCopyPending`). Until the new users arrive, only root can read the standby's keys (rule Y7).
  */
 import { typedRpc } from "../client-core/rpcs.ts";
 import { probeAuthEnabled, fetchLatestRevision, USER_LIST_RPC, type UnaryRpcClient } from "./rpc/calls.ts";
@@ -24,20 +26,20 @@ const AUTH_STATUS_RPC = typedRpc("etcdserverpb.Auth", "AuthStatus");
  */
 const MIN_ETCD_MINOR_FOR_AUTH_STATUS = 5;
 /**
- * The first minor version of etcd 3 that checks permissions while it is fenced. While an earlier version is fenced,
- * anybody can change its users and roles.
+ * The fence blocks writes to keys, but not changes to users and roles. Before version 3.6, a fenced etcd also skips
+ * permission checks, so anybody can make those changes.
  */
 const MIN_ETCD_MINOR_FOR_SAFE_FENCE = 6;
 
 /**
  * The auth revision of a source that has never had a user, and so cannot have authentication enabled. At this revision
- * the agent skips `probeAuthEnabled`, whose deliberately failing login would count as a failed request in etcd's
- * alerts.
+ * the agent skips `probeAuthEnabled`. That probe attempts a login that always fails, and etcd's alerts count failed
+ * requests.
  */
 const INITIAL_AUTH_REVISION = 1;
 /**
- * Prepended to the stored `authStatusText` to invalidate it. The stored value then cannot equal the source's, which makes
- * the agent check the users against a snapshot.
+ * Prepended to the stored `authStatusText`, so that it cannot equal the source's. The mismatch makes the agent download
+ * a snapshot, and compare the snapshot's users with the standby's.
  */
 const PREFIX_INVALIDATING_AUTH_STATUS_TEXT = "doubted ";
 
@@ -48,8 +50,8 @@ const PREFIX_INVALIDATING_AUTH_STATUS_TEXT = "doubted ";
 const MIN_METRICS_POLL_INTERVAL_MS = 400;
 /**
  * The minimum pause between two reads of the auth revision with AuthStatus, the fallback when /metrics is unavailable.
- * Each call adds an entry to etcd's log. The agent's rate limiter allows one entry a second, and
- * `copyUsersPeriodically` uses half of that rate.
+ * Each call adds an entry to etcd's Raft log, and the agent limits itself to one entry a second. These reads get half
+ * of that rate. The separate polls of `copyUsersPeriodically` use the other half.
  */
 const MIN_AUTH_STATUS_POLL_INTERVAL_MS = 2000;
 
@@ -70,8 +72,8 @@ export async function fetchAuthStatusText(
   const { dependencies, source, writer } = context;
   const revision = source.isRaftKv ? null : await source.fetchMetric("etcd_debugging_auth_revision");
   if (revision !== null) {
-    // Disabling authentication increments etcd's auth revision. So if the notes say that it was enabled at this same
-    // revision, it is still enabled. Enabling it does not increment the revision, so only a probe can detect that.
+    // etcd increments its auth revision on AuthDisable, but not on AuthEnable. So if the notes say "true 7" and the
+    // revision is still 7, authentication is still on. If they say "false 7", only a probe can tell.
     const isEnabled =
       writer.notes.users.authStatusText.endsWith(`true ${revision}`) ||
       (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
@@ -110,7 +112,8 @@ export function forceRecheckOfUsers({ writer }: StandbySyncContext): void {
 
 /**
  * Returns whether the source is an etcd whose authentication is off, so that its users have no effect. Two signs must
- * agree: the source serves the agent's anonymous calls, and the notes do not record authentication as enabled ("true").
+ * agree: the source serves the agent's anonymous calls, and the stored auth status does not say that authentication is
+ * on.
  */
 function sourceIsEtcdWithAuthDisabled({ source, writer }: StandbySyncContext): boolean {
   return !source.isRaftKv && source.isAnonymous && !writer.notes.users.authStatusText.includes("true");
@@ -134,7 +137,8 @@ export function minPauseBetweenUserChecksMs(context: StandbySyncContext): number
  */
 export async function usersSeemUpToDate(context: StandbySyncContext): Promise<boolean> {
   if (sourceIsEtcdWithAuthDisabled(context)) {
-    // If authentication has been enabled, this read makes the connection log in, so that it is no longer anonymous.
+    // Authentication may have been enabled since the last call to the source. If so, this read makes the connection log
+    // in, and `isAnonymous` becomes false.
     await fetchLatestRevision(context.source);
     if (context.source.isAnonymous) return true;
   }
@@ -150,8 +154,8 @@ async function haveUsersChanged(
   const copiedMark = writer.notes.users.authStatusText.replace(PREFIX_INVALIDATING_AUTH_STATUS_TEXT, "");
   if (mark !== null) return mark !== copiedMark;
   const isEnabled = await probeAuthEnabled(source);
-  // If authentication is enabled, and the auth revision was readable at the last copy but is not now, assume that the
-  // users have changed.
+  // The auth revision cannot be read now, so a change cannot be ruled out. Assume a change if authentication is enabled
+  // and the last copy did record an auth revision (`copiedMark`).
   return isEnabled !== (await hasAuthEnabled(writer.standby)) || (isEnabled && copiedMark !== "");
 }
 
@@ -166,11 +170,11 @@ export type UserChangeDetectionEffort = "quick" | "thorough" | "final";
 
 /**
  * Copies the source's users if they have changed. This needs a snapshot, because only a snapshot has the password
- * hashes. If the rate limiter allows no snapshot yet, marks the standby's users as stale instead, which lets only root
- * read.
+ * hashes. If the rate limiter allows no snapshot yet, marks the standby's users as stale instead. While they are stale,
+ * only root may read keys.
  *
- * Either way, nobody can read with a revoked permission, so the caller may go on to copy the revisions that it received
- * before this call. Calls must not overlap. Rejects with RaftKvError.
+ * Either way, a permission that was revoked before this call no longer works at the standby. The revisions that the
+ * caller received before this call are therefore safe to copy. Calls must not overlap. Rejects with RaftKvError.
  */
 export async function copyUsers(
   context: StandbySyncContext,
@@ -212,11 +216,12 @@ export async function hasAuthEnabled(standby: UnaryRpcClient): Promise<boolean> 
 }
 
 /**
- * Copies the snapshot's users, unless an unauthorized client could have changed them. That is possible while etcd
- * before 3.6 is fenced, because it skips permission checks in that state.
+ * Copies the snapshot's users, unless an unauthorized client could have changed them. That is possible if the source is
+ * fenced and runs etcd 3.5 or older, which skips permission checks while fenced.
  *
- * The caller must get `usersMark` from `fetchAuthStatusText` before it downloads the snapshot. If the snapshot
- * misses a change, the stored mark is then outdated too, so the next `copyUsers` detects the change.
+ * `usersMark` is the result of `fetchAuthStatusText`, and is stored with the users. The caller must fetch it before
+ * downloading the snapshot. That way, any change that the snapshot misses also makes `usersMark` outdated, so the next
+ * `copyUsers` detects the change.
  */
 export async function copyUsersFromSnapshot(
   context: StandbySyncContext,
@@ -253,8 +258,8 @@ export async function couldFenceDisablePermissionChecks(
 }
 
 /**
- * etcd before 3.6 checks no permissions while it is fenced. Resolves to true unless all members are known to be newer,
- * or RaftKV.
+ * Before version 3.6, a fenced etcd checks no permissions. Resolves to false only if the source is RaftKV, or if all
+ * its members are known to run etcd 3.6 or later.
  */
 export async function sourceMightSkipAuthWhenFenced(
   cluster: ClusterLinkOptions,
@@ -273,9 +278,9 @@ export async function sourceMightBeFencedAndSkippingAuth(context: StandbySyncCon
 }
 
 /**
- * Abandons an unfinished takeover, and returns to the phase "following". If the fence disabled the source's permission
- * checks, anybody could have changed its users. In that case the standby stops copying users, unless they are proven to
- * be unchanged.
+ * Abandons an unfinished takeover, and returns to the phase "following". Before version 3.6, a fenced etcd checks no
+ * permissions, so anybody could have changed the source's users. If that risk applies, the standby stops copying users,
+ * unless they are proven to be unchanged.
  */
 export async function abandonUnfinishedTakeover(context: StandbySyncContext): Promise<void> {
   const { writer } = context;

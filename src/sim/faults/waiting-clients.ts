@@ -13,7 +13,10 @@ import type { HealedCluster } from "./healed-cluster.ts";
 const ONE_SECOND_ON_SLOWEST_CLOCK_US = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const MAX_LEASE_EXPIRY_DELAY_US = 600_000;
-/** How often the leader saves a lease's remaining TTL in the Raft log, if the lease was granted for `LONG_TTL_SECONDS`. */
+/**
+ * How often the leader saves a lease's remaining TTL in the Raft log. The interval depends on the granted TTL, and this
+ * is its value for `LONG_TTL_SECONDS`.
+ */
 const TTL_CHECKPOINT_INTERVAL_SECONDS = 10;
 const LONG_TTL_SECONDS = 120;
 const LEASE_RENEWAL_INTERVAL_US = 400_000;
@@ -43,7 +46,7 @@ export function runLeaseOrLockScenario(healed: HealedCluster): void {
     healed.runningMembers.map(({ server }) => server),
   );
   scenario(healed, client);
-  // Revoke the remaining leases, because waiting for their expiry would lengthen the run.
+  // Revoke the remaining leases, so that `awaitLeaseExpiry` need not wait for their TTLs to run out.
   const { leases } = checks.stateMachineChecker.model;
   healed.runUntilSettled(
     Promise.all([...leases.keys()].map((lease) => sendAndCheckWrite(client, { kind: "revokeLease", lease }))),
@@ -113,9 +116,9 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectToServerClient
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
   );
-  // A renewal must clear the remaining TTL that was saved for the lease. Each iteration renews one lease, and then
-  // restarts the leader. The second iteration therefore tests that a new leader clears a TTL that its predecessor
-  // saved.
+  // A renewal must clear the remaining TTL that was saved for the lease. The first lease is renewed at the leader that
+  // saved its TTL. The leader is restarted after each renewal, so the second lease tests that a new leader clears a TTL
+  // that its predecessor saved.
   for (const lease of renewed.filter((each) => each !== null)) {
     healed.runUntilSettled(renewLeaseAndCheck(client, lease));
     const { server } = healed.leader ?? {};

@@ -14,8 +14,9 @@ import type { ClusterSite } from "./site.ts";
 
 const MAX_THINK_TIME_MS = 400;
 /**
- * The peer RPCs that are checked to refuse anonymous callers. Claim is left out because a member without files accepts
- * it from anyone. Admit and Restore are left out because a member without --auto-join refuses them for every caller.
+ * The simulator checks that these peer RPCs refuse anonymous callers. Three RPCs are left out:
+ * - Claim, because a member without files accepts it from anyone.
+ * - Admit and Restore, because a member without --auto-join refuses them for every caller, so a refusal proves nothing.
  */
 const PEER_ONLY_PATHS = methodPathsWhere(
   ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),

@@ -38,9 +38,9 @@ export async function runForceNewClusterScenario(
   survivor.flags.forceNewCluster = true;
   survivor.start();
   await site.learnClusterIdFrom(survivor);
-  // `forceNewClusterAfterValueLoss` destroys a stored value. That would crash a member in the backup simulator, which
-  // reads every value after each applied entry. The backup simulator also calls this function, but does not list
-  // "forcedCluster" in `settings.lifecycle`.
+  // The backup simulator also runs this scenario, but must skip `forceNewClusterAfterValueLoss`. That simulator reads
+  // every value after each applied entry, so a destroyed value would crash the member. Its runs are recognised by their
+  // `settings.lifecycle`, which lacks "forcedCluster".
   const mayLoseValue = environment.settings.lifecycle?.includes("forcedCluster") === true;
   if (mayLoseValue && environment.random.chance(0.5)) await forceNewClusterAfterValueLoss(site, survivor);
   await site.requireEventually(`${survivor.host} has kept all writes`, () => hasRead(survivor));
@@ -68,9 +68,9 @@ function destroyStateFile(site: ClusterSite, { host, drive }: SimMachine): void 
 }
 
 /**
- * Commits a transaction that compares a key's value, and then destroys that value on disk, so that the transaction
- * cannot be replayed. The member has already been started with --force-new-cluster once. Forcing another new cluster
- * must succeed despite the lost value (rule B5).
+ * Checks that --force-new-cluster succeeds even if the log needs a value that is lost (rule B5). Commits a transaction
+ * that compares a key's value, and then destroys that value on disk, so that the transaction cannot be replayed.
+ * `machine` must already be running with --force-new-cluster.
  */
 async function forceNewClusterAfterValueLoss(site: ClusterSite, machine: SimMachine): Promise<void> {
   const isGreater = nestedField(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);

@@ -123,18 +123,17 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
       `the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`,
     );
     disk.capacityBytes = disk.usedBytes;
-    // If the member has its reserve file, return an undo function that leaves the disk full. `FaultRound` first checks
-    // that the member can start by releasing the reserve, and only then frees the disk.
+    // If the member has its reserve file, the disk must stay full for now, so the undo function does nothing.
+    // `FaultRound` frees the disk later, after checking that the member releases its reserve in order to start.
     if (hasReserve) return () => {};
     return () => void (disk.capacityBytes = Infinity);
   }),
 };
 
 /**
- * Acts as the operator when a deleted value file keeps the cluster from recovering. If the file may hold the last copy
- * of a value, the leader's snapshot is incomplete and cannot be sent, so lagging members cannot catch up. The operator
- * follows the advice in the server's log: create an empty file in place of the missing one, and restart the member that
- * lost the file.
+ * Acts as the operator when a deleted value file keeps the cluster from recovering. If the file may have held the last
+ * copy of a value, the leader cannot send a complete snapshot, so lagging members cannot catch up. The operator gives
+ * up the file as the server's log advises: create an empty file in its place, and restart the member that lost it.
  */
 export async function replaceLostValueFilesWithEmpty(site: ClusterSite): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>

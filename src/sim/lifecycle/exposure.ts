@@ -14,7 +14,10 @@ export type FaultEffect =
   | "disturbed"
   /** A value file is damaged. The member can repair it from any peer with an intact copy. */
   | "values"
-  /** A log, keys or snapshot file is damaged or gone, so the member may have to rejoin. */
+  /**
+   * A log file, a keys file or a snapshot is damaged or gone, so the member may have to rejoin. A fault in a log file
+   * also has the effect "logDamaged".
+   */
   | "impaired"
   /** The state file is damaged, gone or outdated. The member rebuilds it by polling all voters for their terms. */
   | "stateLost"
@@ -68,8 +71,9 @@ export class FaultEffectTracker {
    */
   get isClusterAllowedToStayDown(): boolean {
     // A member that has lost only its state file need not rejoin: it can rebuild the file by asking all voters for
-    // their terms. The simulator relies on this only if no member may have to rejoin ("impaired"), and
-    // every member that lost its state file has an up-to-date `synced-end` file.
+    // their terms. The simulator requires that rebuild to succeed only if both conditions hold:
+    // - No member is "impaired".
+    // - Every member that lost its state file has an up-to-date `synced-end` file.
     const canPollTerms =
       this.#countMembersWith("impaired") + this.#countMembersWith("stateLost", "markBehind") === 0;
     const unfit = [...this.#effectsByMachine.values()].filter(

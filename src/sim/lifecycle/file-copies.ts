@@ -22,8 +22,9 @@ const COPY_CHUNK_BYTES = 1024;
  */
 const DELAY_BEFORE_COPY_MS = 200;
 /**
- * The delay between two members' starts. It is shorter than the timeout of the term poll that a member runs when it
- * starts from copied files.
+ * The delay between two members' starts. A member with copied files waits only a limited time for the other voters to
+ * report their log positions. The delay must be shorter, or the first members could elect a leader that lacks a later
+ * member's entries.
  */
 const DELAY_BETWEEN_MEMBER_STARTS_MS = 500;
 

@@ -60,7 +60,10 @@ export class WriteLedger {
     if (after === null && name.endsWith(".values")) this.#writesInDeletedValueFiles.set(damaged, hit);
   }
 
-  /** Returns the volume's deleted value files that contained a write of which no intact copy is left. */
+  /**
+   * Returns the value files that were deleted from the volume and cannot be replaced. A file cannot be replaced if one
+   * of its writes has no intact copy left.
+   */
   irreplaceableFiles(volume: Volume): readonly VolumeFile[] {
     const directories = new Set(volume.files().map(({ parent }) => parent));
     return [...this.#writesInDeletedValueFiles]
@@ -70,8 +73,8 @@ export class WriteLedger {
   }
 
   /**
-   * Returns the writes whose reads may fail. Either every copy of the value is destroyed, or the remaining copies
-   * cannot be found because their keys files are damaged.
+   * Returns the writes that may be impossible to read back. Either every copy of the value is destroyed, or the
+   * remaining copies cannot be located. Locating a value needs its segment's keys file, which may be damaged.
    */
   unreadableWrites(): ReadonlySet<number> {
     const unlocated = new Map(
@@ -121,13 +124,14 @@ export class WriteLedger {
   }
 
   /**
-   * Returns the writes whose values recovery may be unable to find. A segment's keys file has one record per value,
-   * with the value's length. If that file is damaged, a value can be intact although its offset is unknown.
+   * Returns the writes for which recovery may be unable to compute the value's offset in its file. Offsets follow from
+   * the segment's keys file, which has one record per value, with the value's length. If the keys file is damaged, even
+   * an intact value may be impossible to find.
    *
    * Recovery has two ways to compute the offset. A write is returned only if both fail:
    * - Add up the lengths of all earlier values. The keys file must be intact up to and including the write's record.
-   * - Find the following value by scanning for its checksum (engine/storage/rebuild/anchor-search.ts), and count back
-   *   from there. Both values and their records in the keys file must be intact.
+   * - Find the next value by scanning for its checksum (engine/storage/rebuild/anchor-search.ts), and count back from
+   *   there. The write's value, the next value, and their two records must be intact.
    *
    * Only `set-aside-` directories are checked, because a server repairs the keys files that it still uses.
    */

@@ -29,7 +29,7 @@ import { testRecoveryFromDamageAndLag } from "./mixed-damage.ts";
 
 /**
  * The nominal duration of one round of faults and recovery. The number of rounds is `faultPhaseUs` divided by this
- * duration. That many rounds run on a single member, and again on a full cluster.
+ * duration. That many rounds run on a one-member cluster, and as many again on a cluster of the configured size.
  */
 const ROUND_DURATION_US = 4_000_000;
 /** The number of quick rounds, with one damaged file each, that precede each round of mixed faults. */
@@ -39,8 +39,8 @@ const OUTAGE_ROUND_COUNT_MULTIPLIER = 2;
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS_PER_RUN = 1_000_000;
 /**
- * The violations that are tolerated when the faults may have lost writes. "No crash" is among them because a member
- * that notices the loss fails an assertion.
+ * The properties that a run may violate if its faults may have lost writes. "No crash" is waived because a member that
+ * notices the loss crashes on an assertion.
  */
 const PROPERTIES_WAIVED_BY_DATA_LOSS: ReadonlySet<CheckedProperty> = new Set([
   "Linearizable reads",

@@ -90,7 +90,8 @@ export class SimMachine {
       enabledNetworkFaults(settings).length > 0 || isResizingRun(settings) ? dnsNameOf(host) : host;
     this.address = `${this.#urlHost}:${PEER_PORT}`;
     this.drive = new Drive(network.environment, ledger);
-    // Give each machine its own boot ids, so that a volume moved to another machine sees a new boot.
+    // `bootCount` serves as the boot id. Start each machine at a different number, so that moving a volume to another
+    // machine looks like a reboot to the member.
     this.drive.disk.bootCount = crc32(host);
     this.#network = network;
   }

@@ -16,8 +16,9 @@ const TIME_FOR_MEMBER_TO_START_MS = 1000;
 const TIME_TO_DETECT_SECOND_CLUSTER_MS = 20_000;
 
 /**
- * Checks that undisturbed members accept writes. Also checks that a member on a wrong volume does not serve a second
- * cluster without a warning in its status. Rejects with Violation.
+ * Runs two checks while faults affect only a minority. Rejects with Violation.
+ * - Every member that no fault has affected must accept writes.
+ * - If a member was started on the wrong volume and serves a second cluster, its status must show a warning.
  */
 export async function checkWritableAndNoSecondCluster(context: FaultContext): Promise<void> {
   const { site, faultImpact, clients } = context;
@@ -89,8 +90,8 @@ async function checkSecondClusterReported(site: ClusterSite, machine: SimMachine
 }
 
 /**
- * Checks that a member whose only remaining fault is a full disk does not stay down while it could still release its
- * reserve file.
+ * Checks a member whose only remaining fault is a full disk. The member must either serve, or at least have released
+ * its reserve file in an attempt to start.
  */
 export async function checkDiskReserveReleased({ site }: FaultContext): Promise<void> {
   const [machine, ...others] = site.machines.filter(({ drive }) => drive.disk.capacityBytes !== Infinity);

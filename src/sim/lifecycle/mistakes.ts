@@ -94,8 +94,9 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
       return null;
     machinesWithWrongVolumeOrClone.add(spareMachine);
     if (random.chance(0.5)) await stopOrKill(context, machine);
-    // Treat the clone like a rollback. While the original is unreachable, peers accept the clone as the same member at
-    // a new address. The clone lacks the writes that the original has acknowledged since the copy, and vice versa.
+    // While the original is unreachable, peers accept the clone as the same member at a new address. Each of the two
+    // processes lacks the writes that the other has acknowledged since the copy. To the peers, the member therefore
+    // seems to have been rolled back.
     faultImpact.addEffects(machine, "impaired", "rolledBack");
     spareMachine.drive.mount(machine.drive.volume.copy());
     site.ledgerOfWrites.volumes.delete(spareMachine.drive.volume);
@@ -144,8 +145,8 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
     faultCounter.increment("startInterrupted");
     if (random.chance(0.5)) machine.kill();
     else {
-      // Sync the `synced-end` file before the power cut. With an outdated file, the member might not notice that log
-      // entries are missing. The simulator would have to allow that loss, which would weaken its checks.
+      // Sync the `synced-end` file before the power cut. With an outdated file, the member could not always detect
+      // missing log entries, so the simulator could no longer report their loss as a bug.
       for (const { name, file } of machine.drive.volume.files()) if (name === END_MARK_FILE) file.sync();
       machine.losePower();
     }

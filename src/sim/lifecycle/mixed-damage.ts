@@ -1,6 +1,7 @@
 /**
  * Leaves every member damaged or lagging, so that no healthy quorum exists through which a member could rejoin. One
- * member's log still has every write, so the cluster must recover without an operator (rule P21).
+ * member loses only its state file. Its log still has every write, so the cluster must recover without an operator
+ * (rule P21).
  */
 import { majority } from "../../engine/raft/quorum.ts";
 import { stripLogPadding } from "../../engine/storage/log/log-file.ts";
@@ -12,7 +13,7 @@ import { RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 
 const WRITE_SETTLE_TIME_MS = 1000;
 
-/** Resolves when the cluster is healthy again. Rejects with Violation. */
+/** Injects the faults, and resolves when the cluster has recovered from them. Rejects with Violation. */
 export async function testRecoveryFromDamageAndLag(
   site: ClusterSite,
   clients: WorkloadClients,

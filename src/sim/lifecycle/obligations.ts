@@ -6,7 +6,7 @@
  * Example: entries up to 40 were durable, and a fault cuts the log after 37. The member must restore 38 to 40 before it
  * starts, or else refuse to vote for any candidate that may lack them.
  *
- * A copy of a volume must hold what the original held when it was copied. A member that has rejoined need not recover
+ * When a volume is copied, this expected state is copied with it. A member that has rejoined need not recover
  * anything, but must abstain until it has caught up.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
@@ -79,8 +79,8 @@ export class ExpectedDurableState {
   }
 
   /**
-   * If `readSyncedEnd` reports that the `synced-end` file covers all acknowledged entries, checks that the file's
-   * position really is at or after the last durable entry. Rejects with Violation.
+   * Checks that the log position recorded in the `synced-end` file is at or after the last durable entry. The check
+   * applies only if `readSyncedEnd` claims that the file covers all acknowledged entries. Rejects with Violation.
    */
   async checkSyncedEndFile(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
     const [identity, end] = [this.#identity, this.#durablePositions.at(-1)];
@@ -94,8 +94,8 @@ export class ExpectedDurableState {
   }
 
   /**
-   * Runs a storage write, and updates which entries a restart must recover. An entry is required once its append has
-   * completed, and until its removal begins.
+   * Runs a storage write, and updates the list of entries that must survive a restart. An appended entry joins the list
+   * after the write completes. A removed entry leaves the list before the write begins.
    */
   async #trackPersist(changes: PendingDiskWrites, persist: Storage["persist"]): Promise<void> {
     const log = changes.writes.reduce(positionsAfterLogWrite, this.#durablePositions);

@@ -1,6 +1,6 @@
 /**
- * Rolls a majority back to older volume copies, and lets it accept new writes. The other members then restart with the
- * writes that the majority has lost, and must detect the divergence (rule D5).
+ * Rolls a majority back to older volume copies, and lets it accept new writes. The other members still have the writes
+ * that the rollback erased. When they restart, they must detect the divergence (rule D5).
  */
 import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
@@ -28,8 +28,8 @@ export async function restartMajorityOnStaleVolumes(
 ): Promise<void> {
   const { machines, ledgerOfWrites, environment } = site;
   const { random } = environment;
-  // At the end, some members rejoin with empty volumes. A member that still has --force-new-cluster set would try to
-  // force a new cluster instead, so skip this fault if any member has that flag.
+  // This fault ends by making some members rejoin with empty volumes. A member with --force-new-cluster would try to
+  // force a new cluster instead of rejoining, so skip the fault if any member has that flag.
   if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
@@ -135,9 +135,9 @@ async function runRandomWritesAndElections(
 }
 
 /**
- * Starts only the members in `mixed`, and checks that they elect no leader. They are a bare majority, so a leader needs
- * all their votes. But only some of them were restored from older copies, and members with diverged histories must not
- * vote for each other.
+ * Starts only the members in `mixed`, and checks that they elect no leader. Some of them were rolled back and some were
+ * not, so their histories have diverged, and the two groups must not vote for each other. `mixed` is a bare majority,
+ * so neither group can win alone.
  */
 async function checkDivergedMembersElectNoLeader(
   site: ClusterSite,

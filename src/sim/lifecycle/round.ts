@@ -46,7 +46,7 @@ const REPAIRABLE_FAULTS = [
 const PAUSE_CHOICES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** After very severe faults, the cluster may recover but is allowed to stay down. The round waits this long to find out. */
 const BEST_EFFORT_RECOVERY_WAIT_MS = 10_000;
-/** The delay after one member stops or starts, before the next member does. It is enough for an election and a few calls. */
+/** The delay between members when they are stopped or started one by one. It is enough for an election and a few calls. */
 const DELAY_BETWEEN_STOPS_OR_STARTS_MS = 2000;
 
 export class FaultRound {
@@ -54,7 +54,10 @@ export class FaultRound {
   readonly #site: ClusterSite;
   readonly #clients: WorkloadClients;
   readonly #context: FaultContext;
-  /** The machine that gets most faults. The first machine is preferred, because its flags may differ from the others'. */
+  /**
+   * The machine that gets most faults. The first machine is picked twice as often as any other, because it can be a
+   * special case: if it bootstrapped the cluster alone, its flags list no other member.
+   */
   readonly #victim: SimMachine;
   readonly #undoActions: UndoFaultCallback[] = [];
 
@@ -88,8 +91,8 @@ export class FaultRound {
       if (random.chance(0.15)) await this.#undoRandomFault();
     }
     await checkWritableAndNoSecondCluster(this.#context);
-    // Sometimes restart all members. Do so rarely if `#victim`, the machine that gets most faults, was rolled back. A
-    // rollback combined with this restart is allowed to lose writes, which disables most checks.
+    // Sometimes restart all members, but only rarely if `#victim` was rolled back. After both a rollback and a restart
+    // of all members, the cluster is allowed to lose writes, so the simulator would have to skip most checks.
     if (random.chance(this.faultImpact.machineHasEffect(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopOneByOne();
       for (let left = random.int(0, 3); left > 0; left--) await this.#injectRandomFault();
@@ -112,8 +115,8 @@ export class FaultRound {
     await this.#inject(kind, this.#victim);
     while (this.#undoActions.length > 0) await this.#undoRandomFault();
     const isHealthy = await this.#tryRecoverCluster();
-    // If a rebuild leaves corrupt files, the member exits, and rejoins at its next start. The cluster ends up healthy,
-    // which hides the bug. So also require that no start failed on corrupt files.
+    // A healthy cluster does not prove that the rebuild worked. If a faulty rebuild leaves corrupt files, the member
+    // exits, and recovers by rejoining at its next start. So also require that no start failed on corrupt files.
     check("Damage is repaired", startupCorruptionErrors.length === before, () => {
       return `${host} exits beside intact members: ${startupCorruptionErrors.at(-1)}`;
     });
@@ -146,8 +149,8 @@ export class FaultRound {
   }
 
   /**
-   * Stops all members one by one while clients write, and resolves to the order in which they stopped. The caller can
-   * then inject faults that a running member would repair at once.
+   * Stops all members one by one while clients write, and resolves to the order in which they stopped. Some faults can
+   * be tested only on a stopped member, because a running member would repair the damage at once.
    *
    * `#victim` stops in the middle. With three members, the order is A, `#victim`, B, so A can miss the last writes. If
    * A and `#victim` restart first, they form a majority in which only `#victim` has stored those writes.
@@ -167,7 +170,7 @@ export class FaultRound {
     return order;
   }
 
-  /** Starts the members one by one, so that the first majority must recover without the rest. */
+  /** Starts the members one by one. As soon as a majority runs, it must recover without the members that are still down. */
   async #startOneByOne(order: readonly SimMachine[]): Promise<void> {
     for (const machine of order) {
       machine.ignoresStartRequests = false;
@@ -199,7 +202,7 @@ export class FaultRound {
     if (!faultImpact.mayLoseWrites)
       await site.requireEventually("the duplicate exits", () => !site.spareMachine.isServing);
     site.spareMachine.kill();
-    // Restart the damaged members, because a start finds damage that a running member has not noticed yet.
+    // Restart the damaged members. A running member may not have noticed the damage yet, but will find it at startup.
     const damaged = site.machines.filter(
       (each) =>
         faultImpact.machineHasEffect(each, "impaired") ||
@@ -222,8 +225,8 @@ export class FaultRound {
   }
 
   /**
-   * Waits until every member votes, returns all acknowledged writes, and accepts a new write. On timeout, rejects with
-   * Violation, or resolves to false if this round's faults allow the cluster to stay down.
+   * Waits until every member is able to vote, to serve all acknowledged writes, and to accept a new write. On timeout,
+   * rejects with Violation, or resolves to false if this round's faults allow the cluster to stay down.
    */
   async #awaitAllServing(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];

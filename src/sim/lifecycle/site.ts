@@ -165,8 +165,8 @@ export class ClusterSite {
   }
 
   /**
-   * Returns whether a call has succeeded with the expected cluster id. A member that lost its files may have
-   * bootstrapped another cluster.
+   * Returns whether a call has succeeded, and its answer has the expected cluster id. The id can differ if the member
+   * has lost its files and bootstrapped another cluster.
    */
   isFromExpectedCluster(answer: ProtoFields | string): answer is ProtoFields {
     return typeof answer !== "string" && etcdClusterIdOfResponse(answer) === this.#expectedEtcdClusterId;

@@ -65,9 +65,9 @@ export class Volume {
   }
 
   /**
-   * Allows the member to start without some log entries if it cannot detect their loss. A member detects lost entries
-   * by comparing its log with the index in the `synced-end` file. After a power cut, that index can be too low. If the
-   * log is damaged only beyond that index, the damage looks like an ordinary torn write.
+   * Tells the simulator's checks to tolerate lost log entries if the member cannot detect the loss. A member detects
+   * lost entries by comparing its log with the index in the `synced-end` file. After a power cut, that index can be too
+   * low. If the log is damaged only beyond that index, the damage looks like an ordinary torn write.
    */
   #tolerateLogLossIfUndetectable(): void {
     if (!this.expectedDurableState.isLogDamaged || !this.expectedDurableState.hasLostPower) return;

@@ -1,8 +1,8 @@
 /**
  * Checks whether a history is linearizable: whether there is one order of all operations, each at a time between its
  * invocation and its completion, in which every answer is correct (Herlihy and Wing, "Linearizability", 1990). A history is
- * linearizable if and only if the operations on each key are, so the keys are checked one by one. Every key is missing at
- * the start.
+ * linearizable if and only if the operations on each key are, so the keys are checked one by one. The store is
+ * assumed to start empty.
  *
  * The explanation of a violation is as short as possible:
  *

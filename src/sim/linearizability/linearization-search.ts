@@ -7,17 +7,19 @@
  *
  *   1. Linearize every plain read of the current value. It changes nothing.
  *   2. Linearize every completed write whose value is never read. The next write hides it.
- *   3. Linearize a write together with all accesses that read its value. If one of them is a compare-and-swap, the
- *      group must also include all readers of the swap's new value, and so on. No other access depends on this group,
- *      so any valid order could begin with it.
+ *   3. Linearize a write and all accesses that read its value, as one group. If a reader is a compare-and-swap, the
+ *      group must also include all readers of the swap's new value, and so on. No access outside the group reads the
+ *      group's values, so any valid order stays valid if the group is moved to its front.
  *
  * The search branches only when no step applies: on the next write, on the next compare-and-swap, or on whether to
- * overwrite the current value. Among accesses that read and write the same values, it tries only the first to complete.
- * It never overwrites a value that must still be read and cannot be written again in time. So with distinct values and
- * no compare-and-swaps, a wrong branch fails at once, and a check takes polynomial time however many writes have an
- * unknown outcome.
+ * overwrite the current value. Two rules prune the branches:
  *
- * Only a violation among many concurrent writes of repeated values can take long. SearchBudget limits that.
+ *   - If several accesses read and write the same values, only the access with the earliest completion time is tried.
+ *   - A value that must still be read is overwritten only if another write can restore it before that read completes.
+ *
+ * So with distinct values and no compare-and-swaps, a wrong branch fails at once, and a check takes polynomial time
+ * however many writes have an unknown outcome. Only a violation among many concurrent writes of repeated values can
+ * take long. SearchBudget limits that.
  */
 import { UnlinearizedAccesses, type SearchBudget } from "./pending-accesses.ts";
 import type { RegisterAccess, Register, RegisterValue } from "./register-access.ts";
@@ -31,7 +33,7 @@ export type SearchResult =
 export interface DeadEnd {
   /** The register accesses that the search linearized, in linearization order. */
   readonly linearized: readonly RegisterAccess[];
-  /** The register's value after `linearized`; null if no remaining access needs it. */
+  /** The register's value after `linearized`, or null if the search had already decided to overwrite that value. */
   readonly currentValue: RegisterValue | null;
   /** The register accesses that could not be linearized, sorted by invocation time. Includes those with an unknown outcome. */
   readonly remainingAccesses: readonly RegisterAccess[];
@@ -93,7 +95,10 @@ class LinearizationSearch {
   readonly #searchBudget: SearchBudget;
   readonly #visitedStates: VisitedStates;
   readonly #backtrackPoints: BacktrackPoint[] = [];
-  /** The register's current value. Null means that the search is done with the value, and must linearize a write next. */
+  /**
+   * The register's current value. Null means that the search has decided to overwrite the value, so it must linearize a
+   * write next.
+   */
   #currentValue: RegisterValue | null = null;
   readonly #accesses: readonly RegisterAccess[];
   #bestPartialLinearization: PartialLinearization = {
@@ -118,7 +123,7 @@ class LinearizationSearch {
     return { kind: "ordered" };
   }
 
-  /** Makes the next move. Returns false if there is none, or if this state was visited before. */
+  /** Makes the next `SearchMove`. Returns false if no move is possible, or if this state was visited before. */
   #tryExtendLinearization(): boolean {
     const currentValue = this.#currentValue;
     if (currentValue !== null) return this.#tryFirstMove(this.#possibleMovesGivenValue(currentValue));
@@ -199,10 +204,10 @@ class LinearizationSearch {
   }
 
   /**
-   * Returns the possible moves while the register holds `currentValue`. Each compare-and-swap that expects this value
-   * is a move.
-   * The move "leave" lets the value be overwritten. It is possible only if no remaining read needs the value, or if a
-   * later write can restore the value in time.
+   * Returns what the search can do next while the register holds `currentValue`:
+   * - Linearize a compare-and-swap that expects this value.
+   * - Decide to overwrite the value ("leave"). If a remaining read needs the value, this is possible only if another
+   *   write can restore the value before that read completes.
    */
   #possibleMovesGivenValue(currentValue: RegisterValue): readonly SearchMove[] {
     const swaps = this.#candidateCasAccesses(currentValue);
@@ -226,8 +231,8 @@ class LinearizationSearch {
   }
 
   /**
-   * Returns the candidates for the next write, one for each value that is still to be read. The most urgent value comes
-   * first, which is the one whose read or write completes earliest.
+   * Returns the writes that could be linearized next, one per value. Skips values that no remaining access reads. The
+   * most urgent value comes first. A value's deadline is the earliest completion time among its reads and writes.
    */
   #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
@@ -288,7 +293,7 @@ class LinearizationSearch {
   }
 }
 
-/** `kept` holds one write per value. Stores `access` there, unless the kept write of the same value completes no later. */
+/** Updates `kept` with `access`. For each value, `kept` holds the write with the earliest completion time so far. */
 function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
   if (access.valueWritten === null) return;
   const first = kept.get(access.valueWritten);

@@ -87,8 +87,8 @@ export class UnlinearizedAccesses {
   readonly linearizedUnknownOutcomeBits: Uint32Array;
 
   /**
-   * `accesses` must be sorted by invocation time. This object maintains the reader and writer counts in their
-   * `RegisterValue`s.
+   * `accesses` must be sorted by invocation time. Each `RegisterValue` counts its unlinearized readers and writers, and
+   * this object keeps those counts up to date.
    */
   constructor(accesses: readonly RegisterAccess[], budget: SearchBudget) {
     this.#searchBudget = budget;
@@ -133,8 +133,8 @@ export class UnlinearizedAccesses {
   }
 
   /**
-   * Returns whether `value` could be written again in time for the reads that still need it. For that, a remaining
-   * write of `value` must be invoked before the first of those reads completes.
+   * Returns whether the unlinearized reads of `value` could still succeed if the register were overwritten now. For
+   * that, an unlinearized write of `value` must be invoked before the first of those reads completes.
    */
   canRestoreValueForPendingReads(value: RegisterValue): boolean {
     if (value.completedReadersLeftToLinearize === 0) return true;

@@ -14,7 +14,7 @@
 import { assert } from "../../base/assert.ts";
 import { completedAt, describeOperation, type HistoryOperation, type Value } from "./history.ts";
 
-/** A value that a `RegisterAccess` reads or writes. The search updates the counts as it linearizes accesses. */
+/** A value that a `RegisterAccess` reads or writes. `UnlinearizedAccesses` keeps the counts up to date. */
 export interface RegisterValue {
   readonly id: number;
   readonly value: Value;

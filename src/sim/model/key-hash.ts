@@ -17,8 +17,8 @@ export function legacyHashKv(history: KeyspaceHistory, revision: Revision): numb
 }
 
 /**
- * Returns etcd's hash of all stored versions up to `revision`. A version at or below the compacted revision counts only
- * if it is still its key's current version at `revision`.
+ * Returns etcd's hash of the key versions up to `revision`. It includes all versions newer than `compacted`. Any other
+ * version is included only if its key was not overwritten or deleted by `revision`.
  */
 export function etcdHashKv(history: KeyspaceHistory, revision: Revision, compacted: Revision): number {
   const present = history.keyValuesInRangeAt(ALL_KEYS, revision);

@@ -67,7 +67,7 @@ export class StoreModel implements ModelState {
   readonly noSpaceAlarmMembers = new Set<string>();
   /** Every state that the users and roles have had, oldest first. */
   readonly authStateHistory: ModelAuthState[] = [INITIAL_STATE.authState];
-  /** The commands applied so far, without deduplicated retries. */
+  /** The commands applied so far. Retries that were recognised as duplicates are not listed. */
   readonly appliedEntries: AppliedCommandWithState[] = [];
   readonly #putCountByValue = new Map<ByteString, number>();
   #compactedRevision: Revision = 0;

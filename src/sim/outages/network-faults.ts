@@ -88,7 +88,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   rebooted: (context) => reboot(context, pickSomeHealthyMachines(context)),
 };
 
-/** Picks one, two or all of the machines in `healthyMajority`, which are the members that stay intact and connected. */
+/** Picks one, two or all machines of `healthyMajority`, as the targets of a fault that must not stop them from serving. */
 function pickSomeHealthyMachines({ site, healthyMajority }: NetworkFaultContext): readonly SimMachine[] {
   const { random } = site.environment;
   return random.shuffle(healthyMajority).slice(0, random.pick([1, 2, healthyMajority.length]));
@@ -99,8 +99,8 @@ function unusedIp({ site }: NetworkFaultContext): string {
 }
 
 /**
- * Injects a DNS fault at some members. After an address change, members may need DNS to find each other, so every fault
- * except "slow" is then skipped.
+ * Injects a DNS fault at some members. If a machine has changed its address in this round, only the fault "slow" is
+ * injected, because the members may need working DNS to find each other.
  */
 function breakDns(context: NetworkFaultContext, fault: DnsFault): void {
   if (context.hasAnyMachineChangedAddress && fault !== "slow") return;

@@ -17,7 +17,7 @@ import {
 
 /** The deadline for serving again: enough for a connect timeout, a slow DNS lookup, and a few elections. */
 const AVAILABILITY_TIMEOUT_MS = 10_000;
-/** The time that members get before a round to connect to each other and save their peers' addresses. */
+/** The wait before each round, in which members connect to each other and save their peers' addresses. */
 const PEER_CONNECT_WAIT_MS = 5000;
 
 type NetworkFaultList = readonly [NetworkFault, ...NetworkFault[]];
@@ -68,8 +68,8 @@ async function machinesWithLeaderFirst(site: ClusterSite): Promise<readonly SimM
 }
 
 /**
- * Silently drops a follower's connections, then sends one put to that follower. The put must succeed in less time than
- * the timeout of a message between members.
+ * Silently drops a follower's connections, then sends one put to that follower. The client's timeout is shorter than
+ * the timeout of a forwarded write. So the put succeeds only if the members detect the dead connections early.
  */
 async function checkBlackholedConnections(
   site: ClusterSite,

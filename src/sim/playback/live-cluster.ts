@@ -16,7 +16,10 @@ const HEARTBEAT_TICKS = 5;
 /** How far the user can rewind, in virtual time. Playback is in slow motion, so this lasts five real minutes at 1× speed. */
 const REWIND_WINDOW_MS = 12_000;
 
-/** The playground's interactive cluster: five Raft cores in virtual time, with the same safety checks as scenarios. */
+/**
+ * The playground's interactive cluster. It runs the consensus cores of five servers in virtual time, with the same
+ * safety checks as the scripts in tests/scenarios/.
+ */
 export class InteractiveCluster {
   readonly recording: Recording;
   readonly #random: Random;

@@ -70,8 +70,8 @@ class ScenarioRecorder extends ScenarioClusterRecorder implements ScenarioObserv
   finishScriptLineAndGetEndMs(): number {
     this.#advanceTime(DELAY_AFTER_SCRIPT_LINE_MS);
     this.addPausePoint();
-    // A message is drawn until its `endsAt`. If it is still in flight, the scenario may leave it there forever, so its
-    // real end is unknown. Move `endsAt` past the end of the recording, so that the message stays on screen.
+    // A message is drawn until its `endsAt`. For a message in flight, that time is unknown, because the script may
+    // never deliver or drop it. Move `endsAt` past the end of the recording, so that the message stays on screen.
     for (const message of this.cluster.inFlightMessages)
       this.ensureRecorded(message).endsAt = this.recording.end + MESSAGE_LATENCY_MS;
     return this.recording.end;

@@ -44,7 +44,7 @@ export interface RecordedServerState {
   readonly commitIndex: LogIndex;
   /** The position of the server's last log entry in `Recording.entries`, or null. */
   readonly lastEntry: number | null;
-  /** The remaining election timeout, as a fraction of the longest one; null for a leader, or if unknown. */
+  /** The time until the election timer fires, as a fraction of the maximum election timeout. Null for a leader, or if unknown. */
   readonly timer: number | null;
   /** What is unusual about the server, such as "disk full"; or null. */
   readonly remark: string | null;

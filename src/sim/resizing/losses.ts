@@ -1,6 +1,6 @@
 /**
- * Simulates data losses that need an operator. The operator applies the `recover=…` setting that a pod suggests in its
- * log, and never removes it.
+ * Simulates data losses that need an operator. A pod suggests a `recover=…` setting in its log. The operator applies
+ * the setting, and leaves it in place even after the recovery.
  */
 import { requireDefined } from "../../base/assert.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
@@ -148,8 +148,8 @@ async function loseVolumes(
 }
 
 /**
- * Keeps applying the `recover=…` setting that the pods last suggested, until the cluster is replaced. `prepare` may
- * edit the setting first.
+ * Reads the suggested `recover=…` setting from the pods' logs and applies it. Repeats this until the cluster is
+ * replaced. `prepare` may edit the setting before it is applied.
  */
 async function applySuggestedRecovery(
   installation: StatefulSetInstallation,

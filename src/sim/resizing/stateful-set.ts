@@ -34,7 +34,10 @@ function peerAt(ordinal: number): NamedPeer {
 export class StatefulSet {
   readonly platform: SimPlatform;
   readonly hasPlatform: boolean;
-  /** Each pod's --replace-cluster value in a run without Kubernetes. The default is `platform.recoveryOrder`. */
+  /**
+   * The value of each pod's --replace-cluster flag, if the pods act as Docker Compose services (`hasPlatform` is
+   * false). For a pod without an entry, the simulator passes `platform.recoveryOrder` in the flag.
+   */
   readonly recoveryOrderByPod: Map<SimMachine, string> = new Map();
   /** What the pods have logged since `resetObservations`. */
   logLines: string[] = [];

@@ -154,7 +154,7 @@ export class ManualCluster {
     this.reportCallLost(message.call);
   }
 
-  /** Lets a request arrive once more. Its second reply is ignored. */
+  /** Puts a duplicate of a request in flight. The reply to the duplicate is ignored. */
   duplicateIfRequest(message: Message): void {
     if (message.reply !== null) return;
     this.inFlightMessages.push({ ...message, call: { ...message.call, isSettled: true } });
@@ -223,8 +223,8 @@ export class ManualCluster {
   }
 
   /**
-   * Returns a configuration that lists server `id`, and that every other listed server currently uses. Returns null if
-   * there is none.
+   * Looks for a configuration that has server `id` as a member. All its other members must currently be using it.
+   * Returns null if there is none.
    */
   configurationAgreedByOthers(id: MemberId): Configuration | null {
     const others = this.servers.filter((server) => server.id !== id);

@@ -174,8 +174,8 @@ export class ManualServer {
   }
 
   /**
-   * Starts a linearizable read, whose read index must be at least `floor`. Returns the read's key in `finishedReadIndices`, or
-   * null if the server is not the leader.
+   * Starts a linearizable read, whose read index must be at least `floor`. Returns the id under which the result will
+   * appear in `finishedReadIndices`, or null if the server is not the leader.
    */
   startLinearizableRead(floor: LogIndex = this.status.commitIndex): ReadId | null {
     const read = this.#nextReadId;
@@ -225,7 +225,7 @@ export class ManualServer {
     return this.outbox.splice(0);
   }
 
-  /** Kills and restarts the server. With `random`, some of the pending writes may have become durable. */
+  /** Kills and restarts the server. Pending disk writes are lost, except that `random`, if given, may pick some to survive. */
   restart(random?: Random): void {
     this.disk.crash(random);
     this.disk.isFull = false;

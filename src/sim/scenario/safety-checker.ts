@@ -7,7 +7,7 @@ import type { ManualServer } from "./manual-server.ts";
 
 interface CommittedEntry {
   readonly entry: Entry;
-  /** A term in which some server knew the entry to be committed. All leaders of later terms must have it. */
+  /** A term in which some server knew the entry to be committed. All leaders of later terms must have the entry. */
   readonly committedInTerm: Term;
 }
 

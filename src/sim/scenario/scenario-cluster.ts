@@ -11,7 +11,7 @@ import { messageText, replyText } from "./scenario-text.ts";
 /** The sender id of requests that the scenario script injects. No server has this id. */
 const SENDER_ID_OF_INJECTED_REQUESTS: MemberId = -1;
 
-/** A follower that received a request from its leader less than this many ticks ago denies pre-votes. */
+/** The shortest election timeout. It is also how long a follower denies pre-votes after a request from its leader. */
 export const ELECTION_TIMEOUT_MIN_TICKS = 10;
 export const ELECTION_TIMEOUT_MAX_TICKS = 20;
 
@@ -89,7 +89,7 @@ class ElectionTimers {
     this.#elapsedTicks[id] = this.elapsedTicks(id) + 1;
   }
 
-  /** Ticks since the timer was reset. */
+  /** Returns the ticks since the server's election timer was reset. */
   elapsedTicks(id: MemberId): number {
     return requireDefined(this.#elapsedTicks[id], `a clock of server ${id}`);
   }
@@ -241,7 +241,7 @@ export class ScenarioCluster extends ManualCluster {
     }
   }
 
-  /** Advances the time of all servers, and delivers everything within each tick. */
+  /** Advances the time of all servers. After each tick, delivers messages until none are left. */
   run(ticks: number): void {
     for (
       this.#currentTickOfRunCommand = 1;

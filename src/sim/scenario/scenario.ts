@@ -3,7 +3,7 @@
  *
  *     # A server with a majority of the votes leads.           the name of the test
  *     # Covers: E1; Raft §5.2, figure 2                        the tested rules (src/RULES.md) and literature
- *                                                              then comments, commands and their output
+ *                                                              comments, commands and output follow
  *     cluster 3
  *     elect 0
  *         0: leader, term 1 (vote 0), log 1                    indented: the output of the command above
@@ -39,7 +39,7 @@
  *
  * Time and messages:
  *     tick IDS|all [N]         advances the time of these servers, and delivers nothing
- *     run N                    advances the time of all servers by N ticks, and delivers everything within each tick
+ *     run N                    advances the time of all servers by N ticks, and delivers all messages after each tick
  *     timeout ID N             sets the election timeout that the server uses after the next reset of its timer
  *     deliver [LINK…]          delivers the messages in flight, but not the ones that are sent in response
  *     drop [LINK…]             loses messages; their senders learn that there will be no reply
@@ -49,7 +49,7 @@
  *     heal                     restores all links
  *
  * Requests to servers:
- *     elect ID [by IDS]        makes a server time out and campaign; IDS forget their leader, and only IDS get
+ *     elect ID [by IDS]        makes a server time out and campaign; time passes until IDS may vote, and only IDS get
  *                              its vote requests
  *     propose ID WORD…         proposes commands, all in one turn
  *     read ID                  starts a linearizable read
@@ -65,7 +65,7 @@
  *     pause-disk IDS|all       keeps writes pending; `resume-disk IDS|all` ends that. Otherwise every write is durable
  *                              at once
  *     persist ID [N]           makes the N (default 1) oldest pending writes durable
- *     compact ID [through=N]   takes a snapshot of the applied state and discards entries up to N (default: all in it)
+ *     compact ID [through=N]   snapshots the applied state, and discards entries up to N (default: the applied index)
  *     fill-disk IDS|all        leaves no free disk space; `free-space IDS|all` ends that
  *     replace-disk ID          gives a crashed server an empty disk
  *     crash IDS [keep=N]       loses all pending writes except the N oldest; `restart IDS`

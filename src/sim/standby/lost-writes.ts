@@ -35,8 +35,9 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   await pair.stopReloadingAgentsAndAwaitCatchUp();
   await loss(source, async () => {
     await workload.sendRandomWrites();
-    // The random writes use two leases, so up to two lost revisions may be lease expiries. Both leases can expire again
-    // after the rollback and recreate identical revisions, which would leave no loss to detect. So lose at least three.
+    // Make the source lose at least three revisions. The random writes use two leases, so two lost revisions could both
+    // be lease expiries. After the rollback, the leases could expire again and recreate the same two revisions, which
+    // would leave no loss to detect.
     await workload.writeUntilRevision(checker.standbyRevision + 3);
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await pair.waitForStandbyCatchUp();
@@ -67,9 +68,10 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
 }
 
 /**
- * Compacts the source, to hide two signs that it has lost writes. First, compaction removes the revision at which the
- * agent would compare the two clusters. Second, the agent notices if the source's log index minus its revision has
- * decreased, and each compaction raises that difference by one.
+ * Compacts the source, to defeat two ways in which the agent detects lost writes:
+ * - The agent compares the clusters at the standby's revision. Compaction removes that revision from the source.
+ * - The agent tracks the source's log index minus its revision, which decreases only if the source is rolled back. Each
+ *   compaction adds a log entry but no revision, so it raises that difference again.
  */
 async function compactToHideLostWrites({ source, workload }: SourceAndStandby): Promise<void> {
   source.traceOperatorAction("compacts the new history");

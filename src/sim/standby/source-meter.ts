@@ -13,8 +13,8 @@ import type { StandbyChecker } from "./standby-checker.ts";
 const MAX_SNAPSHOT_REQUESTS_PER_BURST = 4;
 const MIN_AVERAGE_SNAPSHOT_INTERVAL_MS = 5000;
 /**
- * The assumed size of a revision, for estimating a new watch's backlog. A watch that starts 10 revisions behind the
- * source has a backlog of 10 times this size. The check fails if the backlog exceeds the agent's limit.
+ * A low estimate of a revision's size. A watch that starts 10 revisions behind the source is assumed to have a backlog
+ * of 10 times this size. `#checkWatch` reports a violation if that backlog exceeds the agent's limit.
  */
 const MIN_WATCH_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
@@ -26,8 +26,8 @@ export class SourceTrafficChecker {
   readonly snapshotRequestTimesMs: number[] = [];
   onSnapshotRequested: () => void = () => {};
   /**
-   * Each agent's limit on its watch backlog, in bytes. The key is the clock object that identifies the agent's process.
-   * Short-lived commands have no entry.
+   * How many bytes each agent's watch may be behind the source. Each simulated process has its own clock object, which
+   * serves as the key. An operator's commands, such as a takeover, have no entry.
    */
   readonly backlogLimitBytesByAgent: WeakMap<object, number> = new WeakMap();
   readonly #source: ClusterSite;

@@ -50,10 +50,10 @@ export class StandbyChecker {
   /** Each lease that the source has had, with its TTL. */
   readonly #seenSourceLeases = new Set<string>();
   /**
-   * These two maps detect a standby that serves new keys with outdated permissions. The first maps each state of the
-   * keys to the lowest auth revision at which the source had those keys. The second maps each state of the users to the
-   * highest auth revision at which the source had those users. For example, keys that first appeared at auth revision 8
-   * must not be served with users that were last valid at 7.
+   * These two maps detect a standby that serves keys with outdated permissions. For example, if the source first had a
+   * set of keys at auth revision 8, the standby must not serve them with users that were last valid at 7.
+   * - The first maps a dump of all keys to the lowest auth revision at which the source had those keys.
+   * - The second maps a dump of all users to the highest auth revision at which the source had those users.
    */
   readonly #minAuthRevisionByKeyspaceDump = new Map<string, number>();
   readonly #maxAuthRevisionByDumpOfUsers = new Map<string, number>();

@@ -37,8 +37,8 @@ export class StandbyFaultRounds {
     const kinds = STANDBY_REPLICATION_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.bootstrap(), standby.bootstrap()]);
     // Write a key that is never deleted. If the source compacts past the standby's revision, the agent cannot compare
-    // their histories. It compares old keys that both clusters still have instead (standby/ancestry-check.ts), so at
-    // least one must exist.
+    // their histories. It falls back on comparing old keys (standby/ancestry-check.ts), so the clusters must have at
+    // least one key in common.
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await workload.sendRandomWrites();
     workload.checkStandbyUntilTakeover().catch(fail);
@@ -94,8 +94,9 @@ export class StandbyFaultRounds {
       const { standby } = this.#clusters;
       if (standby.machines.length === 1) return;
       await this.#startSnapshotReloadAndWaitUntil((machine) => this.#hasPartialSnapshotLoad(machine));
-      // Take snapshots while the reload is in progress. The rejoining member then receives the partly copied data in a
-      // snapshot, instead of through the log.
+      // The agent is partway through reloading the standby. Make all standby members take Raft snapshots now. The
+      // member that loses its volume below will receive the partly copied data in a snapshot, instead of through the
+      // log.
       await Promise.all(
         standby.machines.map(({ address }) => {
           const client = new RpcClient("KeyValueStore", address, standby.authenticator.privilegedDialer);
@@ -137,7 +138,10 @@ export class StandbyFaultRounds {
     await source.sleep(this.#random.pick([0, 1000, 4000]));
   }
 
-  /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
+  /**
+   * Starts an agent with --reload, and waits for any standby member to satisfy `holds`. Gives up when the reload
+   * finishes, or after 5 s.
+   */
   async #startSnapshotReloadAndWaitUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
     const { standby, checker } = this.#clusters;
     await this.#clusters.stopOrKillAgents();

@@ -58,8 +58,8 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Runs takeovers that are aborted or must fail, most of them only in some runs. Then runs a takeover that must
-   * succeed, and checks its result. Rejects with Violation.
+   * First runs a random selection of takeovers that are aborted or must fail. Then runs a takeover that must succeed,
+   * and checks its result. Rejects with Violation.
    */
   async run(): Promise<void> {
     const { workload, checker } = this.#clusters;
@@ -233,8 +233,8 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Restarts the old source after the takeover. An abort, a reload and a second takeover must all fail, and the source
-   * must still refuse writes.
+   * Restarts the old source after the takeover, and checks that it still refuses writes. Also checks that it is no
+   * longer possible to abort the takeover, to reload the standby, or to take over again.
    */
   async #restartSourceAfterTakeover(): Promise<void> {
     const { workload } = this.#clusters;
@@ -258,7 +258,8 @@ export class TakeoverScenarios {
     await this.#beginTakeover();
     await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
     if (this.#decideWhetherToInjectFault("sourceRestarted")) await this.#restartSource();
-    // The operator may wrongly confirm that the source has stopped, while one of its members is only partitioned away.
+    // The operator usually confirms that the source has stopped. That can be a mistake: the member `hidden` is only
+    // partitioned away, and keeps running.
     this.#operatorConfirmsSourceStopped = random.chance(0.9);
     const hidden = this.#decideWhetherToInjectFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
       ? random.pick(source.machines)
@@ -278,9 +279,9 @@ export class TakeoverScenarios {
     await this.#keepTakeoverRunningUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.isolatedHosts.clear();
-    // Two takeover attempts are needed if a source member was partitioned away (`hidden`) and the operator does not
-    // confirm the stop. The first attempt refuses to proceed. Each attempt waits a long time to see whether the source
-    // restarts, so give each its own timeout.
+    // If `hidden` was partitioned away, and the operator does not confirm that the source has stopped, the current
+    // takeover attempt refuses to proceed. The next attempt can succeed, because the partition is over and `hidden` is
+    // visibly down. Each attempt waits a long time to see whether the source restarts, so give each its own timeout.
     const first = this.#takeoverProcess;
     if (hidden !== null && !this.#operatorConfirmsSourceStopped)
       await this.#keepTakeoverRunningUntil(

@@ -40,7 +40,10 @@ export class StandbyWorkload {
   #lastUniqueSuffix = 0;
   /** The revision of the last acknowledged change. */
   #lastAcknowledgedRevision = 1;
-  /** The request to the standby that was unanswered when the standby took over. It may rightly take effect. */
+  /**
+   * The workload keeps sending requests that a standby must refuse. This is the request that was in flight when the
+   * standby took over. Unlike the others, it is allowed to take effect.
+   */
   #unansweredRequestAtTakeover: SimEtcdRequest | null = null;
 
   constructor(source: ClusterSite, standby: ClusterSite, witness: StandbyChecker, outcomes: OutcomeCounts) {
@@ -130,7 +133,8 @@ export class StandbyWorkload {
         if (typeof answer === "string") return false;
         const left = Number(BigInt.asIntN(64, answer.bigIntegerField(3)));
         const passed = ((1 + site.environment.settings.clockDrift) * (site.clock.nowMs() - atMs)) / 1000;
-        // Allow one extra second, because the remaining TTL is rounded down, and is -1 for an expired lease.
+        // `left` can be up to one second too low: the server rounds it down, and reports -1 instead of 0 for an expired
+        // lease.
         check("Leases", left + 1 >= ttl - passed, () => {
           return `lease ${id} has ${left} of ${ttl} s left, ${passed} s after the opening`;
         });
@@ -220,8 +224,8 @@ export class StandbyWorkload {
   }
 
   /**
-   * Returns a random write request. Every value is unique. If a rolled-back source could repeat a lost Put exactly, its
-   * history would match the standby's again, and hide the rollback.
+   * Returns a random write request. Every value is unique, so that new writes after a rollback never equal the lost
+   * ones. Equal writes would make the source's history match the standby's again, and hide the rollback.
    */
   #randomWriteRequest(): SimEtcdRequest {
     const { random } = this.#source.environment;

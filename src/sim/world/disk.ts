@@ -54,8 +54,8 @@ export class SimDisk {
   }
 
   /**
-   * Returns a file system for one process, which is passed as `clock`. File operations have latency, and never complete
-   * once the process has died.
+   * Returns a file system for one simulated process. File operations are delayed by the timers of that process
+   * (`clock`), so they never complete once it has died.
    */
   mount(clock: SimProcess): FileSystem {
     const delayed = <T>(operation: () => Promise<T>): Promise<T> =>
@@ -205,9 +205,9 @@ export class SimDisk {
 }
 
 /**
- * Returns whether recovery may need the whole file. Recovery can do without the lock, temporary files, and the
- * auxiliary files `commit-hint`, `synced-end` and `state-copy`. From a segment, it needs only the part that the
- * checkpoint refers to. A separate check covers that part.
+ * Returns whether recovery may need all of this file's contents. Returns false for:
+ * - the lock, temporary files, `commit-hint`, `synced-end` and `state-copy`, which recovery can do without.
+ * - segments. Recovery needs only the bytes that the checkpoint refers to, and those bytes are checked separately.
  */
 function isNeededForRecovery(name: string): boolean {
   return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);

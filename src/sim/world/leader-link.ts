@@ -13,7 +13,10 @@ import type { SimEnvironment } from "../environment.ts";
 import type { SimNetwork } from "./network.ts";
 import type { SimProcess } from "./process.ts";
 
-/** The timeout of a forwarded request. It is far below the real one, because this network does not retransmit as TCP does. */
+/**
+ * The timeout of a forwarded request. It is far shorter than in production, where TCP retransmits lost packets. On this
+ * network a lost message never arrives, so waiting longer would only delay the retry.
+ */
 export const FORWARD_TO_LEADER_TIMEOUT_MS = 500;
 
 type LeaderLinkDependencies = Pick<SimEnvironment, "recordTraceEvent" | "fail"> & {
@@ -21,9 +24,9 @@ type LeaderLinkDependencies = Pick<SimEnvironment, "recordTraceEvent" | "fail"> 
 };
 
 /**
- * Passes a request to the leader's handler, and calls `reply` with the result. `mayRepeat` says whether the network may
- * deliver a duplicate of the request. It is false if the leader refused any part of the request, because a duplicate
- * could make that part take effect after the sender was told of the refusal.
+ * Passes a request to the leader's handler, and calls `reply` with the result. `mayRepeat` tells the network whether it
+ * may deliver the same request again later. It is false if the leader refused any part of the request: the sender is
+ * told of the refusal, so a duplicate must not make that part take effect.
  */
 type DeliverToLeader<R> = (
   forwardHandler: ForwardHandler,

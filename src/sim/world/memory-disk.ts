@@ -18,8 +18,8 @@ type UnsyncedChange =
   /** Bytes in a sector of a file changed. */
   | { readonly kind: "sector"; readonly path: string; readonly sector: number }
   /**
-   * The length of a file changed. If this change survives a power loss, the file has its new length, even if some
-   * sectors are lost. If it does not survive, the file keeps the appended data only up to the first lost sector.
+   * The length of a file changed. If this change survives a power loss, the file has its full new length, even if some
+   * appended sectors are lost. If it does not survive, the file ends where the first appended sector was lost.
    */
   | { readonly kind: "length"; readonly path: string };
 
@@ -45,8 +45,8 @@ export class MemoryFile {
   #pageCacheContents = NO_BYTES;
   #size = 0;
   /**
-   * The synced contents, in the first `#durableSize` bytes. The array may be shared with `#pageCacheContents`, because an
-   * append does not modify existing bytes.
+   * The first `#durableSize` bytes of this array are the synced contents. It may be the same array as
+   * `#pageCacheContents`. Sharing is safe for appends, because they write only beyond the synced bytes.
    */
   #durableContents = NO_BYTES;
   #durableSize = 0;

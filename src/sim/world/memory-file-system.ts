@@ -261,8 +261,8 @@ export class MemoryFileSystem implements FileSystem {
 
   async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendableFile> {
     const file = this.#runOperation("openAppend", path, () => this.#getOrCreateFile(path));
-    // Track the append offset separately from the file size, as os-file-system.ts does. The offset does not move if an
-    // injected fault truncates the file.
+    // Track the append offset separately from the file size, as os-file-system.ts does. If an injected fault truncates
+    // the file, the writer does not notice, and continues at its old offset.
     let end = file.size - oldPaddingBytes;
     const paddingBytes = (): number => {
       if (file.size < end) file.append(new Uint8Array(end - file.size));
@@ -281,7 +281,8 @@ export class MemoryFileSystem implements FileSystem {
     const pad = (byteLength: number): void => {
       const wanted = byteLength - paddingBytes();
       const { freeBytes } = this.#disk;
-      // A real disk allocates whole blocks, so padding that does not fit ends at a sector boundary.
+      // If the disk has no room for all the padding, pad only up to the last sector boundary that fits. A real disk
+      // also allocates only whole blocks.
       const landed = wanted <= freeBytes ? wanted : freeBytes - ((file.size + freeBytes) % SECTOR_BYTES);
       file.append(new Uint8Array(Math.max(0, landed)));
     };

@@ -9,8 +9,8 @@ import { SimIdleConnections } from "./held-connections.ts";
 import type { SimProcess } from "./process.ts";
 
 /**
- * The RPC timeouts match the real transport's. Only those for snapshot chunks differ, because this network does not
- * retransmit lost messages as TCP does.
+ * The RPC timeouts are the same as in production, except that snapshot chunks time out sooner. Unlike TCP, this network
+ * never retransmits a lost chunk, so waiting longer would only delay the retry.
  */
 const REQUEST_VOTE_TIMEOUT_MS = 300;
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;

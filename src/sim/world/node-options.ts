@@ -51,8 +51,8 @@ export function nodeOptions(
   | "supportedVersion"
 > {
   const { maxBatchEntries, maxInflight, snapshot, upgradeAtUs } = settings;
-  // Upgrade all servers at once if the run changes membership. During a rolling upgrade, the simulated operator could
-  // add a server that is too old for its cluster.
+  // If the run changes membership, upgrade all servers at once. A rolling upgrade would let the simulated operator add
+  // a server that is too old for its cluster.
   const isRolling = !settings.faults.includes("membership") && upgradeAtUs <= settings.faultPhaseUs;
   const upgradedUs = isRolling
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)

@@ -28,9 +28,10 @@ export interface PendingClientCall {
 }
 
 /**
- * Counts the unanswered client calls that the server accepted as leader. Writes always count. A read counts only if it
- * was accepted more than `MAX_DELAY_BEFORE_READ_STARTS_US` before `untilUs`. No read counts while committed entries
- * remain to be applied, because a read may rightly be waiting for those entries.
+ * Counts the unanswered client calls that the server accepted as leader. Writes always count. A read counts only if
+ * both conditions hold:
+ * - It was accepted before the time `untilUs - MAX_DELAY_BEFORE_READ_STARTS_US`.
+ * - The server has applied all committed entries, so the read cannot be waiting for them.
  */
 export function countUnansweredClientCalls(
   { node, pendingClientCalls }: RunningSimServer,

@@ -155,10 +155,7 @@ export class SimServer implements PeerEndpoint {
     return this.#peerRequestHandler.hasPendingSnapshotChunk;
   }
 
-  /**
-   * Counts the unanswered client calls that the server accepted as leader. A read counts only if it was accepted before
-   * `untilUs`, and the server has applied all committed entries.
-   */
+  /** Returns the result of `countUnansweredClientCalls`, or 0 if the server is not running. */
   countPendingClientCalls(untilUs: number): number {
     return this.#state.kind === "running" ? countUnansweredClientCalls(this.#state, untilUs) : 0;
   }
@@ -306,8 +303,8 @@ export class SimServer implements PeerEndpoint {
   }
 
   /**
-   * Checks the files after each durable write. Calls `onCaughtUp` once a server with new files has persisted that it
-   * may vote again.
+   * Checks the files after each durable write. A server that has rejoined with new files abstains from elections until
+   * it has caught up. When the end of its abstention is durable, this method calls `onCaughtUp`.
    */
   #onPersisted(): void {
     checkSurvivesPowerLoss(this, this.#dependencies);
@@ -388,7 +385,8 @@ export class SimServer implements PeerEndpoint {
    * that file, the next start would accept the data.
    */
   #markForRepair(mark: typeof markDamaged): void {
-    // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
+    // Writing the marker can fail on a full disk. Ignore that: after a restart, the server will run into the same
+    // problem and exit again.
     mark(this.disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };
     this.#dependencies.onServerRefusedToStart(this);

@@ -50,8 +50,9 @@ export class Timeline {
   }
 
   /**
-   * Moves the empty root slot down to a leaf, and returns the leaf's index. The caller inserts the heap's last element
-   * there. That element usually belongs near the bottom, so this needs fewer comparisons than a sift-down.
+   * Moves the empty root slot down to a leaf, and returns the leaf's index. The caller puts the heap's last element
+   * into that leaf, and sifts it up. The element usually belongs near the bottom, so this needs fewer comparisons than
+   * sifting it down from the root.
    */
   #moveEmptySlotToLeaf(): number {
     const heap = this.#heap;

@@ -22,8 +22,8 @@ const MAX_BURST_RAFT_ENTRIES = 30;
 const MIN_DEBT_PER_SNAPSHOT_MS = 5000;
 const SNAPSHOT_BUDGET_BYTES_PER_MS = 1024;
 /**
- * The maximum burst of snapshot downloads, depending on whether the snapshot is needed to copy users or keys. Both
- * kinds count against the same rate limit. The burst for users is smaller, so that one download remains for keys.
+ * The maximum burst of snapshot downloads for each purpose: copying users, and copying keys. All downloads count
+ * against the same rate limit. The burst for users is smaller, so that one download remains for keys.
  */
 const MAX_DOWNLOADS_IN_BURST_BY_PURPOSE = { users: 3, keys: 4 } as const;
 /**
@@ -46,10 +46,7 @@ export interface EtcdRangeBounds {
 export interface SourceLoadLimits {
   /** The maximum rate at which comparisons read keys from the source. */
   readonly readBytesPerSecond: number;
-  /**
-   * Each read, snapshot download or reconnection adds to the time that the agent must wait before later ones. This is
-   * the most that a single one can add.
-   */
+  /** The longest rate-limit delay that one read, one snapshot download or one reconnection can add. */
   readonly maxThrottleDelayMs: number;
   /**
    * If the standby is further behind than this many bytes, it catches up from a snapshot instead of a watch. To serve a
@@ -61,11 +58,11 @@ export interface SourceLoadLimits {
 export class SourceRateLimiter {
   readonly sourceLoadLimits: SourceLoadLimits;
   /**
-   * True in an agent, where all calls to the source are rate-limited. False in an operator's command, where only key
-   * comparisons are rate-limited.
+   * True in an agent, where all calls to the source are rate-limited. False in an operator's command, which limits only
+   * the reads that compare the source's keys with the standby's.
    */
   throttlesAllCalls = false;
-  /** The rate limits of a RaftKV source that may apply to the agent's user. */
+  /** A RaftKV source can enforce rate limits of its own. These are the limits that may apply to the agent's user. */
   sourceRateLimits: readonly Limit[] = [];
   readonly #clock: Clock;
   readonly #usageTotals: SourceUsageCounters = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
@@ -208,7 +205,10 @@ export class SourceRateLimiter {
     return Math.min(ms, this.sourceLoadLimits.maxThrottleDelayMs);
   }
 
-  /** Adds `ms` to one leaky bucket, and returns how long the bucket now takes to drain. Returns 0 if calls are not throttled. */
+  /**
+   * Adds `ms` of waiting time to the debt of the rate limit `name`, and returns its total debt. Returns 0 if calls are
+   * not throttled.
+   */
   #chargeIfThrottled(name: LeakyBucketName, ms: number): number {
     if (!this.throttlesAllCalls) return 0;
     this.#addRateLimitDebt(name, ms);

@@ -9,7 +9,10 @@ export type UnaryRpcClient = Pick<ClusterLink, "call">;
 
 export const STATUS_RPC = typedRpc("etcdserverpb.Maintenance", "Status");
 
-/** Only root may call UserList, so calling it forces a login. Each call costs etcd an entry in its Raft log. */
+/**
+ * Only root may call UserList. An anonymous call is refused, which makes the client log in. Each call adds an entry to
+ * etcd's Raft log.
+ */
 export const USER_LIST_RPC = typedRpc("etcdserverpb.Auth", "UserList");
 
 export const ALL_KEYS_REQUEST = { key: Buffer.of(0), range_end: Buffer.of(0) } as const;
@@ -31,8 +34,9 @@ export async function countKeysAtRevision(cluster: UnaryRpcClient, revision: Rev
 }
 
 /**
- * Resolves to whether authentication is enabled. It logs in with an empty name and password, and tells from the error.
- * Unlike AuthStatus, this failed login does not burden etcd with an entry in its Raft log.
+ * Resolves to whether authentication is enabled. It tries to log in with an empty name and password. The error says
+ * either that authentication is off, or that the password is wrong. Unlike AuthStatus, this failed login adds no entry
+ * to etcd's Raft log.
  */
 export async function probeAuthEnabled(source: ClusterLink): Promise<boolean> {
   const answer = await source.callWithoutLoginRetry(RPCS.authenticate, {}).catch((error: unknown) => error);

@@ -34,8 +34,9 @@ export class WatchCompactedError extends RaftKvError {
 
 /**
  * Yields the revisions after `last`. Ends only by throwing WatchCompactedError or ClusterCallError.
- * `inFragments` limits the size of a message. Never set it for the source: etcd takes quadratic time to split many
- * events.
+ *
+ * `inFragments` asks the server to split a large watch response into several messages. It must be false when watching
+ * the source, because etcd's splitting takes quadratic time in the number of events.
  */
 export async function* changesAfter(
   link: ClusterLink,

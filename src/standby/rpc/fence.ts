@@ -16,9 +16,9 @@ export const FENCE_INEFFECTIVE_MESSAGE =
   "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again";
 
 /**
- * Returns the member id under which a standby raises its fence alarm. The id differs for each standby, so a second
- * standby can see that the source is already being taken over. `standbyId` is "" if an operator fences etcd without any
- * standby, in order to migrate it in place.
+ * A standby fences its source by raising a CORRUPT alarm for a made-up member id, which this function returns. The id
+ * differs for each standby, so a second standby can see that the source is already being taken over. `standbyId` is ""
+ * if an operator fences etcd without any standby, in order to migrate it in place.
  */
 export function fenceAlarmMemberId(standbyId: string): bigint {
   return (FENCE_ID_PREFIX << 32n) | BigInt(crc32(standbyId));
@@ -28,7 +28,10 @@ export function isMemberIdOfFenceAlarm(memberId: bigint): boolean {
   return memberId >> 32n === FENCE_ID_PREFIX;
 }
 
-/** Resolves to the member ids of the CORRUPT alarms. It parses Status, because etcd writes each Alarm call to its log. */
+/**
+ * Resolves to the member ids of the CORRUPT alarms, which it parses from the errors in a Status response. Listing the
+ * alarms with the Alarm RPC would add an entry to etcd's Raft log each time.
+ */
 export async function fetchMemberIdsOfCorruptAlarms(source: UnaryRpcClient): Promise<readonly bigint[]> {
   await fetchLatestRevision(source);
   const { errors } = await source.call(STATUS_RPC, {});

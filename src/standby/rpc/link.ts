@@ -30,8 +30,9 @@ const IDLE_CONNECTION_TIMEOUT_MS = 5000;
 /** Each key that is read from the source counts against the agent's rate limit with its size plus this overhead. */
 const KEY_READ_OVERHEAD_BYTES = 256;
 /**
- * Matches the gRPC paths of the agent's calls that etcd writes to its Raft log. `#addsLogEntry` handles two exceptions:
- * etcd does not log a login with an empty name and password, and RaftKV logs none of the agent's Auth calls.
+ * Some of the agent's calls add an entry to etcd's Raft log. This pattern matches their gRPC paths. `#addsLogEntry`
+ * handles two exceptions that add no entry: a login with an empty name and password, and the agent's Auth calls to
+ * RaftKV.
  */
 const RPC_ADDS_RAFT_ENTRY_PATTERN = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
@@ -58,13 +59,16 @@ export interface ClusterLinkOptions {
   readonly dialer: Dialer;
   /** Resolves to the accounts for logging in. When a call is denied, they are tried one after another. */
   readonly loadAccounts: () => Promise<readonly Account[]>;
-  /** Limits the load on the cluster. This field and the fields below are set only for the source. */
+  /** Limits the load on the source. A link to the standby has neither this field nor the fields below. */
   readonly budget?: SourceRateLimiter;
   /** The common name of the client certificate. The server uses it as the user name for calls that carry no token. */
   readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
   readonly metrics?: (address: string) => Promise<string>;
-  /** The source's last known member addresses are tried if `addresses` fail. The member that answers must have `clusterId`. */
+  /**
+   * The source's cluster id and last known member addresses. They are a fallback for when no configured address works.
+   * A member at a remembered address is used only if it reports this cluster id.
+   */
   readonly remembered?: { readonly clusterId: string; readonly addresses: readonly string[] };
 }
 
@@ -108,8 +112,8 @@ export class ClusterLink implements Disposable {
   /** Whether the last call of `fetchMetric` has found a value. */
   didLastMetricFetchSucceed = false;
   /**
-   * False if some member cannot be reached, or runs an older minor version of etcd than the member at `address`. Null
-   * until first checked.
+   * Whether all members were reachable, and ran at least the same minor version of etcd as the member at `address`.
+   * Null until first checked.
    */
   allMembersRunAtLeastThisMinorVersion: boolean | null = null;
   readonly rateLimiter: SourceRateLimiter | null;
@@ -158,8 +162,8 @@ export class ClusterLink implements Disposable {
   }
 
   /**
-   * Reads keys in order to compare the source with the standby. Waits first if the agent has exceeded its rate limit
-   * for reads.
+   * Reads a range of keys for a comparison of the source with the standby. Waits first if the agent has exceeded its
+   * rate limit for reads.
    */
   async readRangeThrottled(
     request: EtcdRangeBounds & { readonly revision: number; readonly limit?: number },

@@ -9,8 +9,9 @@ import { DEFAULT_MEMBER_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 /** The minimum size assumed for a revision when estimating how many bytes a watch must catch up on. */
 const MIN_ASSUMED_REVISION_BYTES = 1024;
 /**
- * The size of missed revisions is estimated from their count and from the growth of the source's database, and the
- * larger estimate is used. If the growth is unknown, the estimate from the count is multiplied by this factor.
+ * The backlog consists of the revisions that the standby has not received yet. Its size is the larger of two estimates:
+ * the number of revisions times their mean size, and the growth of the source's database. If the growth is unknown, the
+ * first estimate is multiplied by this factor.
  */
 const BACKLOG_ESTIMATE_SAFETY_FACTOR = 4;
 
@@ -40,7 +41,10 @@ export async function fetchConnectedMemberPosition(
   };
 }
 
-/** Estimates the total bytes of the last `revisions` revisions before `now`. `revisionBytes` is the recent mean size of one. */
+/**
+ * Estimates the total size of the source's newest revisions, up to the position `now`. `revisions` is their number, and
+ * `revisionBytes` is the mean size of recent revisions.
+ */
 export function estimateBacklogBytes(
   former: SourcePosition | null,
   now: SourcePosition,
@@ -49,7 +53,8 @@ export function estimateBacklogBytes(
 ): number {
   if (revisions <= 0) return 0;
   const expected = revisions * Math.max(revisionBytes, MIN_ASSUMED_REVISION_BYTES);
-  // The database's growth is unknown if the two sizes come from different members, or if a compaction has shrunk it.
+  // `now.bytes - former.bytes` does not measure the new data if different members reported the two positions, or if a
+  // compaction has shrunk the database.
   if (former?.member !== now.member || now.bytes < former.bytes)
     return BACKLOG_ESTIMATE_SAFETY_FACTOR * expected;
   return Math.max(expected, now.bytes - former.bytes);

@@ -9,8 +9,8 @@ import { byteLengthOfChanges, type RevisionChanges } from "./changes.ts";
 import { estimateBacklogBytes } from "./position.ts";
 
 /**
- * After a poll finds the source at revision R, the watch has this long to catch up. Beyond this time, the revisions up
- * to R that it has not delivered must fit in `maxBacklogBytes`.
+ * After a poll finds the source at revision R, the watch has this long to get within `maxBacklogBytes` of R. If the
+ * watch is still further behind, the agent ends it.
  */
 const WATCH_CATCH_UP_TIMEOUT_MS = 1000;
 /**

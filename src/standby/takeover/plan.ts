@@ -109,9 +109,9 @@ async function describePlanForReachableSource(
     (await fetchMemberIdsOfCorruptAlarms(source)).includes(fence),
     await fetchLatestRevision(source),
   ];
-  // If the fence was lifted or the source has changed, mark the standby's copy as incomplete now. The operator might
-  // stop the source before the next takeover attempt. That attempt could not ask the source, and would trust the
-  // outdated phase "sealed".
+  // The phase "sealed" says that the source is fenced and fully copied. If that is no longer true, record it in the
+  // standby now. The operator might stop the source before the next takeover attempt, which would have to trust the
+  // stored phase.
   if (phaseOf(state).name === "sealed") {
     const writer = { state, notes };
     if (!isFenced || (await sourceHasUncopiedChanges({ dependencies, source, writer })))
@@ -163,8 +163,9 @@ async function describePlanForUnreachableSource(
       : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
     throw new RaftKvError(error.code, `${error.message}. ${advice}`);
   }
-  // This command cannot query the source, so it cannot verify the fence. If the fence was lifted and a majority of the
-  // members still runs, other clients could be writing. So refuse the takeover while a majority runs.
+  // Calls to the source fail, so this command cannot verify the fence. It can still probe the members' ports. Refuse
+  // the takeover if the probes find a majority running: the fence may have been lifted, and other clients could be
+  // writing.
   if (
     2 * (await shutdownCheck.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
     members.length

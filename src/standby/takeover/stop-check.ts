@@ -31,8 +31,9 @@ export const MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS = 30_000;
 const REQUIRED_TO_OBSERVED_DOWNTIME_RATIO = 3;
 
 /**
- * Resolves to the source's members, each with the addresses that are reachable from this machine. Only such addresses
- * can later show that a member has stopped. The result also includes the members and addresses in `earlier`.
+ * Resolves to the source's members, each with the addresses that are reachable from this machine. Later, a member
+ * counts as stopped when those addresses refuse connections. A refusal from an address that never worked would prove
+ * nothing. The result also includes the members and addresses in `earlier`.
  */
 export async function probeSourceMembers(
   parts: StandbySyncDependencies,
@@ -96,7 +97,7 @@ export class SourceShutdownCheck {
   readonly #membersDeclaredStopped: readonly string[];
   /** The time since which each member has been down, by member id. */
   readonly #downSinceMsByMember = new Map<string, number>();
-  /** The ids of the members that were seen running after the operator's last confirmation. */
+  /** The ids of the members that were seen running since the operator last confirmed the source's shutdown. */
   readonly #memberIdsSeenRunning = new Set<string>();
   #hasOperatorConfirmedShutdown = false;
   #requiredDowntimeMs = MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS;

@@ -6,7 +6,7 @@
  *    advance, to record that the source may be fenced from now on.
  * 2. Fence the source. Copy the last revisions, leases and users, and enter "sealed".
  * 3. Keep checking that the source does not change, until all its members are stopped.
- * 4. Open the standby for writes. This fails if --abort has run, because --abort takes the exclusive right away.
+ * 4. Open the standby for writes. This fails if --abort has run, because --abort revokes the right from step 1.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { raftKvErrorOrRethrow, RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
@@ -57,14 +57,16 @@ import {
 } from "./stop-check.ts";
 
 /**
- * If the source is unreachable, the takeover first waits this long. The agent may have seen the fence lifted just
- * before the source stopped, and needs time to record that in the standby.
+ * If the source is unreachable, the takeover must trust the standby's stored phase, and waits this long before reading
+ * it. Somebody may have lifted the fence just before the source stopped. If the agent noticed that, it needs time to
+ * update the phase.
  */
 const AGENT_REPORT_WAIT_MS = 1500;
 /**
  * While a majority of the source's members may be running, somebody could lift the fence. The takeover fails if it has
- * not verified the fence for this long, which is enough for an election or a restart. This grace period applies only
- * while at least one running member can be reached.
+ * not verified the fence for this long, which is enough for an election or a restart.
+ *
+ * If a majority may be running but no running member can be reached, the limit counts as exceeded at once.
  */
 const MAX_TIME_WITH_FENCE_UNVERIFIED_MS = 15_000;
 
@@ -81,7 +83,10 @@ export class Takeover implements Disposable {
   #hasSeenSourceFenced = false;
   /** Whether the operator has been told to stop the source. */
   #hasRequestedSourceStop = false;
-  /** The time since this command last verified the fence. Only periods in which a majority of the source might have run count. */
+  /**
+   * The time since this command last verified the fence. It advances only while a majority of the source's members may
+   * be running.
+   */
   #timeWithFenceUnverifiedMs = 0;
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */

@@ -61,7 +61,7 @@ export function ClusterView({ isStatusStale, problems, rights, chartPeriod, ...c
           />
         ))}
       </div>
-      {/* Problems follow the cards, so that a new problem does not shift the cards' buttons. On narrow screens, CSS moves them to the top. */}
+      {/* The problem list is below the cards, so that a new problem does not shift the cards' buttons. On narrow screens, CSS moves the list to the top. */}
       <ProblemList problems={problems.map(explained)} />
       {archives.map((archive) => (
         <p key={archive.name}>

@@ -9,7 +9,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { MessageSymbol } from "./messages.tsx";
 import { ROLE_NAMES, cssClassForTerm } from "./names.ts";
 
-/** The space around the circle, for the servers and their labels. */
+/** The servers' centres lie on a circle. This margin around the circle leaves room for the servers and their labels. */
 const MARGIN = 75;
 const SERVER_RADIUS = 27;
 const ELECTION_TIMER_RADIUS = 33;

@@ -63,8 +63,8 @@ export function fillLeadersDisk(healed: HealedCluster): void {
 
 /**
  * Fills the leader's disk after a snapshot is written, but before the state file refers to the snapshot. The leader
- * must still send that snapshot to lagging followers. Its own disk can store no more entries, so a successor has no
- * quorum for writes until those followers have caught up.
+ * must still send that snapshot to lagging followers. A server with a full disk can store no more entries, so the next
+ * leader needs the lagging followers to commit a write.
  */
 export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { leader, cluster } = healed;

@@ -1,4 +1,7 @@
-/** The store fills all disks, and another program takes the last free byte. Deleting and compacting must free space (rule I8). */
+/**
+ * Puts keys until all disks are nearly full, and then takes away the remaining free space, as another program might.
+ * Deleting the keys and compacting must still free space (rule I8).
+ */
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
@@ -18,8 +21,8 @@ const MAX_TESTED_CLUSTER_SIZE = 4;
 const KEY_PREFIX = "store ";
 
 /**
- * Fills all disks with keys, and checks that deleting them frees space. Must be the last fault of a run, because it
- * leaves the servers' emergency reserve of disk space enabled.
+ * Fills all disks with keys, and checks that deleting them frees space. This fault enables the servers' emergency
+ * reserve of disk space, and never disables it. The other faults run without a reserve, so this fault must come last.
  */
 export function fillDisksWithKeys(healed: HealedCluster): void {
   const { cluster } = healed;
@@ -62,9 +65,9 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.runFor(FAULT_DURATION_US);
   }
-  // A majority of the voters must still have their emergency reserve of disk space. The other servers may be stuck on a
-  // full disk. A real member would discard its files and fetch a snapshot (rule I9). A simulated server cannot do that,
-  // so remove its disk size limit instead.
+  // First check that a majority of the voters still has its emergency reserve of disk space. Then remove the disk size
+  // limit of the other servers, which may be stuck on a full disk. A real member would recover by discarding its files
+  // and fetching a snapshot (rule I9), but a simulated server cannot.
   const voters = votersOf(healed.configuration);
   const withFreeSpace = servers.filter(
     ({ id, node }) => voters.includes(id) && node?.status().diskFull === false,

@@ -6,13 +6,14 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts
 import { FAULT_DURATION_US } from "./durations.ts";
 
 /**
- * How long the leader is paused. That suffices for an election, and for the next leader to send its entries to the
- * paused server and then resend them. The resend matters, because only its commit index covers those entries.
+ * How long the leader is paused. In this time, a new leader is elected, sends its entries to the paused server, gets no
+ * reply, and sends them again. The second message matters because, unlike the first, it says that the entries are
+ * committed.
  */
 const LEADER_PAUSE_US = 1_800_000;
 /**
- * The clients' pause between operations while the leader is paused. With a much longer pause, few clients would write
- * before the election. With a much shorter one, they would write so many entries that the old leader would need a
+ * How long clients wait between operations while the leader is paused. With a much longer wait, few clients would write
+ * before the election. With a much shorter wait, they would write so many entries that the old leader would need a
  * snapshot to catch up.
  */
 const THINK_TIME_WHILE_LEADER_PAUSED_US = 40_000;
@@ -20,10 +21,12 @@ const THINK_TIME_WHILE_LEADER_PAUSED_US = 40_000;
 const SLOW_DISK_LATENCY_US = 100_000;
 
 /**
- * Reproduces Raft figure 8, in which an entry overwrites one of a later term. Leader A is isolated before it can
- * replicate its last entry. The same happens to its successor B, while A is reconnected. With three or four voters, the
- * next leader needs A's vote. A has the longest log of the connected servers, so only A can win, and its entry
- * overwrites B's.
+ * Reproduces Raft figure 8, in which an entry from an older term overwrites an entry from a newer term:
+ * 1. Leader A is isolated before it can replicate its last entry.
+ * 2. B is elected, and is also isolated before it can replicate its last entry. A is reconnected.
+ * 3. With three or four voters, the next leader needs A's vote. A has the longest log of the connected servers, so only
+ *    A can win.
+ * 4. B is reconnected, and A's entry overwrites B's.
  */
 export function isolateTwoSuccessiveLeaders(healed: HealedCluster): void {
   const picked = healed.pickLeaderAndSpareFollower();

@@ -1,6 +1,6 @@
 /**
- * Clients exceed the quota and then the rate limit of a key prefix, through any member and while the leader fails
- * (rules Q1 to Q3).
+ * Clients exceed first the quota and then the rate limit of a key prefix. The limits must hold whichever member the
+ * clients call, and even if the leader fails (rules Q1 to Q3).
  */
 import { MIN_VERSION_FOR_USAGE_LIMITS } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent, RetryIds } from "../../../engine/kv/commands/command.ts";

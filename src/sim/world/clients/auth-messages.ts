@@ -4,8 +4,8 @@ import { ACCESS_TYPES } from "../../../engine/kv/auth/permission.ts";
 import { nestedField, keyRangeFields, etcdRequest, type SimEtcdRequest } from "./etcd-messages.ts";
 
 /**
- * Encodes a change as a request to etcd's Auth service. `passwordHash` is sent as the password, because simulated
- * servers do not hash passwords.
+ * Encodes a change as a request to etcd's Auth service. Simulated servers do not hash passwords, so
+ * `change.passwordHash` is simply the password.
  */
 export function etcdRequestForAuthChange(change: AuthChange): SimEtcdRequest {
   switch (change.kind) {

@@ -39,8 +39,8 @@ export type ClientKind =
   /** No request ids and no frontend: the client must not retry a write that may have taken effect. */
   | "noIds"
   /**
-   * Calls etcd's API on any member. The member assigns the request ids, so the client must not retry a write whose
-   * outcome is unknown.
+   * Calls etcd's API on any member. The member assigns new retry ids to each call, so a client's retry would count as a
+   * new write. The client therefore must not retry a write whose outcome is unknown.
    */
   | "etcd"
   /** Calls etcd's API through a simulated frontend, which adds retry ids to each write. The call can go to any member. */
@@ -358,9 +358,9 @@ export class SimClient {
   }
 
   /**
-   * Simulates a stalled connection that delivers a write long after a retry of that write has succeeded. With the
-   * probability `lateCalls`, sends a duplicate of an already answered write. `call`, which is being retried now, only
-   * determines which older write is duplicated.
+   * Simulates a stalled connection that delivers a write long after a retry of that write has succeeded. Looks up the
+   * frontend's oldest write that was pending when `call` was first sent. If that write has been answered by now, sends
+   * it again with the probability `lateCalls`.
    */
   #redeliverOldCall(call: SimClientRequest): void {
     const { network, random } = this.#cluster;
@@ -405,8 +405,8 @@ export class SimClient {
   ): void {
     const { network, timeline, servers, checks, random, fail } = this.#cluster;
     if (call.kind === "etcd") {
-      // Deduplication ids have two header formats: the frontend's and the TypeScript SDK's. To test both, simulated
-      // frontends with an even id use the SDK's format.
+      // Real frontends and the TypeScript SDK send retry ids in different headers. To test both headers, a simulated
+      // frontend with an even id imitates the SDK.
       const isOfClient = call.routed !== null && call.routed.routerId % 2 === 0;
       const options = {
         timeoutUs,

@@ -140,7 +140,7 @@ function checkLockOwnership(
   lease: LeaseId,
 ): string {
   // As in etcd, the header of a Campaign response has the revision at which the call began, not the revision at which
-  // the caller won. So it suffices that `key` was the oldest key at any revision since then.
+  // the caller won. So it suffices that `key` was the oldest key in at least one revision since the call began.
   const oldest = lockOwnersBetween(
     client,
     parseResponseHeader(response).revision,

@@ -57,9 +57,10 @@ export interface EtcdCallOptions {
   /** The ids by which servers recognise a retry of this call, as assigned by a frontend. */
   readonly routed?: RetryIds | null;
   /**
-   * The revision that the client knew before its first attempt at this write. Unless this field is undefined, the call
-   * sends it with the retry ids (`routed`) in the SDK's header. If it is undefined, the call sends the retry ids in a
-   * frontend's header.
+   * Selects the header in which the call sends its retry ids (`routed`):
+   * - undefined: the header that a frontend uses.
+   * - null: the SDK's header, as on the first attempt at a write.
+   * - a number: the SDK's header, as on a retry. The number is a revision from before the first attempt.
    */
   readonly sinceRevision?: number | null;
   /** Called when the server sends a response. Returns the callback to run when the response reaches the client. */
@@ -112,8 +113,8 @@ export class EtcdCall {
 }
 
 /**
- * Sends a request and calls `settle` exactly once, with the first response or error, or with null on timeout. A timeout
- * does not cancel the call on the server, which simulates a broken connection.
+ * Sends a request and calls `settle` exactly once, with the first response or error, or with null on timeout. After a
+ * timeout, the call keeps running on the server, as it would if the connection had silently broken.
  */
 export function callEtcdApiWithoutRetry(
   cluster: SimCluster,
@@ -362,8 +363,8 @@ export class SimEtcdServerCall {
     // Wait for the last chunk of a RangeStream, which is the only one with a header.
     if (this.#concatenatedRangeStreamChunks !== null && response.repeatedMessageField(1).length === 0)
       return this.#sendToClient(() => {});
-    // Pass a failed check straight to the simulator. If the exception propagated, the service would catch it and report
-    // an internal error.
+    // If a check throws, report the violation directly to the simulator. If the exception propagated, the service would
+    // catch it and turn it into an internal error.
     try {
       if (!METHODS_WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
       this.#sendToClient(this.#options.onResponseSent(response, this));

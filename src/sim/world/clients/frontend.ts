@@ -53,8 +53,8 @@ export class SimFrontend {
   }
 
   /**
-   * The retry ids of `call` name the frontend's oldest unanswered call, as of the time when `call` was first sent.
-   * Returns the named call if it has been answered by now, and null if not.
+   * Looks up the frontend's oldest call that was pending when `call` was first sent. Returns that oldest call if it has
+   * been answered by now, and null if not.
    */
   answeredCallListedAsPendingBy(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;

@@ -11,7 +11,10 @@ import {
 } from "./etcd-messages.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "./checked-calls.ts";
 
-/** The shortest lease TTL in the workload. It equals the servers' minimum TTL when `leaseSpeed` is 1. */
+/**
+ * The shortest lease TTL in the workload. It equals the servers' minimum TTL, unless the run speeds up the lease clock
+ * (`settings.leaseSpeed`).
+ */
 const SHORT_TTL_SECONDS = 2;
 const LONG_TTL_SECONDS = 6;
 export const MAX_LEASE_TTL_US = LONG_TTL_SECONDS * 1_000_000;

@@ -37,8 +37,8 @@ interface WatchStateOnStream {
  * The watch ids that the client chooses begin above this number.
  *
  * The client needs to know each watch's id in advance, but the server assigns ids in order of arrival, and the
- * simulated network can reorder requests. So the client leaves only two ids to the server: 0 for the watch that opens
- * the stream, and 1 for the second watch. It chooses all other ids itself.
+ * simulated network can reorder requests. So the client lets the server assign only two ids. The watch that opens the
+ * stream always arrives first, and gets 0. The second watch is the only other one without an id, so it gets 1.
  */
 const EXPLICIT_WATCH_ID_BASE = 100;
 
@@ -75,7 +75,7 @@ export class WatchConnection {
     );
   }
 
-  /** The number of events received in fragments whose final fragment is still outstanding. */
+  /** The number of events received so far in fragmented responses that are still incomplete. */
   get bufferedEventCount(): number {
     return this.#watches.values().reduce((sum, { bufferedEvents }) => sum + bufferedEvents.length, 0);
   }
@@ -117,8 +117,8 @@ export class WatchConnection {
   }
 
   /**
-   * Checks that compaction never cancels a watch that has caught up, because the server keeps the revisions that such a
-   * watch needs (rule W7).
+   * Once a watch has caught up, the server must keep the revisions that the watch still needs (rule W7). Checks that
+   * the server never cancels a caught-up watch as compacted.
    */
   #checkNoNeedlessCancel({ kind, watchId }: WatchMessage, mayHaveLostHistory: boolean): void {
     for (const [openedId, opened] of this.#watches) {
@@ -153,8 +153,9 @@ export class WatchConnection {
       return;
     }
     const opened = this.#watches.get(watchId);
-    // `requestInvalidWatch` requests a duplicate watch id and expects a refusal. The server may accept that request if the
-    // original watch has ended meanwhile. The client does not track the new watch, so it closes the stream.
+    // `requestInvalidWatch` reuses the id of an existing watch, and expects a refusal. But if the existing watch ends
+    // before the request arrives, the id is free, and the server creates a watch. The client does not track that
+    // unwanted watch, so it closes the stream.
     if (kind === "created" && opened?.state === "ended" && this.#unansweredInvalidRequestCount > 0)
       return this.call.close();
     check("Watches", opened !== undefined && isResponseAllowed(opened, message), () => {

@@ -30,8 +30,8 @@ export class SimWatcher {
   /** Increases with each connection, to select the servers in round-robin order. */
   #serverRotationIndex: number;
   /**
-   * Setting this makes the client catch up on all events. It then connects only to these servers, and no longer pauses,
-   * cancels or replaces its watches.
+   * Null during the random workload. Set it when the client must receive all outstanding events. From then on, the
+   * client connects only to these servers, and no longer pauses, cancels or replaces its watches.
    */
   serversToCatchUpFrom: readonly SimServer[] | null = null;
   #watches: readonly ClientWatch[];
@@ -85,8 +85,8 @@ export class SimWatcher {
     const lastsUs = random.intSkewedToMin(MIN_CONNECTION_LIFETIME_US, MAX_CONNECTION_LIFETIME_US);
     const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
     for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
-    // Request progress notifications, which expose a watch that has dropped events. Otherwise the next reconnect would
-    // replay those events and hide the bug.
+    // Request progress notifications. Each one claims that all events up to its revision were sent, so the client can
+    // detect dropped events. Without notifications, the next reconnect would replay those events and hide the bug.
     for (const share of [0.2, 0.8])
       timeline.schedule(share * lastsUs, () => call.send(WATCH_PROGRESS_REQUEST));
     if (isFree && random.chance(WATCH_DISRUPTION_CHANCE))
@@ -98,8 +98,8 @@ export class SimWatcher {
   }
 
   /**
-   * Closes the connection and reconnects. While the client is catching up, it postpones this as long as fragments of a
-   * response keep arriving. A reconnect would restart that response from its first fragment.
+   * Closes the connection and reconnects. A client that is catching up keeps the connection for as long as fragments of
+   * a response keep arriving, because a reconnect would restart that response from its first fragment.
    */
   #closeAndReconnect(connection: WatchConnection, fragmentedBefore: number): void {
     const { bufferedEventCount } = connection;

@@ -8,7 +8,10 @@ import type { PeerUrlSelector } from "../../../net/peer-urls.ts";
 import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimCall, SimConnection } from "./sim-connection.ts";
 
-/** The handshake timeout of a follower's idle connection to its leader, equal to the real one. */
+/**
+ * A follower keeps an idle connection to its leader, to detect when the leader exits. Opening that connection has this
+ * timeout, as in production.
+ */
 const IDLE_CONNECTION_OPEN_TIMEOUT_MS = 4000;
 
 /** The production dialer, with simulated connections and DNS lookups. */

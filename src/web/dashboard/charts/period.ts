@@ -1,6 +1,6 @@
 /**
- * The time range of the charts, and the past minute, if any, whose load the user has chosen to inspect. Both are kept
- * in the URL, so that a view can be shared.
+ * The user selects the time range of the charts, and can also select one minute to inspect its load. Both choices are
+ * kept in the URL, so that a view can be shared.
  */
 import { MINUTE_MS } from "../../../base/time.ts";
 

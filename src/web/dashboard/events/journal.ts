@@ -61,7 +61,8 @@ function toShownEvent(event: JournalEvent, members: EventsReply["members"]): Sho
     repeats > 0 && `${formatCount(repeats + 1)} times until ${formatEventTime(lastMs)}`,
     droppedMs > 0 && `events of this kind up to ${formatEventTime(droppedMs)} were dropped`,
     address !== "" && `from ${address}`,
-    // The user name comes last, so that a crafted name cannot imitate an address.
+    // The user name comes last, so everything after "by" is part of the name, even if it looks like "ann · from
+    // 10.0.0.1".
     user !== "" && `by ${formatKeyOrUserName(toUtf8ByteString(user))}`,
   ];
   return {

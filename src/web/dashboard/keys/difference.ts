@@ -9,13 +9,13 @@ import { editableText, escapeUnprintableBytes, formatCount } from "../format.ts"
 /** Limits for the diff, which blocks the page while it runs. Beyond them, a coarser diff is shown. */
 const DIFF_LIMITS = { maxEditLength: 1000, timeout: 250 };
 /**
- * The common prefix and suffix of two values are trimmed before diffing. This many characters of each are kept, so that
- * a changed word is not cut in half.
+ * Before two values are diffed, most of their common prefix and suffix is trimmed. This many common characters remain
+ * on each side of the differing part, so that a changed word is not cut in half.
  */
 const CONTEXT_CHARS = 40;
 /**
- * A long section of a diff is shown with its middle omitted. This many characters remain at each end, by kind of
- * section. A byte of a binary value counts as four characters.
+ * A long section of a diff is shown with its middle omitted. For each kind of section, this is how many characters
+ * remain at each end. A byte of a binary value counts as four characters, the length of an escape such as `\x00`.
  */
 const CHARS_SHOWN_AT_EACH_END = { same: 120, removed: 1000, added: 1000 };
 const MAX_DIFF_SECTIONS = 500;

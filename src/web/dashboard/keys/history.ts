@@ -29,7 +29,7 @@ export interface LoadedHistory {
   readonly compactedRevision: number;
 }
 
-/** Reads the next older page of a key's changes up to `lastRevision`, and returns it appended to `known`. */
+/** Reads one more page of a key's changes, and returns it appended to `known`. The pages go back in time from `lastRevision`. */
 export async function fetchKeyHistory(
   key: ByteString,
   lastRevision: number,
@@ -62,7 +62,10 @@ export interface DeletionSearch extends LoadedHistory {
   readonly seenKeys: ReadonlySet<ByteString>;
 }
 
-/** Searches `range` for keys that were deleted and not written again. Continues the search `known`, if one is given. */
+/**
+ * Searches `range` for keys that were deleted and not written again. To continue an earlier search, pass its result as
+ * `known`.
+ */
 export async function findDeletions(range: KeyRange, known: DeletionSearch | null): Promise<DeletionSearch> {
   const { key, range_end: rangeEnd } = keyRangeToJson(range);
   const seen = new Set(known?.seenKeys);
@@ -88,7 +91,8 @@ export function describeStamp(stamp: Stamp | null): string {
   const facts = [
     formatEventTime(timeMs),
     lease === "" ? "" : `lease ${formatLeaseId(lease)} ${expired ? "expired" : "revoked"}`,
-    // The user name comes last, so that a crafted name cannot imitate an address or a lease.
+    // The lease and the address come before the user name. So everything after "by" is part of the name, even if it
+    // looks like "ann · from 10.0.0.1".
     address === "" ? "" : `from ${address}`,
     user === "" ? "" : `by ${user}`,
   ];

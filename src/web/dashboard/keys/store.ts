@@ -112,7 +112,7 @@ export async function* watchKeys(
   throw new Error("The watch has ended.");
 }
 
-/** Converts a key range to the fields of an etcd request, in which a zero byte means no lower or upper bound. */
+/** Converts a key range to the fields of an etcd request. In either field, "\0" leaves that end of the range unbounded. */
 export function keyRangeToJson({ start, end }: KeyRange): Record<"key" | "range_end", string> {
   return { key: btoa(start || "\0"), range_end: btoa(end ?? "\0") };
 }

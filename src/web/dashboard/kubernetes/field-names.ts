@@ -7,7 +7,7 @@
 export type KubernetesFieldType =
   "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | ProtobufMessageSchema;
 
-/** Maps protobuf field numbers to names and types. A field that is given only by name holds a string or a number. */
+/** Maps each protobuf field number to `[name, type]`. For a string or a number, the entry is just the name. */
 export interface ProtobufMessageSchema {
   readonly [number: number]: string | readonly [name: string, shape: KubernetesFieldType];
 }

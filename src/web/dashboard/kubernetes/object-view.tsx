@@ -6,8 +6,8 @@ import { formatObjectFields, parseKubernetesValue } from "./stored-object.ts";
 interface ObjectViewProps {
   readonly value: ByteString;
   /**
-   * If `children` render a diff, the value that `value` is compared with. The diff is hidden at first if either value
-   * is a Kubernetes Secret.
+   * The other side of the diff, if `children` render a diff of `value`. The diff is hidden at first if either side is a
+   * Kubernetes Secret.
    */
   readonly comparedValue?: ByteString;
   /** The view of the raw value. For a Secret, it is hidden until the user reveals the data. */

@@ -67,8 +67,8 @@ export async function changeRandomLimit(client: DirectToServerClient, user: stri
 }
 
 /**
- * Lists one member's limits and quota usage, and checks them. It requests only the local list, because the cluster-wide
- * one needs real sockets.
+ * Asks one member for the limits and the quota usage, and checks them. The request sets `local`. Without it, the member
+ * would also collect the other members' counters, which needs real sockets.
  */
 export async function fetchAndCheckLimits(client: DirectToServerClient): Promise<void> {
   const { model } = client.cluster.checks.stateMachineChecker;
@@ -134,9 +134,9 @@ export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
   );
   const passed = operations.filter((_, n) => answers[n] instanceof ProtoFields);
   const points = model.statesFrom(index);
-  // Skip the check if a call may have bypassed the rate limiter. A member does not rate-limit a call that it expects to
-  // fail authorization. Such a call can still succeed if permissions change, or if a clock jump makes its expired auth
-  // token valid again.
+  // Skip the check if a call may have succeeded without being rate-limited. A member skips the rate limiter for a call
+  // that it expects to be denied. That expectation can be wrong in two cases: the permissions change during the call,
+  // or a clock jump makes an expired auth token valid again.
   const isCharged = points.every(
     (point) =>
       expectedAuthVerdict(point, model.history, loginSession, passed.flatMap(permissionsForOperation)) ===

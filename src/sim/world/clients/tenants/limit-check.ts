@@ -120,8 +120,9 @@ export class LimitChecker {
   }
 
   /**
-   * Returns whether the entry's transaction compares a key that an unchecked Put wrote between index `after` and the
-   * entry. An unchecked Put is one that the simulator proposed directly, bypassing the leader's quota check. Real clients cannot do that.
+   * Returns whether the entry's transaction compares a key that was written by a Put that bypassed the leader's quota
+   * check. Only Puts with `after < index < entry.index` count. The simulator bypasses the check when it proposes a Put
+   * directly, which real clients cannot do.
    */
   #dependsOnPutThatBypassedQuota(entry: AppliedCommandWithState, after: LogIndex): boolean {
     const { comparedRanges } = writeEffectOfAllTxnBranches(entry.command);

@@ -42,9 +42,10 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
   const judge = (error: string, revision: number): void => {
     const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndexOnArrival)];
     tenant.recordTraceEvent(`${asked.method}: ${found}`, { user: loginSession?.user, range, revision });
-    // A denial is correct if the user lacked permission at some point. It is also correct if the stream could have been
-    // opened while authentication was disabled. That stream has no user, so it is denied once authentication is
-    // enabled.
+    // A denial is correct if either of these was true at some time since the call arrived:
+    // - The user lacked permission.
+    // - Authentication was disabled. A stream that opens in that state has no user, so it is denied once authentication
+    //   is enabled.
     if (
       found === "permission denied" &&
       points.some((point) => !point.authState.isEnabled || !mayGoOn(point))

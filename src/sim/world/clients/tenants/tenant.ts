@@ -1,6 +1,7 @@
 /**
- * A client that logs in as a user. Each response must agree with the model's permissions and limits at some point
- * during the call.
+ * A client that logs in as a user, and checks each response against the simulator's reference model of the store.
+ * Permissions and limits can change during a call, so the response must match at least one of the states that the model
+ * passed through.
  */
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
@@ -95,8 +96,9 @@ export class Tenant extends DirectToServerClient {
     }
     call.checkAuthorization(method, lacksToken ? "user name is empty" : found, points, requiredRights(asked));
     for (const { command } of own) {
-      // A denied call must normally leave no log entries. Lock and Campaign are exempt: they create a key before they
-      // wait, and delete that key if permission is revoked during the wait.
+      // Each log entry must come from an allowed call, and name the caller as its author. Lock and Campaign can leave
+      // entries even if they are denied: they create a key before they wait, and delete it if permission is revoked
+      // during the wait. For them, check only the first entry of an allowed call.
       if (/\/(Lock|Campaign)$/.test(method) && (found !== "allowed" || command !== own[0]?.command)) continue;
       const user = command.author?.split(" ")[1];
       const isNamed =

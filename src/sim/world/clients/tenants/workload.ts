@@ -28,7 +28,7 @@ import type { SimServer } from "../../server.ts";
 /** The factor by which root's pauses are longer than a tenant's. */
 const ROOT_THINK_TIME_FACTOR = 2;
 const USERS = ["ann", "bob"] as const;
-/** Each user begins with the role of the same name. */
+/** Initially, the user "ann" has the role "ann", and "bob" has the role "bob". */
 const ROLES = [...USERS, "reader"] as const;
 const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
   prefixKeyRange("r/"),
