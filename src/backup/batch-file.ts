@@ -27,7 +27,7 @@ export class SpillFile<Item> implements AsyncDisposable {
     return new SpillFile(file);
   }
 
-  /** The offset of the next batch. */
+  /** The file's size, which is also the offset at which the next batch will be appended. */
   get sizeBytes(): number {
     return this.#sizeBytes;
   }

@@ -93,7 +93,7 @@ interface InspectedStandbyCommand {
 }
 
 export interface LogInspection {
-  /** The entries before the first damage. */
+  /** The file's entries. If the file is damaged, only those before the first damage. */
   readonly entries: readonly InspectedEntry[];
   /** The first damage in the file; null if there is none. The message begins with the file's path. */
   readonly damage: UnusableFileReason | null;
@@ -147,8 +147,9 @@ export async function inspectServer(
       : await readLastLogPosition(fs, stateDir, serverId).catch(nullIfRaftKvError);
     const inspection = { serverId, files, start, lastEntry };
     if (attempt === MAX_INSPECTION_ATTEMPTS || isUndamagedAndStartable(inspection)) return inspection;
-    // Retry only if the server is running. `isRunning` misses members that run in containers or with etcd's flags, so a
-    // change of the state file counts as evidence too.
+    // A running server changes its files during the inspection, which can look like damage. So retry if the server is
+    // running. `isRunning` misses members that run in containers or with etcd's flags, so also retry if the state file
+    // has changed.
     if (!isRunning && before.equals(await readState())) return inspection;
   }
 }
@@ -175,7 +176,7 @@ export async function inspectSnapshot(fs: FileSystem, path: string): Promise<Fil
   });
 }
 
-/** Reads a log file of any server. */
+/** Reads the log file at `path`, without checking which server wrote it. */
 export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspection> {
   const entries: InspectedEntry[] = [];
   try {
@@ -206,7 +207,7 @@ function inspectEntry({ index, term, payload }: Entry): InspectedEntry {
   }
 }
 
-/** Redacts password hashes and token keys, because users share this output. */
+/** Redacts password hashes and token keys, because operators may pass the output on to others. */
 function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
   if (command.kind === "standby") {
     const { items, users } = command.step;
@@ -223,8 +224,8 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
 }
 
 /**
- * Decodes the changes in a standby's replication command. A command is written to the log before the state machine can
- * refuse it. An intact log can therefore contain a malformed change, so that is not reported as damage.
+ * Decodes the changes in a standby's replication command. A malformed change does not count as file damage: a command
+ * is logged before the state machine can refuse it, so an intact log can contain one.
  */
 function decodeStandbyChangesForDisplay(items: Buffer): readonly object[] {
   try {
@@ -258,7 +259,8 @@ async function inspectFiles(
   });
   if (first.content?.kind !== "state") return [first];
   const { identity, snapshot, log, segments } = first.content.state;
-  // Read the log files before the segments, because a running server may delete the log files soon.
+  // The checkpoint's segments are checked only after the log files, because a running server may delete the log files
+  // soon.
   const checkpoint =
     segments === undefined ? null : await readCheckpointInfo(fs, directory, first.content.state);
   const logs: FileInspection[] = [];
@@ -333,7 +335,8 @@ export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promi
       }
       return { kind: "snapshot", position, keys: content.state.store.keyCount };
     } catch (error) {
-      // If a segment file is damaged, report that file and not the checkpoint.
+      // A damaged segment file also makes the checkpoint fail to load. That file is reported separately, so report the
+      // checkpoint as damaged only if all segments are intact.
       if ((await inspectSegments(fs, checkpoint)).every(({ damage }) => damage === null)) throw error;
       return { kind: "snapshot", position, keys: null };
     }

@@ -64,7 +64,7 @@ function* splitIntoPages<Item extends ItemWithKey>(items: readonly Item[]): Gene
   yield page;
 }
 
-/** Merges the first half of the runs with the second. For a key that both have, the later run wins. */
+/** Merges `runs`, each sorted by key, into one sorted sequence. If several runs have a key, the last run's item is kept. */
 async function* mergeRuns<Item extends ItemWithKey>(
   runs: readonly Pages<Item>[],
 ): AsyncGenerator<readonly Item[]> {

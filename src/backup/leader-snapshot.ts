@@ -20,7 +20,7 @@ const LEADER_WAIT_MS = 3000;
 
 /** A snapshot that a server has created for this client to download. */
 export interface DownloadableSnapshot extends Disposable {
-  /** The leader's id. If the cluster has no leader, the id of the server that took the snapshot. */
+  /** The leader's id, even if a follower serves the snapshot. If there is no leader, the id of the server that serves it. */
   readonly serverId: number;
   /** Whether the snapshot holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
   readonly isLinearizable: boolean;
@@ -36,8 +36,8 @@ export interface DownloadableSnapshot extends Disposable {
  * Requests a snapshot. Through a frontend, the snapshot comes from the leader. A client that is connected directly to a
  * member gets that member's snapshot instead, even if the member is a follower.
  *
- * `timeoutMs` limits each call, and the wait for a leader. If `needsLeader` is false, a cluster without a leader is
- * accepted too. Rejects with RaftKvError.
+ * `timeoutMs` limits each call, and the wait for a leader. If `needsLeader` is false, and no leader appears, a member's
+ * snapshot is taken anyway. Rejects with RaftKvError.
  */
 export async function takeLeaderSnapshot(
   frontend: FrontendClient,

@@ -31,7 +31,7 @@ export interface LiveKeyInSnapshot {
 }
 
 export interface SnapshotKeyReader extends AsyncDisposable {
-  /** The snapshot's state, including its leases. The keys may not be loaded into it, so read them with `pages`. */
+  /** The snapshot's state, including its leases. It does not always contain the keys, so read them with `pages`. */
   readonly snapshotMetadata: SnapshotContent;
   /** Yields the keys of `range` in sorted pages. Rejects with RaftKvError. */
   pages(range: KeyRange): AsyncIterable<Iterable<LiveKeyInSnapshot>> | Iterable<Iterable<LiveKeyInSnapshot>>;

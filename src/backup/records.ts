@@ -17,8 +17,8 @@ export interface KeyValueRecord extends KeyValueToPut {
   /** The lease's TTL in seconds; null if the key has no lease. */
   readonly ttl: number | null;
   /**
-   * An attribute of the record that cannot be imported. A lease is dropped because etcd's output lacks its TTL.
-   * Consul's flags are dropped because RaftKV has no equivalent.
+   * Set if the record is imported without one of its attributes. A lease is dropped because etcd's output lacks its
+   * TTL. Consul's flags are dropped because RaftKV has no equivalent.
    */
   readonly dropped?: "lease" | "flags";
 }

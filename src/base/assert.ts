@@ -4,8 +4,9 @@ export class AssertionError extends Error {
 }
 
 /**
- * Checks an internal invariant. Do not use it to validate external input. Hot paths throw AssertionError directly
- * instead, so that they build the message only on failure.
+ * Checks an internal invariant. Do not use it to validate external input.
+ *
+ * The caller builds `message` even if the check passes. To avoid that cost, hot paths throw AssertionError directly.
  */
 export function assert(condition: boolean, message: string): asserts condition {
   if (!condition) throw new AssertionError(message);

@@ -4,7 +4,10 @@ import type { ByteRange } from "./byte-string.ts";
 export class ByteChain {
   readonly length: number;
   readonly #ranges: readonly ByteRange[];
-  /** The range in which the last copy ended, and its offset in the chain. The next copy usually starts there. */
+  /**
+   * The range in which the previous `copy` call ended, and where that range starts in the chain. The next call usually
+   * continues in the same range.
+   */
   #currentRangeIndex = 0;
   #currentRangeStart = 0;
 

@@ -14,7 +14,7 @@ export function isUtf8ByteString(bytes: ByteString): boolean {
   return isAscii || isWtf8(Buffer.from(bytes, "latin1"));
 }
 
-/** Returns null if the bytes are not valid UTF-8. */
+/** Returns null if the bytes are not valid UTF-8, except that lone surrogates are accepted (WTF-8). */
 export function decodeUtf8OrNull(bytes: ByteString): string | null {
   return NOT_ASCII.test(bytes) ? decodeWtf8(Buffer.from(bytes, "latin1")) : bytes;
 }

@@ -1,4 +1,4 @@
-/** JavaScriptCore stores up to this many bytes inside the buffer object. */
+/** The size of the largest buffer whose bytes JavaScriptCore stores inline. See `sliceOrCopy` for why that favours a copy. */
 const MAX_BYTES_TO_COPY = 1000;
 
 /**

@@ -96,11 +96,10 @@ export class EtcdClient implements Disposable {
   }
 
   /**
-   * Resolves to whether authentication is enabled. Rejects with RaftKvError.
+   * Resolves to whether authentication is enabled. Rejects with RaftKvError. The method depends on the server:
    *
-   * A RaftKV server is asked with AuthStatus. That call is unsafe for etcd, which writes it to its Raft log, where it
-   * makes members of etcd 3.4 panic. An etcd server is therefore probed with an empty login. The probe does not suit
-   * RaftKV, which would record a failed login.
+   * - etcd gets an empty login. AuthStatus would go into its Raft log, and that entry makes etcd 3.4 members panic.
+   * - RaftKV gets AuthStatus. It would record an empty login as a failed login.
    */
   async isAuthEnabled(): Promise<boolean> {
     try {

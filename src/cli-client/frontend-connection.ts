@@ -36,9 +36,9 @@ const LEADER_READ_RPC_PATHS = methodPathsWhere(
 );
 
 /**
- * Returns whether the call is retried as a read or as a write when it fails over to another member. Returns null for
- * calls that are sent only once: those that are unsafe to retry, and those that any reachable member can answer, even
- * without a leader.
+ * Returns whether the call is retried as a read or as a write when it fails over to another member. Returns null if the
+ * call is unsafe to retry. Also returns null if the call needs no failover, because any reachable member can answer it
+ * even without a leader.
  */
 function retryModeOf(path: string, request: object): "read" | "write" | null {
   if ("serializable" in request && request.serializable === true) return null;
@@ -210,7 +210,8 @@ export class FrontendConnection implements Disposable {
     const { reason } = ending;
     const details = userFacingErrorText(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
-    // etcd's "user name is empty" can only mean a missing login here, because commands never send an empty name.
+    // "noUser" is etcd's "user name is empty": either the caller is not logged in, or the request names an empty user.
+    // The CLI never sends an empty user name, so the login is missing.
     if (reason === "noUser") {
       return explain("permissionDenied", `${address} needs a user: log in with --user NAME`);
     }

@@ -1,4 +1,4 @@
-/** Loads only the code that the arguments need. A member would otherwise keep every command and the simulator in its memory. */
+/** Loads only the code that the arguments need, so that a member does not keep every command and the simulator in memory. */
 import { hasOption } from "./has-option.ts";
 import { rewriteLegacyArgs } from "./legacy/spellings.ts";
 import type { CliResult } from "./shared/result.ts";

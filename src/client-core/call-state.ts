@@ -1,4 +1,4 @@
-/** What a `FailoverConnection` remembers between the attempts of one call, and how much time a retry needs. */
+/** The state that a `FailoverConnection` keeps between the attempts of one call. Also computes how much time a retry needs. */
 import type { LoginManager } from "./login.ts";
 import type { TimeBudget } from "./budget.ts";
 import type { Endpoint } from "./endpoint.ts";
@@ -6,12 +6,11 @@ import type { KvError } from "./errors.ts";
 import type { WriteId } from "./write-ids.ts";
 
 /**
- * The server holds a rate-limited call, and refuses it shortly before the deadline, leaving a third of the timeout or
- * 2 s for the reply. If a retry has a very short timeout, the refusal can arrive too late, and the client cannot know
- * whether the call took effect.
- *
- * The client therefore retries only if the time left is at least `factor` times the last attempt's duration, clamped to
+ * How much time must be left to retry a rate-limited call: `factor` times the last attempt's duration, clamped to
  * `minMs` and `maxMs`. For example, an attempt of 50 ms is retried only if 1 s is left.
+ *
+ * The server holds a rate-limited call, and refuses it when a third of the timeout (at most 2 s) is left. With a very
+ * short timeout, the refusal can arrive after the deadline, and the client cannot know whether the call took effect.
  */
 const OVERLOAD_RETRY_POLICY = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 

@@ -17,7 +17,7 @@ interface FailedAttempt {
 export interface CallHooks<Response, Failure extends FailedAttempt = FailedAttempt> {
   readonly loginManager: LoginManager | null;
   readonly authenticate: Authenticate;
-  /** Resolves when the next attempt may be sent. Returns null if it can be sent synchronously. */
+  /** Returns a promise to await before the next attempt, or null if there is nothing to wait for. */
   prepare?(): Promise<void> | null;
   send(): Promise<{ readonly response: Response } | Failure>;
   /**

@@ -74,8 +74,8 @@ const REFUSAL_CODE_BY_GRPC_STATUS: Readonly<Record<number, KvErrorCode>> = {
 };
 
 /**
- * Classifies a failed attempt. Some errors prove that a write had no effect only if they come from RaftKV rather than
- * etcd. Pass false for `isRaftKv` if the kind of server is unknown.
+ * Classifies a failed attempt. The same error can mean "the write had no effect" from RaftKV, but "the write may still
+ * commit" from etcd. So pass false for `isRaftKv` if the kind of server is unknown.
  */
 export function classifyErrorStatus(
   errorStatus: ErrorStatus,

@@ -50,8 +50,8 @@ export interface FailoverSettings extends DialSettings {
 
 export class FailoverConnection {
   /**
-   * Watches that are still fetching their start revision. New writes wait for them, so that a watch cannot miss a write
-   * that the program made after creating the watch.
+   * One promise for each watch that is still fetching its start revision. New writes wait for these promises, so that a
+   * watch cannot miss a write that the program made after creating the watch.
    */
   readonly pendingWatchStarts = new Set<Promise<unknown>>();
   readonly #settings: FailoverSettings;
@@ -103,8 +103,8 @@ export class FailoverConnection {
   }
 
   /**
-   * Aborts when another cluster has replaced this connection's cluster. An aborted signal cannot be reset. So if this
-   * connection's cluster answers again later, the getter returns a fresh signal.
+   * Aborts when the client concludes that this connection's cluster has been replaced. If the cluster was only down and
+   * answers again, the getter returns a fresh signal, because an aborted signal cannot be reset.
    */
   get clusterReplacedSignal(): AbortSignal {
     return this.#clusterReplacedController.signal;
@@ -305,7 +305,7 @@ export class FailoverConnection {
     } while (call.endpoint === null);
   }
 
-  /** Waits until the deadline, then throws. Failing at once would let a rate-limited program retry in a tight loop. */
+  /** Fails a rate-limited call that has no time for a retry. Waits for the deadline first, to prevent a tight retry loop. */
   async #failAtDeadline({ budget, lastError }: CallState): Promise<void> {
     const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(timeLeftMs(budget), stop);
@@ -434,8 +434,8 @@ export class FailoverConnection {
   }
 
   /**
-   * Polls until the original cluster answers again. It may only be down, while an unrelated cluster uses one of its
-   * addresses. Without polling, a program that makes no calls would never notice that the original cluster is back.
+   * Polls a cluster that seems to have been replaced, in case it is only down and an unrelated cluster has taken one of
+   * its addresses. Without polling, a program that makes no calls would never notice that its cluster is back.
    */
   async #pollForReplacedCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
@@ -450,7 +450,7 @@ export class FailoverConnection {
     }
   }
 
-  /** Called when this connection's cluster answers. Closes the connections to any clusters that had replaced it. */
+  /** Called when this connection's cluster answers. Closes the connections to any clusters that seemed to have replaced it. */
   #closeNewClusterConnection(): void {
     const successor = this.#connectionToNextCluster;
     if (successor === null) return;

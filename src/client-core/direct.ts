@@ -1,6 +1,6 @@
 /**
- * Calls to one fixed address, over RaftKV's own gRPC client. They use only the dialer's clock, so they also run in the
- * simulator.
+ * Sends calls to one fixed address, over RaftKV's own gRPC client. This module uses only the dialer's clock, so it also
+ * runs in the simulator.
  */
 import { requireDefined } from "../base/assert.ts";
 import { raftKvErrorOrRethrow, type RaftKvError } from "../base/errors.ts";

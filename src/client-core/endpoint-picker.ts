@@ -2,9 +2,10 @@
  * Chooses the address that a client connects to, and keeps the resulting Endpoint. Concurrent calls share one
  * connection attempt.
  *
- * For example, suppose that none of three addresses responds. `openNextEndpoint` waits 1 s for each address in the first round,
- * 2 s in the second, and so on up to 16 s. `connectToFirstReachable` with a timeout of 6 s waits 2 s for each address, and then
- * reports three failures.
+ * There are two ways to connect, which differ in how long they wait. If none of three addresses responds:
+ *
+ * - `openNextEndpoint` waits 1 s for each address in the first round, 2 s in the second, and so on up to 16 s.
+ * - `connectToFirstReachable` with a timeout of 6 s waits 2 s for each address, and then reports three failures.
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { sleep } from "./budget.ts";
@@ -59,7 +60,7 @@ export class EndpointPicker {
     this.#lastDialAtMs = Infinity;
   }
 
-  /** Connects to the next address in turn. Calls that retry until their deadline use this. Rejects with KvError. */
+  /** Connects to the next address in turn, for a call that retries until its deadline. Rejects with KvError. */
   openNextEndpoint(closed: AbortSignal): Promise<Endpoint> {
     return this.#joinOrStartDial(async () => {
       this.#endpoint?.abandon();

@@ -83,7 +83,7 @@ export class Endpoint {
     this.#serverSilenceDetector = new SilenceDetector(probeMs);
   }
 
-  /** Connects without sending a call, and starts no liveness probes. Calls that are never retried use this instead of `open`. */
+  /** Only establishes the connection, for a call that is never retried. Unlike `open`, it sends no probes to the server. */
   async connect(budget: TimeBudget): Promise<"connected" | "failed" | "silent"> {
     const { IDLE, CONNECTING, READY } = this.#dialSettings.grpc.connectivityState;
     const channel = this.#channel.client.getChannel();
@@ -156,7 +156,7 @@ export class Endpoint {
     return !this.#isAbandoned && this.#channel.client.getChannel().getConnectivityState(false) === READY;
   }
 
-  /** Makes one attempt. Never rejects. */
+  /** Sends a unary call once, without retries. Never rejects. */
   send<Request, Response>(
     rpc: Rpc<Request, Response>,
     request: Request,
@@ -175,8 +175,8 @@ export class Endpoint {
         resolve(attempt);
       });
       this.#serverSilenceDetector.recordCallStart(requestBytes);
-      // Abandoning the endpoint cancels its calls, but must spare a write that cannot be retried elsewhere. The caller
-      // marks that kind of write by passing the abort signal `until`, which can still cancel it.
+      // `abandon` cancels the calls in flight, but must spare a write that cannot be retried elsewhere. Callers pass
+      // `until` only for those writes. They are cancelled by their abort signals, but never by `abandon`.
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#inFlightCalls.add(open);
       const forget = [subscribeToAbort(budget.signal, cancel), subscribeToAbort(until, cancel)];

@@ -22,7 +22,7 @@ const ETCD_ONLY_ERROR_TEXTS = {
   passwordless: "authentication failed, password was given for no password user",
 } as const;
 
-/** Patterns for errors whose text varies. gRPC libraries send "messageTooLarge", and members send the others. */
+/** Patterns for errors whose text varies. The text for "messageTooLarge" comes from gRPC libraries, the others from members. */
 const ERROR_TEXT_PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
   ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],

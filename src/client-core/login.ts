@@ -4,8 +4,8 @@ import type { CallCredentialsProvider } from "../net/credentials.ts";
 import { hasErrorName, classifyError } from "./classify.ts";
 
 /**
- * A "permission denied" error can mean a missing token, and so trigger a login. For this long afterwards, further
- * denials reuse that login's token or refusal. Each login costs a password hash, and in etcd also a log entry.
+ * A "permission denied" error can mean that the token is missing, so it triggers a login, but at most once in this
+ * interval. Each login costs a password hash, and in etcd also a log entry.
  */
 const MIN_LOGIN_INTERVAL_MS = 1000;
 
@@ -24,8 +24,8 @@ export class LoginManager {
   #isAuthOff = false;
   #pendingLogin: Promise<boolean> | null = null;
   /**
-   * Until `untilMs`, a "permission denied" triggers no further login. `refusal` is the last login's error, which is
-   * rethrown meanwhile.
+   * Enforces MIN_LOGIN_INTERVAL_MS: until `untilMs`, a call that is denied permission triggers no new login. If the
+   * last login was refused, the call fails with that login's error, `refusal`.
    */
   #cooldownAfterLastLogin: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
 
@@ -45,9 +45,9 @@ export class LoginManager {
   }
 
   /**
-   * Returns credentials that send the user's token. Without a token, they use the fallback provider (`otherwise`), but
-   * only if authentication is known to be disabled. The fallback may have root's privileges, which the user must not
-   * gain.
+   * Returns a provider that sends the user's token. If there is no token, it normally sends no credentials: those of
+   * `otherwise` may have root's privileges, which the user must not gain. It uses `otherwise` only when authentication
+   * is known to be disabled, so that there are no privileges to gain.
    */
   credentialsProvider(otherwise: CallCredentialsProvider): CallCredentialsProvider {
     return (address) => {

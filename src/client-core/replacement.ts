@@ -30,14 +30,14 @@ export class ClusterReplacementDetector {
   }
 
   /**
-   * Forgets all answers from other clusters if `error` is "no leader". That error carries no cluster id, so it may have
-   * come from the client's own cluster, which would then not have been replaced.
+   * If `error` is "no leader", discards the evidence that the client's cluster has been replaced. That error carries no
+   * cluster id, so it may mean that the client's own cluster is still there.
    */
   resetIfErrorMeansNoLeader(error: Error): void {
     if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#otherClusterFirstSeenAtMsByAddress.clear();
   }
 
-  /** Records that `address` has answered for another cluster. Returns whether the client's cluster now counts as replaced. */
+  /** Records that `address` replied with a different cluster id. Returns whether the client's cluster now counts as replaced. */
   recordOtherClusterAndCheckReplaced(address: string, nowMs: number): boolean {
     const sinceMs = this.#otherClusterFirstSeenAtMsByAddress.get(address) ?? nowMs;
     this.#otherClusterFirstSeenAtMsByAddress.set(address, sinceMs);

@@ -2,8 +2,8 @@
  * Distinguishes a dead connection from a slow one. On a slow link, the answer to a probe queues behind large messages,
  * so received bytes count as a sign of life. Sent bytes do not: kernels and proxies accept megabytes for a dead peer.
  *
- * A large request only extends the timeout, by a bounded amount, to leave time for its upload. With a timeout of 1 s, a
- * probe fails after 3 s of silence while a put of 64 KiB is in flight.
+ * To leave time for an upload, a large request extends the probe's timeout by a bounded amount. For example, a timeout
+ * of 1 s grows to 3 s while a put of 64 KiB is in flight.
  */
 export const LIVENESS_CHECK_INTERVAL_MS = 500;
 
@@ -33,8 +33,8 @@ export class SilenceDetector {
   /** The total size of the large requests in flight. */
   #inFlightUploadBytes = 0;
   /**
-   * The total size of the large requests that have ended since the server last answered. They still count as in
-   * transit, because a cancelled request's bytes may remain queued in the network.
+   * The total size of the large requests whose calls have ended, for example by cancellation. Their bytes may still be
+   * queued in the network, so they count as in transit until the server next answers.
    */
   #possiblyQueuedUploadBytes = 0;
   /** How many bytes have arrived for responses that are not yet complete. */
@@ -79,7 +79,10 @@ export class SilenceDetector {
     this.#silentMs = 0;
   }
 
-  /** Updates the length of the silence. Call it every LIVENESS_CHECK_INTERVAL_MS, with the total bytes that the socket has received. */
+  /**
+   * Updates how long the server has been silent. Call it every LIVENESS_CHECK_INTERVAL_MS, with the total bytes that
+   * the socket has received.
+   */
   updateSilentTime(receivedBytes: number): void {
     const newBytes = receivedBytes - this.#receivedBytes;
     const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes > 0;

@@ -11,8 +11,8 @@
  * If the cluster has no lineage, the names have no <trace> and all end in ".v1", so that the cluster can return to
  * release 0.3. That release ignores markers that end in ".v1", but refuses an archive in which any name ends in ".v2".
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
- * milliseconds since 1970. 0 means unknown. <first time> is 1 if the clocks were set back within the object.
- * The number after "v" is the format. Every object is in an envelope (../objects/).
+ * milliseconds since 1970. 0 means unknown. <first time> has the special value 1 if the clocks were set back within the object.
+ * The number after "v" is the format. Every object is compressed and checksummed by ../objects/envelope.ts.
  *
  * Committed entries are the same at every member, so the objects of one history may overlap.
  */
@@ -30,15 +30,15 @@ export interface HistoryName {
 
 /** The lineage (kv/state/lineage.ts) after the last entry of an object. */
 export interface LineageAndKeyCount {
-  /** The number of keys after the object's last entry. Meaningless if the revision in the object's name is 0 (unknown). */
+  /** The number of keys in the store as of the object's last entry. Valid only if the object's revision is known (not 0). */
   readonly keys: number;
-  /** The running checksum of the log after the object's last entry. */
+  /** The log's running checksum, up to and including the object's last entry. */
   readonly checksum: number;
-  /** The latest lineage sample up to the object's last entry: the value that the running checksum had at the sampled index. */
+  /** The checksum of the last lineage sample taken at or before the object's last entry. */
   readonly waypoint: number;
 }
 
-/** Returns `{ trace }`, to be spread into a parsed object name. Returns `{}` if the cluster records no lineage yet. */
+/** Builds the optional `trace` field of a parsed object name. Returns `{}` if the cluster records no lineage yet. */
 export function lineageFieldForObjectName(
   keys: number,
   checksum: number,
@@ -47,7 +47,7 @@ export function lineageFieldForObjectName(
   return checksum === 0 || waypoint === 0 ? {} : { trace: { keys, checksum, waypoint } };
 }
 
-/** A log index, with the cluster's revision and time after that entry. `revision` and `timeMs` are 0 if they are unknown. */
+/** A log index, with the revision and the timestamp as of that entry. `revision` and `timeMs` are 0 if they are unknown. */
 export interface ArchivePosition {
   readonly index: LogIndex;
   readonly revision: Revision;
@@ -58,7 +58,7 @@ export interface ArchivePosition {
 
 export interface ParsedBaseSnapshotName extends ArchivePosition, HistoryName {
   readonly kind: "base";
-  /** The checksums that identify the object's history; absent if the cluster records no lineage. */
+  /** Absent if the cluster records no lineage. */
   readonly trace?: LineageAndKeyCount;
   /** Distinguishes several bases at the same index. */
   readonly checksum: string;
@@ -92,13 +92,12 @@ export function markerFormatVersionField(hasLineage: boolean): MarkerFormat {
 }
 
 /**
- * The name of an empty object that relates the log in its own folder to the log in the folder `parent`.
+ * The name of an empty object that relates its own folder to the folder `parent`. It records one of two facts:
  *
- * Normally it records a branch point: both logs share the entries up to `index`, and the parent's log ended at
- * `parentIndex` when the branch began.
- *
- * A marker with `parentIndex` 0 is no branch point. It records that the cluster in `parent` has not replaced this
- * folder's cluster: both were running at the same time, as in a restore drill.
+ * - Normally, this folder's log branched off the parent's log. The two share the entries up to `index`. The parent's
+ *   log had reached `parentIndex` when the branch began.
+ * - If `parentIndex` is 0, `parent` merely names another cluster that ran at the same time, as in a restore drill. That
+ *   cluster must not be mistaken for a replacement of this folder's cluster.
  */
 export interface ParsedOriginMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "origin";

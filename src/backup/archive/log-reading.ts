@@ -7,7 +7,10 @@ import { lineageChecksumAfter } from "../../engine/kv/state/lineage.ts";
 /** The names of the objects that have proved unusable, each with a message that says why. */
 export type DamageByObjectName = Map<string, string>;
 
-/** Prefetch limits. An agent writes several small objects a second, and a bucket takes tens of milliseconds for each. */
+/**
+ * Log objects are prefetched, up to these limits. Reading them one by one would be slow: an agent writes several a
+ * second, and each read from a bucket takes tens of milliseconds.
+ */
 const MAX_PREFETCH_OBJECTS = 32;
 const MAX_PREFETCH_ENTRIES = 16_384;
 const MAX_PREFETCH_BYTES = 8 * 1024 * 1024;
@@ -60,8 +63,8 @@ export async function* archivedEntriesAfter(
 }
 
 /**
- * Returns whether `log` continues a log whose running checksum at `index` is `checksum`. Also returns true if that
- * cannot be checked, because `checksum` is 0 (unknown) or `log` has no checksum.
+ * Extends `checksum`, the running checksum at `index`, over the later entries of `log`. Returns whether the result
+ * equals the checksum in the name of `log`. Also returns true if `checksum` is 0 (unknown) or the name has no checksum.
  */
 export function isLogObjectConsistentWithLineage(
   log: LogObject,

@@ -45,8 +45,8 @@ export async function waitUntilArchiveCoversTime(
   { wallMs, pause, onWaitStarted }: WaitForArchiveOptions,
 ): Promise<void> {
   const silenceMs = listingIntervalMs(store.location) + MARKER_UPLOAD_GRACE_MS;
-  // An agent uploads an idle marker each time it has listed the archive, but skips the marker if a write arrived during
-  // the listing. So allow time for two listings.
+  // An agent lists the archive periodically, and uploads an idle marker after each listing. It skips the marker if a
+  // write arrived during the listing, so allow time for two listings.
   const maxWaitMs = 2 * silenceMs;
   const isAwaited = (history: ArchivedHistory): boolean => {
     const nowMs = wallMs();

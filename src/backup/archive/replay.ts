@@ -164,10 +164,9 @@ export class ArchiveReplay implements AsyncDisposable {
           ? dropStandbyChangesAfterRevision(point.revision, command, stateMachine.store)
           : null;
         this.#apply(entry, cut ?? command);
-        // A standby's entry can hold many revisions, and `cut` omits those after the restore point. The restored state
-        // then differs from the archived cluster's at this index, so its lineage must differ too. Add a no-op to the
-        // lineage in place of the entry. That changes the checksum, and the checksum after a no-op is always saved as a
-        // sample.
+        // If the restore stops partway through a standby's entry, the restored state differs from the archived
+        // cluster's state at this index. Its lineage must differ too, so record a no-op in place of the entry. A no-op
+        // always creates a lineage sample, which lets later comparisons see the difference.
         stateMachine.addToLineage(
           cut !== null && this.#hasReachedRestorePoint(point)
             ? { ...entry, payload: { kind: "noop" } }
@@ -205,8 +204,8 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   /**
-   * Returns the store with the replayed compactions undone, so that older revisions can be read. Those compactions
-   * freed no data, so it is enough to set the compacted revision back, which `compact` does here.
+   * Returns the store with the replayed compactions undone, so that older revisions can be read. Those compactions only
+   * raised the compacted revision, and freed no data. Calling `compact` with the earlier revision lowers it again.
    *
    * Until the next `replayUpTo` restores the compactions, use the replayed state only to read keys and their history.
    */

@@ -66,8 +66,8 @@ export class ScratchFile implements ReadableFile {
   }
 
   /**
-   * Starts to sync a finished file that was created with `keepsName`. Returns a function that awaits the sync and
-   * renames the file.
+   * Starts to sync the finished file. Returns a function that awaits the sync and renames the file. The file must have
+   * been created with `keepsName`, because an unlinked file cannot be renamed.
    */
   startSyncAndGetRenameFunction(): (path: string) => Promise<boolean> {
     const synced = this.#file.sync().then(

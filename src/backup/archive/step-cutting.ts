@@ -1,6 +1,6 @@
 /**
- * Lets a restore stop in the middle of a standby's log entry. One such entry can carry many revisions of the source
- * cluster, and each of them must be restorable (K1 in RULES.md).
+ * A standby batches many revisions of its source cluster into one log entry. Each of those revisions must be restorable
+ * (K1 in RULES.md), so this module lets a restore apply only the first part of an entry.
  */
 import { requireDefined } from "../../base/assert.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -14,7 +14,7 @@ import {
 import { runAllSteps } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
-/** Returns a standby's replication command without its changes after `revision`; null if there is nothing to cut. */
+/** Returns a copy of a standby's replication command with only the changes up to `revision`; null if nothing is dropped. */
 export function dropStandbyChangesAfterRevision(
   revision: Revision,
   command: Command | null,
@@ -28,8 +28,8 @@ export function dropStandbyChangesAfterRevision(
     )
   )
     return null;
-  // If the archived cluster refused the command, leave the command whole. Without its later revisions it might become
-  // valid, and the replay would apply changes that the cluster never applied.
+  // Drop nothing from a command that the archived cluster refused. The shortened command might be valid, and the replay
+  // would apply changes that the cluster never applied.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
   if (!hasParts || !runAllSteps(wouldReproduceSourceRevisions(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) =>

@@ -28,8 +28,8 @@ import { archivedEntriesAfter, type DamageByObjectName } from "./log-reading.ts"
 const TIMESTAMP_MEANING_CLOCK_SET_BACK = 1;
 
 /**
- * Computes the first and last timestamp that go into a log object's name, from the `times` of the object's content. A
- * caller that already knows the last timestamp passes it as `knownMs`, and otherwise passes 0.
+ * Computes the first and last timestamp for a log object's name. `times` are timestamps of the object's entries, in log
+ * order. `knownMs` is the last timestamp if the caller already knows it, or 0.
  */
 export function timesForLogObjectName(
   times: readonly number[],
@@ -66,7 +66,7 @@ function hasBackwardJump(times: readonly number[]): boolean {
   );
 }
 
-/** Returns whether the timestamps in a history's object names jump back, or are impossible. */
+/** Returns whether the timestamps in a history's object names jump back, lie in the future, or are implausibly old. */
 export function hasClockJumps({ objects }: Pick<ArchivedHistory, "objects">, nowMs: number): boolean {
   const times = entryTimestampsFromObjectNames(objects);
   return (
@@ -77,7 +77,7 @@ export function hasClockJumps({ objects }: Pick<ArchivedHistory, "objects">, now
 
 /**
  * Returns how much time the log covers since the newest base snapshot. That part of the log cannot expire until a newer
- * snapshot is stored. The result is an absolute value, because clocks can jump back.
+ * snapshot is stored. The result is never negative, even if clocks jumped back.
  */
 export function timeCoveredSinceNewestBaseMs({ bases, logs }: RestorableSpan): number {
   const { index = 0 } = bases.at(-1) ?? {};

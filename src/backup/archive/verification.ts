@@ -26,8 +26,8 @@ export interface ArchiveVerificationResult {
 }
 
 /**
- * Verifies the objects in `listed`, keeping one restored state at a time. Damage is reported in the result. Other
- * errors reject.
+ * Verifies the objects in `listed`. Holds only one restored state in memory at a time. The result reports any damage,
+ * and the promise rejects on any other error.
  */
 export async function verifyArchivedHistory(
   reading: ArchiveReadContext,

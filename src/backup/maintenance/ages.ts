@@ -9,9 +9,9 @@ import { CLOCK_SKEW_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts"
 import type { ArchiveObject, ArchivedHistory } from "../archive/catalogue.ts";
 
 /**
- * If two consecutive objects are a retention period or more apart, the clock may have jumped, so that interval does not
- * count towards an object's age. But if this many long intervals follow an object, they are taken to be real: the
- * cluster simply writes rarely.
+ * A gap of a retention period or more between the timestamps of consecutive objects may be a clock jump, so it does not
+ * count towards an object's age. But if there are this many gaps after an object, the cluster is assumed to write
+ * rarely, and the object counts as past retention.
  */
 const MIN_TIME_JUMPS_TO_ASSUME_IDLE = 4;
 
@@ -33,13 +33,13 @@ export class RetentionChecker {
   readonly #clocks: AgentClocks;
   readonly #retentionMs: number;
   /**
-   * Measures how long something has been true. Each key is an observation of the last maintenance round, such as "this
-   * cluster's log ends at index 100". Its value is the monotonic time when the agent first made that observation.
+   * The monotonic time at which the agent first observed each fact, such as "this cluster's log ends at index 100". It
+   * tells how long the fact has been true. Only facts that still held in the last maintenance round are kept.
    */
   #firstSeenAtMsByObservation = new Map<string, number>();
   /**
-   * Added to the monotonic clock to get the wall-clock time by which ages are judged. If the wall clock jumps ahead,
-   * the offset keeps its old value until the clock has stayed ahead for a whole retention period.
+   * Ages are judged by the monotonic clock plus this offset, which normally equals the wall clock. A forward jump of
+   * the wall clock is ignored until it has lasted for a whole retention period.
    */
   #monotonicToWallOffsetMs = Infinity;
 
@@ -73,14 +73,16 @@ export class RetentionChecker {
       this.#monotonicToWallOffsetMs = offsetMs;
     const wallMs = steadyMs + this.#monotonicToWallOffsetMs;
     const all = clusters.flatMap(({ objects }) => objects);
-    // `byClock` estimates the current time from the timestamps of these objects. The agent's own folder can still be
-    // empty if the archive's disk is full. In that case, use the objects of the other folders.
+    // The objects from whose timestamps the current time is estimated: normally those in the agent's own folder. That
+    // folder can still be empty if the archive's disk is full. In that case, use the objects of the other folders.
     const witnesses = own.objects.length > 0 ? own.objects : all;
 
     /**
-     * Returns a function that tells whether an object has reached a given age. `timeOf` selects the clock: the
-     * storage's or the cluster's. That clock's current time is estimated as its latest timestamp in the archive, plus
-     * the time since the agent first saw that timestamp.
+     * Returns a function that tells whether an object has reached a given age. `timeOf` returns an object's upload time
+     * (by the storage's clock) or its commit time (by the cluster's clock).
+     *
+     * The current time on that clock is an estimate. If the newest timestamp in `witnesses` is 12:00, and the agent
+     * first saw it 5 minutes ago, the estimate is 12:05.
      */
     const byClock = (name: string, timeOf: TimestampGetter): IsObjectAgeAtLeast => {
       // For an object with a timestamp in the future, count the age from when this process first saw it.
@@ -113,12 +115,15 @@ export class RetentionChecker {
 }
 
 /**
- * Returns the objects that are at least `keepMs` old. `quietMs` is how long the agent has seen no newer entry in its
- * folder. An object's age is `quietMs` plus the intervals between consecutive objects, from that object to the newest.
+ * Returns the objects that are at least `keepMs` old. An object's age is the sum of:
  *
- * A long interval could be a clock jump. So all intervals of `keepMs` or more are left out, and so is the longest of
- * the others. For example, if `keepMs` is 7 days, intervals of 1, 2, 3 and 30 days count as 1 + 2 days.
- * MIN_TIME_JUMPS_TO_ASSUME_IDLE makes an exception for clusters that write rarely.
+ * - the time gaps between consecutive objects, from that object to the newest;
+ * - `quietMs`, which is how long the agent has seen no newer entry in its folder.
+ *
+ * A clock jump must not age an object, so the sum omits all gaps of `keepMs` or more. A jump can also be shorter, so it
+ * omits the longest remaining gap too. If `keepMs` is 7 days, gaps of 1, 2, 3 and 30 days count as 1 + 2 days.
+ *
+ * An object is also returned if it is followed by MIN_TIME_JUMPS_TO_ASSUME_IDLE gaps of `keepMs` or more.
  */
 function objectsPastRetention(
   objects: readonly ArchiveObject[],

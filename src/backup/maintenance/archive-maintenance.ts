@@ -34,8 +34,7 @@ export interface ArchiveMaintenanceOptions {
   readonly log: Logger;
   /**
    * Returns whether an object in the agent's folder may come from a log that has diverged from the cluster's.
-   * Maintenance ignores a foreign object, so it never deletes another object because the foreign one covers the same
-   * indexes.
+   * Maintenance ignores foreign objects, so they never count as a replacement for objects with the same indexes.
    */
   readonly isForeign?: (object: ArchiveObject) => boolean;
   /** If this is omitted, maintenance uses the clocks of this machine. */
@@ -93,9 +92,9 @@ export class ArchiveMaintenance {
     const { integrityChecker } = this.#contextForMergingLogs;
     [integrityChecker.firstObjectStoreError, this.#consecutiveDeleteFailures] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isPastRetention));
-    // Expiry keeps a base snapshot and deletes the objects before it. If a folder mixes two diverged logs, that
-    // snapshot has the data of only one log, and the other log's data would be lost. So skip these folders. Also skip
-    // folders whose log has a gap, because a gap can hide a divergence.
+    // Delete no old objects from a folder that mixes two diverged logs. The base snapshot that would be kept has the
+    // data of only one log, so the other log's data would be lost. Also skip a folder whose log has a gap, because a
+    // gap can hide a divergence.
     const unforked: ArchivedHistory[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markObjectsPastForkAsDamaged(store, each, new Map())))

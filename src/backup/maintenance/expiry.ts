@@ -15,14 +15,14 @@ import type {
 import type { ObjectIntegrityChecker } from "./object-checks.ts";
 
 /**
- * Returns whether an object is older than the retention period. All three clocks must agree that it is: the agent's,
- * the storage's and the cluster's.
+ * Returns whether an object is older than the retention period. Its age is measured by three clocks: the agent's, the
+ * storage's and the cluster's. It must be old enough by each of them.
  */
 type ObjectExpiryPredicate = (object: ArchiveObject) => boolean;
 
 /**
  * Resolves to the expired objects in the agent's folder (`own`) and in the other given folders. The objects needed to
- * restore a cluster's latest state never expire, because a cluster without recent writes may merely be idle.
+ * restore a cluster's latest state never expire, because a cluster without recent writes may still be in use.
  */
 export async function expiredObjects(
   own: ArchivedHistory,
@@ -31,8 +31,8 @@ export async function expiredObjects(
   checks: ObjectIntegrityChecker,
 ): Promise<readonly ArchiveObject[]> {
   const expired = [await expiredObjectsInHistory(own, isOld, checks)];
-  // Another cluster may use a different encryption key. Its base snapshots then cannot be verified, so its objects are
-  // kept.
+  // If another cluster uses a different encryption key, its base snapshots cannot be verified, and none of its objects
+  // expire.
   for (const other of others) expired.push(await expiredObjectsInHistory(other, isOld, checks));
   return expired.flat();
 }

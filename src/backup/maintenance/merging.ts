@@ -34,7 +34,7 @@ export interface LogMergeContext {
   readonly namesOfLogsAtSizeLimit: Set<string>;
 }
 
-/** Writes the merged objects that are due. Store errors propagate. */
+/** Merges adjacent small log objects into larger ones. Rejects if a write to the object store fails. */
 export async function mergeLogs(merging: LogMergeContext, cluster: ArchivedHistory): Promise<void> {
   for (const run of groupAdjacentSmallLogObjects(merging, cluster)) {
     let merged = new MergedLog();
@@ -173,8 +173,9 @@ export async function* redundantLogObjects(
  * Returns the `logs` whose running checksums agree with `cover`, the object that replaces them. `entries` is the
  * content of `cover`.
  *
- * The logs are checked from newest to oldest. Each log's checksum is extended only to the end of the last log that
- * matched, instead of to the end of `cover`. So each entry is checksummed only about once.
+ * The logs are checked from newest to oldest, so that each entry is checksummed only about once. Suppose that `cover`
+ * ends at index 300, and the logs end at 200 and 100. Once the checksum at 200 is found to lead to the one at 300, the
+ * checksum at 100 only has to lead to the one at 200.
  */
 function logsConsistentWithReplacement(
   logs: readonly LogObject[],
@@ -199,9 +200,11 @@ function logsConsistentWithReplacement(
 }
 
 /**
- * Returns the objects of `kept` that together contain all entries of `log`, or null if they do not exist. Each returned
- * object must have more entries than `log`, or equally many and a name that sorts later. With this strict order, two
- * objects can never justify each other's deletion.
+ * Returns objects of `kept` that together contain all entries of `log`, so that `log` can be deleted. Returns null if
+ * there are none.
+ *
+ * Two overlapping objects must not each be deleted in favour of the other. So an object qualifies only if it has more
+ * entries than `log`, or equally many and a name that sorts later.
  */
 function findCoveringLogObjects(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
   const covers: LogObject[] = [];

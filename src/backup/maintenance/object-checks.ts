@@ -6,7 +6,10 @@ import type { BaseSnapshotObject, ListedObject, LogObject } from "../archive/cat
 import { MissingObjectError, type ObjectStore } from "../objects/object-store.ts";
 import { MissingArchiveKeyError } from "../objects/encryption.ts";
 
-/** Verifies that a replacement object is intact before maintenance deletes the originals. Remembers damaged objects. */
+/**
+ * Verifies an object, such as a merged log, before maintenance deletes the objects that it makes redundant. Remembers
+ * damaged objects.
+ */
 export class ObjectIntegrityChecker {
   /** The names of the objects that were damaged or unreadable. */
   readonly damagedOrUnreadableObjects = new Set<string>();

@@ -1,6 +1,6 @@
 import type { ObjectContent } from "./object-store.ts";
 
-/** Reads given numbers of bytes from a stream whose chunks have any size. Disposing it ends the stream. */
+/** Reads a stream in pieces whose sizes the caller chooses. Disposing the reader ends the stream. */
 export class ChunkReader implements AsyncDisposable {
   readonly #chunks: Iterator<Uint8Array> | AsyncIterator<Uint8Array>;
   #unread: Uint8Array = new Uint8Array();

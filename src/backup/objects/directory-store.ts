@@ -76,8 +76,8 @@ export class DirectoryStore implements ObjectStore {
   }
 
   /**
-   * Records which volume holds the directory, so that later calls fail while that volume is unmounted. The first read
-   * or write would record the volume too, but the volume may already be unmounted by then.
+   * Records which volume holds the directory, so that later calls fail while that volume is unmounted. Without this
+   * call, the volume is recorded only at the first read or write, when it may already be unmounted.
    */
   recordMountedVolume(): Promise<void> {
     return this.#runAndTranslateErrors("open", "", () => this.#unmountDetector.requireStillMounted());

@@ -11,8 +11,8 @@ import { ChunkReader } from "./chunk-reader.ts";
 
 const AGE_FILE_MAGIC = "age-encryption.org/v1\n";
 /**
- * The name of an extra stanza in the age header, which lists the fingerprints of the keys. It distinguishes a damaged
- * header from a wrong key. Other programs ignore it.
+ * The name of an extra stanza in the `age` header. The stanza lists the fingerprints of the keys that can decrypt the
+ * object, so that a reader can tell a damaged header from a wrong key. Other programs ignore the stanza.
  */
 const KEY_FINGERPRINTS_STANZA_NAME = "raftkv-keys";
 const MAX_HEADER_BYTES = 64 * 1024;
@@ -24,7 +24,7 @@ const AUTH_TAG_BYTES = 16;
 const MAX_CONCURRENT_CHUNKS = 16;
 const CIPHER = "ChaCha20-Poly1305";
 
-/** An object is encrypted, and its key was not given. */
+/** Thrown if an object is encrypted and the matching decryption key was not provided. */
 export class MissingArchiveKeyError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
@@ -32,8 +32,8 @@ export class MissingArchiveKeyError extends RaftKvError {
 }
 
 /**
- * The age keys from one key file. An object is encrypted to all of the keys, and any one can decrypt it. The keys are
- * in private fields so that they cannot end up in a log.
+ * The encryption keys from one `age` key file. An object is encrypted to all of the keys, and any one can decrypt it.
+ * The keys are in private fields so that they cannot end up in a log.
  */
 export class ArchiveKeyring {
   readonly file: string;
@@ -85,7 +85,10 @@ export class ArchiveKeyring {
     return new ArchiveKeyring(file, identities, [...recipients]);
   }
 
-  /** Rereads the key file, unless it is a pipe or is gone. Resolves to the keys in key file format. Rejects like `read`. */
+  /**
+   * Rereads the key file, and resolves to the keys as text, one per line. If the file is a pipe or is gone, the keys
+   * already in memory are used. Rejects like `read`.
+   */
   async reloadAndSerialize(): Promise<string> {
     if ((await stat(this.file).catch(() => null))?.isFile() === true) {
       const present = await ArchiveKeyring.read(this.file);
@@ -119,7 +122,7 @@ export class ArchiveKeyring {
     return { start: emptyFile.subarray(0, -AUTH_TAG_BYTES), fileKey };
   }
 
-  /** Returns whether the fingerprints in an age header are exactly those of this key file. */
+  /** Returns whether an encrypted object's header lists exactly the fingerprints of this keyring's public keys. */
   matchesFingerprintsInHeader(header: string): boolean {
     const named = new RegExp(`\n-> ${KEY_FINGERPRINTS_STANZA_NAME} (.*)`).exec(header)?.[1]?.split(" ") ?? [];
     return named.toSorted().join() === this.#recipientPublicKeys.map(publicKeyFingerprint).toSorted().join();

@@ -36,8 +36,8 @@ const ZSTD_OPTIONS = { level: 1 };
 /** Blocks up to this size are compressed synchronously, because a handoff to another thread would cost more. */
 const MAX_BYTES_TO_COMPRESS_SYNCHRONOUSLY = 64 * 1024;
 /**
- * A backup agent detects altered objects by comparing the sizes in a listing of the archive with the sizes that it
- * uploaded. This limit is far above the number of uploads between two listings.
+ * The store remembers the sizes of this many uploads. A backup agent compares them with the next listing of the
+ * archive, to detect altered objects. Far fewer uploads than this happen between two listings.
  */
 const MAX_REMEMBERED_UPLOAD_SIZES = 10_000;
 
@@ -195,8 +195,8 @@ async function* unpackEnvelope(
     checksum = checksumOf(checksum, lengths, frame);
     if (!blockHead.equals(encodeZstdSkippableFrame(lengths, checksum)))
       throw damage("is altered: a checksum differs");
-    // Check the version only now that the first checksum has proved the header intact. Future formats must therefore
-    // keep the layout of that checksum.
+    // The first block's checksum also covers the header, so the header's format version can be trusted only now. Future
+    // formats must therefore keep the layout of that checksum.
     if (isFirst) checkEnvelopeHeader(head, name, path);
     if (frame.length === 0) break;
     const block = await decompressBlock(frame, lengths.readUInt32LE(4), smallBytes).catch(() => null);

@@ -53,8 +53,8 @@ export interface ObjectStore {
 }
 
 /**
- * An object was not found. A backup agent may just have merged or deleted it, so list the archive again. The archive is
- * damaged only if the new listing still contains the object.
+ * Thrown if an object cannot be found. A backup agent may just have merged or deleted it, so list the archive again.
+ * The archive is damaged only if the object is still listed although it cannot be fetched.
  */
 export class MissingObjectError extends RaftKvError {
   constructor(store: ObjectStore, name: string) {

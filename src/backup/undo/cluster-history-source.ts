@@ -44,7 +44,10 @@ export class ClusterHistorySource implements RevisionHistorySource {
   readonly #historyClient: ChangeHistoryApi;
   readonly #responseSizeCappedClient: Pick<EtcdClient, "call">;
 
-  /** `pager` is the client for Range calls of more than one key. It must refuse responses above MAX_PAGE_BYTES. */
+  /**
+   * `pager` fetches pages of keys. It must refuse responses above MAX_PAGE_BYTES, so that an oversized page is retried
+   * with fewer keys. A page of one key cannot shrink further, so `etcd` fetches it.
+   */
   constructor(
     etcd: Pick<EtcdClient, "call">,
     history: ChangeHistoryApi,

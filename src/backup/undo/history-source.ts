@@ -24,7 +24,7 @@ export interface KeysQuery {
   readonly range: KeyRange;
   /** The revision to read; null for the newest. */
   readonly revision: Revision | null;
-  /** The maximum number of keys. Unlimited by default. */
+  /** The maximum number of keys to return. Unlimited by default. */
   readonly limit?: number;
   /** Whether the source may omit the values. */
   readonly keysOnly?: boolean;
@@ -65,9 +65,13 @@ export async function newestRevision(past: RevisionHistorySource): Promise<Revis
 }
 
 /**
- * Resolves to the starting point for listing the changes at or after `since`. For a revision, that is the revision
- * itself; for a time, the last revision before it; and for null, the oldest revision. The outcome is "compacted" if
- * some of the changes may no longer exist.
+ * Looks up the revision from which to search for the changes at or after `since`:
+ *
+ * - If `since` is a revision, that revision.
+ * - If `since` is a time, the last revision before that time.
+ * - If `since` is null, the oldest revision.
+ *
+ * The result's `outcome` is "compacted" if some of the changes may no longer exist.
  */
 export async function startRevisionForChanges(
   past: RevisionHistorySource,
@@ -76,9 +80,9 @@ export async function startRevisionForChanges(
   if (since?.kind !== "time") return past.lookUpRevisionTime({ revision: since?.revision ?? 1 });
   const moment = await requireUniqueRevisionAtTime(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
-  // The requested time is before the first revision that has a timestamp, as can happen after a restore with
-  // --bump-revision. Any older revision could therefore hold a requested change. If some were compacted, report that,
-  // because changes may be missing.
+  // The oldest revisions have no timestamps, as after a restore with --bump-revision, and `since` is before the first
+  // timestamp. So any undated revision may have been written after `since`. If some of them were compacted, report that
+  // changes may be missing.
   const oldest = await past.lookUpRevisionTime({ revision: 1 });
   return oldest.outcome === "compacted" ? oldest : moment;
 }
@@ -101,8 +105,8 @@ async function requireUniqueRevisionAtTime(
   }
   if (outcome === "ambiguous") throw ambiguousTimeError(text(asked.timeMs), revision, lastCandidate);
   if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
-    // The lookup is unreliable if the revision after the one found is dated in the future. Members of release 0.3 do
-    // not detect that, so check it here.
+    // If the next revision is dated in the future, its timestamp is wrong, and it may really have been written before
+    // the requested time. Members of release 0.3 do not detect that, so check it here.
     const next = await past.lookUpRevisionTime({ revision: revision + 1 });
     if (next.timeMs > nowMs + CLOCK_SKEW_TOLERANCE_MS)
       throw ambiguousTimeError(text(asked.timeMs), revision, await newestRevision(past));

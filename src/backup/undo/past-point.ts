@@ -83,7 +83,7 @@ export function parseRevisionOrTime(
   return Math.abs(timeMs) <= MAX_DATE_MS ? { kind: "time", timeMs, zone: zone ?? "UTC" } : null;
 }
 
-/** Returns RFC 3339 with milliseconds and the offset of the zone. parseRevisionOrTime reads it as the same time. */
+/** Formats a time as RFC 3339, with milliseconds and the zone's offset. `parseRevisionOrTime` can read the result back. */
 export function formatZonedTime(timeMs: number, zone: string): string {
   const time = Temporal.Instant.fromEpochMilliseconds(timeMs);
   return time.toString({ timeZone: zone, fractionalSecondDigits: 3 });

@@ -2,10 +2,11 @@
  * Takes changes back by writing new revisions.
  *
  *   plan    reads the old values into a file, and finds out what would happen to each key. It changes nothing.
- *   apply   writes them in transactions. Each key is compared with the revision that the plan has seen, so a write that has arrived
- *           since then makes the transaction fail. The undo then rereads the keys, and retries without those that have changed.
+ *   apply   writes the old values in transactions, which check that each key has not been modified again. If a
+ *           check fails, the undo rereads the keys, and retries without those that have changed.
  *
- * The same comparisons make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
+ * The same checks make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
+ *
  * Example: revision 7 wrote a and b, and revision 9 wrote b again. Undoing 7 requires mod_revision = 7 for each key, so
  * it restores a in revision 10 and reports b as changed again.
  */
@@ -84,7 +85,7 @@ export class UndoOperation {
     this.#concurrentDeletionTracker = new ConcurrentDeletionTracker(since, this.writtenRevisions);
   }
 
-  /** Computes the plan for a goal without changing any key. Rejects with RaftKvError. */
+  /** Works out which writes the undo needs, without changing any key. Rejects with RaftKvError. */
   static async plan(context: UndoContext, { kind, revision, range }: UndoGoal): Promise<UndoOperation> {
     const { clusterHistory, oldValueSource } = context;
     const since = kind === "to" ? await newestRevision(clusterHistory) : revision;
@@ -106,7 +107,8 @@ export class UndoOperation {
       await undo.#concurrentDeletionTracker.readNewDeletions(oldValueSource);
     await undo.#concurrentDeletionTracker.readNewDeletions(clusterHistory);
     await undo.#forEachBatchOfTransactions(async (round) => {
-      // Only `undo REVISION` has to read the current keys here. `undo --to` has just read them to compute its plan.
+      // The outcomes depend on the current keys. `undo --to` has just read those, but `undo REVISION` must read them
+      // now.
       const outcomes = await Promise.all(
         round.map((steps) => undo.#decideKeyOutcomes(steps, kind === "revision")),
       );
@@ -182,7 +184,7 @@ export class UndoOperation {
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
         if (mayBeSizeLimitError(error) && second !== undefined) {
-          // Split the transaction, because the cluster has lower limits than the defaults.
+          // The cluster may limit the size of a transaction more tightly than by default, so retry in two halves.
           for (const half of splitInHalf(steps)) await this.#applyWritesWithRetries(half, mustRead);
           return;
         }

@@ -85,8 +85,8 @@ export interface SnapshotSettings {
   /** How many entries stay in the log although a snapshot covers them, so that a slow follower can catch up from the log. */
   readonly keepEntries: number;
   /**
-   * Whether an idle server still retains `keepEntries` log entries. By default it may discard its whole log. An
-   * operator who raises `keep_entries` above its default wants a long log, so doing that turns this on.
+   * Whether an idle server still retains `keepEntries` log entries. If false, it may discard its whole log. True if
+   * `keep_entries` is above its default, which shows that the operator wants a long log.
    */
   readonly keepsWhenQuiet: boolean;
   /** The limit for sending snapshots, to all followers together. */
@@ -109,8 +109,8 @@ export async function loadConfig(path: string | null): Promise<Config> {
 }
 
 /**
- * Returns the frontend port to which CLI commands connect. Only the [FrontEnd] section is parsed, because a file named
- * config.ini may belong to another program.
+ * Returns the frontend port to which CLI commands connect. A file named config.ini may belong to another program, and
+ * its settings must not make the command fail. So only the [FrontEnd] section is parsed.
  *
  * @throws RaftKvError "invalidArgument" if the section is malformed. Falling back to the default port could reach the
  * wrong cluster.
@@ -252,8 +252,8 @@ function checkPorts(
       `a port that leaves ${FrontEnd.port} to the frontend: server i has base_port + i`,
     );
   }
-  // RaftKV never opens `base_source_port`, so a collision with its default value must not fail the configuration. Only
-  // a value that is written in config.ini is validated.
+  // Check `base_source_port` only if config.ini sets it. A collision with its default value is harmless, because RaftKV
+  // never opens that port.
   if (findSetting(iniSettings, "Servers", "base_source_port") === null) return;
   if (serverPorts.has(sourcePort) || sourcePort === FrontEnd.port) {
     refuse("base_source_port", sourcePort, "a port that neither the frontend nor an active server has");
@@ -269,7 +269,8 @@ function checkRaftTimeouts({ Raft }: SettingValues, path: string): void {
     check(Raft[key] % Raft.tick_ms === 0, key, `a multiple of tick_ms, ${Raft.tick_ms}`);
   }
   const { election_timeout_min_ms: min, election_timeout_max_ms: max } = Raft;
-  // An election timer can expire up to one tick early, because it may be started just before a tick.
+  // An election timer that starts just before a tick expires almost one tick early. Even then, it must outlast the
+  // heartbeat interval.
   const shortest = Raft.heartbeat_ms + Raft.tick_ms;
   check(min > shortest, "election_timeout_min_ms", `more than heartbeat_ms + tick_ms, ${shortest}`);
   check(min < max, "election_timeout_min_ms", `less than election_timeout_max_ms, ${max}`);

@@ -21,11 +21,13 @@ export const MEMBER_BUN_TUNING: BunTuningVariables = {
   // index.
   BUN_JSC_gcMaxHeapSize: "6291456",
   // Trigger a full garbage collection when the heap has grown by 20%. With the defaults, most of a busy member's memory
-  // is garbage.
+  // is garbage. The runtime computes the allowed growth like this:
   //
-  // The runtime computes the allowed heap growth as (factor - 1) / ratio - factor, here (11 - 1) / 0.893 - 11 = 0.2.
-  // The factor is smallHeapGrowthFactor, and the ratio is minEdenToOldGenerationRatio. On machines with more than 16
-  // GB, the two heapGrowth settings determine the factor instead.
+  //   factor = smallHeapGrowthFactor = 11
+  //   ratio  = minEdenToOldGenerationRatio = 0.893
+  //   growth = (factor - 1) / ratio - factor = 0.2
+  //
+  // On machines with more than 16 GB, `factor` comes from the two heapGrowth settings instead.
   BUN_JSC_smallHeapGrowthFactor: "11",
   BUN_JSC_heapGrowthMaxIncrease: "10",
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",

@@ -17,10 +17,7 @@ export interface TlsConfig {
   readonly clientPortFiles: CertificateFiles | null;
   /** The certificates for the servers' peer ports and for connections to them, or null for plaintext. */
   readonly peerFiles: CertificateFiles | null;
-  /**
-   * Whether a frontend requires client certificates. Members ignore this field: with these TLS settings, they always
-   * require one.
-   */
+  /** Whether a frontend requires client certificates. A member that serves TLS from a `TlsConfig` always requires them. */
   readonly frontendRequiresClientCert: boolean;
   /**
    * Whether TLS is optional. If so, this process accepts plaintext connections. It also dials in plaintext if the other

@@ -1,10 +1,10 @@
 const POLYNOMIAL = 0xedb88320 | 0;
 
 /**
- * Multiplying a CRC by element n shifts it past 2^n appended bytes. The table is extended on demand.
+ * Element n is the factor by which `combineCrc32` multiplies a CRC to account for 2^n appended bytes. It equals x^(8 *
+ * 2^n) modulo the CRC polynomial. The table is extended on demand.
  *
- * Element n is x^(8 * 2^n) modulo the CRC polynomial. CRC-32 stores polynomials in reversed bit order: x^0 is bit 31,
- * so x^8 is `1 << 23`.
+ * CRC-32 stores polynomials in reversed bit order: x^0 is bit 31, so x^8 is `1 << 23`.
  */
 const crcShiftFactors: number[] = [1 << 23];
 

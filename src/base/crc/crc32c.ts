@@ -23,12 +23,12 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
 }
 
 /**
- * The checksum stays the same if a 32-bit word of the input is cleared and XORed into the three words that follow it at
- * these distances.
+ * Take a 32-bit word of the input, XOR it into the three later words at these distances, and set it to zero. The
+ * input's checksum stays the same.
  *
- * The reason is that x^5275 + x^4508 + x^2751 + 1 is a multiple of the CRC polynomial. Each distance is 5275 minus one
- * of the other exponents, for example 767 = 5275 - 4508. Exponents count bits. But the polynomial's 32nd power is also
- * a multiple, and has the same exponents times 32, so the distances hold for words too.
+ * The reason is that Q = x^5275 + x^4508 + x^2751 + 1 is a multiple of the CRC polynomial. Each distance is 5275 minus
+ * one of the other exponents, for example 767 = 5275 - 4508. That proves the rule for single bits. It holds for words
+ * too, because Q^32 is also a multiple, and equals Q with each exponent multiplied by 32.
  */
 const [NEAR_FOLD_WORDS, MIDDLE_FOLD_WORDS, FAR_FOLD_WORDS] = [767, 2524, 5275];
 

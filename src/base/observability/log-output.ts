@@ -105,11 +105,11 @@ export class LogOutput {
 function createWritabilityCheck(descriptor: number): () => boolean {
   try {
     if (fstatSync(descriptor).isFile()) return () => true;
-    // musl's dynamic loader also resolves "libc.so.6".
+    // "libc.so.6" is glibc's file name, but musl's dynamic loader accepts it too.
     const library = process.platform === "darwin" ? "libSystem.B.dylib" : "libc.so.6";
     const { poll } = dlopen(library, { poll: { args: ["ptr", "u64", "i32"], returns: "i32" } }).symbols;
-    // A little-endian `struct pollfd`. A descriptor in an error state also counts as writable, so that the next write
-    // reports the error.
+    // `request` is a little-endian `struct pollfd`.
+    // `poll` also returns 1 for a descriptor in an error state. That is intended: the next write reports the error.
     const request = new Int32Array([descriptor, POLLOUT]);
     return () => poll(request, 1, 0) > 0;
   } catch {

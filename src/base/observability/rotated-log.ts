@@ -78,7 +78,7 @@ export class RotatingLogWriter {
     try {
       renameSync(this.#path, join(dir, `${name}-${stamp}${ext}`));
     } catch (error) {
-      // Another program has moved or deleted the file.
+      // Ignore ENOENT, which means that another program has already moved or deleted the file.
       if (errnoOf(error) !== "ENOENT") throw error;
     }
     const full = this.#descriptor;

@@ -7,7 +7,7 @@ const MIN_ZERO_COPY_FIELD_BYTES = 1024;
 
 interface ZeroCopyField {
   readonly range: ByteRange;
-  /** How many bytes of the writer's own buffer follow this range in the message. */
+  /** The field's position: the number of bytes from the writer's own buffer that come after the field in the message. */
   readonly bufferedByteCountAfterField: number;
 }
 
@@ -43,8 +43,8 @@ export class ZeroCopyMessageWriter extends MessageWriter {
   }
 
   /**
-   * Returns a copy of the message. If it has zero-copy fields, `#interleaveZeroCopyFields` also clears the writer, so
-   * that their buffers can be freed.
+   * Returns a copy of the message. If the message has zero-copy fields, this call also clears the writer, so that their
+   * buffers can be freed.
    */
   override toBuffer(freeBytes: number): Buffer {
     if (this.#zeroCopyByteCount === 0) return super.toBuffer(freeBytes);

@@ -1,4 +1,4 @@
-/** Loads zod at its first use. Many processes need no schema, and building them all slows down every start. */
+/** Loads zod and builds each schema at its first use. Doing so at startup would delay the many processes that need no schema. */
 import type { z } from "zod";
 import type { builders } from "./builders.ts";
 

@@ -470,7 +470,7 @@ export interface RefusedFlagGroup {
   readonly options?: readonly string[];
   /** Values that disable the unsupported feature. A flag with such a value is not refused. */
   readonly disablingValues?: readonly string[];
-  /** If set, the flags are refused only at a member's first start. Later starts ignore them, and log this reason. */
+  /** If set, only a member without data refuses the flags. A member that has data ignores them, and logs this reason. */
   readonly ignoreReasonIfDataExists?: string;
   readonly subcommands?: readonly string[];
 }

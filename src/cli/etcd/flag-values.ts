@@ -28,9 +28,12 @@ function commaListReader<T>(
 
 export interface NamedPeerUrl extends ServerUrl {
   readonly name: string;
-  /** The --initial-cluster pattern with {n} that produced this URL. */
+  /** If the URL was generated from an --initial-cluster pattern, that pattern, such as "m{n}=http://m{n}.example:2380". */
   readonly pattern?: string;
-  /** The member's "host:port", set if the names are unknown, as with SRV discovery. The initial members are then sorted by it. */
+  /**
+   * The member's "host:port". If set, the initial members are sorted by it instead of by `name`. SRV discovery needs
+   * that, because it does not learn the other members' real names.
+   */
   readonly sortKey?: string;
 }
 
@@ -76,7 +79,7 @@ function parseNamedPeerUrl(text: string): NamedPeerUrl | null {
   return url === null ? null : { name, ...url };
 }
 
-/** Expands an --initial-cluster pattern with `ordinal` in place of {n}. Returns null if the resulting URL is invalid. */
+/** Replaces each {n} in an --initial-cluster pattern with `ordinal`. Returns null if the resulting URL is invalid. */
 export function expandMemberPattern(pattern: string, ordinal: number): NamedPeerUrl | null {
   const url = parseNamedPeerUrl(pattern.replaceAll("{n}", String(ordinal)));
   return url && { ...url, pattern };

@@ -75,8 +75,8 @@ function parseLogTargets(flags: EtcdFlags): LogTargets {
   const streams = [...new Set(targets.flatMap((target) => FD_BY_LOG_TARGET.get(target) ?? []))];
   const files = targets.filter((target) => !FD_BY_LOG_TARGET.has(target));
   if (!flags["enable-log-rotation"]) return { stdioFds: streams, files, rotation: null };
-  // Refuse only what etcd refuses: several files, or a single target named "default", "stderr" or "stdout". So
-  // systemd/journal passes this check, although it leaves no file to rotate.
+  // Refuse only what etcd refuses: several files, or a single target named "default", "stderr" or "stdout". For
+  // example, --log-outputs=systemd/journal is accepted, although there is no file to rotate.
   if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
     throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
   }

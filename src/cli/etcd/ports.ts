@@ -118,8 +118,8 @@ async function peerTls(
     throttledConnectionLogger(log, "connection failed"),
   );
   const incoming = loadServerTls(options, verifies);
-  // Check only the keyUsage extension, and deliberately not extendedKeyUsage. openssl omits extendedKeyUsage by
-  // default, and etcd accepts certificates without it.
+  // The loop below checks that each certificate's keyUsage allows digital signatures. It deliberately ignores
+  // extendedKeyUsage: openssl omits that extension by default, and etcd accepts certificates without it.
   const ownCertificate = readCertificate(files.cert);
   const callsWithTls = flags["initial-cluster"]?.some(({ name, isTls }) => isTls && name !== flags.name);
   for (const path of new Set([options.files.cert, files.cert])) {

@@ -56,8 +56,9 @@ function readRootPasswordFile(path: string): string | undefined {
 }
 
 /**
- * Returns a `OperatingSystem`, the interface to the operating system, that uses the configured cluster secret. Returns null if
- * no secret is configured. Throws UsageError if the secret is too short, or is required but missing.
+ * Returns an `OperatingSystem` in which opening the cluster secret yields the value of --secret-file or
+ * ETCD_CLUSTER_SECRET. Returns null if neither is set. Throws UsageError if the secret is too short, or is required but
+ * missing.
  */
 export function osInterfaceUsingClusterSecret(
   { flags, selfAndPeers }: DiscoveredIdentity,
@@ -94,8 +95,8 @@ export function osInterfaceUsingClusterSecret(
 }
 
 /**
- * Reads a file with a password or secret. Throws UsageError, which names the flag `source`, if the file is unreadable
- * or empty.
+ * Reads a file with a password or secret. Throws UsageError if the file is unreadable or empty. `source` is the flag to
+ * mention in the error, such as "--secret-file".
  */
 export function readNonEmptySecretFile(path: string, source: string): Buffer {
   let bytes;

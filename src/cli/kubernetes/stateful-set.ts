@@ -19,8 +19,8 @@ import { StuckRolloutDetector } from "./stuck-rollout.ts";
 import { WatchedObjectsCache } from "./watched-reader.ts";
 
 /**
- * Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or if the pod was restored into a namespace
- * other than the one in which the chart was installed.
+ * Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or if the pod is a copy that runs outside
+ * the namespace in which the chart was installed.
  */
 export function statefulSetPlatform(
   name: string,

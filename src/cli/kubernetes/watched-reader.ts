@@ -1,9 +1,9 @@
 /**
- * A cache for a value that is read from Kubernetes objects. Watches on those objects invalidate it.
+ * A cache for a value that is read from Kubernetes objects. Watches on those objects invalidate it. The content of
+ * watch events is never used, so a watch that lags or repeats events cannot bring an older state back.
  *
- * The content of watch events is never used, so a watch that lags or repeats events cannot bring an older state back.
- * The cache is bypassed while a watch is not open. For example, the pod may still have the RBAC Role from RaftKV 0.5's
- * Helm chart, which does not allow watches.
+ * The cache is bypassed while a watch is not open. A watch may never open: the RBAC Role from RaftKV 0.5's Helm chart,
+ * for example, does not allow watches.
  */
 import type { Backoff } from "../../base/backoff.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
@@ -11,8 +11,8 @@ import type { KubernetesApi, Resource } from "./api.ts";
 import { RetryPacer } from "./pacing.ts";
 
 /**
- * The backoff after a failed read from the Kubernetes API. After a scale-down, the pods that are being removed run for
- * only 20 s more. The leader must read the new size within that time, so the backoff stays below it.
+ * The backoff after a failed read from the Kubernetes API. It must stay below 20 s, which is how long the surplus pods
+ * keep running after a scale-down. The leader must read the new size in time to remove their members before they stop.
  */
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
 const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };

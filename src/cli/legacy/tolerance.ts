@@ -45,11 +45,11 @@ export function countsAsUnsetVariable(name: string, text: string): boolean {
 }
 
 /**
- * Release 0.1 accepted some flags without using them, so a working command line may have invalid values for them. They
- * are listed in `flagsIgnoredIfInvalid`.
+ * Calls `use` with the flags. If that fails, resets some flags to their defaults, retries, and warns. A flag is reset
+ * if it is in both `names` and `flagsIgnoredIfInvalid`.
  *
- * Calls `use` with the flags. If that fails, resets the listed flags that are also in `names` to their defaults,
- * retries, and warns.
+ * Release 0.1 accepted the flags in `flagsIgnoredIfInvalid` without using them, so a command line that worked with 0.1
+ * may give them invalid values.
  */
 export async function withInvalidFlagsIgnored<T>(
   { flags, flagsIgnoredIfInvalid }: Pick<ParsedEtcdSettings, "flags" | "flagsIgnoredIfInvalid">,

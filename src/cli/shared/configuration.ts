@@ -106,8 +106,8 @@ export function checkInsecureExposure(
   portTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // A TLS-only port is protected if it requires client certificates. If it does not, a frontend still makes clients
-  // without a certificate log in, unless --insecure is set.
+  // A TLS-only port is protected if it requires client certificates, as a server's always does. A frontend's TLS-only
+  // port is also protected unless --insecure is set, because clients without a certificate must log in.
   const isClosed =
     portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
   if (host === undefined || isClosed) return false;

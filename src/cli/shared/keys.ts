@@ -5,7 +5,7 @@ import { booleanFlag } from "./command.ts";
 import { UsageError } from "./result.ts";
 import { escapeUnprintable } from "../../base/observability/printable.ts";
 
-/** The option of commands whose arguments are keys. */
+/** The --base64 flag, shared by the commands that take keys as arguments. */
 export const BASE64_OPTION = {
   base64: booleanFlag('The key is given in base64. --json shows keys that are not text as {"base64":"…"}'),
 };

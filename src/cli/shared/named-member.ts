@@ -9,7 +9,7 @@ import type { MemberStatus } from "../../net/wire/wire.ts";
 import type { FrontendClient } from "../../cli-client/frontend-client.ts";
 import { escapeUnprintable } from "../../base/observability/printable.ts";
 
-/** A server id, a name, or the hexadecimal id of etcd's API. */
+/** A member's numeric server id, its name, or its hexadecimal id as etcdctl shows it. */
 export type MemberSelector = MemberId | string;
 
 export const memberSelectorReader: ValueReader<MemberSelector> = {

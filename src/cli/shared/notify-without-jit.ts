@@ -1,23 +1,28 @@
 /**
- * A fallback for sending notifications to systemd. Bun has no Unix datagram sockets, so they are normally sent through
- * the C library. But Bun cannot call C if the unit forbids executable memory, as with MemoryDenyWriteExecute=yes. A
- * child process is no substitute: without NotifyAccess=all, systemd accepts messages only from the unit's main process.
+ * A fallback for sending notifications to systemd. Bun has no Unix datagram sockets, so notifications normally go
+ * through the C library. But Bun cannot call C if the unit forbids executable memory, as with
+ * MemoryDenyWriteExecute=yes.
  *
- * This process therefore execs Perl or Python, which connects to systemd's socket and execs raftkv again, all under the
- * same pid. If neither is installed, systemd-notify sends the messages, which systemd accepts if the service runs as
- * root.
+ * systemd expects the messages to come from the unit's main process. This process therefore execs Perl or Python, which
+ * connects to systemd's socket and execs raftkv again, all under the same pid.
+ *
+ * If neither is installed, the last resort is to run systemd-notify as a child process. That works only if the service
+ * runs as root or has NotifyAccess=all.
  */
 import { writeSync } from "node:fs";
 import { createLogger } from "../../base/observability/logger.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
 
 /**
- * The Perl or Python script connects to NOTIFY_SOCKET, and passes the file descriptor to raftkv in this environment
- * variable. The value is empty if connecting failed.
+ * The environment variable in which the scripts below tell raftkv the file descriptor of the connected socket. The
+ * value is empty if connecting failed.
  */
 const NOTIFY_FD_VARIABLE = "RAFTKV_NOTIFY_FD";
 
-/** Scripts that connect the socket and then exec their arguments. 1 is AF_UNIX, and 2050 is SOCK_DGRAM | SOCK_NONBLOCK. */
+/**
+ * Each script connects to NOTIFY_SOCKET, and then execs the command given in its arguments. In the `socket` calls, 1 is
+ * AF_UNIX, and 2050 is SOCK_DGRAM | SOCK_NONBLOCK.
+ */
 const NOTIFY_SOCKET_SCRIPT_ARGS: Readonly<Record<string, readonly string[]>> = {
   perl: [
     "-e",
@@ -59,8 +64,8 @@ export function fallbackSystemdNotifier(socket: string): SendSystemdNotification
 }
 
 /**
- * Execs Perl or Python, which connects to systemd's `socket` because Bun cannot, and which then execs raftkv again.
- * Returns only if neither interpreter works.
+ * Re-executes raftkv through a Perl or Python script. The script connects to systemd's `socket`, and raftkv inherits
+ * the open descriptor. Returns only if neither interpreter works.
  */
 function reexecWithNotifySocket(socket: string): void {
   const env = { ...process.env, NOTIFY_SOCKET: socket };

@@ -28,7 +28,10 @@ export interface LoginOptions {
   readonly isFromVariable?: boolean;
 }
 
-/** Calls `logIn` with the accounts to try for --user and --password-file. Rejects with RaftKvError. */
+/**
+ * Calls `logIn` with the credentials from --user and --password-file. It passes a list, because a password file can be
+ * read in several ways (see `readPasswordsToTry`). Rejects with RaftKvError.
+ */
 export async function logInWithGivenCredentials<T>(
   { userName: user, passwordFile: file, etcdctlPassword: ofEtcdctl, isFromVariable }: LoginOptions,
   logIn: (accounts: readonly Account[]) => Promise<T>,
@@ -41,9 +44,9 @@ export async function logInWithGivenCredentials<T>(
     return logIn([{ name: user, password: given || askPassword(`Password of ${user}: `, source) }]);
   }
   return logIn([{ name, password }]).catch((error: unknown) => {
-    // The --user value was split into NAME:PASSWORD, and that login failed. The whole value may be a user name that
-    // contains a colon, so ask for that user's password. The prompt omits the text after the colon, in case it is a
-    // mistyped password.
+    // A --user value such as "a:b" was tried as user "a" with password "b", and the login failed. The user may really
+    // be named "a:b", so ask for that user's password. Do not show "b" in the prompt, in case it is a mistyped
+    // password.
     const isRefused = error instanceof RaftKvError && error.code === "invalidArgument";
     if (!isRefused || !hasTerminal()) throw error;
     const prompt = `Cannot log in as ${name}. If the colon is part of the user name, enter the password: `;

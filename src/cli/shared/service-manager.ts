@@ -36,8 +36,8 @@ export function lacksJit(): boolean {
  * Returns a function that sends messages to systemd's NOTIFY_SOCKET, or null if that variable is not set or the
  * platform is not Linux. Unsets the variable, so that child processes cannot notify systemd.
  *
- * Without a JIT, Bun cannot open the socket itself, so this call may re-execute the program (see
- * notify-without-jit.ts).
+ * The socket is opened through the C library, which Bun can call only with a JIT. Without one, this function may
+ * re-execute the program (see notify-without-jit.ts).
  */
 export function takeSystemdNotifierFromEnv(): SendSystemdNotification | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;

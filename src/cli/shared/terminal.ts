@@ -34,8 +34,8 @@ export function markTrustedEscapeCodes(codes: string): string {
  * printed with this file's functions.
  */
 export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
-  // Let `styleText` check for colour support only if stdout is a terminal. The check accesses process.stdout. If stdout
-  // is a pipe, that access makes it non-blocking for every program that shares it.
+  // Let `styleText` check for colour support only if stdout is a terminal. The check accesses process.stdout, which
+  // would switch a pipe to non-blocking mode for every program that shares the pipe.
   const validateStream = isTerminal("stdout");
   if (!validateStream && !TRUTHY_FORCE_COLOR_VALUES.has(process.env["FORCE_COLOR"] ?? "0"))
     return escapeUnprintableKeepingLines(text);

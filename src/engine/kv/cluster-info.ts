@@ -73,11 +73,14 @@ export class ClusterInfo {
   readonly version: number;
   /** The quotas and rate limits. The array is replaced only when one changes, so callers can compare it by identity. */
   readonly limits: readonly UsageLimit[];
-  /** The UTF-8 names of the archives that a backup agent must keep up to date. The array is replaced only on a change. */
+  /**
+   * The archives that a backup agent must keep up to date. Each name is a byte string in UTF-8. The array is replaced
+   * only on a change.
+   */
   readonly archives: readonly string[];
   /** The standby state, or null if the cluster has never been a standby. */
   readonly standby: StandbyState | null;
-  /** Whether the cluster is a standby now: only the replication agent may change keys, leases and users. */
+  /** Whether the cluster is a standby now. If so, only the agent that copies the source may change keys, leases and users. */
   readonly isStandby: boolean;
   readonly hasOutOfSpaceAlarm: boolean;
   /** Whether a CORRUPT alarm blocks all changes of keys and leases. At cluster version 1 the alarm blocks nothing. */

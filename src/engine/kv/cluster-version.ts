@@ -10,7 +10,7 @@
  *   3   release 0.3 (aa9af30c): HashKV matches etcd's; revisions have times and authors; prefixes and users can
  *       have limits
  *   4   release 0.4: members have incarnations; the state machine keeps a running checksum of the log (lineage);
- *       revision timestamps follow a clock that is set back; the cluster remembers its backup archives, and can be
+ *       revision timestamps go back if the clock does; the cluster remembers its backup archives, and can be
  *       a standby
  */
 import { RaftKvError } from "../../base/errors.ts";
@@ -52,8 +52,8 @@ export const MIN_VERSION_FOR_LINEAGE = 4;
 export const MIN_VERSION_FOR_DECREASING_TIMESTAMPS = 4;
 
 /**
- * The first version in which clients have their own sessions to deduplicate retries. A client's session never evicts
- * the session of a frontend or a member.
+ * The first version in which clients have their own sessions to deduplicate retries. When the session table is full, an
+ * old client session is evicted in preference to a frontend's or a member's.
  */
 export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
 

@@ -14,7 +14,7 @@ export type ValueIdentity = Pick<KeyVersion, "key" | "modRevision" | "valueLengt
  * - "overdue": a member that may have a copy has not answered for seconds.
  * - "lost": no member has a copy.
  * - "unreadable": no member has sent a copy, but a file that may have one cannot be read.
- * - "abandoned": no member is asked, because the store does not belong to a running member.
+ * - "abandoned": there is no search, because no running member uses the store, as in an offline tool.
  */
 export type IntactCopySearchState = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
 
@@ -38,9 +38,11 @@ export class DamagedValueError extends RaftKvError {
   /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
   isRepairedOrCompacted = false;
   /**
-   * Whether log entries are applied without waiting for this value's repair. A transaction that needs the value for
-   * sorting is then applied anyway, and one that needs it for a comparison is skipped. That could make members diverge,
-   * so only an offline replay sets this flag, and only if no intact copy exists.
+   * Whether log entries are applied without waiting for this value's repair. If so:
+   * - A transaction that only sorts a range by the value is applied, because its writes do not depend on the order.
+   * - A transaction that compares the value is skipped, because its branch cannot be chosen.
+   *
+   * That could make members diverge, so only an offline replay sets this flag, and only if no intact copy exists.
    */
   mayApplyLogWithoutRepair = false;
   readonly #repairStateListeners = new Set<() => void>();

@@ -27,7 +27,7 @@ export function singleKeyRange(key: ByteString): KeyRange {
 
 export function prefixKeyRange(prefix: ByteString): KeyRange {
   // 0xff cannot be incremented, so drop trailing 0xff bytes and increment the byte before them.
-  // A regular expression would need quadratic time for that.
+  // Use a loop, because the regular expression /\xff+$/ can take quadratic time.
   let last = prefix.length - 1;
   while (last >= 0 && prefix.charCodeAt(last) === 0xff) last -= 1;
   if (last < 0) return { start: prefix, end: null };

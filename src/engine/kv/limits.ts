@@ -70,7 +70,10 @@ export function isWellFormedLimitSubject({ scope, name }: LimitSubject): boolean
   return (scope === "prefix" || scope === "user") && typeof name === "string";
 }
 
-/** Checks only the types of a limit, so that a committed entry stays valid when the rules in `limitValidationError` change. */
+/**
+ * Checks only that the limit's fields have the right types. The stricter rules in `limitValidationError` may change,
+ * and that must not invalidate a committed entry.
+ */
 export function isWellFormedLimit(limit: UsageLimit): boolean {
   const hasNumbers = LIMIT_KINDS.map((measure) => limit[measure] ?? 0).every(
     (n) => Number.isSafeInteger(n) && n >= 0,

@@ -5,10 +5,7 @@
  * admission.ts.
  */
 
-/**
- * A log entry normally limits its transaction's result to `maxResultKeys` keys. Entries without that field, such as
- * those from cluster version 1, get this limit in bytes instead.
- */
+/** The maximum size of a transaction's result if its log entry has no `maxResultKeys`, as at cluster version 1. */
 export const LEGACY_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
 /**
@@ -37,8 +34,8 @@ export function isClientSession(routerId: number): boolean {
 }
 
 /**
- * Applying a write evicts the cached results that its sender has already received. To keep applying fast, one write
- * evicts at most this many. The rest are evicted when the cache is full.
+ * Applying a write evicts the cached results that its sender has already received. One write evicts at most this many,
+ * so that no write takes long to apply. The rest are evicted when the cache is full.
  */
 export const MAX_CACHED_RESULTS_EVICTED_PER_WRITE = 1024;
 
@@ -48,7 +45,7 @@ export const MAX_CACHED_RESULTS_EVICTED_PER_WRITE = 1024;
  */
 export const MAX_RESPONSE_BYTES_KEPT_FOR_RETRY = 1024;
 
-/** A standby can receive a key that is attached to an unknown lease. It assumes this TTL until its agent fetches the real one. */
+/** The TTL that a standby assumes for an unknown lease of a copied key, until the agent fetches the lease's real TTL. */
 export const STANDBY_ASSUMED_LEASE_TTL_SECONDS = 60;
 
 /** The name of the root user, which must exist before authentication is enabled, and of the role that has all permissions. */

@@ -94,8 +94,8 @@ export function* radixSortIndexesByValue(
 }
 
 /**
- * Returns the position of the lowest number, without sorting. This is a fast path for lock clients, which request the
- * oldest key of a prefix on every acquisition.
+ * Returns the position at which `numberAt` is lowest, without sorting. This is a fast path for lock clients: on every
+ * acquisition, they request the key with the lowest create revision under a prefix.
  */
 export function* positionOfLowest(
   count: number,
@@ -116,8 +116,8 @@ export function* positionOfLowest(
 }
 
 /**
- * Calls `work` on batches of the positions 0 to `count` - 1, and yields whenever the work budget is used up. Eight
- * positions cost as much budget as reading one key.
+ * Splits `count` items into batches, and calls `work` with each batch's index range. Yields whenever the work budget is
+ * used up. Eight items cost as much budget as reading one key.
  */
 export function* forEachBatch(
   count: number,

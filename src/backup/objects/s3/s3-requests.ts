@@ -56,7 +56,10 @@ export class S3RequestSender {
     return this.#client;
   }
 
-  /** Sends a request with retries. Rejects with a RaftKvError that begins with "cannot `what`". Its cause is the error of the SDK. */
+  /**
+   * Sends a request with retries. Rejects with a RaftKvError whose cause is the AWS SDK's error. `what` names the
+   * action, and follows the word "cannot" in the error's message.
+   */
   async send<T>(what: string, request: (client: S3Client) => Promise<T>): Promise<T> {
     for (let attempt = 1; ; attempt += 1) {
       const client = await this.client();
@@ -168,7 +171,7 @@ function classifyS3Error(error: unknown): ErrorCode {
   if (!(error instanceof S3ServiceException)) return "unavailable";
   const status = error.$metadata.httpStatusCode ?? 500;
   if (status === 507 || /Quota|StorageFull/.test(error.name)) return "diskFull";
-  // RequestTimeTooSkewed is transient, because after this error the SDK signs its requests with the server's time.
+  // RequestTimeTooSkewed is transient, because after this error the AWS SDK signs its requests with the server's time.
   const isTransient = /RequestTime|BadDigest|IncompleteBody|OperationAborted|NoSuchUpload/.test(error.name);
   if (isTransient || isExpiredTokenError(error) || [200, 408, 412, 429].includes(status) || status >= 500)
     return "unavailable";

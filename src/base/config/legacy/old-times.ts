@@ -20,8 +20,10 @@ export function settingVariantsWithLegacyTimeouts(
 const LEGACY_TIMING_DEFAULTS = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
 
 /**
- * The election timeout must exceed the heartbeat interval by more than one tick. Release 0.0 also accepted a gap of
- * exactly one tick, such as 60 ms and 50 ms with a 10 ms tick. A shorter tick (5 ms) makes those timeouts valid.
+ * Shortens the tick, so that timeouts from release 0.0 stay valid.
+ *
+ * The election timeout must exceed the heartbeat interval by more than one tick, but release 0.0 also accepted exactly
+ * one tick. For example, with a 60 ms election timeout and a 50 ms heartbeat, a 10 ms tick becomes 5 ms.
  */
 function withFinerTick(values: SettingValues): SettingValues {
   const { tick_ms: tick, ...times } = values.Raft;

@@ -54,9 +54,8 @@ export async function surveyEndpoints({
   );
   if (main === undefined) throw outcomes[0]?.answer;
   return {
-    // `main` is the answer with the most reachable members, and only decides which cluster to report on. Take that
-    // cluster's status from the first address that serves it. If the process at that address cannot reach some members,
-    // reporting `main` would hide the partition.
+    // Report on the cluster of `main`, the answer with the most reachable members. But use the first answer from that
+    // cluster, not `main` itself. The first answer may show a partition that `main` would hide.
     mainCluster: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),

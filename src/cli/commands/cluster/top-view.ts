@@ -50,16 +50,12 @@ const COLUMNS: readonly Column[] = [
 ];
 
 /**
- * The widths reserved for a row's name and for a client's most typical call. In a narrow terminal, numeric columns are
- * dropped to make room for both.
+ * The widths reserved for a row's name, and for the example of a client's calls, such as "Range" and a key. In a narrow
+ * terminal, numeric columns are dropped to make room for both.
  */
 const WIDTH_RESERVED_FOR_ROW_NAME = 26;
 const WIDTH_RESERVED_FOR_TYPICAL_CALL = 18;
-/**
- * Each row shows a name, numeric columns and the client's typical call. In a narrow terminal, numeric columns are
- * dropped to make room for the name and the call. Once only this many remain, more are dropped only if even the name
- * does not fit.
- */
+/** In a narrow terminal, this many numeric columns take priority over the example call, but not over the row's name. */
 const PREFERRED_MIN_NUMERIC_COLUMNS = 4;
 const MAX_HOST_ROWS = 5;
 

@@ -61,8 +61,8 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
     const json = decodeTextRecord(line, 0, line.length - 1);
     if (json === null) throw corruptFileError(path, offset, "this line is damaged");
     const record: Record<string, unknown> = JSON.parse(json);
-    // In users_ID.jsonl, a server's copy of the users and roles, the snapshot sections are nested as [name, values]
-    // pairs.
+    // The file users_ID.jsonl is a server's copy of the users and roles. It stores them as a snapshot does, but nests
+    // the sections under "users", as [name, values] pairs.
     const isUsersFile = "clusterId" in record && Array.isArray(record["users"]);
     const newest: unknown = Array.isArray(record["stamps"]) ? record["stamps"][3] : "";
     if (typeof newest === "string" && newest !== "")

@@ -36,7 +36,7 @@ export const REMOTE_RESTORE_OPTIONS = {
 
 type RemoteRestoreFlagValues = ValuesOf<typeof REMOTE_RESTORE_OPTIONS> & RestoreFlagValues;
 
-/** Returns the service that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
+/** Returns the long-running task that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
 export function createRemoteRestoreService(
   source: string,
   values: RemoteRestoreFlagValues,

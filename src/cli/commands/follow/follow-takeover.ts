@@ -127,8 +127,8 @@ async function planUnfence(side: ClusterLinkOptions, source: ClusterLink): Promi
   const fences = (await fetchMemberIdsOfCorruptAlarms(source)).filter(isMemberIdOfFenceAlarm);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
-  // Some etcd releases accept changes to users and authentication even while writes are fenced. Warn even if
-  // authentication is disabled now, because a client may have disabled it during the fence.
+  // While etcd before 3.6 is fenced, it checks no permissions, so anybody may have changed its users. Warn about that
+  // even if authentication is disabled now, because a client may have disabled it during the fence.
   const warning = (await sourceMightSkipAuthWhenFenced(side, source))
     ? ` ${UNSAFE_FENCE_WARNING} If it had users, check them now.`
     : "";

@@ -107,8 +107,8 @@ async function firstRevisionToShow(
   }
   if (since === null || outcome === "compacted" || outcome === "unknown") return null;
   if (outcome === "found") return revision;
-  // --since is in the future, so let `resolvePastPoint` throw its usual error. There is one exception: the time has
-  // passed on this machine, but the leader's clock is behind. In that case the call succeeds, and no changes are shown.
+  // The lookup says that --since is in the future, so let `resolvePastPoint` throw its usual error. It does not throw
+  // if the time is in the future only by the leader's clock, and not by this machine's. In that case, show no changes.
   await resolvePastPoint(past, since);
   return Infinity;
 }

@@ -33,8 +33,8 @@ export const lockCommand = defineClientCommand({
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
       const connection = frontend.getFailoverConnection(login);
-      // `waitToAcquireLock` keeps retrying after a KvError "unavailable". Convert the error to a RaftKvError, so that
-      // `raftkv lock` fails during an outage instead.
+      // `raftkv lock` should fail during an outage. But `waitToAcquireLock` keeps retrying if the error is a KvError
+      // "unavailable". It does not retry a RaftKvError, so convert the error to that class.
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
           frontend.rethrowAsRaftKvError(error),

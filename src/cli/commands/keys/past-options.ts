@@ -106,8 +106,8 @@ export async function openArchiveIfGiven(
 }
 
 /**
- * Opens the archive that --from names, or else the running cluster. If the archive holds several clusters, the revision
- * or time `point` selects one.
+ * Opens the archive that --from names, or else the running cluster. If the archive holds several clusters, opens the
+ * one whose history covers `point`.
  */
 export async function openHistorySource(
   values: ConnectionSettings & FromArchiveFlagValues,

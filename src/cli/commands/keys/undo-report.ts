@@ -29,8 +29,8 @@ export function formatUndoPlan(tally: UndoTally): string {
 }
 
 /**
- * Returns the final report of an undo. `tally` counts the keys that were written or skipped. If the undo had nothing to
- * write, the caller passes `undo.plannedTally`, the counts made while planning the undo.
+ * Returns the final report of an undo. `tally` counts the keys that were written or skipped. If the plan had no writes
+ * to apply, pass `undo.plannedTally`.
  */
 export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string {
   const { put, delete: deleted } = tally.counts;

@@ -30,8 +30,8 @@ export interface RunningClusterLineage extends AppliedLineage {
 /**
  * Chooses the archived history from which an undo reads the old values. Throws RaftKvError.
  *
- * `undo --to` copies a past state of the keys, so it may read the history of another cluster. `undo REVISION` may not.
- * It reverts one write of the running cluster, and in another cluster that revision number means a different write.
+ * `undo --to` copies a past state of the keys, so it may read the history of another cluster. `undo REVISION` needs the
+ * running cluster's own history, because in another cluster the same revision number means a different write.
  */
 export function chooseArchivedHistoryForUndo(
   location: string,
@@ -54,10 +54,9 @@ export function chooseArchivedHistoryForUndo(
     );
   const usable = own.filter((each) => {
     const shared = lastCommonIndex(each, running);
-    // A cluster can have several archived histories, numbered by `branch`. If `shared > 0`, a matching lineage checksum
-    // proves that the running cluster continues this history.
-    // Without that proof, accept only the newest history. The backup agent abandoned the older ones because it could
-    // not confirm that the cluster continued them.
+    // `shared` is the last index that this history is known to share with the running cluster. If it is 0, no lineage
+    // checksum proves that the cluster continues this history, so accept only the newest history (highest `branch`).
+    // The backup agent abandoned the older ones because it could not confirm that the cluster continued them.
     if (isHistoryOfCluster(each, running))
       return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isPointAtOrBeforeIndex(each, point, shared);

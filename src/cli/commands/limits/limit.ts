@@ -178,9 +178,8 @@ function parseLimitSubject({
   base64,
   ...rest
 }: LimitTargetFlagValues): LimitSubject {
-  // Without a PREFIX, --user names the user to limit. With a PREFIX, it names the user who logs in. An operator who
-  // gives a PREFIX and a --user without a password probably wants to limit only that user. Refuse the command, because
-  // it would limit all users.
+  // The arguments `/app --user alice` look like a limit for alice under /app. But with a PREFIX, --user is the login,
+  // so the limit would apply to all users. A --user without a password suggests this mistake, so refuse it.
   const hasPassword =
     login?.includes(":") === true || rest["password-file"] !== null || "RAFTKV_PASSWORD" in process.env;
   if (prefix !== null && (user !== null || (login !== null && login !== "root" && !hasPassword)))

@@ -14,7 +14,10 @@ export function withUserFlagAsLimitTarget(command: CliCommand): CliCommand {
   return { ...command, run: async (args) => command.run(disambiguateUserFlag(command, args)) };
 }
 
-/** Finds the --user flag that names the user to limit, and renames that flag to --for-user. Throws UsageError. */
+/**
+ * --user can name either the login or the user to limit. Renames the flag to --for-user where it names the user to
+ * limit. Throws UsageError.
+ */
 function disambiguateUserFlag({ options }: CliCommand, args: readonly string[]): readonly string[] {
   const users: UserFlagOccurrence[] = [];
   for (let at = 0; at < args.length; at++) {

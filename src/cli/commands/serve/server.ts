@@ -238,7 +238,7 @@ interface FirstStartFlags {
   readonly "new-cluster-id": string | null;
 }
 
-/** Returns whether a server without files should bootstrap, join or rejoin a cluster; null if no flag asks for any of these. */
+/** Returns how a server without files becomes a member: by bootstrap, join or rejoin. Returns null if no flag chooses one. */
 function memberCreationMethodFromFlags({
   id,
   bootstrap,

@@ -131,8 +131,8 @@ export const userDeleteCommand = defineClientCommand({
 
 async function readNewPassword(user: string, file: string | null): Promise<string> {
   if (file !== null) return (await readPasswordsToTry(file))[0];
-  // The operator may have typed NAME:PASSWORD, but this command takes the whole text as the name. The prompt says so.
-  // It also hides the text after the colon, in case that was meant to be secret.
+  // This command takes NAME:PASSWORD as one name, which the operator may not expect. So the prompt explains that, and
+  // omits the text after the colon in case it is a password.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "
     : "";

@@ -85,8 +85,8 @@ function isYes(text: string = ""): boolean {
 }
 
 /**
- * Returns the uid to run as, which is the owner of Bitnami's data directory. If the directory is missing, returns
- * Bitnami's uid if Bitnami's user can create the directory, and otherwise 0 (root).
+ * Returns the uid that the process should run as. If the data directory exists, that is its owner. For a missing
+ * directory it is BITNAMI_UID, or 0 (root) if BITNAMI_UID lacks the permission to create the directory.
  */
 export function uidForDataDirectory(directory: string): number {
   if (existsSync(directory)) return statSync(directory).uid;

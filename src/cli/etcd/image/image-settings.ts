@@ -50,9 +50,9 @@ function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, contai
   const bitnami = join(container.rootDirectory, BITNAMI_DATA_DIR);
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
-    // The operator may have switched to this image from etcd's or Bitnami's, and kept the volume. So also look where
-    // those images put the data. Older etcd images resolve a relative path against "/", and Bitnami's image overrides
-    // ETCD_DATA_DIR with its own directory.
+    // The volume may have been written by etcd's or Bitnami's container image, so also look where those images put the
+    // data. Older etcd images resolve a relative path against "/", and Bitnami's image overrides ETCD_DATA_DIR with its
+    // own directory.
     const meant = [
       own,
       resolve(container.rootDirectory, flags["data-dir"]),

@@ -67,8 +67,8 @@ function recoveryFlagsError(flags: EtcdFlags): string | null {
   if (kind === "force" && restore !== null)
     return "a survivor and --restore exclude each other: the data comes from a member, or from a backup";
   if (kind === "empty" && restore !== null) return "the order :empty and --restore exclude each other";
-  // The order "ID:restore" needs a backup from --restore, or the new cluster would be empty. A StatefulSet is exempt,
-  // because its first member waits for `snapshot restore --to` to send it a backup.
+  // `--replace-cluster ID:restore` needs a backup, or the new cluster would be empty. The backup normally comes from
+  // --restore. In a StatefulSet, the first member can instead wait for `snapshot restore --to` to send one.
   if (kind === "restore" && restore === null && flags["stateful-set"] === null)
     return `--replace-cluster ${cluster} needs --restore FILE`;
   if (kind !== "force" && flags["force-new-cluster"])

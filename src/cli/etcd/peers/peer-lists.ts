@@ -14,8 +14,8 @@ export function namedPeerFromUrl(url: NamedPeerUrl): NamedPeer {
 }
 
 /**
- * Returns the first URL of each member, sorted. A member's position becomes its id, so the result must not depend on
- * the order in --initial-cluster.
+ * Returns one URL per member: the first that is listed for it. The members are sorted by `sortKey` or name, because a
+ * member's position becomes its id, and ids must not depend on the order of members in --initial-cluster.
  */
 export function initialMemberUrls(urls: readonly NamedPeerUrl[]): readonly NamedPeerUrl[] {
   return urls

@@ -54,7 +54,10 @@ export function derivePeerNamesFromHosts(urls: readonly ServerUrl[]): readonly N
   });
 }
 
-/** Returns the --initial-cluster value that is equivalent to the SRV records, for the member `own`. */
+/**
+ * Converts the URLs from SRV records to an --initial-cluster value. This member (`own`) keeps its name, and the others
+ * are named after their addresses.
+ */
 export function asInitialCluster(
   urls: readonly ServerUrl[],
   own: NamedPeerUrl,

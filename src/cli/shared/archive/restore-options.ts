@@ -87,8 +87,8 @@ export function detectArchiveToRestore(
   values: RestoreFlagValues,
   needed: string,
 ): ArchiveSource | null {
-  // An --s3-* flag with a local path is an error, but it is reported only when the archive is opened. A member that
-  // already has data never opens the archive, and so still starts.
+  // With an --s3-* flag, treat any path as an archive. A local path is an error, but it is reported only when the
+  // archive is opened. A member that already has data never opens the archive, and so still starts.
   if (path !== null && givenS3Flag(values) !== null)
     return lazyArchiveSource(archiveLocationReader.read(path) ?? path, values);
   const given = (["at", "from-cluster"] as const).find((name) => values[name] !== null);

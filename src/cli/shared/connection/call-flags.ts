@@ -37,10 +37,9 @@ export function connectionFlagsForAdvice(
   const user = "user" in given ? login?.name : null;
   const files = Object.fromEntries(CREDENTIAL_PATH_OPTIONS.map((name) => [name, given[name]]));
   const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
-  // etcdctl refuses a flag if the matching ETCDCTL_* variable is also set. So the suggested etcdctl command normally
-  // omits the flag and relies on the variable. But the variable may have the wrong value: the user may have overridden
-  // it with a flag, or it may refer to a different cluster. In those cases the suggestion keeps the flag despite the
-  // conflict.
+  // etcdctl refuses a flag if the matching ETCDCTL_* variable is also set, so the suggested command normally omits that
+  // flag. It keeps the flag if the variable may be wrong: the user has overridden it, or it refers to a different
+  // cluster. etcdctl will then report the conflict instead of using the wrong value.
   const isNeeded = ([name]: readonly [string, unknown]): boolean =>
     name in given ||
     "address" in given ||

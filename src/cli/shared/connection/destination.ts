@@ -24,7 +24,10 @@ const SYSTEM_CA_BUNDLE_PATHS: readonly string[] = [
   "/etc/ssl/cert.pem",
 ];
 
-/** Resolves the addresses, TLS files and user from options and variables. Rejects with UsageError or RaftKvError. */
+/**
+ * Resolves the addresses, TLS files and user from the options and the ETCDCTL_* environment variables. Rejects with
+ * UsageError or RaftKvError.
+ */
 export async function resolveConnectionTarget(
   values: Pick<CommonFlagValues, "given" | "httpsOption">,
   usesVariables: boolean = true,

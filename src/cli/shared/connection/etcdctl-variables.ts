@@ -34,8 +34,8 @@ const FRONTEND_PROBE_TIMEOUT_MS = 1000;
 /**
  * Resolves to the ETCDCTL_* variables that apply to this command. Rejects with UsageError.
  *
- * With --address, the variables are ignored silently. Without it, a notice on stderr tells the user if they are
- * ignored, or if they determine which address is called.
+ * With --address, the variables are ignored silently. If they are ignored for another reason, such as --endpoints
+ * naming a different address, a notice goes to stderr. So does a notice if they determine which address is called.
  */
 export async function resolveEtcdctlVariables(given: RawCommandLineOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(
@@ -74,7 +74,10 @@ function parseEndpointAddresses(endpoints: string): readonly string[] {
   return dialAddressesReader.read(endpoints)?.map(localhostToIpv4) ?? [];
 }
 
-/** Looks for a sign that the user means the local frontend. Resolves to a text that describes the sign, or to null. */
+/**
+ * Looks for a sign that the user wants to call the local frontend rather than ETCDCTL_ENDPOINTS. Resolves to a
+ * description of the sign, or to null.
+ */
 async function reasonToUseLocalFrontend(given: RawCommandLineOptions): Promise<string | null> {
   const option = RAFTKV_ONLY_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;

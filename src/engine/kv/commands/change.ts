@@ -107,7 +107,8 @@ function grantLease(
 ): StoreCommandOutcome {
   let id: LeaseId = lease;
   if (lease === 0n) for (id = BigInt(index); store.leases.has(id);) id += 1n;
-  // Snapshots of cluster version 1 cannot store the grant index.
+  // A lease records the log index at which it was granted, except at cluster version 1, whose snapshots cannot store
+  // it.
   const grantIndex = clusterVersion > FIRST_CLUSTER_VERSION ? index : 0;
   if (!store.leases.grant(id, ttlSeconds, grantIndex)) return { kind: "refused", why: "leaseExists" };
   return { kind: "done", result: encodeLeaseGrant(id, ttlSeconds) };

@@ -58,7 +58,7 @@ const TIMESTAMP_TAG = 8 * TIMESTAMP_FIELD + 1;
 const ENCODED_TIMESTAMP_TAG = [(TIMESTAMP_TAG & 0x7f) | 0x80, TIMESTAMP_TAG >> 7] as const;
 const TIMESTAMP_FIELD_BYTES = 10;
 
-/** The values of the field `kind`. */
+/** The values of the `kind` field in an encoded command. */
 const PUT_KIND_NUMBER = COMMAND_DECLARATIONS.put.number;
 const OPERATION_KIND_NUMBER = COMMAND_DECLARATIONS.operation.number;
 const CODEC_BY_KIND_NUMBER = new Map(
@@ -220,7 +220,7 @@ export class ZeroCopyPut implements PutCommand {
   }
 }
 
-/** Validates a command and returns its kind. Throws like `decodeCommand`, but creates no strings for a put. */
+/** Validates a command and returns its kind. Throws like `decodeCommand`, but skips decoding a put's key and value. */
 export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
   const command = readCommand(bytes, "nothing");
   if (
@@ -260,8 +260,9 @@ function isSmallEnoughToCacheDecoded(operation: KvOperation): boolean {
 }
 
 /**
- * Decodes a command. `wanted` selects how a put's key and value are returned. Puts and operations are decoded in a
- * single pass, because they are the hot path: every member decodes them to validate them, and again to apply them.
+ * Decodes a command. `wanted` selects how a put's key and value are returned. The kinds "put" and "operation" are
+ * decoded in a single pass, because they are the hot path: every member decodes them to validate them, and again to
+ * apply them.
  */
 function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   let key = "";

@@ -29,8 +29,8 @@ export type Command = CommandStamp &
 /** The time and author that are recorded for the revision that a command creates. */
 export interface CommandStamp {
   /**
-   * The leader's wall-clock time when it accepted the command. It is absent or 0 before then, and in commands that were
-   * accepted by a leader of an earlier release.
+   * The leader's wall-clock time when it accepted the command. Absent or 0 if no leader has accepted the command yet,
+   * or if the leader ran an earlier release.
    */
   readonly timeMs?: number | undefined;
   /** The client that sent the command (history/author.ts). Set by the member that receives the call. */
@@ -52,9 +52,9 @@ export interface PutManyCommand extends DeduplicationIds {
 }
 
 /**
- * Writes converted from the log of an early release that had no revisions (see storage/legacy/). They set their keys at
- * revision 1. The migration has already dropped the duplicates that retries left in the old log. Only the migration
- * creates these commands, so they precede all other commands in the log.
+ * Holds writes that were migrated from the log of an early release without revisions (see storage/legacy/). They set
+ * their keys at revision 1. The migration has already dropped the duplicates that retries left in the old log. Only the
+ * migration creates these commands, so they precede all other commands in the log.
  */
 export interface PutsFromLegacyLogCommand extends DeduplicationIds {
   readonly kind: "baseWrites";
@@ -121,7 +121,6 @@ export interface UpdateStandbyCommand extends DeduplicationIds {
   readonly step: StandbyUpdate;
 }
 
-/** A command without its ids. */
 export type CommandContent = WithoutDeduplicationIds<Command>;
 
 type WithoutDeduplicationIds<C> = C extends unknown ? Omit<C, keyof DeduplicationIds> : never;

@@ -1,4 +1,4 @@
-/** Prepares a command for the log. Every command that a member proposes or routes passes here. */
+/** Checks and encodes a command for the log. Every command that a member proposes or routes goes through this module. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { withResultLimit } from "./admission.ts";
 import { validateEncodedCommand, encodeCommand } from "./command-codec.ts";

@@ -132,8 +132,8 @@ function unreadHistoryRange(store: StoreReader, query: ChangesQuery): HistoryRan
 }
 
 /**
- * Returns the ids of candidate key versions for a page, in the page's order. The first `count` visible versions are
- * always among them. Invisible versions may be too, so the caller must still filter with `isVisible`.
+ * Returns ids of key versions, in the page's order. The result includes the first `count` versions whose keys pass
+ * `isVisible`. It can also include versions of other keys, so the caller must still filter it.
  */
 function* findKeyVersionsForPage(
   store: StoreReader,
@@ -158,15 +158,15 @@ function* findKeyVersionsForPage(
   const base =
     key !== null && span.firstRevision <= 1 ? store.versionIdAt(key, Math.max(1, compactedRevision)) : null;
   const baseRevision = base === null ? Infinity : store.numericField(base, "modRevision");
-  // Do not follow a key's versions below revision `oldest`. The query's pin may not cover older versions, so a
+  // The walk must stop at versions written before revision `oldest`. The query's pin may not cover them, so a
   // compaction could free them whenever this generator yields.
   const isKept = (id: VersionId | null): id is VersionId =>
     id !== null && store.numericField(id, "modRevision") >= oldest;
   const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
   let visitedCount = 0;
-  // A key's versions are linked newest first, so reaching an old one would mean visiting all later ones. An
-  // oldest-first page therefore searches the history in windows of growing width. For each key, `newestVersionIdAt`
-  // uses skip pointers to jump to the end of the window, and only the versions inside the window are visited.
+  // An oldest-first page needs each key's oldest versions, but versions are linked newest first. To avoid walking
+  // through all the newer ones, search only a short window at the start of the history. `newestVersionIdAt` jumps to
+  // each key's last version in that window. If the page is not full, go on to the next window, four times as wide.
   let width = newestFirst ? Infinity : 4 * count;
   for (
     let from = span.firstChangeNumber;

@@ -11,7 +11,7 @@ export interface Stamp {
   readonly user: string;
   /** The client's IP address. It is empty for a lease expiry, or if the reader may not see addresses. */
   readonly address: string;
-  /** The lease whose expiry or revocation has deleted the keys, or NO_LEASE for any other write. */
+  /** If this revision deleted a lease's keys because the lease expired or was revoked, that lease. Otherwise NO_LEASE. */
   readonly lease: LeaseId;
   /** True if the lease expired, false if the caller revoked it. */
   readonly isExpiry: boolean;
@@ -64,7 +64,7 @@ export interface ChangesPage {
   /** The present revision. */
   readonly revision: Revision;
   readonly compactedRevision: Revision;
-  /** Whether the caller is permitted to read only part of the key range. Changes outside that part are omitted. */
+  /** True if the caller lacks read permission for part of the key range. Changes in that part are omitted. */
   readonly isPartial: boolean;
 }
 

@@ -7,11 +7,11 @@ import type { RevisionTimeLookupResult, RevisionTimeQuery } from "./history-type
 import { isInFutureOrImplausiblyOld, PointInTimeSearch } from "./time-search.ts";
 
 /**
- * Looks up the revision at a time, or the time of a revision. For a time, the outcome is "future" only if the time is
- * after both `nowMs` and the store's latest timestamp.
+ * Looks up the revision at a time, or the time of a revision. A time counts as being in the future only if it is after
+ * both `nowMs` and the store's latest timestamp.
  *
- * Throws DamagedValueError if stored timestamps are damaged and cannot be repaired now. Once it is known that no member
- * has an intact copy, the affected revisions count as having no timestamp instead.
+ * Throws DamagedValueError if stored timestamps are damaged and cannot be repaired now. It stops throwing once the
+ * timestamps are known to be lost on all members, and treats the affected revisions as having no timestamp.
  */
 export function* convertBetweenRevisionAndTime(
   store: StoreReader,

@@ -2,16 +2,16 @@
  * Finds the revision or log entry at a given time, even if clocks have jumped (rule H7 in src/RULES.md).
  *
  * The timestamps are split into runs, each of which ascends without a long gap. If time jumps backwards between two
- * runs, a clock was wrong. Usually that clock also jumped forwards: either it jumped ahead and was later set back, or
- * it jumped back and was later set forward. The forward jump shows as a gap at least as long as the backward jump.
- *
- * The runs between the backward jump and the nearest gap of that length are suspect: their real times count as unknown.
- * The nearest gap may just be idle time, however. Runs up to the farthest gap of that length are therefore also
- * suspect, but only if a clock error in them would change the answer.
+ * runs, a clock was wrong. Usually there is a matching forward jump: the clock jumped ahead and was later set back, or
+ * it jumped back and was later set forward. The forward jump shows as a gap at least as long as the backward jump. The
+ * runs between the two jumps are suspect: their real times count as unknown.
  *
  * Example: three runs cover 10:00-10:05, 11:05-11:10 and 10:10-10:20. The one-hour jump back matches the one-hour gap,
  * so the middle run is suspect. Any of its positions could have been written at 10:07, so a search for 10:07 returns
  * all of them as candidates.
+ *
+ * Idle time also leaves gaps, so several gaps may match one backward jump. Runs up to the nearest matching gap are
+ * always suspect. Runs from there to the farthest are suspect only if a clock error in them would change the answer.
  */
 
 /**
@@ -24,22 +24,20 @@ export const CLOCK_SKEW_TOLERANCE_MS = 10_000;
 const EARLIEST_PLAUSIBLE_TIME_MS = 978_307_200_000;
 
 /**
- * A period with a wrong clock usually has a backward jump at one end and a forward jump at the other. The search for
- * the forward jump covers this multiple of the backward jump's size. Without a limit, a jump of seconds could make
- * weeks of timestamps suspect.
+ * Limits how far from a backward clock jump to look for the matching forward jump. For a jump of 1 minute, the search
+ * covers 100 minutes on each side. Without a limit, a jump of seconds could cast doubt on weeks of timestamps.
  */
 const CLOCK_JUMP_SEARCH_WINDOW_FACTOR = 100;
 
 /**
- * A forward clock jump shows as a gap between two timestamps. The search for the forward jump that belongs to a
- * backward jump normally ends at a gap of at least the same size. But a clock may have gone far ahead in several jumps,
- * leaving no single gap that large. So a gap of 30 days always ends the search.
+ * A gap between timestamps normally matches a backward clock jump only if it is at least as long as the jump. A gap of
+ * 30 days matches any backward jump, because a clock that was years ahead may have got there in several jumps.
  */
 const LONG_TIMESTAMP_GAP_MS = 30 * 86_400_000;
 
 /**
- * A clock that is set back by 8 hours may have gone ahead in several smaller jumps, each of which left a gap between
- * timestamps. The search adds up the gaps that are at least this fraction of the backward jump, here 1 hour.
+ * One backward clock jump may correct several smaller forward jumps. So the search adds up all gaps between timestamps
+ * that are at least this fraction of the backward jump. For a jump back of 8 hours, those are gaps of 1 hour or more.
  */
 const MIN_FORWARD_CLOCK_JUMP_FRACTION = 1 / 8;
 
@@ -57,8 +55,8 @@ interface TimeSpan {
 
 interface SpanOfAscendingTimestamps extends TimeSpan {
   /**
-   * The last revision or log index in this run whose timestamp is at or before the queried time. If the whole run is
-   * later, this is the position just before the run.
+   * The last revision or log index in this span whose timestamp is at or before the queried time. If the whole span is
+   * later, this is the position just before the span.
    */
   revisionOrIndexAtTargetTime: number;
 }
@@ -101,7 +99,7 @@ export class PointInTimeSearch {
     this.#targetTimestampMs = soughtMs;
   }
 
-  /** `position` is a revision or a log index, and must grow with each call. Pass 0 as `timeMs` if it has no timestamp. */
+  /** `position` is a revision or a log index, and must grow with each call. `timeMs` is its timestamp, or 0 if unknown. */
   addTimestamp(position: number, timeMs: number): void {
     this.#lastAddedRevisionOrIndex = position;
     if (timeMs === 0) return;
@@ -162,8 +160,8 @@ function findTimeSpansWithWrongClock(
     let isExplained = false;
     for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
-      // The clock was wrong on one side of the backward jump. If the timestamp next to the jump on one side is
-      // impossible, the clock was wrong on that side, so skip the search on the other side.
+      // The clock was wrong either before or after the backward jump, and `direction` selects the side to search. Skip
+      // this side if the first timestamp across the jump is clearly the wrong one.
       if (isInFutureOrImplausiblyOld(far(step), nowMs)) continue;
       const neededMs = Math.min(backMs - CLOCK_SKEW_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
@@ -182,14 +180,14 @@ function findTimeSpansWithWrongClock(
       let [at, farthest] = [step + direction, step];
       for (; Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
-        // Stop at a second backward jump that is at least half as large. Any forward jump beyond it is taken to belong
-        // to that second jump.
+        // Stop at another backward jump of at least half of `backMs`. A forward jump beyond that point is assumed to
+        // match that other backward jump.
         if (pauseMs <= -backMs / 2) break;
         if (pauseMs >= backMs - CLOCK_SKEW_TOLERANCE_MS && !isInFutureOrImplausiblyOld(near(at), nowMs))
           farthest = at;
       }
-      // No forward jump matches this backward jump, so the clock drifted ahead gradually or was ahead from the start.
-      // Any earlier run that was searched is therefore suspect, if a clock error in it would change the answer.
+      // If the clock was set back without a matching forward jump, it drifted ahead or was ahead from the start. So all
+      // earlier timestamps in the search window are suspect, if a clock error in them would change the answer.
       if (direction < 0 && !isExplained && near(step) - soughtMs <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs)
         farthest = at;
       const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_FACTOR * backMs;

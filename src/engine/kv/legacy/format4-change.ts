@@ -4,10 +4,11 @@
  *
  *   revision | key | kind | changed | created | version | lease | value
  *
+ * - `kind` says which of the later fields are present.
  * - `changed` is `revision` minus the previous version's modRevision.
  * - `created` is the previous version's modRevision minus its createRevision.
  * - `lease` is omitted if the key had none.
- * - `value` may be omitted if it is long and the event did not change it.
+ * - `value` may be omitted if it is long and the event wrote the same value again.
  *
  * If the key did not exist before, the record ends after `kind`. Numbers are varints, and strings are length-prefixed.
  */
@@ -26,10 +27,13 @@ import {
 const NO_PREVIOUS_VERSION = 0;
 const PREVIOUS_VALUE_STORED = 1;
 const PREVIOUS_VALUE_SAME_AS_NEW = 2;
-/** Added to the kind if the key had a lease. */
+/** A flag in the `kind` field, set if the key's previous version had a lease. */
 const HAS_LEASE_FLAG = 4;
 
-/** Unchanged values shorter than this are stored again, because looking them up would cost more than it saves. */
+/**
+ * A record can omit a previous value that equals the new one, but the reader must then search for that value. For
+ * values shorter than this, the search costs more than the omission saves.
+ */
 const MIN_DEDUPLICATED_VALUE_BYTES = 64;
 /**
  * Every 32nd version of a key stores its value even if unchanged. This limits how far a reader must search for an
@@ -40,7 +44,7 @@ const WRITE_VALUE_EVERY_N_VERSIONS = 32;
 export interface ChangeRecord {
   readonly revision: Revision;
   readonly key: ByteString;
-  /** The key's previous version, or null if there was none. A null `value` means that the change kept the value. */
+  /** The key's previous version, or null if there was none. Its `value` is null if omitted because it equals the new value. */
   readonly previousVersion: Pick<
     KeyVersion,
     "value" | "createRevision" | "modRevision" | "version" | "lease"
@@ -70,9 +74,10 @@ type PreviousVersion = Pick<
 >;
 
 /**
- * In this format, a deletion is stored together with the version that it deleted. If compaction has freed that version,
- * this placeholder is written instead, and the snapshot reader drops it again. Release 0.1 rejects a snapshot in which
- * a deletion lacks that version and the key is later created again.
+ * Returns a stand-in for a deleted version that compaction has freed. The snapshot reader drops the stand-in again.
+ *
+ * This format stores each deletion together with the version that it deleted. That version cannot simply be left out:
+ * release 0.1 would reject the snapshot if the key was later created again.
  */
 function dummyPreviousVersion(revision: Revision): PreviousVersion {
   return {

@@ -54,8 +54,8 @@ export class Format4KeyLoader {
   /** The keys that were created by their most recent change. */
   readonly #keysCreatedByLastChange = new Set<ByteString>();
   /**
-   * The revision of the change that was read last. It is used to detect missing changes: every revision after the
-   * compacted revision must have at least one.
+   * The revision of the change that was read last. Every revision after the compacted revision has a change, so a
+   * skipped revision shows that changes are missing.
    */
   #lastChangeRevision: Revision;
 

@@ -6,7 +6,10 @@ import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
 import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 
-/** Hashes the keys at a revision, which must not be compacted when hashing starts. Throws RaftKvError if a value is damaged. */
+/**
+ * Hashes the keys at `revision`. The revision must still be readable at the start, and is pinned from then on. Throws
+ * RaftKvError if a value is damaged.
+ */
 export function* legacyHashOfKeysAndValues(
   { store }: StateReader,
   revision: Revision,

@@ -41,7 +41,7 @@ function maxRangeResultBytes(
     .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
     .map(({ key, value }) => variableResultBytesOfKey(key, value?.length ?? 0));
   for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
-    // Deleted keys do not count. All members must compute the same size, and they free deleted keys at different times.
+    // Leave deleted keys out of the size. Each member frees them at a different time, but all must get the same size.
     if (version !== null) sizes.push(variableResultBytesOfKey(version.key, version.valueLength));
     if (sizes.length * RESULT_OVERHEAD_BYTES_PER_KEY > LEGACY_MAX_RESULT_BYTES) return Infinity;
   }

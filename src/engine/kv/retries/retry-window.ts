@@ -7,8 +7,8 @@
  *   stores a fingerprint: the hash of the last write's keys and values. A write is a duplicate if both its request id
  *   and its fingerprint match.
  *
- * A call number is recorded even if the request id shows a duplicate, because the router may retry that call after the
- * client has reused the request id. In this example, writes A and B share one request id:
+ * In this example, writes A and B share one request id. The last row shows why a duplicate's call number is recorded
+ * too: by the time the router retries call 4, the fingerprint no longer matches.
  *
  *   write | call number | result    | reason
  *   A     | 1           | applied   | the request id is new
@@ -105,9 +105,8 @@ export interface FrozenRetryWindow extends FrozenSessions {
 }
 
 /**
- * A fingerprint is the hash of a write's keys and values. This prefix marks those from the early format
- * (storage/legacy/), which hashed them as text instead of bytes. They cannot be converted, because the original writes
- * are not stored.
+ * Marks a fingerprint from the legacy storage format (storage/legacy/). That format hashed a write's keys and values as
+ * text instead of bytes. An old fingerprint cannot be recomputed, because the original write is not stored.
  */
 export const LEGACY_FINGERPRINT_PREFIX = "text:";
 
@@ -118,8 +117,8 @@ export function isRequestFingerprint(value: unknown): value is string {
 }
 
 /**
- * Hashes a write's keys and values as the early format did. `content` has the shape that `keysAndValuesToHash` returns,
- * with keys and values decoded as text.
+ * Computes a fingerprint as the legacy storage format did (storage/legacy/). `content` has the shape that
+ * `keysAndValuesToHash` returns, with keys and values decoded as text.
  */
 export function legacyTextFingerprint(content: unknown): string {
   return LEGACY_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");

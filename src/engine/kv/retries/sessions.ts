@@ -13,13 +13,13 @@
  *   10, 9         | 7 and 8 have been answered     | new      | 9 10
  *   8, 7          | a delayed duplicate            | repeated | 9 10
  *
- * At most `capacity` calls are remembered across all sessions. If a pending call must be evicted, its session records
- * the number as `highestEvictedCall`. An unknown call up to that number may already have been applied. It is rejected
- * as "expired", which tells the client that the outcome is unknown.
+ * At most `capacity` calls are remembered across all sessions. If a call is evicted while it can still be retried, its
+ * session records the number as `highestEvictedCall`. An unknown call up to that number may already have been applied.
+ * It is rejected as "expired", which tells the client that the outcome is unknown.
  *
  * At most MAX_RETRY_SESSIONS sessions are kept. Client sessions can be numerous, so they are evicted first. The calls
- * of an evicted session stay remembered for a while, but nothing records when they are evicted in turn. A late retry
- * could then look new. To prevent that, a member checks `mayHaveEvictedCall` before it proposes a client's retry.
+ * of an evicted session stay remembered for a while. When one is evicted, no session is left to record its number, so a
+ * late retry could look new. To prevent that, a member checks `mayHaveEvictedCall` before it proposes a client's retry.
  *
  * This state depends only on the log, so it is the same on every member.
  */
@@ -29,7 +29,7 @@ import { MAX_CACHED_RESULTS_EVICTED_PER_WRITE, MAX_RETRY_SESSIONS, isClientSessi
 import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 
 export interface RetrySession {
-  /** The lowest call number that the frontend may still retry. */
+  /** The lowest call number that the session's sender may still retry. */
   readonly lowestPendingCall: number;
   /** The highest call number whose record was evicted while its sender could still retry it, or 0 if there is none. */
   readonly highestEvictedCall: number;
@@ -62,8 +62,8 @@ export class RetrySessions {
   ): DuplicateCheckResult {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
-    // The client's session may have been evicted, and call records outlive their session. Suppose that call 9 is still
-    // remembered when call 7 arrives. Call 7 may have been applied too, and its record evicted since.
+    // The client's session may have been evicted while some of its calls are still remembered. Suppose that call 7
+    // arrives, and only call 9 is remembered. Call 7 may have been applied and then forgotten, so it is "expired".
     if (session === undefined && hasClientSessions && isClientSession(routerId))
       return routerCall < this.#calls.highestCallNumber(routerId) ? "expired" : "new";
     if (session === undefined) return "new";
@@ -77,8 +77,8 @@ export class RetrySessions {
    * forgotten call would take effect a second time.
    */
   mayHaveEvictedCall({ routerId, routerCall }: RetryIds, sinceRevision: number): boolean {
-    // The record of a call that may still be retried is evicted only when `#calls` is full, oldest first. The table can
-    // shrink again afterwards, so assume that nothing was evicted only if it is less than half full.
+    // A call that may still be retried is evicted only when `#calls` is full, oldest first. But a table with free space
+    // may have been full a moment ago. As a safety margin, rule out an eviction only if it is less than half full.
     if (
       this.#calls.get(routerId, routerCall) !== undefined ||
       this.#calls.size < this.#maxRememberedCalls / 2

@@ -10,7 +10,7 @@ export interface KeyspaceSize {
   readonly keys: number;
   /** The size of the live keys and their values. */
   readonly bytes: number;
-  /** The size of older versions and deletions since the last compaction, including their keys. */
+  /** The size of the older versions and deletions that have not been compacted yet, including their keys. */
   readonly historyBytes: number;
 }
 
@@ -21,8 +21,8 @@ export interface PrefixSizesQuery {
   /** Only keys that contain this substring count. */
   readonly containing: ByteString;
   /**
-   * Groups keys into children, as "/" groups files into directories. A separator directly after the prefix is skipped:
-   * with an empty prefix, "/a/b" belongs to the child "/a/".
+   * Groups keys into children, as "/" groups files into directories. A separator directly after the prefix does not end
+   * a child's name: with an empty prefix, "/a/b" belongs to the child "/a/", not to "/".
    */
   readonly separator: ByteString;
   /** The maximum number of children to return. */

@@ -169,8 +169,8 @@ function* applyRevisions(
 }
 
 /**
- * Grants, updates or removes a lease. A TTL of 0 requests removal. If keys are still attached, the source cluster's
- * deletion of them has not been copied yet, so the lease is kept for now.
+ * Grants, updates or removes a lease. A TTL of 0 requests removal, but a lease that still has keys is kept for now. The
+ * source cluster has deleted those keys, and the standby has yet to copy that deletion.
  */
 function applyCopiedLease({ leases }: RevisionStore, { id, ttlSeconds }: CopiedLease, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
@@ -194,7 +194,7 @@ function* buildStoreFromCopyOfSource(
     if ("id" in item) return applyCopiedLease(store, item, logIndex);
     const { key, value, modRevision, lease } = item;
     if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;
-    // Revision 1 is the state in which a store starts, and not a list of changes. A key can appear in it only once.
+    // Revision 1 holds the store's initial keys, so a key can have only one version there.
     if (modRevision === 1 && store.get(key) !== null) return false;
     reached = modRevision;
     if (lease !== NO_LEASE && store.leases.grant(lease, STANDBY_ASSUMED_LEASE_TTL_SECONDS, logIndex))

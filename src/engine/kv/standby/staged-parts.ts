@@ -8,7 +8,7 @@ import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
 import { VALUE_CHECKSUM_COLUMN, type VersionId } from "../store/version-table.ts";
 
-/** Chunk n is stored as a record whose `version` field is n + 2. The value 1 is taken: it marks a block of revision stamps. */
+/** Staged chunk n is stored with `version` n + 2, because `version` 1 already marks a block of revision stamps. */
 const VERSION_OF_FIRST_CHUNK = 2;
 
 export function isStagedStandbyChunk(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
@@ -19,7 +19,7 @@ export class StagedStandbyChunks {
   readonly #tables: StoreTables;
   /** Maps each chunk's number, counted from 0, to the id of its record in the version table. */
   readonly #versionIdByChunkNumber = new Map<number, VersionId>();
-  /** A chunk has no key, so the records of all chunks refer to one shared empty key. This is 0 until that key is allocated. */
+  /** Every record needs a key, but a chunk has none, so all chunks share one empty key. 0 means not allocated yet. */
   #sharedDummyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {
@@ -38,7 +38,7 @@ export class StagedStandbyChunks {
     return bytes;
   }
 
-  /** Stages the next part. `bytes` is not copied, so the caller must not modify it. */
+  /** Stages the next chunk. `bytes` is not copied, so the caller must not modify it. */
   add(bytes: Buffer): void {
     this.#tables.segments.append(
       this.#allocateVersionIdForChunk(this.count),
@@ -47,7 +47,7 @@ export class StagedStandbyChunks {
     );
   }
 
-  /** Reads a staged part, or returns null if it does not exist. Throws DamagedValueError if the stored bytes are corrupt. */
+  /** Reads a staged chunk, or returns null if it does not exist. Throws DamagedValueError if the stored bytes are corrupt. */
   read(number: number): Buffer | null {
     const id = this.#versionIdByChunkNumber.get(number);
     if (id === undefined) return null;
@@ -73,8 +73,9 @@ export class StagedStandbyChunks {
   }
 
   /**
-   * Called when a staged chunk is found in a segment file. Allocates its row in the version table, where the caller
-   * must then set the file position. Returns null if the chunk is already known.
+   * Allocates a row in the version table for a chunk that was found in a segment file. `version` is the record's field
+   * that encodes the chunk's number. The caller must set the row's file position. Returns null if the chunk is already
+   * known.
    */
   allocateIdForLoadedChunk(version: number): VersionId | null {
     return this.#versionIdByChunkNumber.has(version - VERSION_OF_FIRST_CHUNK)

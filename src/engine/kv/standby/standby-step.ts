@@ -41,7 +41,7 @@ const STANDBY_AGENT_ACTIONS = ["claim", "stage", "apply", "load", "open"] as con
 
 export interface StandbyUpdate extends Pick<StandbyState, "agent" | "sequence" | "notes"> {
   readonly action: (typeof STANDBY_AGENT_ACTIONS)[number];
-  /** The id of the agent from which a "claim" action takes ownership, or 0 if the cluster is not a standby yet. */
+  /** For a "claim", the id of the agent that has owned the standby so far, or 0 if the cluster is not a standby yet. */
   readonly formerAgent: number;
   /** The number of chunks from earlier "stage" commands to apply before `items`. A command uses all staged chunks or none. */
   readonly parts: number;
