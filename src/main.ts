@@ -28,7 +28,7 @@ const UNSAFE_TO_CONTINUE_MESSAGE = "stopping because it is not safe to continue"
 const NO_JIT_WARNING =
   "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
 
-// main is a function because a compiled executable may not be able to await at the top level of a module.
+// Avoid a top-level `await`, which a compiled executable may not support.
 void main();
 
 async function main(): Promise<void> {
@@ -121,8 +121,8 @@ function logFatal(log: Logger, message: string, error: unknown): void {
 }
 
 /**
- * Returns an AbortSignal that the first SIGINT, SIGTERM or SIGHUP aborts. The abort reason is the exit code for that
- * signal. A second signal ends the process at once.
+ * Returns an AbortSignal that is aborted when the process receives SIGINT, SIGTERM or SIGHUP. The abort reason is the
+ * matching exit code, such as 130 for SIGINT. A second Unix signal ends the process at once.
  */
 function createAbortSignalForTermination(): AbortSignal {
   const controller = new AbortController();

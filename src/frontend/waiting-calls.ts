@@ -24,7 +24,7 @@ const LEAVE_LOCK_QUEUE_TIMEOUT_MS = 60_000;
 /** The tag of the payload field, which follows the header in Lock, Campaign and Observe responses. */
 const RESPONSE_PAYLOAD_TAG = bytesTag(RESPONSE_HEADER_FIELD + 1);
 
-/** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
+/** Reads the lease id of a LockRequest. It also works for a CampaignRequest, whose lease has the same field number. */
 const decodeLeaseId = fieldDecoder("LockRequest", "lease");
 
 /**
@@ -47,8 +47,8 @@ export function relayLockOrCampaign(
 /**
  * Relays a blocking call, and repeats its request at each new leader.
  *
- * `prepare` can modify the request once, before the first attempt. Only Lock and Campaign pass it, and both write a
- * key. Its presence therefore also marks the call as a write, whose outcome can be unknown after a retry.
+ * `prepare` can modify the request once, before the first attempt. Only Lock and Campaign pass `prepare`, and both
+ * write a key. So a call with `prepare` is treated as a write, whose outcome can be unknown after a retry.
  */
 export function relayBlockingCall(
   leaders: LeaderStreamRelay,
@@ -80,7 +80,8 @@ export function relayBlockingCall(
       });
       if (!stream.signal.aborted) return;
       // A leader removes a client's key from the lock's queue when it sees the call cancelled. This client cancelled
-      // while there was no leader, so its key may remain. Send the request to the next leader, only to cancel it there.
+      // while there was no leader, so its key may remain. To get the key removed, repeat the call at the next leader
+      // and cancel it.
       const signal = AbortSignal.timeout(LEAVE_LOCK_QUEUE_TIMEOUT_MS);
       leaders
         .relayToLeader({ call: stream.call, signal }, path, (upstream) => upstream.send(request))

@@ -53,8 +53,8 @@ export function countVotersAboveQuorum(members: readonly MemberStatus[]): number
 }
 
 /**
- * Describes a member that returned no status, as text to follow its name. The text does not assume that the member has
- * stopped, because it may only be paused or behind a firewall.
+ * Describes a member that returned no status. The caller puts the member's name in front of the text. The text does not
+ * assume that the member has stopped, because it may only be paused or behind a firewall.
  */
 export function unreachableMemberText(situation: AdviceContext, member: MemberStatus): string {
   const { id, address, supervised, waitsFor, otherServer } = member;

@@ -20,7 +20,7 @@ export interface SurvivingLog {
 export interface ArchiveRestoreInstructions {
   /** The quoted command that prints the archive's status as JSON. */
   readonly statusCommand: string;
-  /** The restore instructions, worded to follow "To restore it instead,". */
+  /** How to restore the archive. The text is inserted mid-sentence, so it starts in lower case and has no period. */
   readonly howToRestoreText: string;
 }
 

@@ -1,4 +1,7 @@
-/** Derives the health of continuous-backup archives from the members' reports. An archive whose state is unknown is a problem. */
+/**
+ * Derives the health of continuous-backup archives from the members' reports. If the state of an archive is unknown,
+ * that is reported as a problem too.
+ */
 import {
   ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS,
   type ArchiveStatus,
@@ -28,8 +31,8 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
   );
-  // When an operator accepts a data loss, the cluster records that as a specially named archive. Release 0.4 reports
-  // such records like real archives, so they are filtered out.
+  // The cluster's list of archives also has entries that are not archives: each records that an operator has accepted a
+  // data loss. Members of release 0.4 include those entries in their reports, so filter them out.
   const real = reports.filter(({ name }) => !name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS));
   // A backup agent from an old release counts as a fault only once all members are upgraded. Operators upgrade agents
   // last, and `raftkv check` should not fail in the middle of a rolling upgrade.
@@ -65,8 +68,9 @@ export function archiveWarnings(
 ): readonly ArchiveWarning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
-  // The advice gives no command line to copy, because members do not know the backup agent's flags. An agent that was
-  // restarted from an incomplete command would run without its encryption keys and retention settings.
+  // The advice does not spell out the command that starts the backup agent, because members do not know the agent's
+  // flags. An operator who copied an incomplete command would run the agent without its encryption keys and retention
+  // settings.
   const advice = isAgentSilent(archive)
     ? "Read the log of its agent, and start that with its usual command if it has ended."
     : "Read the log of its agent.";
@@ -100,9 +104,9 @@ export function archiveWarnings(
 }
 
 /**
- * Returns a note about past periods that an archive cannot restore, or null if there are none.
+ * Describes an archive's gaps, the past periods that it cannot restore. Returns null if there are none.
  *
- * A gap is only a note, because it cannot be fixed and lasts for the whole retention period. A warning would make
+ * A gap causes no warning, because it cannot be fixed and lasts for the whole retention period. A warning would make
  * `raftkv check` fail for days, and hide new problems. If the latest state cannot be restored, the agent reports that
  * separately as a fault.
  */

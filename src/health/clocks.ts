@@ -3,8 +3,8 @@ import { CLOCK_SKEW_TOLERANCE_MS, isInFutureOrImplausiblyOld } from "../engine/k
 import type { ServerStatus } from "../net/wire/wire.ts";
 
 /**
- * Returns warnings about one member's clock, worded to follow the member's name. `callerMs` is the local time at which
- * the statuses arrived, or null to compare only the members' clocks.
+ * Returns warnings about one member's clock. The caller puts the member's name in front of each. `callerMs` is the
+ * local time at which the statuses arrived, or null to compare only the members' clocks.
  */
 export function clockWarnings(
   { timeOfDayMs }: ServerStatus,

@@ -19,16 +19,17 @@ import type { MemberVerdict } from "../net/wire/wire.ts";
 const RETRY_TIMEOUT_MS = 3000;
 const RETRY_DELAY_MS = 100;
 /**
- * Members hash their state at a future log index: the highest applied index plus one of these offsets. If a member has
- * passed that index before the request arrives, the next offset is tried.
+ * All members must hash their non-key state at the same log index, which none of them may have passed yet. The index is
+ * the highest applied index plus one of these offsets. If a member passes the index before the request arrives, the
+ * next offset is tried.
  */
 const LOG_INDEX_OFFSETS_TO_HASH_AT: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
 export interface MemberDataHash {
   readonly hash: number;
   /**
-   * For a hash of the keys, the member's compacted revision. For a hash of the other state, the log index at which it
-   * was computed. Two hashes are comparable only if this field is equal.
+   * For a hash of the keys, the member's compacted revision. For a hash of non-key state, such as users and leases, the
+   * log index at which it was computed. Two hashes are comparable only if this field is equal.
    */
   readonly compactedRevisionOrLogIndex: number;
 }
@@ -38,7 +39,7 @@ export interface DataComparisonRpcs {
   /** Makes a linearizable read at the member, and then resolves to the member's current revision. */
   readLinearizableRevision(id: number): Promise<number>;
   hashKeysAt(id: number, revision: number): Promise<MemberDataHash>;
-  /** The calls for comparing state other than keys. Absent if a member runs release 0.3 or earlier. */
+  /** The calls for comparing non-key state, such as users and leases. Absent if a member runs release 0.3 or earlier. */
   readonly rest?: {
     appliedIndex(id: number): Promise<number>;
     /**

@@ -23,7 +23,7 @@ export function connectFailureSentence({ failure }: MemberStatus): string {
   return ` Connecting fails: ${failure.detail}.`;
 }
 
-/** Returns the cause of a failure and its remedy, as the end of a sentence. */
+/** Returns the cause of a failure, followed by its remedy. Callers put a lead-in such as "cannot connect to X: " first. */
 export function connectFailureAdvice({ cause, detail }: PeerFailure, address: string): string {
   const lookup = quotedCommand("getent", "hosts", address.replace(/:\d+$/, ""));
   const remedies: Readonly<Record<string, string>> = {
@@ -36,7 +36,7 @@ export function connectFailureAdvice({ cause, detail }: PeerFailure, address: st
 
 /**
  * Returns a warning for each running peer that a server cannot connect to, because a future election may need that
- * connection. Each text is worded to follow the server's name.
+ * connection. The caller puts the server's name in front of each warning.
  */
 export function peerConnectionWarnings(
   { peerFailures = [] }: ServerStatus,

@@ -14,11 +14,11 @@ import { requireDefined } from "../base/assert.ts";
 import { compareDataAcrossMembers, type MemberDataHash, type DataComparisonRpcs } from "./comparison.ts";
 import { RPC } from "../net/methods.ts";
 
-/** Metadata that makes HashKV hash the in-memory key index. That reads no values, and does not depend on compactions. */
+/** With this header, HashKV hashes the in-memory key index, and reads no values. A compaction does not change this hash. */
 export const HEADER_REQUESTING_KEY_INDEX_HASH = "raftkv-index-hash";
 /**
- * Metadata that makes HashKV hash the non-key state, such as users and leases. The revision fields of the request and
- * the response then carry Raft log indexes.
+ * With this header, HashKV hashes the non-key state, such as users and leases. The request and the response reuse their
+ * revision fields to carry Raft log indexes.
  */
 export const NON_KEY_STATE_HASH_HEADER = "raftkv-state-hash";
 

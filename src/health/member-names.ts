@@ -2,8 +2,8 @@ import { hexMemberIdOf } from "../engine/storage/member-ids.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 
 /**
- * Adds the name and the etcd id to each member's status, including unreachable members. If servers disagree, the one
- * with the highest applied index wins.
+ * Adds the name and the etcd id to each member's status. Unreachable members get them too, from the reports of the
+ * other members. If reports conflict, the report with the highest applied index wins.
  */
 export function withNamesAndEtcdIds(members: readonly MemberStatus[]): readonly MemberStatus[] {
   const servers = members

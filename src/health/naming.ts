@@ -16,7 +16,7 @@ export function memberName(members: readonly NamedMember[], id: number): string 
 export interface MemberLabeler {
   /** Returns the member's label for the start of a sentence, such as "Server 1 (m2)". */
   labelAtSentenceStart(id: number): string;
-  /** Returns the member's label for an instruction to the operator, such as "server 1 (m2)". */
+  /** Returns a label such as "server 1 (m2)". */
   labelInMidSentence(id: number): string;
   /** Returns a short label for one or more members, such as "server 1, 2". */
   shortLabelFor(ids: readonly number[], separator?: string): string;

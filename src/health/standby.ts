@@ -10,8 +10,8 @@ import { standbyPhaseOf } from "./standby-phase.ts";
  */
 const LAG_WARNING_MS = 5000;
 /**
- * How long a measurement of the lag stays valid. The agent measures every second. Without a valid measurement, the lag
- * is the time since the standby was last up to date.
+ * How long the agent's measurement of the lag stays valid. The agent measures every second. Once the measurement has
+ * expired, `standbyLagMs` assumes the worst: that the standby has received nothing since it was last up to date.
  */
 const LAG_MEASUREMENT_TTL_MS = 2000;
 

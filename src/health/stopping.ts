@@ -32,8 +32,9 @@ export function highestCommitIndex(members: readonly MemberStatus[]): number {
 
 /**
  * Decides whether member `id` can stop safely. Another voter counts as caught up if its log reaches `committedIndex`.
- * Read that index before polling the statuses in `members`, because under load every follower lacks the very latest
- * entries.
+ *
+ * The caller must read `committedIndex` first, and poll the statuses in `members` afterwards. Under load the commit
+ * index keeps growing, so the reverse order would make healthy followers seem to lag.
  */
 export function assessSafeToStop(
   members: readonly MemberStatus[],

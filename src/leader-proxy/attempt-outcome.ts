@@ -47,10 +47,10 @@ export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome
 /**
  * Classifies the reply to a forwarded etcd call.
  *
- * A gRPC error that is not retried is returned in `reply.status`. In that case, `reply.code` only says whether the
- * error also holds for earlier attempts:
- * - "OK": it does, because the call is a read or the error comes from the state machine.
- * - "FAILED_PRECONDITION": this attempt of a write failed, but an earlier one may have succeeded.
+ * A gRPC error that is not retried is returned in `reply.status`. In that case, `reply.code` does not mean success or
+ * failure. It says whether an earlier attempt of the call may have changed the store:
+ * - "OK": no, because the call is a read or the state machine rejected the write.
+ * - "FAILED_PRECONDITION": yes. This attempt of a write failed, but an earlier attempt may have succeeded.
  */
 export function forwardedCallOutcome(
   answer: Buffer | null,
@@ -65,8 +65,8 @@ export function forwardedCallOutcome(
 }
 
 /**
- * Returns whether the error comes from the state machine. The state machine deduplicates retries, so its error holds
- * for all attempts of a write. After any other error, an earlier attempt may still have succeeded.
+ * The state machine gives all attempts of a write the same result. So an error from the state machine proves that no
+ * attempt succeeded. After any other error, an earlier attempt may still have succeeded.
  */
 export function isStateMachineError(error: GrpcError): boolean {
   return reasonOf(error) === "verdict";

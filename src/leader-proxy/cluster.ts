@@ -3,7 +3,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 
 /** A cluster's id and members, as a frontend knows them. The leader may have a newer member list. */
 export interface Cluster {
-  /** Each call of the StartRaft RPC creates a cluster with a new id. */
+  /** Distinguishes this cluster from those that it has replaced. Each newly created cluster gets a new id. */
   readonly clusterId: string;
   /** The members, each with its address filled in. Never empty. */
   readonly members: Configuration;

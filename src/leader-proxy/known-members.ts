@@ -9,8 +9,8 @@ type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configu
  * Tracks a cluster's member list, as its leader last reported it. Does no I/O.
  *
  * Only the leader's report with the highest term and index is trusted, because a follower's configuration may be stale
- * or get truncated. However, the leader may be a new member that is not on the list yet. So members that followers
- * report are polled too, until a leader has responded.
+ * or get truncated. However, the leader may be a new member that is not on the list yet. So until a leader has
+ * responded, this class also keeps the members reported by followers, for the caller to poll.
  */
 export class KnownMembers {
   #cluster: Cluster;

@@ -16,16 +16,19 @@ export type FrontendRoute =
   /** Sent to the leader with retry ids, so that a retried write takes effect only once. */
   | "write"
   | "read"
-  /** Any member may answer, if there is no leader. */
+  /** Sent to the leader. If there is no leader, any member may answer. */
   | "localRead"
-  /** Routed as "read", as "localRead" or as a write, depending on the request. Unlike "write", it gets no retry ids. */
+  /** The request's fields decide whether the call is a "read", a "localRead", or a write without retry ids. */
   | "byRequest"
-  /** The call waits at the leader, as etcd's Lock and Campaign do. It keeps its place in the queue if the leader changes. */
+  /**
+   * The call waits at the leader, as etcd's Lock and Campaign do. If the leader changes, the frontend repeats the call
+   * at the new leader, and the client keeps its place among the waiters.
+   */
   | "queued"
   /** The frontend has a dedicated handler for the method. */
   | "own";
 
-/** When a member checks the rights of a caller. */
+/** The point in a call at which a member checks the caller's permissions. */
 type PermissionCheckTiming =
   /** Checked before the request is read. This is the default for methods that access no keys. */
   | "atStart"
@@ -34,7 +37,10 @@ type PermissionCheckTiming =
    * for methods that access keys.
    */
   | "linearizable"
-  /** The handler checks permissions itself, through StoreAccess. A write then needs no ReadIndex round trip for the check. */
+  /**
+   * The handler checks permissions itself, through StoreAccess. This saves a write the ReadIndex round trip of
+   * "linearizable": the leader refuses the write if permissions may have changed since the check.
+   */
   | "inHandler";
 
 /**
@@ -73,8 +79,8 @@ interface MethodTraits {
   /** A call may block indefinitely. */
   readonly endless?: true;
   /**
-   * Excluded from latency metrics: the method waits for a lock, process or transfer, and would trigger etcd's
-   * slow-request alert.
+   * Excluded from latency metrics, because the method waits for a lock, process or transfer. Alert rules written for
+   * etcd would mistake those waits for slow requests.
    */
   readonly untimed?: true;
   /**
@@ -82,7 +88,7 @@ interface MethodTraits {
    * (api/etcd/kv/answer-size.ts).
    */
   readonly largeAnswer?: true;
-  /** The method can be retried safely, although its route is not "read" or "localRead". */
+  /** The method can be retried safely, although its `FrontendRoute` is not "read" or "localRead". */
   readonly isSafeToRetry?: true;
 }
 

@@ -52,9 +52,8 @@ export class Dialer {
   }
 
   /**
-   * Returns a member's IP address without a DNS lookup. `address` identifies the member, and `called` is the
-   * "host:port" that is dialed to reach it. Returns null if `called` has a host name for which no working IP address is
-   * known.
+   * Returns the IP address for `called`, the "host:port" to dial, without a DNS lookup. Returns null if the host is a
+   * name for which no working IP address is known. `address` only identifies the member.
    */
   lastKnownIp(address: string, called: string = address): string | null {
     const { host } = splitAddress(called);

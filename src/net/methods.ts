@@ -213,8 +213,8 @@ export const RPC = {
     MemberRemove: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/remove"]),
   }),
   Maintenance: declareService("etcdserverpb.Maintenance", {
-    // Any user may list alarms, hence the privilege class "keys". If authentication is enabled, only root may activate
-    // or disarm an alarm.
+    // The privilege class "keys" admits any user, and any user may list alarms. If authentication is enabled, only root
+    // may activate or disarm an alarm.
     Alarm: declareEtcdRpc("keys", KEYLESS_SPEC, "byRequest", ["maintenance/alarm"]),
     Status: declareEtcdRpc("keys", KEYLESS_SPEC, "localRead", ["maintenance/status"]),
     Hash: declareEtcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hash"]),
@@ -226,8 +226,8 @@ export const RPC = {
   Auth: declareService("etcdserverpb.Auth", {
     Authenticate: declareEtcdRpc("open", KEYLESS_SPEC, "read", ["auth/authenticate"]),
     AuthStatus: declareEtcdRpc("open", KEYLESS_SPEC, "read", ["auth/status"]),
-    // Users may read their own account and roles. So these two methods have the privilege class "keys", which admits
-    // any user, although they access no key.
+    // Any user may read their own account and roles. These two methods access no key, but use the privilege class
+    // "keys" because it admits any user.
     UserGet: declareEtcdRpc("keys", KEYLESS_SPEC, "read", ["auth/user/get"]),
     RoleGet: declareEtcdRpc("keys", KEYLESS_SPEC, "read", ["auth/role/get"]),
     AuthEnable: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/enable"]),

@@ -61,8 +61,8 @@ export interface LinkObserver {
 }
 
 /**
- * Sends Raft messages to peers over gRPC. The timeouts of entries and snapshot chunks restart whenever the peer makes
- * progress.
+ * Sends Raft messages to peers over gRPC. A call that carries entries or a snapshot chunk does not time out as long as
+ * the peer keeps reading the request.
  */
 export class PeerTransport implements Transport {
   readonly #clusterId: string;

@@ -23,13 +23,13 @@ export interface UrlChosenForDial {
   readonly address: string;
   readonly isTls: boolean;
   readonly connectionOpenedByPeer: ByteStream | null;
-  /** Reports whether the expected member answered at this URL. After a failure, the next URL is chosen. */
+  /** Call this after dialing, with whether the expected member answered. After a failure, the next URL is chosen. */
   readonly reportDialResult: (hasAnswered: boolean) => void;
 }
 
 /**
- * If member A cannot dial member B, then B opens connections to A, over which A calls B. B opens this many, which is
- * the most that A uses at the same time.
+ * If member A cannot dial member B, then B opens this many connections to A, and A calls B over them. A never needs
+ * more at the same time.
  */
 export const MAX_REVERSE_CONNECTIONS = 8;
 
@@ -70,8 +70,8 @@ export class PeerUrlSelector {
   }
 
   /**
-   * Returns whether to use TLS for an address that is not in the member list. A matching URL on the command line
-   * determines the scheme. Otherwise the scheme of this member's own URL is used.
+   * Returns whether to use TLS for an address that is not in the member list. If a peer URL on the command line has
+   * this address, its scheme decides. If none has, the scheme of this member's own URL decides.
    */
   usesTls(address: string): boolean {
     return (
@@ -116,8 +116,8 @@ export class PeerUrlSelector {
   }
 
   /**
-   * Switches to the member's next URL after a plaintext call was rejected as unauthenticated. Dialing cannot detect
-   * this case, because a TLS port accepts a plaintext connection and rejects only its calls.
+   * Switches to the member's next URL after a plaintext call was rejected as unauthenticated. The port may require TLS
+   * although the dial succeeded: RaftKV's TLS ports let a plaintext client connect, and reject only its calls.
    */
   switchToNextUrlIfPlaintext(address: string): void {
     this.#advanceToNextUrl(address, ({ isTls }) => !isTls);
@@ -135,8 +135,8 @@ export class PeerUrlSelector {
   }
 
   /**
-   * Stores a connection that member `id` has opened in order to receive this process's calls. The connection is kept
-   * until a dial takes it or it closes.
+   * Stores a connection that member `id` has opened because this process cannot dial it. A later attempt to connect to
+   * that member can use the stored connection. A connection that closes first is dropped.
    */
   addReverseConnection(id: number, connection: ByteStream): void {
     if (!this.members().some((member) => member.id === id)) return connection.destroy();

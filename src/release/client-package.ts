@@ -1,4 +1,7 @@
-/** Writes the npm package raftkv-client, which is the module "raftkv" without the server: `bun src/release/client-package.ts TARBALL`. */
+/**
+ * Writes the npm package raftkv-client. It has the same client library as the package "raftkv", but no server. Usage:
+ * `bun src/release/client-package.ts TARBALL`.
+ */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 

@@ -28,7 +28,7 @@ export interface HooksToAvoidWaitingForApply {
   dependsOnUnappliedEntries(body: Buffer): boolean;
 }
 
-/** Releases the quota that `ProposalQuotaGate.admit` reserved for a command. Call it when the command is no longer in flight. */
+/** Releases the quota that `reserveQuotaOrRefuse` reserved for a command. Call it when the command is no longer in flight. */
 export type ReleaseQuota = () => void;
 
 /** Checks commands against quotas before they are proposed (api/limits/quota-gate.ts). */

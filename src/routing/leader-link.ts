@@ -16,7 +16,10 @@ interface RequestWithCheckedPermissions {
 export interface ForwardRequest extends RequestWithCheckedPermissions {
   /** One or more encoded commands, each with its retry ids. */
   readonly commands: readonly Buffer[];
-  /** The forwarding member, so that the leader replicates these entries to it without delay. */
+  /**
+   * The forwarding member. It answers its clients only after it has applied these commands, so the leader replicates
+   * them to this member without delay.
+   */
   readonly from?: MemberId | undefined;
 }
 

@@ -27,7 +27,7 @@ export type LeaderOnlyRequestOutcome = Buffer | GrpcError | "denied" | "timedOut
 export class LeaderOnlyRequestRouting {
   readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
-  /** Callbacks that abort the attempts waiting for the leader of `#lastSeenTerm`. */
+  /** One callback for each request that awaits a reply from the leader of `#lastSeenTerm`. A new term aborts these waits. */
   readonly #callbacksToAbortAttempts = new Set<(reply: NoReplyCause) => void>();
   #lastSeenTerm: Term = 0;
 

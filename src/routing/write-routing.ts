@@ -52,8 +52,8 @@ const MAX_IN_FLIGHT_BATCHES = 4;
  */
 const MIN_WRITES_PER_PIPELINED_BATCH = 6;
 /**
- * A member refuses new writes once its pending writes exceed this many times `maxPendingBytes`, the size of the
- * leader's proposal queue.
+ * A member refuses new writes once the size of its pending writes exceeds a limit. The limit is this ratio multiplied
+ * by `maxPendingBytes`, the size of the leader's proposal queue.
  */
 const MAX_BACKLOG_TO_LEADER_QUEUE_RATIO = 8;
 
@@ -81,14 +81,14 @@ export class WriteRouting {
   /** Batches that are committed, and not applied here yet. */
   #batchesAwaitingApply: (readonly [index: LogIndex, batch: Batch])[] = [];
   /**
-   * Writes whose quota check the leader could not decide yet. They are requeued after ROUTING_RETRY_DELAY_MS, so that they block no
-   * other writes.
+   * Writes that the leader has answered with QUOTA_ERROR_MEANING_RETRY_LATER. They wait here for
+   * ROUTING_RETRY_DELAY_MS, so that the other writes can be sent meanwhile.
    */
   readonly #writesAwaitingQuotaRetry: PendingWrite[] = [];
   #lastSeenTerm: Term = 0;
   /**
-   * When the leader refuses writes as "behind", it names a log entry that may change permissions. This member forwards
-   * no writes until it has applied that entry.
+   * The leader refuses writes as "behind" if this member authorized them before applying an entry that may change
+   * permissions. This is the index of that entry. This member forwards no writes until it has applied the entry.
    */
   #logIndexToApplyBeforeForwarding: LogIndex = 0;
   /** The earliest time at which a pending write can expire. */
@@ -110,7 +110,7 @@ export class WriteRouting {
     });
   }
 
-  /** Resolves when the command is applied on this member, or by the writer's deadline. */
+  /** Resolves when this member has applied the command. At the latest, resolves when the writer's deadline passes. */
   write(command: Command, writer: WriteCaller): Promise<WriteOutcome> {
     const { node, limits } = this.#dependencies;
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });

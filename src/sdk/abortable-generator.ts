@@ -4,8 +4,8 @@ import { linkedAbortController } from "../client-core/budget.ts";
  * Makes a generator interruptible. Normally, `return()` and `throw()` wait for a pending `next()`, which can block
  * forever in a watch.
  *
- * `start` therefore receives a new signal, on which its generator must stop waiting. That signal is aborted by
- * `return()`, by `throw()`, and when either of the arguments `signal` and `closing` is aborted.
+ * `start` therefore receives a new signal, and its generator must stop waiting when that signal aborts. The new signal
+ * is aborted by `return()`, by `throw()`, and when either of the arguments `signal` and `closing` is aborted.
  */
 export function abortableGenerator<Item>(
   signal: AbortSignal | undefined,
@@ -42,6 +42,6 @@ export function abortableGenerator<Item>(
       return inner.throw(error);
     },
   };
-  // The wrapper inherits Symbol.asyncIterator from the generator, and Symbol.asyncDispose if the runtime has it.
+  // Inherit from the generator, to get its Symbol.asyncIterator and (in runtimes that have it) Symbol.asyncDispose.
   return Object.assign(Object.create(inner), methods);
 }

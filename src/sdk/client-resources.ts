@@ -37,7 +37,7 @@ export class ClientResources {
   readonly #leasesNoLongerRenewed = new Set<HeldLease>();
   readonly #unscopedLocksByLease = new WeakMap<HeldLease, HeldLock>();
   readonly #runningLockCallbacks = new Set<RunningLockCallback>();
-  /** Tells code which `withLock` callbacks it was called from, directly or indirectly. Nested locks give several. */
+  /** The `withLock` callbacks that enclose the currently running code. There are several if locks are nested. */
   readonly #asyncContextOfLockCallbacks = new AsyncLocalStorage<readonly RunningLockCallback[]>();
   /**
    * The number of unfinished write operations. The connection cannot count them, because one operation can take several
@@ -105,8 +105,8 @@ export class ClientResources {
   }
 
   /**
-   * Keeps renewing a lock's lease until the lock's signal aborts. The lease is then left to expire instead of being
-   * revoked, so that the application has time to stop the protected work.
+   * Keeps renewing a lock's lease until `lock.signal` aborts. It does not revoke the lease, because that would free the
+   * lock at once. The time until the lease expires lets the application stop the protected work.
    */
   trackUnscopedLock(lock: HeldLock): HeldLock {
     this.closingSignal.throwIfAborted();
@@ -155,8 +155,9 @@ export class ClientResources {
     // therefore wait forever. So if `close` is called from a callback, wait for that callback only up to the default
     // timeout.
     //
-    // Not waiting at all would be unsafe. If the callback installs a SIGTERM handler, the handler inherits its async
-    // context. The handler's `close` then seems to come from the callback, which is still working under the lock.
+    // Some wait is still needed, because the callback may not be the real caller. Suppose that it installs a SIGTERM
+    // handler that calls `close`. AsyncLocalStorage attributes that call to the callback, although the callback is
+    // still working and needs its lock.
     if (this.#closeDeadlineMs === Infinity)
       for (const { controllerToUnblockClose } of this.#enclosingLockCallbacks())
         void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: controllerToUnblockClose.signal }).then(() =>

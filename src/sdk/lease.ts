@@ -75,7 +75,7 @@ export class HeldLease implements Lease {
     }
   }
 
-  /** The minimum time until the lease can expire at the cluster. */
+  /** The cluster will not let the lease expire for at least this long. */
   get remainingMs(): number {
     return timeLeftMs({ deadline: this.#lastRenewalSentAtMs + this.#ttlMs });
   }

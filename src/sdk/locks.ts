@@ -1,6 +1,7 @@
 /**
- * Locks and elections, with the same keys as etcd's Go client. Each contender puts NAME/LEASE with its lease. The
- * oldest key under NAME/ holds the lock, and every other contender waits for the deletion of the key before its own.
+ * Locks and elections, with the same keys as etcd's Go client. Each contender creates the key <name>/<lease id>,
+ * attached to its lease. The keys form a queue, oldest first. The first contender holds the lock. Every other contender
+ * waits until its predecessor's key is deleted.
  *
  * Example: A, B and C create their keys at revisions 10, 12 and 15. A holds the lock with fencing token 10, B watches
  * A's key, and C watches B's. If B gives up, C reads the queue again and watches A's key.
@@ -52,7 +53,7 @@ export interface HeldLock extends Lock {
 /** The holder's key and fencing token (`Guard`), and a revision at which that key was first in the lock's queue. */
 type LockGuardAndAcquiredRevision = readonly [Guard, number];
 
-/** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
+/** Waits for the lock. If the contender loses its lease meanwhile, it joins the queue again. Rejects with KvError. */
 export function waitToAcquireLock(contender: LockContender, budget: TimeBudget): Promise<HeldLock> {
   return acquireByJoiningQueue(joinQueueAndWait, contender, budget);
 }
@@ -264,7 +265,7 @@ export async function* observe(
   name: string,
   options: CallOptions,
 ): AsyncGenerator<Leader | undefined> {
-  /** The mod revision of the leader that was yielded last; undefined for no leader, and null before the first yield. */
+  /** The `mod_revision` of the leader's key at the last yield. Undefined if there was no leader; null before any yield. */
   let yieldedRevision: bigint | undefined | null = null;
   for (;;) {
     try {

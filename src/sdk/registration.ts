@@ -135,7 +135,8 @@ export class KeptAliveRegistration implements Registration {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#currentLease.stopRenewing();
     this.#connection = this.#connection.latestClusterConnection;
-    // Overwrite the key in the new cluster, unless another process had already taken the key over in the old one.
+    // If the key was missing or belonged to this registration in the old cluster, claim it in the new cluster too, even
+    // if another process's lease holds it there.
     this.#mayOverwriteKeyOfOtherProcess ||=
       this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
   }
@@ -147,11 +148,13 @@ export class KeptAliveRegistration implements Registration {
   }
 
   /**
-   * Puts the key if it is missing or still attached to an earlier lease of this registration. If not, waits for the key
-   * to change.
+   * Puts the key in these cases:
+   * - The key is missing.
+   * - The key is attached to an earlier lease of this registration.
+   * - Another process has registered the key, and `#mayOverwriteKeyOfOtherProcess` is set.
    *
-   * A key that another process has registered is left alone, unless `#mayOverwriteKeyOfOtherProcess` is set. If each
-   * process took the key back, they would overwrite each other forever.
+   * In all other cases, waits for the key to change. If two processes always took the key back, they would overwrite
+   * each other forever.
    */
   async #putKeyOrAwaitChange(lease: HeldLease): Promise<void> {
     const connection = this.#connection;

@@ -14,8 +14,10 @@ import { createUpdateMethod } from "./update.ts";
 import { decodeKeyValue, type Codec } from "./values.ts";
 
 /**
- * Returns the key-value methods for one codec. Watches end as soon as the client begins to close, because `close` may
- * be waiting for a `withLock` callback that reads a watch.
+ * Returns the key-value methods for one codec.
+ *
+ * Watches end as soon as the client begins to close. `close` waits for `withLock` callbacks, and a callback that is
+ * reading a watch might never return while the watch is open.
  */
 export function newStore<Value, Input>(
   connection: FailoverConnection,

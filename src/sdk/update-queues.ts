@@ -12,13 +12,13 @@ import { raceAgainstDeadline, type TimeBudget } from "../client-core/budget.ts";
 /**
  * `kv`, `kv.bytes` and `kv.json()` are views of the same keys, and their updates of one key wait for each other.
  *
- * That can deadlock: the callback of `kv.update(key, callback)` may await a `kv.bytes.update` that was started outside
- * the callback and is queued behind it. So once a callback has run this long, updates from other views stop waiting for
- * it. The limit is short enough to leave time for a retry.
+ * That can deadlock. Suppose that a program starts update A through `kv`, and then update B through `kv.bytes`. B waits
+ * for A. If A's callback awaits B, neither can finish. So once a callback has run this long, updates from other views
+ * stop waiting for it. The limit is short enough that A can still retry before its timeout.
  */
 const MAX_WAIT_BEHIND_SLOW_CALLBACK_MS = 2500;
 
-/** Runs the user's callback of an update. */
+/** A function that calls `change`, the callback that the user has passed to `update`. */
 type UpdateCallbackRunner = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
 
 interface QueuedUpdate {
@@ -33,16 +33,19 @@ export class UpdateQueues {
   #lastStoreViewId = 0;
 
   /**
-   * Returns an id for a new `Store` object, such as the result of `kv.json()`. Each id has queues of its own, to which
-   * MAX_WAIT_BEHIND_SLOW_CALLBACK_MS does not apply. So updates of a key through the same object always run in order.
+   * Returns an id for a new view: a `Store` object, such as the result of `kv.json()`.
+   *
+   * An update waits in two queues for each key: one that all views share, and one for its own view.
+   * MAX_WAIT_BEHIND_SLOW_CALLBACK_MS applies only to the shared queue. So updates of a key through the same view always
+   * run in order.
    */
   allocateStoreViewId(): number {
     return ++this.#lastStoreViewId;
   }
 
   /**
-   * Runs `update` once it is first in the queues of all its keys. The wait also ends if the deadline of `budget` passes
-   * or its signal aborts.
+   * Runs `update` once it is first in the queues of all its keys. If the deadline of `budget` passes or its signal
+   * aborts during the wait, `update` is called at once, so it must check `budget` itself.
    */
   async enqueueAndRun<Result>(
     view: number,

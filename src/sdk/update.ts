@@ -29,8 +29,8 @@ const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
  */
 const MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
 /**
- * The most keys for which an update also compares the old values. A transaction allows 128 conditions by default: a
- * lock's guard takes one, and each key takes two.
+ * The most keys for which an update also compares the old values. A transaction allows 128 conditions by default. One
+ * may be needed to check that a lock is still held. Each key needs two: its mod revision and its value.
  */
 const MAX_VALUE_COMPARISONS_PER_TXN = 63;
 

@@ -76,7 +76,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   #queuedBytes = 0;
   #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
-  /** Without `fromRevision`, the watch starts at its construction, not at its first iteration. */
+  /** Without `fromRevision`, the start revision is read from the store right away, not when iteration begins. */
   constructor(connection: FailoverConnection, range: Range, options: WatchOptions) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
     this.#highestSeenRevision = options.after ?? 0;

@@ -28,7 +28,7 @@ export interface Engine {
   readonly machine: KvStateMachine;
   readonly capacity: StoreCapacity;
   readonly routing: Routing;
-  /** Calls `listener` whenever the state machine has changed, after the listeners that were added before it. */
+  /** Calls `listener` whenever the state machine has changed. Listeners run in the order in which they were added. */
   readonly addAppliedListener: (listener: () => void) => void;
   /** Starts the timers, which run until the node stops. Before this call, the node only replays its log and answers requests. */
   readonly start: () => void;

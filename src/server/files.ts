@@ -34,7 +34,7 @@ export interface MemberFiles extends Pick<
   /** A view of `fs` whose I/O is left out of the disk metrics. */
   readonly unmeteredFs: FileSystem;
   readonly identity: ServerIdentity;
-  /** The latest users and roles in the state directory. */
+  /** The users and roles with the highest auth revision among those saved in the state directory. */
   readonly savedAuthState: AuthState;
 }
 

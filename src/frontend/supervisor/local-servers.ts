@@ -69,7 +69,7 @@ export class LocalServers {
     throw new RaftKvError("failedPrecondition", what);
   }
 
-  /** Starts a server as launchServer does, and waits until the process table shows it. */
+  /** Starts a server, and waits until the operating system lists its process. */
   async launch(id: MemberId, ...creation: readonly string[]): Promise<LaunchedServer> {
     const { raftkvCommand } = this.#options;
     const { logger, stateDirectory, processes } = this;

@@ -14,8 +14,9 @@ const STATUS_TIMEOUT_MS = 5000;
 
 /**
  * Finds the cluster of a state directory whose cluster.json is missing, so that `raftkv --start` does not create an
- * empty cluster over its data. Reads the servers' state files, or else queries the seeds. Returns null if there is no
- * cluster. The member list may be stale, and an empty address means the default from config.ini.
+ * empty cluster over its data. Reads the servers' state files first. If they show no cluster, queries `seeds`, the
+ * addresses at which servers may still be running. Returns null if there is no cluster. The member list may be stale,
+ * and an empty address means the default from config.ini.
  *
  * Rejects with RaftKvError "failedPrecondition" if the state files belong to different clusters, and with the error of
  * `readIdentities` if a state file is unreadable.
@@ -37,8 +38,10 @@ export async function findClusterWithoutClusterJson(
  * Resolves to the addresses at which a frontend looks for a running cluster if it finds no cluster on disk. Servers may
  * still run after their files were deleted.
  *
- * Normally the result has the addresses of all `ids`. With `onlyOwn`, or if one of those servers belongs to another
- * frontend, it has only the servers that were started with this frontend's state directory.
+ * Normally the result has the addresses of all `ids`. In two cases, it has only the servers that were started with this
+ * frontend's state directory:
+ * - `onlyOwn` is set.
+ * - Another frontend's server answers at one of the addresses.
  */
 export async function seedsToProbeForRunningCluster(
   { processes, addressOf, authenticator }: LocalServers,

@@ -156,8 +156,9 @@ async function readProcEntry(pid: number): Promise<ProcessTableEntry | undefined
 }
 
 /**
- * Returns whether an exiting process has closed its files. An empty command line does not prove it, because Linux
- * clears the command line first. Nor does a zombie main thread, because other threads may still hold the files.
+ * Returns whether all threads of a process have exited, which shows that its files are closed. Two simpler signs come
+ * too early. Linux empties /proc/<pid>/cmdline before it closes the files. And the main thread can be a zombie while
+ * other threads still hold the files.
  */
 async function haveAllThreadsExited(pid: number): Promise<boolean> {
   const state = await readProcessState(pid);

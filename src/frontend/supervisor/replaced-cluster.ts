@@ -1,11 +1,12 @@
 /**
- * NewCluster keeps the files of the cluster that it replaces. `<state directory>/cluster.replaced-<time>` is a complete state
- * directory, from which a frontend can start the old cluster again:
+ * The NewCluster RPC saves the old cluster's files in `<state directory>/cluster.replaced-<time>`. That is a complete
+ * state directory, from which a frontend can start the old cluster again:
  *
- *   cluster.json, secret, users_<i>.jsonl         copies, because the new cluster changes or needs the originals
+ *   cluster.json, secret, users_<i>.jsonl         copied, because the new cluster uses these files too
  *   server_<i>.json, server_<i>/, server_<i>.log  moved, which takes no time and no disk space
  *
- * After a crash during the move there is no cluster, and the next NewCluster moves the remaining files to a second directory.
+ * A crash during the move leaves the frontend without a cluster. The next NewCluster call creates another
+ * `cluster.replaced-<time>` directory, and moves the remaining files there.
  */
 import { basename } from "node:path";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
@@ -18,8 +19,8 @@ import { moveServerFilesAside, timestampedSetAsidePath, serversWithFiles } from 
 import { moveFile } from "../../engine/storage/fs/removal.ts";
 
 /**
- * Creates the directory that will keep the replaced cluster, and copies cluster.json, the secret and the users files
- * into it. No server may be running. Resolves to the new directory's path, or to null if no server has data.
+ * Creates the directory for the old cluster's files, and copies cluster.json, the secret and the users files into it.
+ * The caller must stop all servers first. Resolves to the new directory's path, or to null if no server has data.
  */
 export async function prepareDirectoryForOldCluster(
   fs: FileSystem,

@@ -25,7 +25,7 @@ import { checkOtherVotersReady } from "./server-statuses.ts";
 import type { ForceNewClusterIntent } from "../../server/lifecycle/model/intent.ts";
 
 export interface SupervisorTimings {
-  /** The timeout of StartRaft. It must be below the 15 s that the API promises. */
+  /** The timeout of the StartRaft RPC, which creates a cluster. Keep it below 15 s, the limit that docs/api.md promises. */
   readonly startRaftRpcTimeoutMs: number;
   /** How long a server may take to end after SIGTERM, before SIGKILL. */
   readonly sigtermGraceMs: number;
@@ -53,8 +53,8 @@ export interface SupervisorOptions extends Omit<LocalServersOptions, "portReleas
   readonly onClusterChanged: (cluster: Cluster | "changing" | null) => void;
   readonly timings?: Partial<SupervisorTimings>;
   /**
-   * Whether another cluster may be using the servers' ports. If so, the supervisor takes over a running server only if
-   * that server was started with the supervisor's state directory.
+   * Whether another cluster may be running on this machine, on the same ports. If so, the supervisor adopts a running
+   * server only if that server was started with the supervisor's state directory.
    */
   readonly sharesMachine?: boolean | undefined;
 }

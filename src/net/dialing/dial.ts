@@ -164,8 +164,8 @@ export class Dial {
 
   /**
    * Returns an open connection to a process that reported no member identity, as a last resort. That process may be the
-   * expected member, which has no identity while it has no data. Incoming Raft messages tell that member that its
-   * cluster exists, and so keep it from bootstrapping a second one.
+   * expected member, which has no identity while it has no data. Sending Raft messages to an empty member is useful: it
+   * learns that its cluster exists, and does not bootstrap a second one.
    */
   #connectionToUnidentifiedPeer(): DialSuccess | undefined {
     return this.#outcomeByIp

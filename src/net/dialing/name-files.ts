@@ -9,7 +9,7 @@ export interface ResolverConfig {
   /** The name servers from resolv.conf. Never empty. */
   readonly servers: readonly string[];
   readonly searchDomains: readonly string[];
-  /** A name with fewer dots is tried in the search domains first. */
+  /** A name with fewer than `ndots` dots is tried in the search domains first. */
   readonly ndots: number;
   /** Whether the system also resolves names by other means than the hosts file and plain DNS, such as mDNS or LDAP. */
   readonly usesMoreThanHostsFileAndDns: boolean;

@@ -27,6 +27,9 @@ export interface DialSuccess extends IdentityCheckResult {
   /** The IP address that was dialed, or null for a reverse connection that the peer opened. */
   readonly ip: string | null;
   readonly beganAtMs: number;
-  /** The round-trip time of the identity check. The handshake is excluded, since a lost packet or a pause may have delayed it. */
+  /**
+   * How long the peer took to report its identity once the connection was ready. The time to connect is excluded,
+   * because a lost packet or a pause may have delayed the handshake.
+   */
   readonly roundTripMs: number;
 }

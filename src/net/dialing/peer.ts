@@ -5,13 +5,13 @@
  * A firewall that drops its state, or a machine that loses power, sends no FIN or RST. So silent connections are
  * probed:
  *
- *   1. A connection gets a PING when a call is unanswered, and when it has been idle.
- *   2. If the PING is unanswered too, all connections to the member get a PING, and a new connection is dialed.
+ *   1. A connection gets a PING if it is idle or has an unanswered call.
+ *   2. If the PING is unanswered, all connections to the member get a PING, and a new connection is dialed.
  *   3. If the member answers on the new connection, the silent ones are closed, and their calls can be retried.
  *
  * Example: a PING sent at 0 ms is unanswered at the check at 250 ms, so a new connection is dialed. If that works at
- * once, the check at 500 ms closes the old one. A paused member answers no new connection either, so its old ones stay
- * open.
+ * once, the check at 500 ms closes the old one. If the member is only paused, the new connection is silent too, so the
+ * old connections stay open.
  */
 import { msUntilNextPoll, type Clock } from "../../base/clock.ts";
 import type { DialSuccess, PeerDialFailure, ClusterAndMemberId } from "./outcome.ts";
@@ -24,8 +24,8 @@ const MAX_PING_TIMEOUT_MS = 1000;
 const MIN_SILENCE_BEFORE_CLOSE_MS = 350;
 const IDLE_PING_INTERVAL_MS = 2000;
 /**
- * A process without data reports no member identity, and is dialed again after this delay. By that time it may have
- * joined a cluster under an unexpected id, or DNS may point elsewhere.
+ * A process without data reports no member identity, so it may not be the expected member. After this delay, the client
+ * reconnects to check again. The process may have become a different member meanwhile, or DNS may point elsewhere.
  */
 const REDIAL_UNIDENTIFIED_PEER_AFTER_MS = 400;
 
@@ -45,9 +45,10 @@ export class Peer {
   /** An IP address at which the member was seen, but which DNS does not return for the member's host name. */
   observedIpNotInDns: string | null = null;
   /**
-   * Further IP addresses to try while this member is unreachable. Members can swap IP addresses. A dial then reaches
-   * the wrong member, and fails with a TLS error. It is unknown which member answered, so the address is added to this
-   * set for every unreachable member. The set is cleared when this member answers.
+   * Further IP addresses to try while this member is unreachable. The set is cleared when this member answers.
+   *
+   * Members can swap IP addresses. Suppose that a dial to 10.0.0.2 reaches the wrong member, and fails with a TLS
+   * error. It is unknown which member answered, so 10.0.0.2 becomes a fallback for every unreachable member.
    */
   readonly fallbackIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */

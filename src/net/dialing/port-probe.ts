@@ -17,8 +17,9 @@ export async function probePort(address: string): Promise<PortState> {
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
       const first = await tryConnect(ip, port);
-      // An ARP lookup that began before this probe may time out during it, which also looks like a refusal. So try
-      // again. A new ARP lookup takes longer to fail than the probe waits, so a second refusal is real.
+      // If the machine is down, the ARP lookup fails after 3 s, and that looks like a refused connection. The first
+      // attempt may have joined a lookup that was about to fail, so try again. A new lookup cannot fail within
+      // PROBE_TIMEOUT_MS, so a second refusal is real.
       return first === "refused" ? tryConnect(ip, port) : first;
     }),
   );

@@ -1,7 +1,7 @@
 /**
  * The process-wide DNS cache (rule N1 in RULES.md). Each name has at most one lookup in flight. The last answer is kept
- * while lookups fail. That includes NXDOMAIN, which a name server also returns while it is starting or while a pod is
- * not ready.
+ * while lookups fail. Even NXDOMAIN counts as a failed lookup, because a name server also returns it while starting or
+ * while a pod is not ready.
  */
 import type { Clock } from "../../base/clock.ts";
 

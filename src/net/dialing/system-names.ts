@@ -181,7 +181,7 @@ async function lookUpWithGetent(name: string): Promise<readonly string[] | null>
 }
 
 /**
- * Resolves a name with the system resolver of macOS, which blocks no thread. The name servers cannot be queried
+ * Resolves a name with the system resolver. On macOS, that call blocks no thread. The name servers cannot be queried
  * directly, because macOS does not list them in /etc.
  */
 function lookUpOnMacOs(name: string): Promise<IpsOrErrorMessage> {

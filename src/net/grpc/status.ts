@@ -26,8 +26,8 @@ export const STATUS = {
 export const REASON_TRAILER = "error-reason";
 
 /**
- * A write can be applied although lost data keeps the server from building its response. Clients would read DATA_LOSS
- * as "not applied", so the call fails with UNAVAILABLE, and this trailer gives the real cause.
+ * A server may apply a write, and then fail to build the response because data is lost. Clients would read DATA_LOSS as
+ * "not applied". So the call fails with UNAVAILABLE, and this trailer gives the real cause.
  */
 export const DATA_LOSS_TRAILER = "error-data-loss";
 
@@ -64,8 +64,8 @@ export function isDataLoss(error: GrpcError): boolean {
 
 /**
  * Converts an exception from a handler to the call's gRPC error. Returns null for an unexpected exception, which
- * indicates a bug. After a corruption error, the caller need not stop the server: the code that found the damage has
- * done so.
+ * indicates a bug. A corruption error needs no further action from the caller, because the code that found the damage
+ * is already stopping the server.
  */
 export function toGrpcErrorOrNull(error: unknown): GrpcError | null {
   if (isCorruptionError(error)) return CORRUPT_MEMBER_ERROR;

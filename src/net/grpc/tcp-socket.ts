@@ -42,7 +42,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   certificate: X509Certificate | null = null;
   /** Whether any data has arrived. A TLS port inspects the first bytes to detect whether the client uses TLS. */
   hasReceivedBytes = false;
-  /** The path of the Unix socket that accepted the connection, or null otherwise. */
+  /** The path of the Unix socket that accepted this connection. Null for all other connections. */
   unixSocketPath: string | null = null;
   /** The underlying socket, or null while an outgoing connection is being established. */
   #socket: Socket<TcpSocket> | null;
@@ -168,7 +168,8 @@ const BASE_SOCKET_HANDLER: SocketHandler<TcpSocket> = {
   drain: ({ data }) => data.flush(),
   end: ({ data }) => void data.emit("end"),
   close: ({ data }) => data.onClosed(),
-  // One of the functions above has thrown. A bug must end the process, not hide behind a closed connection.
+  // Bun calls this if another callback of this handler throws. That is a bug, so end the process, not just the
+  // connection.
   error: (_, error) => void setImmediate(() => throwError(error)),
 };
 

@@ -96,7 +96,7 @@ export const RESIGN_REQUEST_SPEC: RequestSpec<ElectionLeaderKey> = {
   keys: ({ name, key }) => ({ name, operation: singleKeyDeleteOperation(key) }),
 };
 
-/** The format of Leader and Observe requests, which decode to the election's name. */
+/** The format of Leader and Observe requests. `decode` returns only the election's name. */
 export const ELECTION_QUERY_REQUEST_SPEC: RequestSpec<ByteString> = {
   decode: (bytes) => decodeWithinLimits(bytes, fieldDecoder("LeaderRequest", "name")),
   keys: (name) => ({ name, operation: rangeOperationWithDefaults(keyRangeOfLockOrElection(name)) }),
@@ -118,7 +118,8 @@ function keyAccessOfLockOrCampaign({ name, lease, value }: LockOrCampaignRequest
 
 /**
  * Describes the put of a lock or election call for the permission check. These calls compare the key before they write
- * it, so `wantsFormer` is set to require read permission too.
+ * it, so they need read permission too. Setting `wantsFormer` (etcd's `prev_kv`) makes the check require that
+ * permission.
  */
 function putOperationWithPrevKv(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
   return { ...putOperationWithDefaults(key, value), lease, wantsFormer: true };

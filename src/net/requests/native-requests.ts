@@ -31,7 +31,7 @@ export const HISTORY_CHANGES_REQUEST_SPEC: RequestSpec<ChangesQuery> = {
   keys: ({ range }) => ({ operation: rangeOperationWithDefaults(range), isFiltered: true }),
 };
 
-/** For methods that access no keys and have a custom codec. */
+/** Returns the spec of a method that accesses no keys and has a custom codec. */
 export function requestSpecFromCodec<Request, Answer extends object>(
   codec: ServedRpc<Request, Answer>,
 ): RequestSpec<Request> {

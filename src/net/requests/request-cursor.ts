@@ -6,9 +6,8 @@ import { RaftKvError } from "../../base/errors.ts";
 import { argumentError } from "../wire/etcd-errors.ts";
 
 /**
- * The varints (tags, lengths and numbers) in a request are limited to this number times the maximum number of
- * operations in a transaction. Without this limit, decoding a request with millions of tiny fields would stall a leader
- * for a second.
+ * Limits how many varints (tags, lengths and numbers) a request may contain: by default, 25 × 4,096 operations =
+ * 102,400. Without this limit, decoding a request with millions of tiny fields would stall a leader for a second.
  */
 const MAX_VARINTS_PER_OPERATION = 25;
 
@@ -27,7 +26,7 @@ export function newRequestCursor(
 }
 
 class CursorWithVarintCountLimit extends MessageCursor {
-  /** The remaining budget of varints, shared by all nested messages of the request. */
+  /** How many more varints may be read. The cursors of all nested messages of the request share this counter. */
   readonly #remainingVarintBudget: { integers: number };
 
   constructor({ bytes, offset, end }: MessageCursor, count: { integers: number }) {

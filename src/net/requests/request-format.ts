@@ -17,13 +17,13 @@ import type { RequestLimits } from "./request-limits.ts";
 export interface AccessedKeys {
   /** The equivalent etcd KV operation, or null for a write that names no key. */
   readonly operation: KvOperation | null;
-  /** What logs show in place of the key, such as the name of a lock. */
+  /** A name, such as a lock's name, that logs show in place of the key. */
   readonly name?: ByteString;
   /** If set, the caller needs no permission for the whole range. The response contains only the keys that the caller may read. */
   readonly isFiltered?: true;
   /**
-   * Set if the handler chooses the key itself, and then reads and writes it. The key will lie in this range, and the
-   * one in `operation` is only a placeholder.
+   * Set if the handler chooses the key itself, and then reads and writes it. The chosen key will lie in this range. The
+   * key in `operation` is only a placeholder.
    */
   readonly within?: KeyRange;
 }
@@ -31,7 +31,7 @@ export interface AccessedKeys {
 export interface RequestSpec<Request> {
   /** Decodes the request, or throws GrpcError or RaftKvError. By default the method's protobuf schema is used. */
   decode?(bytes: Buffer, limits: RequestLimits): Request;
-  /** Encodes the response. If absent, the handler returns bytes or a message of the protobuf schema. */
+  /** Encodes the response. Without this function, the handler must return bytes or a message of the protobuf schema. */
   encode?(response: object): Buffer;
   /**
    * Returns the keys that the request accesses. May throw like `decode`. A method without this function accesses no

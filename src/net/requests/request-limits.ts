@@ -19,8 +19,8 @@ export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
 };
 
 /**
- * Returns the limit on the total number of operations in a transaction and its nested transactions. The default is 32 ×
- * 128 = 4,096, which corresponds to 64 nested transactions with 64 operations each.
+ * Returns the limit on the total number of operations in a transaction and its nested transactions. The default is
+ * 4,096, the size of 64 nested transactions with 64 operations each.
  */
 export function maxOperationsWithNesting({ maxOperations }: RequestLimits): number {
   return 32 * Math.max(maxOperations, DEFAULT_MAX_TXN_OPS);

@@ -14,10 +14,13 @@ export const MAX_PUT_MANY_WRITES = 4096;
 /** etcd's default for --max-request-bytes. */
 export const MAX_ETCD_REQUEST_BYTES = 1.5 * 1024 * 1024;
 
-/** The highest configurable request limit. A log entry too large for a peer message would block all later entries. */
+/**
+ * The highest configurable request limit. A write becomes a log entry, which must fit into one message between members.
+ * An entry that did not fit could not be replicated, and would block all later entries.
+ */
 export const MAX_CONFIGURABLE_REQUEST_BYTES = 64 * 1024 * 1024;
 
-/** The maximum size of a PutMany, unless the largest possible Put is larger. */
+/** The size limit of a PutMany. If a single Put may be larger than this, a PutMany may be as large as that Put. */
 const MAX_PUT_MANY_BYTES = 1024 * 1024;
 /** The maximum number of bytes that protobuf encoding adds to the key and value of one write. */
 const MAX_PROTOBUF_BYTES_ADDED_PER_WRITE = 16;

@@ -16,8 +16,8 @@ export interface ClientRetryIds {
   readonly callNumber: number;
   readonly oldestPendingCall: number;
   /**
-   * A store revision from before the write's first attempt. It is set only on a retry whose earlier attempt may have
-   * taken effect.
+   * A store revision from before the write's first attempt. The member uses it to tell whether the cluster may have
+   * forgotten that attempt. It is set only on a retry whose earlier attempt may have taken effect.
    */
   readonly sinceRevision: number | null;
 }

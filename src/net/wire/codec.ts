@@ -168,7 +168,7 @@ function entryFromWire(index: LogIndex, cursor: MessageCursor): Entry {
   return entry;
 }
 
-/** The field that holds each entry within `LogReply.entries`. */
+/** The bytes of `LogReply.entries` are themselves a message. This is the number of its repeated LogEntry field. */
 const ENTRY_FIELD = 1;
 
 export function entriesToWire(entries: readonly Entry[]): Buffer {

@@ -74,7 +74,7 @@ export function errorCodeOfStatus(status: number, reason: string | null): ErrorC
   );
 }
 
-/** Returns the error's reason, or null if it comes from the transport rather than from a handler. */
+/** Returns the error's reason. Returns null if the transport produced the error, rather than a handler. */
 export function reasonOf({ reason, message }: Pick<GrpcError, "reason" | "message">): ErrorReason | null {
   return reason === "" ? errorReasonFromMessage(message) : (reason as ErrorReason);
 }

@@ -40,9 +40,9 @@ export const STANDBY_NOT_LOADED_ERROR_TEXT =
 /**
  * Maps each etcd error text to its gRPC status and `ErrorReason`.
  *
- * An error has the reason "verdict" only if it proves that the state machine rejected the write. "request is too
- * large", "corrupt cluster" and "database space exceeded" lack that reason, because a member may also return them
- * before it proposes the write.
+ * The reason "verdict" means that the state machine rejected the write, which proves that no attempt of it succeeded.
+ * "request is too large", "corrupt cluster" and "database space exceeded" prove no such thing: a member may return them
+ * without proposing the write, even if an earlier attempt succeeded.
  */
 export const ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],

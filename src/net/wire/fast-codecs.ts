@@ -35,7 +35,7 @@ const MAX_SCANNED_FIELDS = 2048;
 const NO_BYTES = Buffer.alloc(0);
 const EMPTY_LIST: readonly never[] = [];
 
-/** The fields of the last message that was scanned. */
+/** Reads the fields of a message, and holds their values until the next scan. */
 class MessageFieldScanner {
   clusterId = "";
   /** The elements of the message's only repeated field. */
@@ -72,7 +72,7 @@ class MessageFieldScanner {
     return true;
   }
 
-  /** Returns the repeated field and drops the reference to it, so that the message's buffer can be freed. */
+  /** Returns `elementsOfSoleRepeatedField` and clears it, so that the message's buffer can be freed. */
   takeRepeatedField(): readonly MessageCursor[] {
     const { elementsOfSoleRepeatedField } = this;
     if (elementsOfSoleRepeatedField.length === 0) return EMPTY_LIST;
@@ -118,8 +118,8 @@ class MessageFieldScanner {
 const fieldScanner = new MessageFieldScanner();
 
 /**
- * In a mask of expected fields, bit N stands for field number N. No protobuf field has the number 0, so bit 0 means
- * instead that the message may have a cluster id.
+ * In a mask of expected fields, bit N allows an integer field with the number N. The cluster id is a string, so it
+ * needs a special bit. It uses bit 0, which is free because no protobuf field has the number 0.
  */
 const FIELD_MASK_ALLOWING_CLUSTER_ID = 1;
 

@@ -93,7 +93,7 @@ export class MessageCodec<M extends object = object> {
   readonly #maxFieldsPerMessage: number;
   readonly #fastCodec: FastCodec<M> | undefined;
 
-  /** Returns the codec of a message, whose generated type is `M`. */
+  /** Returns the codec for the protobuf message `type`. `M` is the TypeScript type generated for that message. */
   static of<M extends object = object>(
     type: protobuf.Type,
     options: CodecOptions = RAFT_PROTO_CODEC_OPTIONS,
@@ -143,8 +143,8 @@ export class MessageCodec<M extends object = object> {
   }
 
   /**
-   * Decodes the message at `cursor`, which may enforce its own limit on the decoding work. If a field that is not
-   * repeated occurs twice, the last value counts.
+   * Decodes the message at `cursor`. A cursor from `newRequestCursor` throws if the message has too many fields. If a
+   * field that is not repeated occurs twice, the last value counts.
    */
   read(cursor: MessageCursor): M {
     const message: Message = { ...this.#defaults };

@@ -100,7 +100,8 @@ function paginatedListing<Item>(
         .then((page) => (first = page))
         .finally(() => (reading = undefined));
       await raceAgainstDeadline(reading, { deadline: Infinity, signal }).catch((error: unknown) => {
-        // The shared read may have been aborted by another iterator. The loop then starts it again.
+        // All iterators share `reading`. If another iterator started that read and aborted it, loop to start a new
+        // read.
         if (!hasCode(error, "aborted")) throw error;
       });
     }

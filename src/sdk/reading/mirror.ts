@@ -37,8 +37,8 @@ import { MirrorEntries } from "./replica.ts";
 
 const FRESHNESS_POLL_MS = 1000;
 /**
- * How long `isInTouch` stays true after a poll of the store's revision has shown the local copy to be up to date. It
- * leaves time for the next poll and a leader election.
+ * The mirror polls the store's revision to confirm that it is up to date. `isInTouch` stays true for this long after
+ * each confirmation, which leaves time for the next poll and a leader election.
  */
 const MAX_STALENESS_MS = 5000;
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
@@ -46,10 +46,7 @@ const DELAY_BEFORE_RESYNC_MS = 100;
 const PROGRESS_REQUEST_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How many times `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_INITIAL_LIST_ATTEMPTS = 10;
-/**
- * `#advanceRevisionIfKeysUnchanged` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
- * scan's duration.
- */
+/** `#advanceRevisionIfKeysUnchanged` makes the server scan all mirrored keys. A pause after each scan limits that load. */
 const PAUSE_MS_PER_MS_OF_SCAN = 10;
 
 /**
@@ -85,8 +82,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #cache: MirrorEntries<Value>;
   #revision = 0;
   /**
-   * The revision reached in the current cluster. It equals `#revision`, but is 0 after a restore until the keys are
-   * loaded again.
+   * Normally equal to `#revision`. When the cluster is restored or replaced, its old revisions no longer apply, so this
+   * field is 0 until the mirror has loaded the keys again.
    */
   #revisionInCurrentCluster = 0;
   #error: KvError | undefined;
@@ -390,7 +387,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     }
   }
 
-  /** Resolves when the mirror reaches `revision`, its session ends, the deadline passes, or the signal aborts. */
+  /** Resolves when the mirror reaches `revision`, the deadline passes, or the signal or `#syncAbortController` aborts. */
   async #waitForRevision(revision: number, budget: TimeBudget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {

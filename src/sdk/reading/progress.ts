@@ -26,8 +26,8 @@ export async function hasReliableProgressNotify(
   if (!trustsWatchProgressByEndpoint.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.newTimeBudget(options)).then(
       ({ version }) => etcdSendsProgressAfterEvents(version),
-      // "permission denied" shows that etcd is new enough, because only releases after 3.5.13 require a permission for
-      // Status.
+      // Only etcd releases after 3.5.13 require a permission for Status. So "permission denied" shows that this etcd's
+      // progress notifications can be trusted.
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
     );
     if (verdict !== undefined && connection.currentEndpoint === endpoint)

@@ -10,7 +10,7 @@ export class MirrorEntries<Value> {
   readonly entries = new Map<string, Value>();
   /** The keys whose latest value is not valid. */
   readonly decodingErrorsByKey = new Map<string, KvError>();
-  /** The number of mirrored keys at the published revision, including keys with invalid values. */
+  /** The number of mirrored keys at the revision that readers see, including keys with invalid values. */
   keyCountIncludingInvalid = 0;
   readonly #stagedChanges = new Map<string, Value | typeof STAGED_DELETION>();
   readonly #codec: Codec<Value, never>;
@@ -33,8 +33,8 @@ export class MirrorEntries<Value> {
         this.decodingErrorsByKey.set(key, error);
         this.#onInvalidValue(error);
       }
-      // Changes wait in `#stagedChanges` until readers may see them, which can take long while some value is invalid.
-      // If a key is created and deleted during that wait, forget it, so that short-lived keys do not pile up.
+      // A mirror may hold all changes back until an invalid value is corrected, so changes can stay staged for a long
+      // time. If a key is created and deleted meanwhile, forget it, so that short-lived keys do not pile up.
       if (value === STAGED_DELETION && !this.entries.has(key)) this.#stagedChanges.delete(key);
       else this.#stagedChanges.set(key, value);
     }

@@ -218,8 +218,8 @@ function isRunning({ child, isPaused }: TestMember): boolean {
 }
 
 /**
- * Resolves to whether the member is the leader. A member that was paused may not know that it has been replaced. The
- * linearizable read in `isReady` forces it to contact the other members, so only its second answer is reliable.
+ * Resolves to whether the member is the leader. A leader that was paused may not know that another has been elected.
+ * The linearizable read in `isReady` forces it to contact the other members, so it is asked again after that read.
  */
 async function isConfirmedLeader(member: TestMember): Promise<boolean> {
   return (

@@ -166,9 +166,10 @@ export class StartupStepRunner {
   }
 
   /**
-   * Logs up to two warnings: that the member joins or rejoins although its flags did not ask for that, and that its
-   * restore flag is ignored. A null `way` skips the first warning. Pass null for a new learner, which is expected to
-   * have no data.
+   * Warns that the member has no data, and will join or rejoin (`way`) although its flags did not ask for that. For a
+   * new learner, having no data is normal, so pass null to skip this warning.
+   *
+   * If the member has a restore flag, also warns that the flag is ignored.
    */
   #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, hasRestoreFlag } = this.#options;

@@ -38,7 +38,7 @@ import { StartingMember } from "./starting-member.ts";
 import { checkFlagsAgainstFiles } from "./steps/refusing.ts";
 
 const STEP_RETRY_DELAY_MS = 1000;
-/** The poll interval for waits that end by themselves within seconds. */
+/** The poll interval when the member waits for something that takes only seconds and needs no operator. */
 const SHORT_WAIT_POLL_INTERVAL_MS = 200;
 /**
  * How often `decide` is called again while a startup action waits for other members. The action is aborted if the
@@ -144,7 +144,7 @@ class MemberLifecycleLoop {
   async #runAction(step: Exclude<StepWithSideEffects, BootstrapStep>, facts: StartupFacts): Promise<void> {
     await this.#stepRunner.run(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
-    // Keep the new membership status in memory too, because writing it may have failed on a full disk.
+    // The "giveUp" step writes `standing` to disk, which may fail if the disk is full. So keep the value in memory too.
     if (step.kind === "giveUp") this.#localStateOverrides = { standing: step.standing };
     else if (step.kind !== "refuseOrder") {
       this.#localStateOverrides = {};
@@ -218,7 +218,10 @@ class MemberLifecycleLoop {
     }
   }
 
-  /** Opens the files. Resolves to null if `decide` chooses another step while a repair waits for peers. */
+  /**
+   * Opens the files, and repairs them first if they are damaged. The repair may have to wait for peers. Resolves to
+   * null if `decide` chooses another step during that wait.
+   */
   #openMemberFiles(process: MemberComponents, local: OwnFilesState): Promise<MemberFiles | null> {
     let repairing: OwnFilesState | null = null;
     const isStillChosen = async (): Promise<boolean> => {
@@ -296,10 +299,11 @@ class MemberLifecycleLoop {
   }
 
   /**
-   * Resolves to whether an empty member should retry its failed start. A failed join is worth retrying, because the
-   * cluster may accept the member later. So is a rejoin, if the cluster has at least `MIN_VOTERS_FOR_REJOIN` voters.
-   * After any other step, such as a bootstrap, the member decides again, in case its cluster has just become reachable.
-   * It then retries only if the new decision is a different step.
+   * Resolves to whether an empty member should retry its failed start. That depends on the step that failed:
+   * - A join is retried, because the cluster may accept the member later.
+   * - A rejoin is retried if the cluster has at least `MIN_VOTERS_FOR_REJOIN` voters.
+   * - For any other step, such as a bootstrap, the start is retried only if `decide` now chooses a different step. That
+   *   can happen if the member's cluster has just become reachable.
    */
   async #decideWhetherToRetryStart(
     intent: ManualMembershipIntent,

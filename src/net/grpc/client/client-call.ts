@@ -66,8 +66,8 @@ export class ClientCall implements StreamListener {
   readonly #deadlineAtMs: number;
   #deadlineTimer: ReturnType<typeof setTimeout> | null;
   /**
-   * The connection's pacer, which limits unacknowledged bytes. The call's deadline is extended while the pacer sees the
-   * server read data. Null if there is no pacer, or once the server has read the whole request.
+   * The connection's pacer, which tracks how much of an upload the server has read. The call's deadline is extended as
+   * long as the server keeps reading. Null if there is no pacer, or once the server has read the whole request.
    */
   #pacer: UploadPacer | null = null;
   /**

@@ -7,8 +7,8 @@ import type { ByteStream } from "../tcp-socket.ts";
 /**
  * Why an idle connection ended, or why it could not be opened.
  * - "closed": it ended after the server had responded.
- * - "refused": nothing listens on the port, or the connection closed before any response. A proxy does that when its
- *   backend is down.
+ * - "refused": nothing listens on the port, or the connection closed before any response. A proxy closes connections
+ *   without a response when its backend is down.
  * - "failed": any other reason, such as a timeout or a bad certificate.
  */
 export type IdleConnectionEndReason = "closed" | "refused" | "failed";
@@ -28,7 +28,7 @@ export function monitorIdleConnection(
 ): () => void {
   let end: IdleConnectionEndReason | null = null;
   let isCancelled = false;
-  // Register these listeners before the Http2Connection's, so that `end` is set when it calls `onClose`.
+  // `onClose` below reads `end`, so these listeners must run first. Add them before creating the Http2Connection.
   socket.on("error", (error: Error) => (end ??= isConnectionRefusedError(error) ? "refused" : "failed"));
   for (const event of ["end", "close"]) socket.on(event, () => (end ??= "refused"));
   const connection = new Http2Connection(socket, {

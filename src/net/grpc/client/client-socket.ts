@@ -96,8 +96,8 @@ function createTlsSocketHandler(address: string, tls: ClientTls): SocketHandler<
   };
   return {
     handshake(socket, isAccepted, error) {
-      // A false `isAccepted` with no error or a reset means that the connection was lost during the handshake.
-      // `isAccepted` is also false for a host name mismatch, which `serverCertificateError` handles below.
+      // Detect a connection that was lost during the handshake. `isAccepted` alone does not show that: it is also false
+      // for a host name mismatch, which `serverCertificateError` handles below.
       if (!isAccepted && (error === null || isConnectionReset(error))) return socket.data.destroy();
       if (error !== null && isTlsProtocolError(error)) return fail(socket.data, error);
       const refusal = serverCertificateError(
@@ -134,9 +134,9 @@ export function serverCertificateError(
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return `the certificate does not match ${host}: ${describeValidHosts(leaf)}`;
-  // If `error` is set, the TLS library rejected the certificate and `verifyCertificateChain` overruled it. In that case nothing
-  // has checked the common name against the CAs' name constraints. `checkServerIdentity` may have matched only the
-  // common name, so also require a matching subject alternative name.
+  // If `error` is set, the TLS library rejected the certificate, but `verifyCertificateChain` accepted it. That
+  // function does not check the common name against the CAs' name constraints, so the common name cannot be trusted.
+  // `checkServerIdentity` may have relied on the common name, so also require a matching subject alternative name.
   if (error !== null && !isForHost(leaf, host))
     return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
   return (

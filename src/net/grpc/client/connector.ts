@@ -42,7 +42,10 @@ export interface ClientConnection {
   setOwner(user: ConnectionOwner): void;
   /** Starts a call on a new stream. `canOpenStream` must be true. */
   startCall(call: ClientCall, path: string): void;
-  /** Sends a unary call on the method's shared stream. Returns false if the caller must make an ordinary call instead. */
+  /**
+   * Sends a unary call on a long-lived stream that carries many calls of the same method (multiplexer.ts). Returns
+   * false if the caller must make an ordinary call instead.
+   */
   tryCallOnSharedStream(
     path: string,
     request: Uint8Array | ByteChain,

@@ -115,7 +115,7 @@ export class UnaryCallMultiplexer implements ResponseHandler {
     else this.#finish(call, null, { error: decodeErrorResponse(status, content), isUnprocessed: false });
   }
 
-  /** Fails all pending calls with an unknown outcome: whatever the stream's status, the server may have processed them. */
+  /** Fails all pending calls. Their outcome is unknown: whatever the stream's status, the server may have processed them. */
   onCallEnded(end: CallEnd): void {
     this.#state = "ended";
     this.#setIdle(false);

@@ -66,7 +66,7 @@ export class SocketConnection implements ClientConnection {
     this.address = address;
     this.#maxMessageBytes = settings.maxMessageBytes;
     let state: ConnectFailure["cause"] | "ready" | null = null;
-    // Register these listeners before the Http2Connection's, so that `state` is set when it calls `onClose`.
+    // `onClose` below reads `state`, so these listeners must run first. Add them before creating the Http2Connection.
     socket.on("error", (error: Error) => (state ??= connectFailureCause(error)));
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
     this.#connection = new Http2Connection(socket, {

@@ -226,8 +226,9 @@ export class Http1Connection {
       head.isHttp10 ? this.#write(chunk) : this.#writeChunk(chunk),
     );
     exchange.isStreamingResponse = false;
-    // Let the client tell a complete body from a failed one. In HTTP/1.1, only a complete body gets the terminating
-    // chunk. HTTP/1.0 has no chunks, so a failure resets the connection, although that can drop the last bytes sent.
+    // The client must be able to tell a complete body from a failed one. In HTTP/1.1, only a complete body gets the
+    // terminating chunk. HTTP/1.0 has no chunks, so a failure is signalled by resetting the connection. The reset may
+    // discard bytes that the client has not read yet.
     if (!isComplete && head.isHttp10) this.#socket.destroy();
     else if (isComplete && !head.isHttp10) this.#writeChunk(Buffer.alloc(0));
     return keepsAlive && isComplete;

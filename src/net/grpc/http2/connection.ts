@@ -162,7 +162,7 @@ export class Http2Connection implements StreamOwner {
     this.#end(ERROR_CODE.none, reason);
   }
 
-  /** Feeds received bytes to the connection. The socket's "data" events are already wired to this method. */
+  /** Handles the socket's "data" events. Call it directly only for bytes that were read before this object existed. */
   receive(bytes: Buffer): void {
     this.#livenessMonitor.onDataReceived();
     this.#inbox.receive(bytes);

@@ -20,7 +20,11 @@ const PEER_FRAMES_ALLOWED_PER_OWN_SEND = 4;
  */
 const WINDOW_RESIZES_COUNTED_AS_ONE_FRAME = 16;
 
-/** For flood detection, a DATA frame or WINDOW_UPDATE below this size does not count as useful, unless it completes a message. */
+/**
+ * For flood detection, two kinds of frames do not count as useful:
+ * - A WINDOW_UPDATE that grants fewer bytes than this.
+ * - A DATA frame that carries fewer bytes than this, and is not the last frame of its message.
+ */
 export const MIN_USEFUL_FRAME_BYTES = 1024;
 
 /**
@@ -64,7 +68,7 @@ export class FloodGuard {
     this.chargeUselessFrames(streams / WINDOW_RESIZES_COUNTED_AS_ONE_FRAME);
   }
 
-  /** Lowers the flood count. Call it when the connection has sent useful data or finished sending on a stream. */
+  /** Allows the peer more useless frames. Call it when the connection has sent useful data or finished sending on a stream. */
   allowMoreFramesAfterSend(): void {
     this.#uselessFrameCount = Math.max(0, this.#uselessFrameCount - PEER_FRAMES_ALLOWED_PER_OWN_SEND);
   }

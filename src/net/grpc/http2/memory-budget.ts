@@ -106,7 +106,10 @@ export class MemoryBudget {
     return 4 * this.#totalChargedBytes > this.maxBytes;
   }
 
-  /** While memory is short, closes connections that have a large backlog of responses and read nothing for `stallMs`. */
+  /**
+   * While memory is short, closes a connection if it has a large backlog of responses and its client reads nothing for
+   * `stalledClientTimeoutMs`.
+   */
   #watchForStalls(): void {
     if (this.#isStallCheckScheduled) return;
     this.#isStallCheckScheduled = true;

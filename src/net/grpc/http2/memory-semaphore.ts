@@ -1,6 +1,6 @@
 import { remove } from "../../../base/remove.ts";
 
-/** A client bypasses the queue of waiting clients as long as its reservations total at most this many bytes. */
+/** A client need not queue for memory as long as it reserves at most this many bytes in total. */
 const QUEUE_BYPASS_MAX_BYTES = 64 * 1024;
 
 /**
@@ -25,9 +25,9 @@ export interface SemaphoreLimits {
 /**
  * A fair semaphore of bytes. Clients reserve memory before they use it, and waiting clients are served round-robin.
  *
- * Example: the limits are 8 MiB in total and 4 MiB per client, and A and B hold 4 MiB each. C waits for 1 MiB until one
- * of them releases memory. D gets 10 KiB at once, because small reservations bypass the queue, and may exceed the total
- * limit up to OVERCOMMIT_FACTOR.
+ * Example: the limits are 8 MiB in total and 4 MiB per client, and A and B hold 4 MiB each. C waits for 1 MiB until A
+ * or B releases memory. D gets 10 KiB at once, because small reservations bypass the queue until the total reaches 12
+ * MiB (8 MiB × OVERCOMMIT_FACTOR).
  */
 export class MemorySemaphore {
   readonly limits: SemaphoreLimits;
@@ -41,7 +41,7 @@ export class MemorySemaphore {
   waitingReservationCount = 0;
   /** The granted reservations that are checked for timeouts. Empty if the limits set no timeout. */
   readonly reservationsWithTimeout: MemoryReservation[] = [];
-  /** The FIFO of clients that are below their own limit, and wait only for the total to drop. */
+  /** The FIFO of clients that are below `perClientBytes`, and wait only for `reservedBytes` to drop below `totalBytes`. */
   readonly waitingClients: ClientMemoryQuota[] = [];
   #isInsideGrantLoop = false;
   #isTimeoutCheckScheduled = false;
@@ -228,9 +228,10 @@ export class MemoryReservation {
   }
 
   /**
-   * Runs once per `reservationTimeoutMs`, so that a slow client cannot block other clients for long. Releases the
-   * reservation if its client has stopped reading. If the reservation is still held at the second check, it stops
-   * counting against `totalBytes`, and counts only against its own client's limit.
+   * Keeps a slow client from blocking other clients for long. The semaphore calls this every `reservationTimeoutMs`.
+   * - If the client has stopped reading, this reservation is released.
+   * - If this reservation is still held at the second call, it no longer counts against `totalBytes`. It still counts
+   *   against `perClientBytes`.
    */
   enforceSlowClientTimeout(): void {
     if (this.hasClientStoppedReading?.() === true) this.release();

@@ -20,7 +20,7 @@ import { scheduleFlush } from "./flush-queue.ts";
 /** The limit on data per socket write. More would only wait in memory, and delay other connections. */
 const MAX_WRITE_BYTES = 256 * 1024;
 
-/** The bytes of data that a connection may put into one socket write without waiting for the fair scheduler. */
+/** A connection may put this many bytes into one socket write. For more, it needs a time slice from `FairScheduler`. */
 const MAX_BYTES_BYPASSING_SCHEDULER = 16 * 1024;
 
 /** The memory reserved for a response chunk whose size is not known yet. */
@@ -34,8 +34,8 @@ const PING_ACK_DELAY_MS = 25;
 
 /**
  * grpc-go sends a PING with this payload to decide whether to grow its window. Each ack prompts its next PING, which
- * costs CPU time. If little data is flowing, the window need not grow, so the ack waits for BDP_PING_ACK_DELAY_MS in
- * addition to PING_ACK_DELAY_MS.
+ * costs CPU time. If little data is flowing, the window need not grow, so the ack is delayed by an extra
+ * BDP_PING_ACK_DELAY_MS.
  */
 const GRPC_GO_BDP_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
 const BDP_PING_ACK_DELAY_MS = 100;
@@ -48,7 +48,7 @@ const PING_PAYLOAD = Buffer.alloc(8);
  */
 const MAX_FRAME_BACKLOG_BYTES = 256 * 1024;
 
-/** `trySendData` flushes a connection before the end of the turn only if at least this many bytes are buffered. */
+/** Frames are normally flushed at the end of the turn. With this many bytes buffered, `trySendData` may flush sooner. */
 const EARLY_FLUSH_BYTES = 1024;
 
 /**
@@ -173,8 +173,9 @@ export class Outbox implements Task {
     this.pacer?.recordSent(byteLength, true);
     this.frames.appendData(stream.id, head, rest);
     this.#accountForData(stream, byteLength, true);
-    // One turn can produce responses for many connections. If the last response was for another connection, flush that
-    // connection now, so that its client can read while this turn continues.
+    // One turn can produce responses for many connections. If the previous response was for another connection, flush
+    // that connection now, provided that it has buffered EARLY_FLUSH_BYTES. Its client can read while this turn
+    // continues.
     if (flushLastUsedOutbox !== this.#flushIfLarge) flushLastUsedOutbox?.();
     flushLastUsedOutbox = this.#flushIfLarge;
     return true;
@@ -215,7 +216,8 @@ export class Outbox implements Task {
 
   /** Buffers frames from the ready streams in round-robin order, up to the size limit of one socket write. */
   sendReadyStreams(): void {
-    // Guard against re-entry: the running loop also sends what listeners enqueue.
+    // A stream's callback may queue more data and re-enter this method. The loop that is already running sends that
+    // data.
     if (this.#isSending) return;
     this.#isSending = true;
     // Round-robin: a stream with more to send goes to the back of the queue.
@@ -228,7 +230,7 @@ export class Outbox implements Task {
       if (stream === undefined) break;
       stream.isQueuedForSend = false;
       if (!this.#sendFairShareOfStream(stream)) continue;
-      // Streams normally take turns. But a paced connection may carry a leader's AppendEntries calls, and a follower
+      // Streams normally take turns. But a leader sends AppendEntries on connections that have a pacer, and a follower
       // rejects entries that arrive out of order. So with a pacer, finish this stream before the next.
       if (this.pacer === null) this.#enqueueStream(stream);
       else this.#enqueueStreamAtFront(stream);
@@ -247,7 +249,7 @@ export class Outbox implements Task {
 
   /**
    * Acknowledges a PING after a delay, or when the next PING arrives. grpc-go sends a PING whenever it receives data
-   * and has no PING outstanding, so prompt acks would add a write and a read to every call.
+   * and has no PING outstanding. With prompt acks, every response would therefore cause another PING and another ack.
    */
   answerPing(payload: Uint8Array): void {
     if (this.#peerPingToAck === null) setTimeout(() => this.#onPingAckTimer(), PING_ACK_DELAY_MS);
@@ -324,10 +326,7 @@ export class Outbox implements Task {
     return false;
   }
 
-  /**
-   * Lets other connections run before this stream continues. A slow producer of chunks requests that by returning an
-   * empty chunk.
-   */
+  /** Lets other connections run before this stream continues. To ask for this pause, a slow producer returns an empty chunk. */
   #yieldToScheduler(stream: Stream, turns: FairScheduler): void {
     this.#enqueueStream(stream);
     if (this.#timeSliceState !== "awaited") turns.add(this, this);
@@ -342,8 +341,7 @@ export class Outbox implements Task {
     stream: Stream,
     { produceNextChunk, bytesInRemainingChunks, hasSentChunk }: OutgoingData,
   ): boolean {
-    // Reserve memory only for a message's first chunk. Waiting for memory in the middle of a message could deadlock
-    // with a peer that reads one message at a time.
+    // Only a message's first chunk waits for memory. A wait in mid-message could deadlock, as `#finishChunk` explains.
     if (!hasSentChunk) {
       const bytes =
         produceNextChunk === null
@@ -450,8 +448,9 @@ export class Outbox implements Task {
   }
 
   /**
-   * Advances past a sent chunk. The stream keeps its memory reservation until the message is complete. Otherwise other
-   * streams could take the memory, and a peer that reads one message at a time would wait forever.
+   * Advances past a sent chunk. The stream keeps its memory reservation until the message is complete, to avoid a
+   * deadlock. Suppose that stream B took the memory of stream A in mid-message. A would wait for B to finish, but the
+   * peer may not read B until it has the rest of A.
    */
   #finishChunk(stream: Stream, next: OutgoingData, byteLength: number): void {
     stream.chargeUnsentBytes(-byteLength);

@@ -16,9 +16,9 @@
  * about 40 ms.
  *
  * When acks suddenly come late, either the bandwidth has dropped or the latency has risen. The pacer first shrinks the
- * window, and then sends probes. If two probes are as late as the acks, the cause is latency, and the window is
- * restored. On a saturated link, probes are RTT_PROBE_INTERVAL_MS apart, because frequent probes would mistake other
- * senders' queued data for latency.
+ * window, and then sends probes. A probe carries no data, so low bandwidth does not slow it down. If two probes still
+ * take as long as the late acks did, the cause is latency, and the window is restored. However, a probe can also queue
+ * behind other senders' data, which looks like latency. So on a saturated link, probes are RTT_PROBE_INTERVAL_MS apart.
  *
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
  */
@@ -58,7 +58,10 @@ const FAST_LINK_BYTES_PER_MS = 2500;
  */
 const MAX_UNPACED_BYTES = 32 * 1024;
 
-/** The interval of extra PINGs within a large burst, so that progress stays visible if the bandwidth suddenly drops. */
+/**
+ * A large burst gets an extra PING each time this many bytes are sent. If the bandwidth suddenly drops, the acks of
+ * these PINGs show that the peer is still reading.
+ */
 const BYTES_BETWEEN_PINGS = 64 * 1024;
 
 /**
@@ -107,8 +110,8 @@ interface AckDelaySpike {
    */
   readonly windowBytesBeforeSpike: number;
   /**
-   * How many round-trip probes, sent with no data in flight, were as slow as the late ack. Such probes show that
-   * latency has risen, rather than that bandwidth has dropped.
+   * How many round-trip probes took about as long as `ackLatencyMs`. A probe is sent with no data in flight, so a slow
+   * probe shows that latency has risen, rather than that bandwidth has dropped.
    */
   probesShowingHigherLatency: number;
 }
@@ -119,7 +122,7 @@ export class UploadPacer {
   readonly #link: PacedLink;
   readonly #progressListener: UploadProgressListener;
   readonly #nowMs: () => number;
-  /** The value of `sentBytes` when the last PING was sent. `#pacedBytesAcked` is its value at the last acknowledged PING. */
+  /** The value of `pacedBytesSent` at the last PING. `#pacedBytesAcked` is its value at the last acknowledged PING. */
   #pacedBytesSentAtLastPing = 0;
   #pacedBytesAcked = 0;
   /** The total bytes of small messages that bypassed pacing, and how many of those bytes the peer has read. */
@@ -132,14 +135,14 @@ export class UploadPacer {
   /** The window size estimated from the previous PING ack. */
   #lastWindowEstimateBytes = Infinity;
   /**
-   * The estimated round-trip time: the lowest latency among the last two round-trip probes and all PINGs since. The
-   * minimum is used because any single PING may be delayed by other traffic.
+   * The estimated round-trip time. Each probe sets it to the lower latency of the last two probes. A burst that is
+   * acknowledged even faster lowers it further. The minimum is used because other traffic may delay any single PING.
    */
   #roundTripMs = 0;
   #lastRttProbe = { ms: Infinity, atMs: -Infinity };
   /**
-   * The state of the PING that measures the round-trip time. "due" means that the PING is sent once all data in flight
-   * is acknowledged. No new burst starts until the state returns to "none".
+   * The state of the PING that measures the round-trip time. While "due", the PING waits for all data in flight to be
+   * acknowledged. No new burst starts until the state returns to "none".
    */
   #rttProbeState: "none" | "due" | "sent" = "none";
   /**
@@ -147,10 +150,7 @@ export class UploadPacer {
    * longer congested.
    */
   #lastLateAckAtMs = -Infinity;
-  /**
-   * The current episode of late PING acks. It is kept until new round-trip measurements show whether bandwidth or
-   * latency has changed.
-   */
+  /** Set when PING acks begin to arrive late. It is kept while probes find the cause: less bandwidth or more latency. */
   #ackDelaySpike: AckDelaySpike | null = null;
   /** The burst (a run of DATA frames that ends with a PING) being sent, or null between bursts. */
   #burst: Burst | null = null;
@@ -187,8 +187,8 @@ export class UploadPacer {
   }
 
   /**
-   * The time by which the next PING ack would arrive even on the slowest supported link. A slow upload times out only
-   * when the ack is overdue by the call's whole timeout.
+   * The time by which the next PING ack would arrive even on the slowest supported link. During a slow upload, a call's
+   * timeout counts from this time.
    */
   get nextAckDueAtMs(): number {
     return (
@@ -198,7 +198,10 @@ export class UploadPacer {
     );
   }
 
-  /** Returns whether PING acks show that the peer has read the paced data up to the offset `sentBytes`. */
+  /**
+   * Returns whether the peer has read up to `sentBytes`, a value of `pacedBytesSent`. Bytes sent after the last PING
+   * are ignored, because no ack can confirm them yet.
+   */
   hasPeerReadUpTo(sentBytes: number): boolean {
     return this.#pacedBytesAcked >= Math.min(sentBytes, this.#pacedBytesSentAtLastPing);
   }
@@ -336,8 +339,8 @@ export class UploadPacer {
     if (gain >= 1) {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {
-      // Shrink only to the larger of the last two estimates, because a single late ack may be caused by a busy event
-      // loop rather than by a slow link.
+      // A single late ack may come from a busy event loop rather than a slow link. So the window shrinks only as far as
+      // both this ack and the previous ack suggest.
       const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#lastWindowEstimateBytes);
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
       if (this.#rttProbeState === "none" && this.#nowMs() - this.#lastRttProbe.atMs > RTT_PROBE_INTERVAL_MS)

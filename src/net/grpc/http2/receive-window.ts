@@ -8,8 +8,8 @@ import type { StreamTable } from "./stream-table.ts";
 
 /**
  * The connection-level receive windows for untrusted clients and for trusted peers. They are replenished as soon as
- * data arrives, so backpressure comes from the stream windows. These sizes only bound the data that is already in
- * flight when the stream windows shrink.
+ * data arrives, so they cause no backpressure. Instead, a connection that uses too much memory gets smaller stream
+ * windows. The sizes here only bound how much data can already be in flight at that moment.
  */
 const CLIENT_CONNECTION_WINDOW_BYTES = 1024 * 1024;
 const TRUSTED_CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024;
@@ -27,12 +27,12 @@ const WINDOW_UPDATE_THRESHOLD_BYTES = 64 * 1024;
 const PRIORITY_STREAM_WINDOW_BYTES = 2 * 1024 * 1024;
 
 /**
- * The reduced stream window of a connection that uses too much memory. With the default window, 1,000 calls could send
- * 64 MiB before flow control stops them.
+ * The reduced stream window of a connection that uses too much memory. With the default window of 64 KiB, 1,000 calls
+ * could send about 64 MiB before flow control stops them.
  */
 const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 
-/** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
+/** A connection's stream windows shrink when the connection holds this much memory. */
 const SHRINK_WINDOWS_AT_BYTES = 4 * 1024 * 1024;
 const SHRINK_WINDOWS_AT_BYTES_IF_MEMORY_LOW = 128 * 1024;
 
@@ -46,7 +46,7 @@ const STREAM_BASELINE_MEMORY_BYTES = 2048;
 const MIN_MEMORY_RESERVATION_BYTES = 16 * 1024;
 
 export class ReceiveWindow {
-  /** The current initial window of a stream. */
+  /** The window that each new stream starts with. It shrinks while the connection uses too much memory. */
   streamWindowBytes: number;
   /**
    * The bytes by which the peer may exceed a window that has shrunk. The peer may have sent them before it saw the

@@ -8,11 +8,11 @@
  * - No data arrives for the requests that have memory.
  * - The peer has acknowledged a PING, so it has seen all window updates, or the PING has timed out.
  *
- * Each stall doubles the memory that the connection may reserve, until the connection is idle again. If the budget is
- * too small for that, the waiting requests are refused so that the remaining requests can finish.
+ * Each stall doubles the connection's memory limit, until the connection is idle again. If the server cannot spare that
+ * much memory, the waiting requests are refused so that the remaining requests can finish.
  *
- * Example: request A holds the connection's whole 1 MiB, but the proxy must send B first. The stall raises the
- * allowance to 2 MiB, B gets its window, and both complete.
+ * Example: the connection's limit is 1 MiB, and request A holds all of it, but the proxy must send B first. The stall
+ * raises the limit to 2 MiB, B gets its window, and both complete.
  */
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
@@ -25,15 +25,15 @@ const CHECK_INTERVAL_MS = 10;
 const MAX_CHECKS_WITHOUT_PING_ACK = 100;
 
 /**
- * Each stall doubles the memory that a connection may reserve, up to this fraction of the server's budget. That is
- * enough for HAProxy to send 100 requests of 1.5 MiB on one connection.
+ * The memory limit of a stalled connection can grow to this fraction of the server's budget. That is enough for HAProxy
+ * to send 100 requests of 1.5 MiB on one connection.
  */
 const MAX_BUDGET_SHARE_PER_CONNECTION = 3 / 8;
 
 /**
- * A stalled connection gets memory beyond the normal limits. It gets none while the other connections together hold
- * this fraction of the budget beyond those limits. Without this rule, the budget could be spread over so many
- * connections that none had enough to finish its uploads.
+ * A stalled connection is denied extra memory if the other connections already hold this fraction of the server's
+ * budget as extra memory. Without this rule, the budget could be spread over so many connections that none had enough
+ * to finish its uploads.
  */
 const MAX_EXTRA_SHARE_OF_OTHER_CONNECTIONS = 1 / 4;
 
@@ -154,8 +154,8 @@ export class UploadDeadlockBreaker {
     );
     this.#grantMemoryBeyondQuota(true);
     if (this.#hasProgressSinceCheck) return;
-    // While other connections' reservations keep changing, their uploads may soon finish and free memory. Restart the
-    // countdown after which the waiting requests are refused.
+    // The waiting requests are refused after a timeout. Restart that timeout whenever other connections take or release
+    // extra memory: they are making progress, so they may soon free memory for this connection.
     if (
       reservedBytes < this.#bytesReservableWithoutWaiting &&
       semaphore.bytesExemptFromTotalLimit !== silence.bytesExemptFromLimitAtLastCheck
@@ -165,8 +165,8 @@ export class UploadDeadlockBreaker {
     }
     if (performance.now() - silence.exemptBytesUnchangedSinceMs < stalledClientTimeoutMs / 5) return;
     this.#suspectedStall = null;
-    // The stall is a deadlock: requests that hold memory are stuck behind requests that wait for memory. If the client
-    // has since cancelled the stuck requests, nothing needs to be refused.
+    // Refuse the requests that wait for memory, so that the peer can send the requests queued behind them. That is
+    // unnecessary if no request is partly received any more, because the client has cancelled the stuck ones.
     if (![...this.#streams].some(isReceivingMessage)) return;
     this.onRequestsRefused?.(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)

@@ -21,7 +21,7 @@ export class CallMemory {
     this.#stream = stream;
   }
 
-  /** Keeps the memory reservation for receiving the request until the call has also reserved memory to run its handler. */
+  /** Keeps the request's memory reserved until `reserveForHandler` has obtained memory for the handler. */
   keepRequestMemoryUntilHandlerRuns(): void {
     this.#stream.keepsInboundMemoryAfterMessage = true;
   }
@@ -41,8 +41,9 @@ export class CallMemory {
   }
 
   /**
-   * Releases the memory reserved for running the handler. A call with a small request does this before a long wait, so
-   * that thousands of waiting calls do not exhaust the server's memory budget.
+   * Releases the memory reserved for running the handler. A call can do this before a long wait, so that thousands of
+   * waiting calls do not exhaust the server's memory budget. Its request should be small, because the request stays in
+   * memory.
    */
   releaseHandlerMemory(): void {
     this.#memoryReservedForHandler?.release();
@@ -73,8 +74,10 @@ export class CallMemory {
    * Updates both memory reservations of a proxied call:
    * - The response's reservation becomes `bytes`, and lasts until the call closes.
    * - The handler's reservation becomes the call's overhead plus `keptBytes`, the data that the handler still holds,
-   *   such as the request. From now on it counts only against this client's limit, so a slow reader does not block
-   *   other clients.
+   *   such as the request.
+   *
+   * The handler's reservation also stops counting against the limit that all clients share, so a slow reader does not
+   * block other clients. It still counts against this client's own limit.
    *
    * Returns false if the response's reservation is not granted yet. The caller must then use `waitForResponseMemory`.
    */
@@ -107,7 +110,7 @@ export class CallMemory {
     const { unsentBytes, keepsOutboundMemoryUntilClose } = this.#stream;
     if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemoryUntilClose)
       return this.releaseHandlerMemory();
-    // The unread response counts against this client's own limit, but not against the limit that all clients share. A
+    // The unsent bytes count against this client's own limit, but not against the limit that all clients share. A
     // client that stops reading therefore blocks only its own new calls.
     this.#memoryReservedForHandler?.exemptFromTotalLimit();
     this.#memoryReservedForHandler?.resize(unsentBytes);

@@ -23,7 +23,7 @@ export class ConnectionLimit {
   readonly #maxOverflowConnections: number;
   readonly #portAdmissionControls = new Set<PortAdmissionControl>();
   readonly #sockets = new Set<ByteStream>();
-  /** The connections that `#closeOldestUnverifiedTlsSocket` has not examined yet, oldest first. */
+  /** The connections that may not have passed the TLS checks, oldest first. `#closeOldestUnverifiedTlsSocket` picks from them. */
   readonly #evictionCandidates = new Set<ByteStream>();
 
   /**
@@ -35,7 +35,7 @@ export class ConnectionLimit {
     this.#maxOverflowConnections = maxSpare;
   }
 
-  /** The number of open connections, excluding the spare ones accepted beyond the limit. */
+  /** The number of open connections, excluding those accepted beyond `maxConnections` for members and health checks. */
   get connectionCountWithoutOverflow(): number {
     return this.#sockets.size;
   }

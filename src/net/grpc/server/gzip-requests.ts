@@ -66,7 +66,7 @@ export class RequestDecompressor implements RequestMessageReceiver {
     if (!this.isBusy) this.#handler.onClientHalfClosed();
   }
 
-  /** Releases the decompression memory, once all messages have been delivered. */
+  /** Releases the decompression memory. Does nothing while any message is undelivered. */
   releaseMemory(): void {
     if (!this.isBusy) this.#memoryReservation?.release();
   }

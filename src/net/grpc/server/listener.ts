@@ -26,11 +26,11 @@ export class SocketListener {
   }
 
   /**
-   * Listens on `port` at every host, and resolves to the port, which the system chooses if `port` is 0.
+   * Listens on `port` at each of `hosts`. Resolves to the port, which the system chooses if `port` is 0.
    *
-   * The first host is required. The others are optional: `::1`, for example, is skipped on a machine that lacks it. The
-   * host "::" means all addresses, even on a machine without IPv6. If the port is taken, closes all listeners and
-   * rejects with RaftKvError "io".
+   * Binding to the first host must succeed. A later host, such as `::1`, is skipped if the machine lacks it. The host
+   * "::" means all addresses, even on a machine without IPv6. If the port is taken, closes all listeners and rejects
+   * with RaftKvError "io".
    */
   async listen(hosts: readonly string[], port: number): Promise<number> {
     let chosen = port;

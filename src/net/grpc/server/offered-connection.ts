@@ -14,7 +14,7 @@ type ReverseConnectionHandler = (connection: ByteStream, text: string) => void;
 /** The handler for reverse connections on each port. */
 const reverseConnectionHandlersByPort = new Map<number, ReverseConnectionHandler>();
 
-/** Opens a reverse connection to `address`, and sends the short `text` in its preamble. */
+/** Opens a reverse connection to `address`. The short `text` is passed to the `ReverseConnectionHandler` at the other end. */
 export function openReverseConnection(address: string, ip: string, text: string): ByteStream {
   const connection = openPlaintextSocket(address, ip);
   connection.write(Buffer.from(REVERSE_CONNECTION_PREAMBLE + text, "latin1"));

@@ -114,7 +114,10 @@ export class ServerCall implements StreamListener {
   #hasSentHeaders = false;
   #isOver = false;
   #isConnectionLost = false;
-  /** While the handler runs or an error response is queued, the call counts against the stream limit, even after a reset. */
+  /**
+   * While either of these two flags is set, the call counts against the connection's limit on concurrent streams, even
+   * after RST_STREAM.
+   */
   #isHandlerRunning = false;
   #isErrorQueued = false;
 
@@ -295,12 +298,14 @@ export class ServerCall implements StreamListener {
   }
 
   /**
-   * Aborts the call in the middle of a response message, even after `end`, and drops queued data. The client gets:
-   * - A gRPC status for data loss, unless the call is repeatable and the client is grpc-go.
-   * - RST_STREAM with REFUSED_STREAM, if the status is DATA_LOSS, the call is repeatable, and the client is grpc-go.
-   *   grpc-go ignores a status in the middle of a message, but retries a refused stream. The retry can fail with the
-   *   real status before any message is sent.
-   * - RST_STREAM with INTERNAL_ERROR in all other cases.
+   * Aborts the call in the middle of a response message, even after `end`, and drops queued data.
+   *
+   * The client normally gets RST_STREAM with INTERNAL_ERROR. If `isDataLoss(error)` holds, it gets the gRPC status
+   * instead, unless the call is repeatable and the client is grpc-go. grpc-go ignores a status in the middle of a
+   * message.
+   *
+   * When a repeatable call is reset because of DATA_LOSS, the code is REFUSED_STREAM, which makes grpc-go retry. The
+   * retry can fail with the real status before any message is sent.
    */
   abortMidMessage(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;

@@ -105,7 +105,7 @@ export class GrpcServer {
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
   #defersHandshake: boolean;
-  /** HTTP/2 handshakes wait until the promise `options.speaksLastUntil` resolves. Each callback resumes one of them. */
+  /** One callback for each deferred HTTP/2 handshake. They resume the handshakes when `options.speaksLastUntil` resolves. */
   readonly #deferredHandshakes = new Set<() => void>();
 
   constructor(options: GrpcServerOptions) {
@@ -135,8 +135,8 @@ export class GrpcServer {
   }
 
   /**
-   * Serves a connection that was accepted elsewhere. Its HTTP/2 handshake starts at once, even while the option
-   * `speaksLastUntil` defers other handshakes. Deferring it would block the JSON gateway's in-process connections.
+   * Serves a connection that was accepted elsewhere. The JSON gateway connects in this way, and must not be blocked. So
+   * the HTTP/2 handshake starts at once, without waiting for `options.speaksLastUntil`.
    */
   serve(socket: ByteStream): void {
     this.#serve(socket, false);
@@ -213,9 +213,9 @@ export class GrpcServer {
   }
 
   /**
-   * Stops listening and sends GOAWAY to clients, but keeps serving calls in flight and the priority connections of
-   * other members. Resolves when the clients have disconnected. Waits at most `unaryMs` for unary calls, and
-   * `streamsMs` for streams, which may never end.
+   * Stops listening and sends GOAWAY to clients, but keeps serving calls in flight and connections from other members.
+   * Resolves when the clients have disconnected. Waits at most `unaryMs` for unary calls, and `streamsMs` for streams,
+   * which may never end.
    */
   async drain(streamsMs: number, unaryMs: number): Promise<void> {
     if (this.#state !== "serving") return;
@@ -223,8 +223,8 @@ export class GrpcServer {
     this.#listener.close();
     for (const [connection, socket] of this.#connections) {
       if (!(connection instanceof Http2Connection)) connection.drain();
-      // Keep other members' connections open. Also keep in-process connections, because in-flight requests still need
-      // them.
+      // Keep other members' connections open. Also keep connections from within this process, such as the JSON
+      // gateway's, because in-flight requests still need them.
       else if (!connection.memory.isHighPriorityConnection && socket.isInternal !== true)
         connection.announceDrain();
     }

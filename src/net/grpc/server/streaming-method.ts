@@ -15,8 +15,8 @@ const DEFAULT_FAIR_SCHEDULER = new FairScheduler();
 export type ServerStreamHandler = (stream: ServerStream) => Promise<void>;
 
 /**
- * Returns a streaming method. Between messages it lets other work run, so that a flood of empty messages cannot stall
- * the server. `turns` schedules that work.
+ * Returns a streaming method. Between messages it yields to the scheduler `turns`, so that a flood of empty messages
+ * cannot stall the server.
  */
 export function createStreamingMethod(
   serve: ServerStreamHandler,
@@ -45,7 +45,7 @@ async function runStreamHandler(serve: ServerStreamHandler, stream: ServerStream
   }
 }
 
-/** The messages of a call, as its handler sees them. */
+/** The stream through which a `ServerStreamHandler` reads a call's requests and sends its responses. */
 export class ServerStream extends MessageStream implements CallHandler {
   readonly call: ServerCall;
   readonly #cancellation = new AbortController();

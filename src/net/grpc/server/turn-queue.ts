@@ -3,17 +3,16 @@ import { binarySearchFirst } from "../../../base/bisect.ts";
 /** How long queued tasks may run in one turn of the event loop. */
 const TIME_SLICE_MS = 5;
 
-/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about MAX_IDLE_MS_AFTER_BULK_WORK. */
+/** After a large send, `pauseAfterBulkWork` pauses the queued tasks until either of these two limits is reached. */
 const MAX_IDLE_TURNS_AFTER_BULK_WORK = 3;
 const MAX_IDLE_MS_AFTER_BULK_WORK = 1;
 
 /**
  * Tasks run in time slices, and the event loop does its other work in the gaps between them. `pauseAfterBulkWork` ends
- * a slice early, which could starve the tasks if the gaps are long. So it does nothing until the slice has reached this
- * multiple of a gap. Example: with gaps of 0.5 ms, it leaves the tasks at least 1 ms.
+ * a slice early, which could starve the tasks if the gaps are long. So a slice must first reach a minimum length: the
+ * length of a gap multiplied by this ratio. Example: with gaps of 0.5 ms, the minimum is 1 ms.
  */
 const MIN_SLICE_TO_GAP_RATIO_FOR_PAUSE = 2;
-/** How many recent gaps between runs of tasks are kept. The shortest gap estimates the time of the event loop's other work. */
 const GAPS_BETWEEN_SLICES_TO_REMEMBER = 12;
 
 export interface Task {
@@ -53,8 +52,8 @@ interface TasksOfOneOwner {
  *
  * The tasks of one owner, such as a connection, run in order. The owner that has used the least time runs next.
  *
- * Example: A has queued 1,000 tasks of 1 ms, of which five run per turn. When B adds one task, it runs first in the
- * next turn, instead of a second later.
+ * Example: A has queued 1,000 tasks of 1 ms, of which five run per turn. B adds one task. B's task runs at the start of
+ * the next turn, and does not wait 1,000 ms for A's tasks.
  */
 export class FairScheduler {
   readonly clock: EventLoopClock;
@@ -62,8 +61,8 @@ export class FairScheduler {
   /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
   readonly #runnableQueues: TasksOfOneOwner[] = [];
   /**
-   * The `virtualRuntimeMs` of the owner that was scheduled last. An owner that was idle resumes from this value, so idling earns
-   * no credit.
+   * The `virtualRuntimeMs` of the owner that was scheduled last. When an idle owner adds a task, its `virtualRuntimeMs`
+   * is raised to at least this value. So an owner cannot save up time by being idle.
    */
   #minVirtualRuntimeMs = 0;
   #runningQueue: TasksOfOneOwner | null = null;
@@ -73,8 +72,8 @@ export class FairScheduler {
   /** When the most recent task ended, or when `pauseAfterBulkWork` ended the time slice. */
   #lastRunAtMs = 0;
   /**
-   * Used to estimate how long the event loop's other work takes between two time slices. The estimate is the shortest
-   * of these gaps, because the longer ones often include time in which this process was preempted.
+   * Between two time slices, the event loop does its other work. The shortest recent gap serves as the estimate of how
+   * long that work takes, because longer gaps often include time in which this process was preempted.
    */
   readonly #recentGapsBetweenTimeSlicesMs: number[] = Array.from(
     { length: GAPS_BETWEEN_SLICES_TO_REMEMBER },

@@ -6,9 +6,10 @@
  * The library also rejects three kinds of valid chains, which this module verifies again (RFC 5280 §6):
  * - Two CAs have the same name. The library tries only one of them.
  * - A certificate has `anyExtendedKeyUsage`, which the library does not know.
- * - A CA's name constraints include IP addresses. Unlike Go, the library also tests the common name against the constraints.
+ * - A CA's name constraints include IP addresses.
  *
- * A chain stays rejected if it has any restriction that this module does not implement.
+ * When this module verifies a chain, it ignores the common name in the check of name constraints, as Go does and the
+ * library does not. A chain stays rejected if it has any restriction that this module does not implement.
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
@@ -33,13 +34,13 @@ export interface CertificateChainPolicy {
   readonly trustedCaCertificates: CertificateList;
   /**
    * The intermediate CAs from this process's own certificate file. They are not trust anchors, but may complete the
-   * peer's chain. For example, a peer may send both an expired CA and its renewal. The TLS library exposes only the
-   * first of the two, so the renewal may have to come from this list.
+   * peer's chain. Example: a peer sends an expired CA and its renewal, but the TLS library passes on only the expired
+   * CA. If this process uses the same CA, this list can supply the renewal.
    */
   readonly intermediates?: CertificateList;
   /**
-   * Restores the lenient checks of releases up to 0.3: weak keys and signatures are accepted, and `verifyCertificateChain` may
-   * overrule any rejection by the TLS library.
+   * Uses the lenient checks of releases up to 0.3. Weak keys and signatures are accepted. A chain that passes this
+   * module's checks is accepted, whatever reason the TLS library had to reject it.
    */
   readonly allowsWeak: boolean;
 }
@@ -115,8 +116,8 @@ export function verifyCertificateChain(
       : unionOf(presented.slice(0, MAX_PEER_CERTIFICATES), intermediates);
     const { chains, deadEnd } = buildCandidateChains(considered, trustedCaCertificates);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
-    // The TLS library does not reveal which of the candidate chains it verified. Its acceptance is therefore enough
-    // only if none of them uses a weak algorithm. Otherwise at least one chain must pass all the checks below.
+    // The TLS library does not reveal which of the candidate chains it accepted. If no candidate uses a weak algorithm,
+    // that does not matter. If any does, at least one chain must pass all the checks below.
     if (isAccepted && chains.length > 0 && weakness === undefined) {
       if (strong.size === MAX_CACHED_CHAINS) strong.clear();
       strong.add(fingerprints);
@@ -249,7 +250,7 @@ function issuerProblem(
   casBelow: number,
 ): string | null {
   const [, length] = parseDerChildren(extensions.get(EXTENSION_OID.basicConstraints)?.value);
-  // `ca` is also false for a CA certificate whose key usage lacks keyCertSign.
+  // `ca` is true only if the certificate is marked as a CA and its key usage allows keyCertSign.
   if (!ca) return "a certificate is signed by one that is no CA";
   const isTooLong = length !== undefined && length.content.readIntBE(0, length.content.length) < casBelow;
   return isTooLong ? "path length constraint exceeded" : null;

@@ -97,7 +97,8 @@ export function listenTls(
 
 /**
  * Emits received bytes as a "data" event. Even a rejected client's input is emitted, so that the server can answer its
- * first request with the reason. That input is truncated and queued, so that malformed frames cannot stall the server.
+ * first request with the reason. Parsing that input must not stall the server. So only the first
+ * MAX_BYTES_FROM_REJECTED_CLIENT bytes are emitted, through a scheduler that limits the time spent in each turn.
  */
 function emitReceivedBytes(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
@@ -147,8 +148,8 @@ function startTls(
     secureContext: credentials.context.context,
     ALPNProtocols: ALPN_PROTOCOLS,
     requestCert: needsClientCertificate,
-    // Complete the handshake even if the client's certificate is invalid, so that the response can give the reason. Bun
-    // would just close the connection.
+    // Complete the handshake even if the client's certificate is invalid, so that the response can give the reason.
+    // With `true`, Bun would just close the connection.
     rejectUnauthorized: false,
   };
   // Bun's types omit `secureContext`, `isServer` and `initialData`, but Bun's own `node:tls` module passes these

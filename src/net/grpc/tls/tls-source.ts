@@ -1,4 +1,4 @@
-/** Compares the names and addresses in a certificate with the address that its connection comes from, as etcd does between members. */
+/** Checks that a peer connects from an IP address that matches its certificate, as etcd does between members. */
 import type { X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import { isForHost } from "./tls-admission.ts";

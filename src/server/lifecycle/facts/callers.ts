@@ -23,22 +23,22 @@ import type { IncidentTracker } from "../../recording/incidents.ts";
 import type { StartupIntent } from "../model/intent.ts";
 
 /**
- * A Raft message from an unknown cluster blocks a bootstrap for this long, so that the cluster has time to send a Claim
- * RPC. A leader sends a Claim every five seconds, but releases before 0.4 never send one.
+ * A Raft message from an unknown cluster blocks a bootstrap for this long. That gives the cluster time to claim this
+ * server as its member, with the Claim RPC. A leader sends a Claim every five seconds, but releases before 0.4 never
+ * send one.
  */
 const MAX_WAIT_FOR_CLAIM_RPC_MS = 12_000;
 
 export class CallingClusterTracker {
   /**
-   * Counts accepted Claim RPCs (see the top of this file) and Raft messages. Raft messages from the cluster that sent
-   * the latest Claim are not counted, because that cluster is already known.
+   * Counts accepted Claim RPCs and Raft messages, so that a bootstrap in progress can notice that a cluster has called.
+   * Raft messages from the cluster that sent the latest Claim are not counted, because they reveal nothing new.
    */
   recordedCallCount = 0;
   readonly #clock: Clock;
   readonly #resolver: Resolver;
   #lastRaftMessageArrival: { readonly clusterId: string; readonly atMs: number } | null = null;
   #pendingClaimRequest: ClaimArgs | null = null;
-  /** The id of the last cluster that has sent a Claim RPC, to say that it lists this address as a member. */
   #clusterIdOfLastClaimRequest: string | null = null;
 
   constructor(clock: Clock, resolver: Resolver) {
@@ -55,9 +55,9 @@ export class CallingClusterTracker {
    * Returns the id of a cluster that has sent Raft messages here but no member list (Claim RPC) yet, or null. This
    * server may belong to that cluster, so it must not bootstrap a new one.
    *
-   * Stale DNS may have misdirected the messages, so the block normally ends MAX_WAIT_FOR_CLAIM_RPC_MS after the last
-   * one. The block has no time limit if this server is about to restore a backup as a one-member cluster. A mistake
-   * would not correct itself in that case, because a restored cluster does not stop when a Claim arrives later.
+   * Stale DNS may have misdirected the messages, so they normally count only for MAX_WAIT_FOR_CLAIM_RPC_MS. They count
+   * forever if this server is about to restore a backup as a one-member cluster. A restored cluster does not stop when
+   * a Claim arrives later, so it would keep running beside the real cluster.
    */
   idOfClusterThatBlocksBootstrap(intent: StartupIntent): string | null {
     const call = this.#lastRaftMessageArrival;
@@ -78,8 +78,8 @@ export class CallingClusterTracker {
   }
 
   /**
-   * Records that a cluster lists this server as a member. Returns false if the request names another host, as when
-   * stale DNS points to a reused IP address.
+   * Records that a cluster lists this server as a member. Returns false if `claim` is meant for a host name that is not
+   * among `ownAddresses`, as when stale DNS points to a reused IP address.
    */
   acceptClaimRequest(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
     const claimed = findMemberById(claim.members, claim.id);

@@ -38,7 +38,7 @@ export class ForcedStartMarker {
     return this.exists ? Buffer.from((await this.#fs.readFile(this.path)) ?? []).toString() : "";
   }
 
-  /** Rejects with RaftKvError "failedPrecondition" if the flag was refused at an earlier start. */
+  /** Rejects with RaftKvError "failedPrecondition" if --force-new-cluster was refused at an earlier start. */
   async throwIfRefusedBefore(): Promise<void> {
     const why = await this.readWhyForcedStartWasRefused();
     if (why !== "")
@@ -68,7 +68,9 @@ export class ForcedStartMarker {
 
   /**
    * Ignores --force-new-cluster on a member that has no data yet. Still writes the marker file at `path`, so that the
-   * flag is also ignored at the next restart, when there is data. Rejects if the flag was refused at an earlier start.
+   * flag is also ignored at the next restart, when there is data.
+   *
+   * Rejects instead if an earlier start failed in `saveRefusalAndThrow`, because an operator must clear that refusal.
    */
   async ignoreForceFlagAtFirstStart(log: Logger): Promise<void> {
     await this.throwIfRefusedBefore();

@@ -85,9 +85,10 @@ export class StartupFactCollector {
     const unasked = this.decideFromSurvey(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
-    // After a failure, the platform's client backs off and rejects polls for some seconds. A member that is about to
-    // serve bypasses the backoff by passing no poll options. This matters for a sole voter: only the platform can
-    // reveal that its files are an old copy, and it waits only briefly for that answer.
+    // After a failure, the platform's client backs off: for some seconds, it rejects reads that have options, such as
+    // UNCACHED_READ. A member that is about to serve passes no options, so that its read is always attempted. This
+    // matters for a sole voter. Only the platform can reveal that the voter's files are an old copy, and the voter
+    // waits only briefly for that answer.
     const isAboutToServe = local.kind === "files" && local.startupPhase === "opened";
     const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
     return this.decideFromSurvey(local, await this.survey(local, wanted));
@@ -108,7 +109,7 @@ export class StartupFactCollector {
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
     // `ownAddressInOtherCluster` is set when another cluster reports that it lists this address (the Claim RPC). A
-    // serving member uses that report for only one decision. If the conflict persists, the other cluster reports it
+    // serving member uses that report once, and forgets it. If the conflict persists, the other cluster reports it
     // again.
     if (local.kind === "files" && local.startupPhase === "serving")
       this.#rememberedFacts = { ...this.#rememberedFacts, ownAddressInOtherCluster: null };
@@ -153,8 +154,8 @@ export class StartupFactCollector {
       ...changes,
     });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isOwnRemovalConfirmed: false };
-    // On a platform, an empty peer always includes its own address in its status, as `waitingAt`. A peer that looks
-    // empty but omits that field is still converting etcd's files.
+    // A peer that is still converting etcd's files also answers as "empty". On a platform, `waitingAt` tells the two
+    // apart: a peer that really has no data always sets that field.
     const peers = answers.map((answer): SurveyedPeer => {
       const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
       return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;

@@ -2,15 +2,15 @@
  * Reads a member's directory with all its marker files. Changes nothing.
  *
  *   raftkv-standing.json      how the files relate to their cluster (own-files.ts)
- *   raftkv-refused-order      the last recovery order that this member has invalidated, unless the platform stores it
+ *   raftkv-refused-order      the last recovery order that this member has invalidated; a platform may store it instead
  *   server_N.forced           the previous start was told to force a cluster (force-mark.ts)
  *   server_N/damage-found     a running member has found damage
  *   server_N/retired          the member has rejoined with other files
  *   server_N/other-history    these files have diverged from the running cluster. The file has the reason, or is empty
  *   server_N/claimed          another cluster lists this address
  *
- * The marker server_N/corrupt is not checked here. While it exists, every attempt to load the data fails, and the
- * member treats that failure as damage beyond repair.
+ * One more marker, server_N/corrupt, takes effect later. It makes loading the data fail, which the member treats as
+ * damage beyond repair.
  */
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";

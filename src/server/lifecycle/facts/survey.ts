@@ -1,4 +1,4 @@
-/** Surveys the peers: asks the known addresses for their state, and then the members that the answers list. Changes nothing. */
+/** Asks the known peers for their state. If their answers name further members, asks those too. Changes nothing. */
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { remoteFileChunkReader } from "../../../api/peer/member-files.ts";
 import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
@@ -36,9 +36,9 @@ import {
 const REFUSED_VS_TIMED_OUT_CUTOFF_MS = 900;
 
 /**
- * Two file names for the ReadFile RPC that do not exist on disk. Under the first name, a member that is waiting to
- * start sends its `ReplicaState`. Under the second, a member that is forcing a new cluster sends its
- * `ForcedStartAnnouncement`.
+ * Two virtual files that peers can request with the ReadFile RPC:
+ * - REPLICA_STATE_FILE has the `ReplicaState` of a member that is waiting to start.
+ * - FORCED_START_ANNOUNCEMENT_FILE has the `ForcedStartAnnouncement` of a member that is forcing a new cluster.
  */
 export const REPLICA_STATE_FILE = "waiting-holder";
 export const FORCED_START_ANNOUNCEMENT_FILE = "force-intent";
@@ -63,7 +63,7 @@ export interface SurveyQuery {
   /** The caller's member id, which the survey skips. */
   readonly ownId: MemberId | null;
   readonly ownAddress?: string;
-  /** Other addresses of the surveying member. A peer whose member list contains one of them is not dismissed as unrelated. */
+  /** Other addresses of the surveying member. If a peer's member list has one of them, the peer is not classed as "stranger". */
   readonly aliases?: readonly string[];
   readonly timeoutMs: number;
   /**
@@ -81,8 +81,8 @@ export interface SurveyQuery {
 export type SurveyAnswer = SurveyedPeer & {
   readonly status: ServerStatus | null;
   /**
-   * The peer's state file, read only if `detailLevel` is "votes". For a peer that is starting from copied files,
-   * `copyEnd` is the last position in the copied log.
+   * The peer's state file, read only if `SurveyQuery.detailLevel` is "votes". If the peer is starting from a copy of a
+   * data directory, `copyEnd` is the last position in the copied log.
    */
   readonly saved?: { readonly state: StateFileContent; readonly copyEnd: LogPosition | null };
 };
@@ -148,10 +148,11 @@ async function surveyPeer(
     typeof reply === "string"
       ? await peerStateFromFiles(remote.source, query, reply)
       : await peerStateFromStatus(authenticator, remote.source, query, address, reply);
-  // A peer whose member list contains no known address is ignored in two cases:
-  // - The peer has a different cluster id. Stale DNS may have led to an unrelated cluster.
-  // - The query has `ownAddress`, as it does with --auto-join. Even an equal cluster id is no proof here, because this
-  //   member's files may have been copied from the peer's cluster.
+  // The peer may belong to an unrelated cluster in two cases:
+  // - The peer has a different cluster id. Stale DNS may have led to it.
+  // - The query has `ownAddress`, as it does with --auto-join. This member's files, including the cluster id, may have
+  //   been copied from the peer's cluster.
+  // In both cases, the peer is a "stranger" unless its member list has one of the addresses in `known`.
   const mustListKnown =
     query.ownAddress !== undefined || (found.kind === "holder" && found.clusterId !== query.clusterId);
   const isUnrelated = found.kind === "holder" && mustListKnown && hasNoMemberAt(found, known);
@@ -216,8 +217,8 @@ async function peerStateFromFiles(
 ): Promise<PeerState> {
   const unknown: PeerState =
     failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
-  // A peer that is waiting to start normally says so in its error ("starting"). Releases before 0.5 do not, so their
-  // failure looks like "refused".
+  // If a peer is waiting to start, the status request fails with "starting". If the peer runs a release before 0.5, the
+  // request fails with "refused" instead.
   const mayWait = failure === "starting" || (failure === "refused" && detailLevel === "patiently");
   if (!mayWait || detailLevel === "status" || detailLevel === "votes") return unknown;
   const [replica, notice, stateFile] = await Promise.all([

@@ -116,7 +116,7 @@ export const DEFAULT_TABLE_BYTES = 4096;
 
 /** HPACK's index space: the static table, followed by the dynamic table with its newest field first. */
 export class HeaderTable {
-  /** The dynamic table, oldest field first. */
+  /** The dynamic table. New fields are appended, so this array is in the reverse order of HPACK's indexes. */
   readonly #dynamicFields: HeaderField[] = [];
   #dynamicBytes = 0;
   #maxBytes = DEFAULT_TABLE_BYTES;
