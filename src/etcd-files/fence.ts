@@ -31,7 +31,7 @@ export function readMemberIdsOfCorruptionAlarms(bolt: BoltReader): readonly HexM
  *
  * `fences` are the write-blocking alarms found in the database. They rule out two groups of changes:
  * - Changes before a fence. etcd applies entries in order, so a database that has the fence has them too.
- * - Changes that a fence made etcd reject. Other changes after the fence, such as those of users, stay in the result.
+ * - Changes that a fence made etcd reject. Other changes after the fence, such as adding a user, stay in the result.
  *
  * If the WAL no longer has the entry that raised a fence, all changes after `appliedIndex` are returned.
  */

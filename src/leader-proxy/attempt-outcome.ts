@@ -48,7 +48,7 @@ export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome
  * Classifies the reply to a forwarded etcd call.
  *
  * A gRPC error that is not retried is returned in `reply.status`. In that case, `reply.code` does not mean success or
- * failure. It says whether an earlier attempt of the call may have changed the store:
+ * failure. It says whether an earlier attempt of the call may have taken effect:
  * - "OK": no, because the call is a read or the state machine rejected the write.
  * - "FAILED_PRECONDITION": yes. This attempt of a write failed, but an earlier attempt may have succeeded.
  */

@@ -8,7 +8,7 @@ import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-conn
 import { failedReply, type ReplyFromFrontend } from "./frontend-reply.ts";
 
 const STATUS_TIMEOUT_MS = 500;
-/** How long `problems` waits for the leader if `isUrgent` is set. A Kubernetes liveness probe times out after 1 s. */
+/** How long `problems` waits for the leader if `isUrgent` is set: well below a Kubernetes liveness probe's 1 s timeout. */
 const MAX_LEADER_WAIT_FOR_PROBE_MS = 300;
 
 /** Holds the connection to the cluster that calls are routed to. Calls wait while the StartRaft RPC replaces the cluster. */

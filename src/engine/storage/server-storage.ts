@@ -42,7 +42,7 @@
  *   a server without a state file                  refuse: it was being created or erased, or has lost the file
  *
  * What else it may find:
- *   a missing listed file, unless a values file    refuse
+ *   a listed file is missing                       refuse, unless it is a values file
  *   a values file is missing or damaged            open, and mark its segment: the running member repairs the values
  *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
  *   a log that ends before the snapshot or synced-end   refuse: it has lost its end

@@ -14,7 +14,8 @@ const MAX_CHECKS_WITH_OBSOLETE_REVISION = 5;
 /**
  * Pins a revision while a client reads it. A slow client must not hold history or disk space forever. The pin therefore
  * expires about five minutes after its revision is compacted or a snapshot replaces the store. It is released sooner if
- * the store is about to run out of quota, memory or disk space (node/maintenance/pin-limit.ts).
+ * the store is about to run out of quota, memory or disk space, or if its history grows too large
+ * (node/maintenance/pin-limit.ts).
  */
 export class ExpiringRevisionPin {
   readonly store: StoreReader;

@@ -99,7 +99,7 @@ export class OsFileSystem implements FileSystem {
     const stats = statIfExists(path);
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
-    // A device number and inode make a poor id: the first changes at a reboot, and a restore often reuses the second.
+    // Prefer the creation time as the id: device numbers change at a reboot, and a restore often reuses inodes.
     return {
       id: String(createdMs || stats.ino),
       createdAtMs: createdMs,

@@ -211,7 +211,7 @@ export class DiskLog {
 
   /**
    * Marks a file as damaged. It gets no more appends, so that a checkpoint can cover all its entries and replace it.
-   * This call may overlap with other calls.
+   * May be called at any time, even while another operation is in progress.
    */
   async markDamaged(logFile: LogFile): Promise<void> {
     if (

@@ -5,8 +5,8 @@
  *
  *   1. Reconstruct the log, backwards from its end, from the log files of all members (log-fragment.ts).
  *   2. Find a snapshot, on any member, that covers all entries before the reconstructed log. A snapshot has only
- *      committed entries, so it is usable even if the log is shorter or conflicts with it. If all are damaged, repair one
- *      (snapshot-copy.ts).
+ *      committed entries, so it is usable even if the log is shorter or conflicts with it. If all snapshots are
+ *      damaged, repair one (snapshot-copy.ts).
  *   3. Write the snapshot's files that are missing or damaged here (segment-copy.ts), and the entries after the snapshot.
  *   4. Replace the state file. If the snapshot came from a peer, set the old files aside.
  *

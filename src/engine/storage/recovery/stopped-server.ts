@@ -45,7 +45,7 @@ export interface StoppedServerData {
   readonly lastPosition: LogPosition;
   /** Describes the entries that the log has lost after `lastPosition`; null if it has lost none. */
   readonly lostLogTailMessage: string | null;
-  /** Why recovery chose other files than those that the state file lists. Null if it used the listed files. */
+  /** Why recovery could not rely on the state file to find the snapshot and the log. Null if it could. */
   readonly stateFileDamage: string | null;
   readonly leftOvers: LeftoverFiles;
   /** Every membership in the server's files, latest first. */
