@@ -27,8 +27,8 @@ import type { NodeContext } from "./node-parts.ts";
  */
 const COMMIT_INDEX_SAVE_INTERVAL_MS = 100;
 /**
- * Once per this many saves of the commit index, the same timer also fsyncs the end mark (the file that records how far
- * the log was synced).
+ * On every Nth run, the timer that saves the commit index also fsyncs the end mark (the file that records how far the
+ * log was synced). A run counts even if it has no new commit index to save.
  */
 const COMMIT_INDEX_SAVES_PER_FSYNC = 10;
 /** The delay between two requests for a read index. */

@@ -92,7 +92,7 @@ function mayCampaign({ id, isVoter, configurations, commitIndex }: RaftState): b
   return findMemberById(configurations.at(latestIndex - 1), id)?.voter === true;
 }
 
-/** Makes a server that may not campaign a follower without a leader, until another server is elected. */
+/** Called when this server may not campaign. It becomes a follower without a leader, until another server is elected. */
 function forgetLeader(state: RaftState): void {
   state.earlyElection = null;
   state.resetElectionTimer();

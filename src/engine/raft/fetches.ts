@@ -24,7 +24,7 @@ import type { RaftState } from "./state.ts";
  */
 const LOG_CACHE_FRACTION_ALWAYS_KEPT = 1 / 16;
 
-/** The most bytes of log entries to read from disk at once, which bounds the memory use. */
+/** The byte limit of a disk read that covers several messages. It bounds the memory use. */
 const MAX_FETCH_BYTES = 4 * 1024 * 1024;
 
 /** Evicts applied, durable entries from memory unless a follower needs them soon. Called once per turn. */

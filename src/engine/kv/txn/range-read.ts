@@ -112,7 +112,7 @@ export function shouldDeferReadingRange(store: StoreReader, operation: RangeOper
 }
 
 /**
- * A range in a transaction is read while its log entry is applied, which delays all later entries. So this only counts
+ * Reading a range while a write transaction's log entry is applied delays all later entries. So this only counts
  * the keys, and returns a result that looks them up on first use. Only the member that answers the client uses the
  * result, so the lookup never runs on other members or during log replay.
  */

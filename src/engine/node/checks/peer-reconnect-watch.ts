@@ -74,8 +74,8 @@ export class PeerReconnectDetector {
 
   /**
    * Briefly delays this member's campaign, so that the candidate that started the new term can win. `tick` extends the
-   * delay only if this member votes for the candidate. A candidate that does not get the vote has an outdated log, and
-   * may lose.
+   * delay only if this member votes for the candidate. A candidate that is denied the vote, for example because its
+   * log is behind, may lose.
    */
   #giveOtherCandidateTimeToWin(term: Term): void {
     this.#lastSeenTerm = term;

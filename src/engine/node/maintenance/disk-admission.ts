@@ -21,7 +21,7 @@ import {
 
 /** The leader ignores a follower's report of its free disk space once the report is this many election timeouts old. */
 const DISK_REPORT_TTL_IN_ELECTION_TIMEOUTS = 2;
-/** Kubernetes must put this key before it can compact. Even a full disk therefore admits one such put every `pauseMs`. */
+/** Kubernetes must put this key before it can compact. So one put per `pauseMs` is admitted even with no reserve left. */
 const KUBERNETES_PUT_ALLOWED_ON_FULL_DISK = {
   key: "compact_rev_key",
   maxBytes: 512,
@@ -45,8 +45,8 @@ export class LowDiskWriteGuard {
   /** Whether any follower reports low disk space. */
   #isAnyFollowerLowOnDisk = false;
   /**
-   * The free space that enough followers have recently reported to form a majority with this leader. For example, five
-   * voters need two followers. If the followers report 9, 7, 2 and 1 GB, this is 7 GB.
+   * A write needs disk space on enough followers to form a majority with this leader. With five voters, that takes two
+   * followers. So if the followers have recently reported 9, 7, 2 and 1 GB free, this is 7 GB.
    */
   #bytesFreeOnMajorityOfDisks = Infinity;
   /**

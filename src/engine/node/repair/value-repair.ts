@@ -35,8 +35,8 @@ const LOST_VALUE_RETRY_MS = 5000;
 const REPAIR_OVERDUE_AFTER_MS = 5000;
 /**
  * A lagging peer may not have the requested value yet, so the repair waits for it to catch up. The wait ends if the
- * peer applies nothing for this long. That avoids a deadlock: the peer may need a snapshot, which this member cannot
- * send until the value is repaired.
+ * peer applies nothing for this long. That avoids a deadlock: the peer may need a snapshot, which this member may be
+ * unable to send until the value is repaired.
  */
 const PEER_PROGRESS_TIMEOUT_MS = 10_000;
 
@@ -291,8 +291,8 @@ export class ValueRepair {
         clock.nowMs() - (this.#peerApplyProgress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS
       );
     // The reply is not final if the peer has applied a newer compaction. That compaction may discard the damaged value
-    // here too, so that no repair is needed. The exception is a member whose log is blocked by a damaged value, and
-    // which would therefore never reach the compaction.
+    // here too, so that no repair is needed. But if a damaged value blocks this member from applying the log, it would
+    // never reach the compaction, so the reply is final.
     return (
       reply.compactedRevision <= machine.store.compactedRevision || machine.damagedValueBlockingApply !== null
     );

@@ -104,8 +104,8 @@ export class SnapshotSender {
       if (source !== null && isRequestedSnapshot(source, request))
         return await this.#sendChunks(transfer, source);
       // The requested snapshot is not yet the storage's current one. Normally the core retries until it is. On a full
-      // disk, it cannot become current, so send it as it is. This leader must hand over to an up-to-date follower, and
-      // the follower cannot catch up without the snapshot.
+      // disk, it cannot become current, so send it now to avoid a deadlock: this leader must hand over to an up-to-date
+      // follower, and the follower cannot catch up without the snapshot.
       return this.#node.diskSpace.isFull ? await this.#sendPreparedSnapshot(transfer) : null;
     } finally {
       await source?.close();

@@ -26,7 +26,6 @@ import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
 import type { SnapshotInfo } from "../../storage/snapshot/snapshot-stream.ts";
 
-/** The pause after a snapshot that failed. */
 const FAILED_SNAPSHOT_RETRY_MS = 5000;
 
 /** The approximate size of a log entry, excluding its command. */
@@ -438,7 +437,7 @@ export class SnapshotTaker {
     return !this.#waits.isCancelled;
   }
 
-  /** Tells the core to compact its log. Returns false if the core already has a snapshot that is at least as new. */
+  /** Tells the core to compact its log. Returns false if the core rejects the snapshot as outdated. */
   #tryCompactLog(snapshot: LogPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
     const through = Math.max(
