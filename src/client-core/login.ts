@@ -4,8 +4,9 @@ import type { CallCredentialsProvider } from "../net/credentials.ts";
 import { hasErrorName, classifyError } from "./classify.ts";
 
 /**
- * A "permission denied" error can mean that the token is missing, so it triggers a login, but at most once in this
- * interval. Each login costs a password hash, and in etcd also a log entry.
+ * A "permission denied" error can mean that the token is missing, so it triggers a login. If that login yields a
+ * token or is refused, further denials trigger no login for this long. Each login costs a password hash, and in etcd
+ * also a log entry.
  */
 const MIN_LOGIN_INTERVAL_MS = 1000;
 
@@ -24,8 +25,8 @@ export class LoginManager {
   #isAuthOff = false;
   #pendingLogin: Promise<boolean> | null = null;
   /**
-   * Enforces MIN_LOGIN_INTERVAL_MS: until `untilMs`, a call that is denied permission triggers no new login. If the
-   * last login was refused, the call fails with that login's error, `refusal`.
+   * Enforces MIN_LOGIN_INTERVAL_MS until `untilMs`. If the last login was refused, a call that is denied permission
+   * during that time fails with the login's error, `refusal`.
    */
   #cooldownAfterLastLogin: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
 

@@ -38,8 +38,8 @@ export class RetentionChecker {
    */
   #firstSeenAtMsByObservation = new Map<string, number>();
   /**
-   * Ages are judged by the monotonic clock plus this offset, which normally equals the wall clock. A forward jump of
-   * the wall clock is ignored until it has lasted for a whole retention period.
+   * Ages are judged by the monotonic clock plus this offset. The sum normally equals the wall clock. A forward jump
+   * of the wall clock is ignored until it has lasted for a whole retention period.
    */
   #monotonicToWallOffsetMs = Infinity;
 
@@ -82,7 +82,7 @@ export class RetentionChecker {
      * (by the storage's clock) or its commit time (by the cluster's clock).
      *
      * The current time on that clock is an estimate. If the newest timestamp in `witnesses` is 12:00, and the agent
-     * first saw it 5 minutes ago, the estimate is 12:05.
+     * first saw it 5 minutes ago, the estimate is 12:05. It is capped at the agent's own time, `wallMs`.
      */
     const byClock = (name: string, timeOf: TimestampGetter): IsObjectAgeAtLeast => {
       // For an object with a timestamp in the future, count the age from when this process first saw it.
@@ -123,7 +123,8 @@ export class RetentionChecker {
  * A clock jump must not age an object, so the sum omits all gaps of `keepMs` or more. A jump can also be shorter, so it
  * omits the longest remaining gap too. If `keepMs` is 7 days, gaps of 1, 2, 3 and 30 days count as 1 + 2 days.
  *
- * An object is also returned if it is followed by MIN_TIME_JUMPS_TO_ASSUME_IDLE gaps of `keepMs` or more.
+ * An object is also returned if it is followed by MIN_TIME_JUMPS_TO_ASSUME_IDLE gaps of `keepMs` or more. Each
+ * backward jump of `keepMs` or more cancels one of those gaps.
  */
 function objectsPastRetention(
   objects: readonly ArchiveObject[],

@@ -1,8 +1,8 @@
 const POLYNOMIAL = 0xedb88320 | 0;
 
 /**
- * Element n is the factor by which `combineCrc32` multiplies a CRC to account for 2^n appended bytes. It equals x^(8 *
- * 2^n) modulo the CRC polynomial. The table is extended on demand.
+ * Element n is the factor by which `combineCrc32` multiplies a CRC to account for 2^n appended bytes. It equals
+ * x^(8 * 2^n) modulo the CRC polynomial. The table is extended on demand.
  *
  * CRC-32 stores polynomials in reversed bit order: x^0 is bit 31, so x^8 is `1 << 23`.
  */

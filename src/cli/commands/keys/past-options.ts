@@ -107,7 +107,7 @@ export async function openArchiveIfGiven(
 
 /**
  * Opens the archive that --from names, or else the running cluster. If the archive holds several clusters, opens the
- * one whose history covers `point`.
+ * one that matches --from-cluster, if given, and whose history covers `point`. A null `point` means the latest state.
  */
 export async function openHistorySource(
   values: ConnectionSettings & FromArchiveFlagValues,

@@ -35,7 +35,8 @@ const FRONTEND_PROBE_TIMEOUT_MS = 1000;
  * Resolves to the ETCDCTL_* variables that apply to this command. Rejects with UsageError.
  *
  * With --address, the variables are ignored silently. If they are ignored for another reason, such as --endpoints
- * naming a different address, a notice goes to stderr. So does a notice if they determine which address is called.
+ * naming a different address, a notice goes to stderr. A notice is also printed if the variables determine which
+ * address is called.
  */
 export async function resolveEtcdctlVariables(given: RawCommandLineOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(

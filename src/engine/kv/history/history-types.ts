@@ -11,7 +11,7 @@ export interface Stamp {
   readonly user: string;
   /** The client's IP address. It is empty for a lease expiry, or if the reader may not see addresses. */
   readonly address: string;
-  /** If this revision deleted a lease's keys because the lease expired or was revoked, that lease. Otherwise NO_LEASE. */
+  /** The lease whose expiry or revocation caused this revision's deletions, or NO_LEASE for any other write. */
   readonly lease: LeaseId;
   /** True if the lease expired, false if the caller revoked it. */
   readonly isExpiry: boolean;
