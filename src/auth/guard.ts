@@ -193,7 +193,7 @@ function accessDeniedError(path: string, needed: PrivilegeLevel, { kind }: Calle
   if (!service.startsWith("raft.")) {
     return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
   }
-  // A missing login blocks other methods too, so that message names the cluster instead of this method.
+  // If the caller only has to log in, name the cluster instead of the method, because other methods need a login too.
   const subject = needed === "user" ? "the cluster" : method;
   return new GrpcError(STATUS.permissionDenied, `${subject} ${DENIAL_HINTS[needed]}`);
 }

@@ -7,7 +7,7 @@
  *   server       the process itself, which may do everything.
  *   user NAME    a client with a certificate. Client tokens are forwarded unchanged.
  *   anonymous    a client without a certificate.
- *   stranger     like anonymous, but possibly remote, so it is denied keys even while authentication is disabled.
+ *   stranger     like anonymous, but possibly remote, so it cannot access keys even while authentication is disabled.
  *
  * To claim `server` or `user`, the sender must prove that it is a cluster process, with a server certificate or with
  * `raftkv-proof` (cluster-secret.ts). A call without `raftkv-as` never gets server privileges, so a frontend that

@@ -45,7 +45,7 @@ export class LatestAuthStateTracker {
   }
 
   /**
-   * Temporarily overrides this server's users and roles, without saving them. In order of preference, the server uses:
+   * Temporarily overrides this server's users and roles, in memory only. In order of preference, the server uses:
    * 1. `users`, another member's auth state, if it is newer than the local state.
    * 2. The local state, if it has authentication enabled or `fallback` is null.
    * 3. `fallback`, a state that denies access. It is for when a peer reports that authentication is enabled, but does

@@ -170,7 +170,7 @@ export class Authorizer {
 
   /**
    * Returns the key ranges whose history the caller may read, and whether it may see the writers' addresses.
-   * The caller must already be authenticated. Throws GrpcError if it may read none of the keys.
+   * The caller must already be authenticated. Throws GrpcError if it may read none of the keys in `range`.
    */
   historyVisibilityOf(call: CallWithCallerInfo, range: KeyRange): HistoryVisibility {
     const { auth } = this.#authSource;

@@ -1,6 +1,7 @@
 /**
  * A standby's copy of the users and roles is stale if it may be older than its copy of the keys (rule Y7 in RULES.md).
- * Before the standby lets the keys get ahead of the users, it sets a flag in its notes. This module reads that flag.
+ * Before the standby lets the keys get ahead of the users, it sets `awaitsUsers` or `hasFrozenUsers` in its notes.
+ * This module reads those flags.
  */
 import type { StandbyState } from "../engine/kv/standby/standby-step.ts";
 import { codecOfNativeMessage } from "../net/wire/definition.ts";

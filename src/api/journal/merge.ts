@@ -27,7 +27,7 @@ const PARTITION_EVENT_FIELDS = {
 /**
  * Descriptions of a crash, keyed by the `cause` that a peer recorded:
  * - gone: the peer found the member's port closed, so the time of the crash is known.
- * - absent: the peer only missed the member at an election.
+ * - absent: the peer only noticed that the member was missing at an election.
  */
 const CRASH_TEXTS: Readonly<Record<string, string>> = {
   gone: "crashed",

@@ -1,8 +1,7 @@
 /**
  * Stores a member's per-minute metric records in memory and in a file. The oldest records are dropped when the sum of
  * the records' sizes or of their `durationMs` exceeds its limit. Retention ignores timestamps, so a clock jump drops no
- * records. If the member
- * restarts or its clock jumps back, several records can start within the same minute.
+ * records. If the member restarts or its clock jumps back, several records can start within the same minute.
  *
  * A record is a JSON array of two base64 strings. The first is a SeriesPoint. The second is a deflated TopReply, or ""
  * if load accounting is off. A record replaces the one directly before it if their `timeMs` is exactly equal.

@@ -16,8 +16,8 @@ export interface BackupAgentDependencies extends RestoreTesterDependencies, Arch
   /** A random id that distinguishes this agent from other agents. */
   readonly agentId: string;
   /**
-   * The time between the starts of two uploads. If it is 10 s and an upload takes 2 s, a disaster can lose the last 12
-   * s of writes.
+   * The time between the starts of two uploads. If it is 10 s and an upload takes 2 s, a disaster can lose the last
+   * 12 s of writes.
    */
   readonly uploadIntervalMs: number;
   readonly listingIntervalMs: number;

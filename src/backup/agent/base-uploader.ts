@@ -20,8 +20,8 @@ import type { BackupAgentDependencies } from "./agent-parts.ts";
 /** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
 const SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS = 600_000;
 /**
- * A new base is due when the log since the last base outgrows that base. For a smaller base, the log must still reach
- * this size.
+ * A new base is due when the log since the last base is as large as that base. However small the base is, the log must
+ * also reach this size.
  */
 const MIN_LOG_BYTES_FOR_NEW_BASE = 1024 * 1024;
 

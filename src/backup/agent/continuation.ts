@@ -108,7 +108,7 @@ export async function recordClusterWasNotReplaced(
     if (await isRunning())
       await writeMarker(store, {
         kind: "origin",
-        // Use the format of the marker that this one corrects, so that any release that can read one can read both.
+        // Use the format of the copy's marker, so that a release that reads that marker also reads this correction.
         ...markerFormatVersionField(findOriginMarker(other, own)?.format !== 1),
         clusterId,
         branch,

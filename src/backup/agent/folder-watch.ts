@@ -1,6 +1,7 @@
 /**
  * Watches the archive folder of a running backup. It detects changed objects, which invalidate the last test restore
- * (rule K6 in RULES.md). It also detects when the archive holds several histories and it is unclear which one to restore (rule K7).
+ * (rule K6 in RULES.md). It also detects when the archive holds several histories and it is unclear which one to
+ * restore (rule K7).
  */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ArchiveObject, ArchivedHistory } from "../archive/catalogue.ts";
@@ -16,7 +17,7 @@ import { recordClusterWasNotReplaced } from "./continuation.ts";
 
 /**
  * A listing of the folder does not show which key encrypted an object. So the agent tries to decrypt a sample of the
- * new or changed objects: up to this many per object kind (base, log or hash).
+ * new or changed objects: up to this many per object kind (base or log).
  */
 const MAX_TRIAL_DECRYPTIONS_PER_KIND = 3;
 /** The agent stops reporting a key conflict once this many listings in a row found no new object whose key it lacks. */

@@ -45,7 +45,7 @@ export class LogUploadQueue {
   awaitsBase = false;
   /**
    * Whether log uploads are paused because the volume now mounted at the archive's path lacks the agent's base
-   * snapshot. They resume when the original volume is back.
+   * snapshot, or has a diverged log. They resume when the original volume is back.
    */
   awaitsVolumeRemount = false;
   isUploading = false;
@@ -151,7 +151,8 @@ export class LogUploadQueue {
 
   /**
    * Returns the batches to upload as the next log object. The object's name records the store revision after its last
-   * entry, but members cannot report that revision for every batch. If possible, the object ends with a batch whose revision is known.
+   * entry, but members cannot report that revision for every batch. If possible, the object ends with a batch whose
+   * revision is known.
    */
   #batchesForNextObject(): readonly QueuedLogBatch[] {
     let bytes = 0;

@@ -19,8 +19,8 @@ import type { ScratchFile } from "./scratch-file.ts";
 export interface SegmentDestinations {
   readonly fileSharedBySegments: ScratchFile;
   /**
-   * Creates a separate file for a segment's values. A restored member can use that file as its own segment without copying it. If null, values go to
-   * `fileSharedBySegments`.
+   * Creates a separate file for a segment's values. A restored member can use that file as its own segment without
+   * copying it. If null, values go to `fileSharedBySegments`.
    */
   readonly createSegmentFile: (() => Promise<ScratchFile>) | null;
 }

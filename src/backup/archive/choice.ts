@@ -35,11 +35,10 @@ export function lastKnownCommittedIndex({ objects, notes }: ArchivedHistory): Lo
 }
 
 /**
- * Chooses the history to restore from the candidates in `clusters`. Throws RaftKvError "failedPrecondition" unless
- * exactly one candidate meets these conditions:
- * - With a `point`, it may contain that revision, time or entry.
- * - Without a `point`, it has replaced all the others.
- * - With a `clusterId`, it matches that id.
+ * Chooses the history to restore from `clusters`. If `clusterId` is given, only the histories that
+ * match it are candidates. Throws RaftKvError "failedPrecondition" unless exactly one candidate fits:
+ * - With a `point`, a candidate fits if it may contain that revision, time or entry.
+ * - Without a `point`, a candidate fits if it has replaced all the other candidates.
  *
  * `known` lists every history in the archive, candidate or not. It is used to check that a requested time is
  * unambiguous.

@@ -20,7 +20,7 @@ export interface HashCheckContext {
 }
 
 /**
- * Replays up to the last stored state hash that precedes the restore point, as far as the object names prove. Rejects
+ * Replays up to the last stored state hash that, judging by object names, cannot be past the restore point. Rejects
  * with RaftKvError "corruption" if the replayed state has a different hash.
  */
 export async function verifyLastHashBeforeRestorePoint(

@@ -1,7 +1,7 @@
 /**
  * Keeps the HashKV results of compacted revisions. As in etcd, the hashes of the last ten compactions stay in memory.
  * A hash depends on how far the store was already compacted, so it is saved with that `compactedRevision`. Two hashes
- * are comparable only if these are equal.
+ * are comparable only if they have the same `compactedRevision`.
  *
  * etcd hashes all values at every compaction. In a large store that would take seconds, and delay the freeing of space.
  * So RaftKV computes no hash if the store is large or the compaction is automatic. It only keeps the result of an

@@ -105,8 +105,8 @@ async function sendChunks(
 }
 
 /**
- * Reads and sorts the whole range before it sends the first chunk. Only a request that sets `sort_target` and leaves
- * `sort_order` at NONE gets here. As in Range, that means ascending order.
+ * Reads and sorts the whole range before it sends the first chunk. Only a request with a `sort_target` other than KEY
+ * and the `sort_order` NONE gets here. As in Range, that means ascending order.
  */
 async function sendRangeSortedByNonKeyField(
   { queue, headerEncoder }: EtcdContext,

@@ -10,7 +10,7 @@ import { RANGE_REQUEST_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
-/** Returns the request rewritten to read at `revision`. */
+/** Returns the request rewritten to read at `revision`, which comes from the header of the interrupted response. */
 export type ReadRevisionRewriter = (request: Buffer, revision: Revision) => Buffer;
 
 /** A RaftKV-only field number in TxnRequest. The field holds the revision at which a read-only transaction runs. */

@@ -11,7 +11,7 @@ import {
 } from "../../../net/requests/request-limits.ts";
 
 /**
- * Returns the limit on overlapping range scans in one transaction. There is a limit because each scan blocks later
+ * Returns how many of a transaction's range scans may cover one key. There is a limit because each scan blocks later
  * writes, and runs again whenever the log is replayed. Only a nested transaction can exceed the limit: a flat one has
  * three lists (compare, success and failure) of at most `maxOperations` items each.
  */

@@ -49,7 +49,8 @@ export class FilteredEvents {
   }
 
   /**
-   * Runs one step of filtering the events and summing their sizes. Returns true when done. The events' revisions must not have been compacted.
+   * Runs one step of filtering the events and summing their sizes. Returns true when done. The events' revisions
+   * must not have been compacted.
    */
   runFilterStep(): boolean {
     if (this.#remainingFilterSteps?.next().done === true) this.#remainingFilterSteps = null;
