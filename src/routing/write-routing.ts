@@ -81,7 +81,7 @@ export class WriteRouting {
   /** Batches that are committed, and not applied here yet. */
   #batchesAwaitingApply: (readonly [index: LogIndex, batch: Batch])[] = [];
   /**
-   * Writes that the leader has answered with QUOTA_ERROR_MEANING_RETRY_LATER. They wait here for
+   * Writes whose quota check the leader could not decide yet (QUOTA_ERROR_MEANING_RETRY_LATER). They wait here for
    * ROUTING_RETRY_DELAY_MS, so that the other writes can be sent meanwhile.
    */
   readonly #writesAwaitingQuotaRetry: PendingWrite[] = [];

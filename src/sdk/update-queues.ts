@@ -14,7 +14,7 @@ import { raceAgainstDeadline, type TimeBudget } from "../client-core/budget.ts";
  *
  * That can deadlock. Suppose that a program starts update A through `kv`, and then update B through `kv.bytes`. B waits
  * for A. If A's callback awaits B, neither can finish. So once a callback has run this long, updates from other views
- * stop waiting for it. The limit is short enough that A can still retry before its timeout.
+ * stop waiting for it. The limit is short enough that A can still retry within the default timeout.
  */
 const MAX_WAIT_BEHIND_SLOW_CALLBACK_MS = 2500;
 

@@ -18,8 +18,8 @@ import { BULK_DATA_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
 /**
- * The sample of the source's snapshot has this many key versions that the standby should already have, and as many that
- * are newer than the standby's revision.
+ * The sample of the source's snapshot has up to this many key versions that the standby should already have, and up to
+ * this many newer ones. The standby's most recently changed keys are sampled even beyond these limits.
  */
 const SAMPLED_KEY_COUNT = 256;
 /** This many keys fit into one response even if all have values of the maximum size. */

@@ -10,7 +10,7 @@ const LIST_LEASES_RPC = typedRpc("etcdserverpb.Lease", "LeaseLeases");
 const LEASE_TTL_RPC = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const MAX_PARALLEL_TTL_CALLS = 32;
 const MAX_LEASES_PER_WRITE = 32_768;
-/** The period in which all cached TTLs are refetched lasts at least this long per lease, so 10 s or more for 1,000 leases. */
+/** The minimum average time between two refetches of cached TTLs. Refetching 1,000 TTLs thus takes at least 10 s. */
 const MIN_TTL_REFETCH_SPACING_MS = 10;
 /** A prime multiplier that spreads the refresh times of consecutive lease ids over the refresh period. */
 const ID_HASH_PRIME = 2_654_435_761n;

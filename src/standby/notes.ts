@@ -132,8 +132,8 @@ export function storedNotesOrDefaults(state: StandbyState | null): StandbyNotes 
 }
 
 /**
- * Converts the stored notes to their form in memory. Any field may be missing, because a different release may have
- * written the notes.
+ * Converts the stored notes to their form in memory. Accepts any combination of fields, because a different release may
+ * have written the notes.
  */
 export function readStandbyNotes(state: StandbyState | null): Notes {
   const stored = storedNotesOrDefaults(state);

@@ -6,8 +6,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import { argumentError } from "../wire/etcd-errors.ts";
 
 /**
- * Limits how many varints (tags, lengths and numbers) a request may contain: by default, 25 × 4,096 operations =
- * 102,400. Without this limit, decoding a request with millions of tiny fields would stall a leader for a second.
+ * Limits how many varints (tags, lengths and numbers) a request may contain. The limit is this number times the maximum
+ * number of operations in a transaction: by default, 25 × 4,096 = 102,400.
+ *
+ * Without this limit, decoding a request with millions of tiny fields would stall a leader for a second.
  */
 const MAX_VARINTS_PER_OPERATION = 25;
 

@@ -170,7 +170,7 @@ export class FaultRound {
     return order;
   }
 
-  /** Starts the members one by one. As soon as a majority runs, it must recover without the members that are still down. */
+  /** Starts the members one by one, so that the first majority tries to recover while the others are still down. */
   async #startOneByOne(order: readonly SimMachine[]): Promise<void> {
     for (const machine of order) {
       machine.ignoresStartRequests = false;

@@ -232,7 +232,8 @@ class LinearizationSearch {
 
   /**
    * Returns the writes that could be linearized next, one per value. Skips values that no remaining access reads. The
-   * most urgent value comes first. A value's deadline is the earliest completion time among its reads and writes.
+   * most urgent value comes first. A value's deadline is the earliest completion time among those of its reads and
+   * writes that could be linearized next.
    */
   #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();

@@ -19,6 +19,8 @@ export function legacyHashKv(history: KeyspaceHistory, revision: Revision): numb
 /**
  * Returns etcd's hash of the key versions up to `revision`. It includes all versions newer than `compacted`. Any other
  * version is included only if its key was not overwritten or deleted by `revision`.
+ *
+ * Exception: if no key exists at `revision`, the hash also includes the versions that were current at `compacted`.
  */
 export function etcdHashKv(history: KeyspaceHistory, revision: Revision, compacted: Revision): number {
   const present = history.keyValuesInRangeAt(ALL_KEYS, revision);

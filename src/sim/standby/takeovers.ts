@@ -58,8 +58,8 @@ export class TakeoverScenarios {
   }
 
   /**
-   * First runs a random selection of takeovers that are aborted or must fail. Then runs a takeover that must succeed,
-   * and checks its result. Rejects with Violation.
+   * First runs takeovers that are aborted or must fail, and may skip most of them at random. Then runs a takeover that
+   * must succeed, and checks its result. Rejects with Violation.
    */
   async run(): Promise<void> {
     const { workload, checker } = this.#clusters;
@@ -258,8 +258,8 @@ export class TakeoverScenarios {
     await this.#beginTakeover();
     await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
     if (this.#decideWhetherToInjectFault("sourceRestarted")) await this.#restartSource();
-    // The operator usually confirms that the source has stopped. That can be a mistake: the member `hidden` is only
-    // partitioned away, and keeps running.
+    // The operator usually confirms that the source has stopped. That can be a mistake: in some runs, one member
+    // (`hidden`) is only partitioned away, and keeps running.
     this.#operatorConfirmsSourceStopped = random.chance(0.9);
     const hidden = this.#decideWhetherToInjectFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
       ? random.pick(source.machines)

@@ -22,8 +22,8 @@ const WINDOW_RESIZES_COUNTED_AS_ONE_FRAME = 16;
 
 /**
  * For flood detection, two kinds of frames do not count as useful:
- * - A WINDOW_UPDATE that grants fewer bytes than this.
- * - A DATA frame that carries fewer bytes than this, and is not the last frame of its message.
+ * - A received WINDOW_UPDATE that grants fewer bytes than this.
+ * - A sent DATA frame that carries fewer bytes than this, and is not the last frame of its message.
  */
 export const MIN_USEFUL_FRAME_BYTES = 1024;
 

@@ -228,7 +228,8 @@ export class MemoryReservation {
   }
 
   /**
-   * Keeps a slow client from blocking other clients for long. The semaphore calls this every `reservationTimeoutMs`.
+   * Keeps a slow client from blocking other clients for long. While any client waits, the semaphore calls this every
+   * `reservationTimeoutMs`.
    * - If the client has stopped reading, this reservation is released.
    * - If this reservation is still held at the second call, it no longer counts against `totalBytes`. It still counts
    *   against `perClientBytes`.

@@ -8,8 +8,9 @@
  * - A certificate has `anyExtendedKeyUsage`, which the library does not know.
  * - A CA's name constraints include IP addresses.
  *
- * When this module verifies a chain, it ignores the common name in the check of name constraints, as Go does and the
- * library does not. A chain stays rejected if it has any restriction that this module does not implement.
+ * The library tests the common name against name constraints. Like Go, this module does not.
+ *
+ * A chain stays rejected if it has any restriction that this module does not implement.
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";

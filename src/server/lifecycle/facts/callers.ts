@@ -55,9 +55,9 @@ export class CallingClusterTracker {
    * Returns the id of a cluster that has sent Raft messages here but no member list (Claim RPC) yet, or null. This
    * server may belong to that cluster, so it must not bootstrap a new one.
    *
-   * Stale DNS may have misdirected the messages, so they normally count only for MAX_WAIT_FOR_CLAIM_RPC_MS. They count
-   * forever if this server is about to restore a backup as a one-member cluster. A restored cluster does not stop when
-   * a Claim arrives later, so it would keep running beside the real cluster.
+   * Stale DNS may have misdirected the messages, so the block normally ends MAX_WAIT_FOR_CLAIM_RPC_MS after the last
+   * message. It has no time limit if this server is about to restore a backup as a one-member cluster. A restored
+   * cluster does not stop when a Claim arrives later, so it would keep running beside the real cluster.
    */
   idOfClusterThatBlocksBootstrap(intent: StartupIntent): string | null {
     const call = this.#lastRaftMessageArrival;

@@ -39,6 +39,7 @@ interface WatchStateOnStream {
  * The client needs to know each watch's id in advance, but the server assigns ids in order of arrival, and the
  * simulated network can reorder requests. So the client lets the server assign only two ids. The watch that opens the
  * stream always arrives first, and gets 0. The second watch is the only other one without an id, so it gets 1.
+ * The client chooses all other ids itself.
  */
 const EXPLICIT_WATCH_ID_BASE = 100;
 
