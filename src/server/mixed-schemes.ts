@@ -77,8 +77,9 @@ function maintainReverseConnections(
   /** The reverse connections on which the peer has not sent anything yet, each mapped to the peer's address. */
   const open = new Map<ByteStream, string>();
   /**
-   * The addresses of the peers to which this member opens reverse connections. When a peer's listed URL changes to
-   * https, the peer keeps using http until it restarts. So it stays in the set until it closes an unused connection.
+   * The addresses of the peers to which this member opens reverse connections. A peer is not dropped when its listed
+   * URL changes to https, because it keeps using http until it restarts. It is dropped when one of the unused
+   * connections ends, as happens at a restart.
    */
   const targets = new Set<string>();
   const offer = (address: string): void => {

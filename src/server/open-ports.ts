@@ -26,8 +26,8 @@ import type { OperatingSystem } from "./system.ts";
  */
 const CLIENT_PORT_MAX_QUEUE_MS = 30_000;
 /**
- * How long a client's call may be queued at the peer port while the member starts. The limit is short, because a client
- * that has connected successfully does not try another member until its call fails.
+ * The same limit for the peer port, which clients can call too. It is short, because a client that has connected
+ * successfully does not try another member until its call fails.
  */
 const PEER_PORT_MAX_QUEUE_MS = 2000;
 /**
@@ -107,7 +107,10 @@ export class ListeningPort {
     return this.#stage !== "ready";
   }
 
-  /** Creates an RPC server to pass to `serve`. Its TLS settings and limits apply only if it is the first server on this port. */
+  /**
+   * Creates an RPC server to pass to `serve`. Each startup stage has its own RPC server, but they share one listener.
+   * The listener keeps the TLS settings and limits of the first server.
+   */
   newServer(options: RpcServerOptions, gate: ClientGate | null = null): RpcServer {
     const shared: GrpcListener = {
       serve: (connection) => this.#grpcListener?.serve(connection),
@@ -193,9 +196,9 @@ export class ListeningPort {
   /**
    * Returns whether a call must be queued until the member is ready. Client calls are queued.
    *
-   * So are multiplexed streams in the "waiting" stage. A multiplexed stream is long-lived and carries many calls. If it
-   * were accepted now, it would keep using this stage's temporary handlers after the member has started. The caller is
-   * not blocked: until the stream is accepted, it sends each call separately.
+   * While the member has no usable files ("waiting"), multiplexed streams are queued too. A stream is long-lived and
+   * carries many calls. If it were accepted now, it would keep the temporary handlers after the member has started.
+   * Queueing the stream blocks nobody, because the caller sends each call separately in the meantime.
    */
   #shouldQueue(call: ServerCall, path: string): boolean {
     if (!this.isQueueingCalls) return false;

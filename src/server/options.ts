@@ -96,7 +96,7 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   readonly bcryptCost: number;
   /** If set, a new cluster creates the user "root" with this password, and enables authentication (membership/root-user.ts). */
   readonly rootPassword: ByteString | null;
-  /** Whether the client ports refuse calls while authentication is disabled. */
+  /** --require-auth: the client ports refuse calls until authentication is enabled. */
   readonly refusesClientsWhileAuthDisabled: boolean;
   /** Whether a new cluster refuses clients until it is a standby. */
   readonly waitsToBecomeStandby: boolean;
@@ -111,7 +111,7 @@ export interface ServerOptions extends RequiredServerOptions, ServerOptionsThatH
 /** The server options without the member id, for use before the id is read from disk or obtained from the cluster. */
 export type ServerOptionsWithoutId = Omit<ServerOptions, "id">;
 
-/** The process-wide components that all stages of a start share. */
+/** The process-wide components that all startup stages share. */
 export interface MemberComponents {
   readonly system: OperatingSystem;
   readonly options: ServerOptions;

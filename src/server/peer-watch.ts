@@ -12,8 +12,8 @@ import type { MemberComponents } from "./options.ts";
 
 const PEER_POLL_INTERVAL_MS = 500;
 /**
- * Poll faster without a leader. If the peers' DNS is stale, they may be unable to ask for this member's vote until it
- * announces its IP address.
+ * Without a leader, check the peers more often, so that a new IP address of this member is announced sooner. Until that
+ * announcement, peers with stale DNS may be unable to ask for this member's vote.
  */
 const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_OWN_IP_TIMEOUT_MS = 2000;

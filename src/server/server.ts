@@ -183,9 +183,9 @@ export async function startServer(
     unwatchCertificates();
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
-      // After a transfer, this member needs the new leader's entries to finish its pending calls. The leader opens that
-      // connection, so keep the ports open until it has. A linearizable read waits for the new leader's first entry,
-      // and so completes only after the leader has connected.
+      // After a transfer, this member needs the new leader's entries to finish its pending calls. So keep the ports
+      // open until the new leader has connected. A linearizable read detects that, because it waits for the new
+      // leader's first entry.
       if (transfer.kind === "done")
         await Promise.race([node.awaitLinearizableRead(), pause(clock, WAIT_FOR_NEW_LEADER_TO_COMMIT_MS)]);
       await ports.drain();
@@ -222,8 +222,8 @@ export async function startServer(
     version: releaseVersion,
   });
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
-  // Even a member with no configured name or URLs may need to publish its attributes. The member list may hold other
-  // values if the member was added through etcd's API, or if it published attributes at an earlier start.
+  // A member with no configured name or URLs normally has nothing to publish. But it may have to overwrite a name or
+  // URLs that the member list already has, from etcd's MemberAdd or from an earlier start.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   supervision.runUntilRestartNeeded(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
@@ -386,9 +386,10 @@ function handleNodeFailure(
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverPaths(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
-        // An open file was deleted or replaced. Look for damage first: `storage.close` recreates a deleted log file
-        // from its open descriptor, which would hide the deletion. If the files look intact, someone may have replaced
-        // them with an older copy. A restart would serve from that copy, so exit instead.
+        // An open file was deleted or replaced. If the files look intact, someone may have replaced them with an older
+        // copy. A restart would serve from that copy, so exit instead.
+        //
+        // `findDamage` must run before `storage.close`, which recreates a deleted log file and so hides the deletion.
         const damage = await findDamage(fs, files, options.id).finally(() => storage.close(true));
         if (damage === null || isAlone) return failure;
       }

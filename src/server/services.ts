@@ -87,8 +87,9 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
-    // `configuration` includes this server, because the peers must be able to call its address too. A generated secret
-    // works only at a local address. Only a secret that the operator has configured works between machines.
+    // Check this server's own address too, because the peers must be able to authenticate there. They may be unable to:
+    // a cluster secret that RaftKV has generated works only at local addresses. Between machines, the operator must
+    // configure the secret.
     if (configuration.length > 1 && !requiresClientCertificates(options.peerListenOptions))
       await requirePeersCanAuthenticate(
         authenticator,
@@ -278,9 +279,9 @@ function nativeApiContext(
     onPeerVersionTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
       secretPath: requiresClientCertificates(options.peerListenOptions) ? "" : clusterSecretPath,
-      // A caller's proof of the secret is valid only for the port number that it dialled, and a tunnel changes the
-      // port. So if this server uses tunnels (`peerAddressOverrides`), its own calls would be refused. `refusesCaller`
-      // reports a failure in either direction.
+      // Despite its name, `refusesCaller` is also true if the peers would refuse this server's calls. That is the case
+      // if this server dials through tunnels (`peerAddressOverrides`). A call's credentials are valid only for the port
+      // that was dialled (auth/cluster-secret.ts), and a tunnel changes the port.
       refusesCaller:
         requiresClusterSecret &&
         (options.peerAddressOverrides.length > 0 || !authenticator.isFromServer(call)),
@@ -292,7 +293,7 @@ function nativeApiContext(
 }
 
 /**
- * Warns that any program can pose as a peer. The warning is logged once authentication is enabled, because an operator
+ * Warns that any program can pose as a peer. The warning is delayed until authentication is enabled, because an operator
  * then expects the cluster to be protected.
  */
 function warnOfUnauthenticatedPeers(

@@ -1,8 +1,9 @@
 /**
  * Deletes a member's set-aside files, after verifying every value in the files that replaced them (rule P15). Unless
  * disk space is low, the latest `MAX_RETAINED_DIRECTORIES` directories are kept for a day, so that an operator can undo
- * a repair. A sole voter has no other member to confirm that its current files are complete. It therefore deletes a
- * set-aside directory only if the directory holds nothing but garbage-collected segments.
+ * a repair. A sole voter has no other member to confirm that its current files are complete. Its set-aside files may
+ * hold the only copy of some data, so it keeps them, except for directories with nothing but garbage-collected
+ * segments.
  *
  * Files that may contain writes missing from the cluster are never deleted. `raftkv check` reports them until an
  * operator removes them.
@@ -42,7 +43,7 @@ const RESCAN_DELAY_MS = 10_000;
 const RETENTION_MS = 24 * 60 * 60 * 1000;
 const MAX_RETAINED_DIRECTORIES = 2;
 /**
- * Matches set-aside data directories, from own-files.ts, etcd-files/member-directory.ts and
+ * Matches the names of set-aside data directories. They are created by own-files.ts, etcd-files/member-directory.ts and
  * frontend/supervisor/stopped-servers.ts.
  */
 const SET_ASIDE_DIRECTORY_PATTERN = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
@@ -175,8 +176,8 @@ export class SetAsideFileCleaner {
     if (!isProven || stop.aborted) return RESCAN_DELAY_MS;
     this.#areCurrentFilesKnownIntact = !abstains;
     this.#verifiedSegments.clear();
-    // Check `mayDelete` again, because the member kept applying entries during the verification. They may show that a
-    // set-aside directory has a diverged history, with writes that the cluster lacks.
+    // Check `mayDelete` again, because the member kept applying entries during the verification. If the new entries
+    // differ from those in a set-aside directory, that directory has writes that the cluster lacks.
     for (const aside of unwanted.filter(mayDelete)) {
       if (removed.includes(aside)) await deleteRemovedMemberFiles(fs, aside);
       else await deleteSetAsideDirectory(fs, aside, "verifiedCopy");

@@ -3,8 +3,8 @@
  * separate state directories and no certificates.
  *
  * The secret is never sent over a connection. The new server asks a member only for the path of its secret file, and
- * copies the file locally. So file permissions protect the secret from other users' programs, even while authentication
- * is disabled.
+ * copies the file locally. While authentication is disabled, any program can ask for the path. But file permissions
+ * keep other users' programs from reading the secret.
  */
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";

@@ -46,12 +46,12 @@ export interface OperatingSystem {
   readonly newRouterId: () => number;
   readonly createLogger: (...name: readonly string[]) => Logger;
   readonly createFileSystem: (...meters: ConstructorParameters<typeof OsFileSystem>) => FileSystem;
-  /** Resolves to null if the file system of `directory` reports no size. */
+  /** Resolves to the total and free space of the file system of `directory`; null if it reports no size. */
   readonly diskSize: (directory: string) => Promise<TotalAndFreeDiskSpace | null>;
   /** Resolves to the size of the files in `directory`. A file that cannot be measured counts as 0. */
   readonly directoryBytes: (directory: string) => Promise<number>;
   readonly memoryLimitBytes: () => number;
-  /** The file with the secret of the cluster (auth/cluster-secret.ts). */
+  /** Access to the file that holds the cluster secret (auth/cluster-secret.ts). */
   readonly secretFileOperations: {
     readonly open: (path: string) => SecretProverAndVerifier;
     readonly create: (path: string) => void;

@@ -132,8 +132,8 @@ async function operatorAdviceFor(
 }
 
 /**
- * Returns whether the operator may be starting a new server, and have forgotten --bootstrap or --join. A cluster.json
- * rules that out, because it shows that a frontend has already used the directory.
+ * Returns whether this could be a new server whose operator forgot --bootstrap or --join. A directory with a
+ * cluster.json is not new, because a frontend has already used it.
  */
 function mayBeFirstStart({ options: { intent, stateDirectory }, system }: MemberComponents): boolean {
   return (

@@ -40,8 +40,8 @@ const LIFECYCLE_CHECK_INTERVAL_MS = 1000;
 const SURVEY_INTERVAL_WHILE_LEADING_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
 /**
- * The maximum age of the cached platform state, in case the watch on the platform fails silently. The leader's limit is
- * lower, because it must notice a scale-down within the 20 s that a stopping member waits for its removal.
+ * How long the platform's state is cached. A watch normally reports changes, but it can fail silently. The leader's TTL
+ * is shorter because of scale-downs: a stopping member waits only 20 s for the leader to remove it.
  */
 const PLATFORM_STATE_TTL_ON_LEADER_MS = 10_000;
 const PLATFORM_STATE_TTL_ON_FOLLOWER_MS = 60_000;
@@ -176,8 +176,10 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
   }
 
   /**
-   * Returns whether a survey answer shows that this member's cluster has been replaced. If an unexpected server has
-   * answered at a member's address, also sends it a Claim RPC, which means "your address belongs to one of my members".
+   * Returns whether a survey answer shows that this member's cluster has been replaced.
+   *
+   * The server at a member's address may also answer with the wrong cluster id or member id. That server gets a Claim
+   * RPC, which tells it that this cluster lists its address.
    */
   #handleSurveyAnswer(answer: SurveyAnswer): boolean {
     const { clusterId } = this.#ownFiles;

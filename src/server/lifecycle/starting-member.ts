@@ -33,14 +33,14 @@ export class StartingMember {
   readonly ownAddresses: readonly string[];
   unwatchCertificates: () => void = () => {};
   /**
-   * Whether peers may read this member's files. Set while a recovery order declares this member lost, although it is in
-   * fact running. Before the order's survivor forces a new cluster, it must compare its log with this member's. A
-   * survivor that runs release 0.5 can do so only by reading the files.
+   * Whether peers may read this member's files. Set while a recovery order wrongly declares this member lost. The peer
+   * that is ordered to force a new cluster must first compare its log with this member's. If that peer runs release
+   * 0.5, it has to read the files to do so.
    */
   servesFilesToPeers = false;
   #id: MemberId;
   #components: MemberComponents | null = null;
-  /** The state reported to peers. Null while the ports are closed, or are being used by a startup step such as a bootstrap. */
+  /** The state reported to peers. Null while the ports are closed, or a step such as a bootstrap answers the peers itself. */
   #stateReportedToPeers: PeerState | null = null;
   #waitReason = "it is looking for its cluster";
 

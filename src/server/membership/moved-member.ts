@@ -29,9 +29,9 @@ export async function announceNewPeerUrl(
   stop: AbortSignal,
 ): Promise<void> {
   /**
-   * This member's address in the member list, once a probe has shown that the address still works. No new URL needs
-   * announcing in that case. If another process with this member's id answered the probe, own-address.ts stops this
-   * process as a duplicate.
+   * The address at which a probe last reached this member. While the member list has this address, the peers can reach
+   * the member, and need no new URL. The answer could also have come from a duplicate of this member, but
+   * own-address.ts handles that case.
    */
   let answeredAt: string | null = null;
   let hasWarned = false;
@@ -56,8 +56,8 @@ export async function announceNewPeerUrl(
       hasWarned = true;
     }
     const others = members.filter((member) => member !== self);
-    // Earlier releases cannot learn a peer URL through Publish. The request is harmless to them: it has no member name,
-    // so they refuse it, and the refusal is ignored.
+    // Earlier releases cannot learn a peer URL through Publish. They require a member name, which this request omits,
+    // so they refuse it without changing anything. The refusal is ignored.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
       callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, RPC_TIMEOUT_MS),

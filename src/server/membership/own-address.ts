@@ -42,8 +42,8 @@ interface AddressCheckContext {
 export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSignal): Promise<void> {
   const { clock, node, addresses, authenticator, clusterId, processId } = member;
   /**
-   * The address at which this process has reached itself. It needs no further check, because no other process can
-   * listen there.
+   * The address at which this process has answered its own status request. That address is not checked again, because
+   * no other process can listen there.
    */
   let confirmed: string | null = null;
   let warnedOf: MemberId | null = null;
@@ -102,8 +102,8 @@ async function ownerOfAddress(
 }
 
 /**
- * Reports that this process runs at another member's address. Throws if both members are listed by IP address. With a
- * host name it only warns, because the cause may be stale DNS.
+ * Reports that this process has the files of `self`, but runs at the address of `owner`. Throws if both are listed by
+ * IP address. If either has a host name, only warns, because the cause may be stale DNS.
  */
 function reportSwappedAddresses(
   { addresses, authenticator, log }: AddressCheckContext,

@@ -69,7 +69,7 @@ export class ClusterResizer {
   #isPlatformDown = false;
   #tooFewVotersWarningDueAtMs: number | null = null;
 
-  /** A member that has never served starts by refusing clients. It admits them once it has joined the cluster. */
+  /** If the member has never served, closes its client gate. The resizer reopens the gate once the member has joined. */
   constructor(
     server: MemberComponents,
     autoJoin: AutoJoinSettings,
@@ -91,7 +91,7 @@ export class ClusterResizer {
     server.clientGate.allowsLearnerToReportReady = autoJoin.platform !== null;
   }
 
-  /** How often the caller should call `reconcileWithPlatform`; null for the default interval. */
+  /** The time between calls of `reconcileWithPlatform`; null for the default interval. */
   get reconcileIntervalMs(): number | null {
     if (this.#membershipRecord.standing === "new" || this.#admitClientsIfRemovalCancelled !== null)
       return JOIN_OR_LEAVE_POLL_MS;
@@ -203,11 +203,11 @@ export class ClusterResizer {
   }
 
   /**
-   * Records on the platform the log index of a configuration with several voters. A member that later starts as the
-   * sole voter with an older configuration can then tell that its files are outdated. Resolves to whether the index is
-   * recorded.
+   * Stores the current configuration's log index on the platform, as `PlatformClusterRecord.grownAt`. Resolves to
+   * whether the index is stored. A sole voter uses it at startup to detect that its files predate the cluster's growth.
    *
-   * Only a committed index is recorded, because even up-to-date files may lack an uncommitted entry.
+   * The configuration must have several voters. It must also be committed, because even up-to-date files may lack an
+   * uncommitted entry.
    */
   async #saveConfigurationIndexOnPlatform(view: PlatformState | null): Promise<boolean> {
     const { platform } = this.#autoJoinSettings;
@@ -275,9 +275,8 @@ export class ClusterResizer {
     const view = await this.#refreshPlatformState();
     const change = nextResize(members, id, this.#desiredSizeOf(view));
     // With three voters, writes can commit without the member that bootstrapped the cluster. An old copy of that
-    // member's files lists it as the only voter, so a start from the copy would lose those writes. Before promoting the
-    // third voter, therefore store `grownAt` on the platform. A sole voter checks it at startup, and abandons older
-    // files.
+    // member's files lists it as the only voter, so a start from the copy would lose those writes. So before promoting
+    // the third voter, record on the platform that the cluster has grown. That record keeps the old copy from serving.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#saveConfigurationIndexOnPlatform(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
@@ -296,7 +295,10 @@ export class ClusterResizer {
     return outcome.kind === "done";
   }
 
-  /** Returns the members as input for `nextResize`, in the order of the configuration. All are assumed to have caught up. */
+  /**
+   * Returns the members in the order of the configuration. `isCaughtUp` is always true; a caller that needs it must
+   * fill it in.
+   */
   #membersForResize(): readonly MemberResizeStatus[] {
     const { peers, platform } = this.#autoJoinSettings;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {

@@ -23,9 +23,10 @@ const AUTH_REQUIRED_MESSAGE =
   'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
 
 /**
- * Implements --require-auth: refuses clients while authentication is disabled. The root password enables authentication
- * only in an empty cluster. So authentication may be disabled if the data already existed, was restored, or was copied
- * to a standby. Call this before the ports open.
+ * Implements --require-auth: refuses clients until authentication is enabled. Call this before the ports open.
+ *
+ * Setting `options.rootPassword` is not enough, because `setUpRootAuth` enables authentication only in an empty
+ * cluster. It skips a cluster whose data already existed, was restored, or was copied to a standby.
  */
 export function refuseClientsWhileAuthDisabled(
   { options, clientGate, log }: MemberComponents,
@@ -73,7 +74,10 @@ function nextRootSetupStep({
   return auth.revision === 3 && auth.isRoot(ROOT_NAME) ? "enable" : null;
 }
 
-/** Adds the user root and enables authentication, unless `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
+/**
+ * Adds the user root and enables authentication, unless `stop` is aborted. `checkPeers` must reject if the members
+ * could not authenticate to each other, because enabling authentication would then split the cluster.
+ */
 export async function setUpRootAuth(
   { options, system, log }: MemberComponents,
   { node, machine }: Engine,

@@ -1,10 +1,10 @@
 /**
- * Authorizes clients against the peers' newest users and roles until this member has caught up (rule B12). A member
- * that was down or partitioned may have missed AuthEnable or a revoked permission, and catching up needs a leader and
- * can take minutes.
+ * Fetches the newest users and roles from the peers, and authorizes clients against them until this member has caught
+ * up (rule B12). A member that was down or partitioned may have missed AuthEnable or a revoked permission. Catching up
+ * needs a leader, and can take minutes.
  *
- * The fetched users are never written to disk. The reason is that, after a rollback of a majority's disks, they may
- * come from entries that are no longer in the cluster's log.
+ * The fetched users are never written to disk, because they could be wrong. If a majority's disks were rolled back, a
+ * peer may report users whose entries are no longer in the cluster's log.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
@@ -19,8 +19,8 @@ import type { ApiComponents } from "../services.ts";
 import { decodeAuthState } from "../lifecycle/steps/first-users.ts";
 
 /**
- * The timeout for a peer's answer. Client calls wait for these answers at startup, so an unreachable peer delays them
- * by at most this long.
+ * The timeout for fetching a peer's users and roles. At startup, client calls wait for the first fetch, so an
+ * unreachable peer delays them by at most this long.
  */
 const PEER_ANSWER_TIMEOUT_MS = 2000;
 const AUTH_STATE_POLL_INTERVAL_MS = 500;
@@ -29,9 +29,10 @@ const CATCH_UP_CHECK_INTERVAL_MS = 50;
 interface AuthStateReply {
   readonly isLeader: boolean;
   /**
-   * The peer's users and roles, or:
-   * - "withheld": the peer has authentication enabled, but does not trust this member with its users.
-   * - null: the peer has authentication disabled, or withholds its users but has no entries beyond those applied here.
+   * The peer's users and roles. If the peer has not sent any, the value is:
+   * - "withheld" if the peer has authentication enabled, and has entries that this member has not applied. The peer
+   *   does not trust this member with its users.
+   * - null in all other cases.
    */
   readonly authState: AuthState | "withheld" | null;
 }
@@ -46,8 +47,8 @@ export class AuthStatePoller {
   readonly #authStateByPeer = new Map<MemberId, AuthStateReply["authState"]>();
   #isPollingPeers = false;
   /**
-   * An authentication state that rejects every client. Used while a peer's reply is "withheld". This member then knows
-   * that clients must log in, but has no current users to check them against.
+   * An authentication state that rejects every client. It is used while a peer reports that authentication is enabled,
+   * but refuses to send its users. Clients must then log in, but this member cannot check their logins.
    */
   #cachedDenyAllAuthState: AuthState | null = null;
 
@@ -90,8 +91,8 @@ export class AuthStatePoller {
     );
     while (!stop.aborted && !(await this.#hasCaughtUp()))
       await waitForNextPoll(this.#memberComponents.system.clock, CATCH_UP_CHECK_INTERVAL_MS);
-    // During shutdown the member still answers calls, so it keeps using the users and roles that it fetched from its
-    // peers.
+    // At shutdown, skip the cleanup below. The member still answers calls, and needs the fetched users to authorize
+    // them.
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
     caughtUp.abort();

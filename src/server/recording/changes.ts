@@ -28,7 +28,7 @@ export function journalEventForCommand(
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
   if (command.kind === "clusterInfo") return clusterInfoEvent(command, members);
-  // Skip automatic compactions. Only a compaction that a client requested has request ids in `routed`.
+  // Skip automatic compactions. Unlike a client's compaction, they have no retry ids (`routed`).
   if (command.routed === null) return null;
   return {
     kind: "compacted",
@@ -128,7 +128,7 @@ export type MemberChangeEvent = readonly [
   NewEvent & { readonly member: MemberId },
 ];
 
-/** Describes the difference between two configurations, which is at most one member. Returns null if they are equal. */
+/** Describes the change from `before` to `after`, or returns null if there is none. At most one member may differ. */
 export function membershipChangeEvent(before: Configuration, after: Configuration): MemberChangeEvent | null {
   for (const { id: member, address, voter, incarnation } of after) {
     const earlier = findMemberById(before, member);

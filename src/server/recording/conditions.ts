@@ -21,8 +21,8 @@ export class HealthChangeRecorder {
   /** When the disk was last seen full. Null at first, and again once a "diskHasSpace" event is recorded. */
   #diskLastFullAtMs: number | null = null;
   /**
-   * The last seen state of each archive, by name, and when that state began. Once the state is in the journal,
-   * `sinceMs` becomes Infinity, so that the state is not journalled again.
+   * The last seen state of each archive, by archive name. `cause` names the state, and `sinceMs` is when it began. To
+   * record a state in the journal only once, `sinceMs` is set to Infinity afterwards.
    */
   readonly #lastStateByArchive = new Map<string, { readonly cause: string; sinceMs: number }>();
 
@@ -52,8 +52,8 @@ export class HealthChangeRecorder {
   }
 
   /**
-   * Records the changes since the last poll. Pass `isLast` at shutdown, so that recovery from a full disk is recorded
-   * without the usual delay.
+   * Records the changes since the last poll. The end of a full disk is normally recorded only after
+   * `HEALTH_CHANGE_DEBOUNCE_MS`. Pass `isLast` at shutdown to record it at once.
    */
   poll(isLast: boolean = false): void {
     const { node, journal, clock } = this.#dependencies;

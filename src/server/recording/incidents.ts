@@ -11,8 +11,8 @@ import type { OperatingSystem } from "../system.ts";
 import type { ClaimArgs, JournalEvent, Vitals } from "../../../proto/raft.ts";
 
 /**
- * How long `raftkv check` keeps reporting an address conflict after the last Claim RPC. Another cluster that lists a
- * member at this address sends that RPC every five seconds.
+ * If another cluster has this member's address in its member list, it says so with a Claim RPC every five seconds.
+ * `raftkv check` reports the conflict for this long after the last RPC.
  */
 const REPORT_ADDRESS_CONFLICT_FOR_MS = 15_000;
 
@@ -78,7 +78,7 @@ export class IncidentTracker {
       .map(({ timeMs }) => timeMs);
   }
 
-  /** Records that the member was told to restore a backup, but has rejoined its running cluster and uses that cluster's data. */
+  /** Records that a restore had no effect: the member found its cluster still running, and rejoined it instead. */
   recordRestoreWithoutEffect(cause: WhyRestoreHadNoEffect): void {
     this.#lastRestoreWithoutEffect = { cause, atMs: this.#system.clock.nowMs() };
     this.#journal.record({ kind: "restoreUndone", cause, text: TEXTS_FOR_RESTORE_WITHOUT_EFFECT[cause] });

@@ -49,7 +49,7 @@ interface LeaderLoss {
   cause: ElectionCause;
   /** The time of the last contact with the leader. */
   readonly lastContactAtMs: number;
-  /** When the loss is to be recorded in the journal; Infinity once it has been. */
+  /** When to write a "noLeader" event to the journal; Infinity after the event is written. */
   journalEntryDueAtMs: number;
   event?: JournalEvent;
 }
@@ -85,8 +85,8 @@ export class LeadershipRecorder {
         return this.#onLeaderLost("gone");
       case "becamePreCandidate":
         return this.#onLeaderLost("silent");
-      // A member that becomes a candidate without a pre-vote is the target of a leadership transfer. If there was a
-      // pre-vote, the case above has already recorded why the leader was lost, and this call changes nothing.
+      // Only the first cause is recorded. In an ordinary election, "becamePreCandidate" comes first. So "transfer" is
+      // recorded only if there was no pre-vote, which means that this member is the target of a leadership transfer.
       case "becameCandidate":
         return this.#onLeaderLost("transfer");
       case "becameFollower":
@@ -104,7 +104,10 @@ export class LeadershipRecorder {
     }
   }
 
-  /** Records the outages that have lasted long enough, with the time at which they began. */
+  /**
+   * Records outages in the journal, dated to their beginning. A leader records unreachable followers, and other members
+   * record that they have no leader. Brief outages are ignored.
+   */
   pollForOutages(): void {
     const { node, clock, journal } = this.#dependencies;
     const { role, leaderId, configuration } = node.status();
@@ -230,7 +233,7 @@ export class LeadershipRecorder {
     if (election === null) return;
     for (const [member, { silentMs, hasReplied }] of node.health.silenceByFollower) {
       const isSilent = silentMs >= outageThresholdMs;
-      // Do not report an outage for a member that was just added and has never run.
+      // `silentMs` is Infinity for a member that was just added and has never replied. That is not an outage.
       if (
         silentMs === Infinity ||
         (!isSilent && !hasReplied) ||

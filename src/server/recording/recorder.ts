@@ -217,7 +217,8 @@ export class JournalRecorder {
 
 /**
  * Returns the journal event for the first start of a restored cluster, or of a cluster that replaces a lost one.
- * Otherwise returns null. The event is inferred from the files, because another process may have created them.
+ * Returns null for any other start. The restore or replacement may have run in an earlier process, so it is inferred
+ * from the files.
  */
 function eventIfClusterRestoredOrReplaced({
   identity,
@@ -232,8 +233,8 @@ function eventIfClusterRestoredOrReplaced({
   const former = identity.formerClusters?.at(-1);
   if (former !== undefined)
     return { kind: "replacedCluster", text: `began a new cluster in place of cluster ${former}` };
-  // The initial snapshot comes from either a restore or a conversion from etcd. Only a restore leaves the member
-  // attributes empty.
+  // The initial snapshot comes from either a restore or a conversion from etcd. A conversion keeps the members' names
+  // and URLs in `clusterInfo.members`, and a restore does not.
   const isRestored = snapshot !== null && snapshot.state.clusterInfo.members.size === 0;
   return isRestored ? { kind: "restored", text: "began with a restored backup" } : null;
 }

@@ -21,8 +21,8 @@ const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */
 const REVISIONS_WRITTEN_AFTER_ROLLBACK = 12;
 /**
- * How long the archive of an idle cluster may take to support a restore to the current time. The timeout is long
- * because, after a partition, the backup agent waits up to 30 s for replies that were lost.
+ * How long the archive may take to catch up with an idle cluster, so that the current time can be restored. The timeout
+ * is long because, after a partition, the backup agent waits up to 30 s for replies that were lost.
  */
 const ARCHIVE_CATCH_UP_TIMEOUT_MS = 45_000;
 const ARCHIVE_CATCH_UP_POLL_MS = 3500;
@@ -50,8 +50,8 @@ export class RestoreAuditor {
         timeMs: wallTimeWithoutDriftMs(this.#site.environment.timeline),
         state,
       });
-    // Wait, so that the next write gets a later timestamp. Timestamps can lag by one message delay, because a leader
-    // with a wrong clock uses the median of the times that the voters have reported (rule H5).
+    // Wait, so that the next write gets a later timestamp. A leader with a wrong clock takes its timestamps from the
+    // times that the voters report (rule H5), and those reports are up to one message delay old.
     await this.#site.sleep(MESSAGE_DELAY_MS);
   }
 
@@ -194,9 +194,11 @@ export class RestoreAuditor {
   }
 
   /**
-   * Resolves to whether a restore of the archive contains every write that was applied before `untilMs`. Only the
-   * writes that led to the state `present` count. `ids` lists the values of --from-cluster to try, where null omits the
-   * flag. The default is null, followed by every id in the archive.
+   * Resolves to whether a restore of the archive contains every write that was applied before `untilMs`. Writes that
+   * are not part of the history of `present` are ignored.
+   *
+   * `ids` lists the values of --from-cluster to try, where null omits the flag. By default, the restore is tried
+   * without the flag first, and then with each id in the archive.
    */
   async archiveHasAllWritesBefore(
     archiveReader: ArchiveReadContext,

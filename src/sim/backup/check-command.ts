@@ -1,4 +1,4 @@
-/** Runs `raftkv check`, and compares its verdict with the states that the cluster really had. */
+/** Runs `raftkv check`, and verifies its verdict against the data that the members and archives really hold. */
 import { mergeArchiveStatuses } from "../../health/archives.ts";
 import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { clusterProblems } from "../../health/problems.ts";
@@ -20,9 +20,9 @@ const MAX_AGENT_SILENCE_MS = 6000;
 /**
  * Runs `raftkv check`, and resolves to the reasons why the cluster is not yet known to be healthy.
  *
- * If the command reports problems, those are the reasons. If it passes, the simulator inspects the members and archives
- * itself, and raises a violation if the command was wrong. The result then lists what the simulator cannot confirm yet,
- * such as an archive that its backup agent has not verified since it was last damaged.
+ * If the command reports problems, those are the reasons. If it passes, the simulator makes its own inspection of the
+ * members and archives, and raises a violation if the command was wrong. The reasons are then whatever the simulator
+ * cannot confirm yet. For example, an archive was damaged, and its backup agent has not verified it since.
  */
 export async function runCheckCommandAndVerifyVerdict(
   site: ClusterSite,
@@ -55,12 +55,12 @@ export async function runCheckCommandAndVerifyVerdict(
     await machine.stop();
     machine.start();
   }
-  // Ignore the warning that an archive has several histories, because the simulated operator never deletes a history.
-  // The warning says which --from-cluster selects the running cluster's history, and the operator restores with that.
+  // The warning that an archive has several histories never goes away, because the simulated operator deletes none. So
+  // it does not count as a fault. The code below tests its advice, by restoring with the --from-cluster that it names.
   const faults = problems.filter(({ kind }) => kind !== "backupAmbiguous");
   if (faults.length > 0) return faults.map(({ text }) => text);
   for (const [at, machine] of site.machines.entries()) {
-    // A member may have begun to serve during the check.
+    // If the member served nothing before `raftkv check` ran, ask again: it may have begun to serve since.
     served[at] ??= await auditor.readServedState(machine);
     check(
       "Green means proven",
@@ -98,8 +98,8 @@ export async function runCheckCommandAndVerifyVerdict(
         () =>
           `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
       );
-      // The archive has the writes, but not in the history that `raftkv check` advises restoring. This is not a
-      // violation yet, because the backup agent notices a second history only when it next lists the archive.
+      // The archive has several histories, and `raftkv check` does not point to the one with the writes. That may be
+      // temporary, so it is no violation: the backup agent notices a new history only when it next lists the archive.
       unproven.push(`${name} needs a choice of a history, but check names ${id ?? "none"}`);
     }
   }

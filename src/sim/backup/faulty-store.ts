@@ -12,7 +12,7 @@ import { Random } from "../../base/random.ts";
 
 export type StoreOperation = "put" | "get" | "list" | "delete";
 
-/** The stored objects by name. `key` identifies the simulated encryption key. */
+/** Maps object names to objects. An object's `key` field identifies its simulated encryption key. */
 export type StoredObjects = Map<string, { bytes: Buffer; modifiedMs: number; key?: number }>;
 
 /** An in-memory object store with seeded fault injection, which is off by default. Wrap it in an EnvelopeStore for checksums. */

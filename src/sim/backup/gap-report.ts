@@ -17,7 +17,7 @@ import type { SimArchive } from "./sim-archive.ts";
 const MAX_TIME_TO_REPORT_ARCHIVE_GAP_MS = 12_000;
 const POLL_INTERVAL_MS = 1000;
 
-/** Waits until `check` reports the archive's gaps correctly. No fault may be active, and no write in flight. */
+/** Waits until `raftkv check` reports the archive's gaps correctly. No fault may be active, and no write in flight. */
 export async function checkArchiveGapsAreReported(
   site: ClusterSite,
   auditor: RestoreAuditor,

@@ -1,6 +1,6 @@
 /**
  * Records every key-value state that any member has had, as the reference for restores. The states form a tree, because
- * a rollback or a restore begins a branch. No code is shared with the archive.
+ * a rollback or a restore begins a branch. To be an independent check, this file uses none of the archive's code.
  */
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { checksumOfSampleAtOrBefore } from "../../engine/kv/state/lineage.ts";
@@ -20,7 +20,7 @@ export class ObservedStoreStates {
   readonly #statesByContent = new Map<string, ObservedStoreState>([
     ["1 ", { revision: 1, parent: undefined, appliedMs: 0 }],
   ]);
-  /** The states by log index and lineage sample. That pair must identify one state (rule K5). */
+  /** Detects two different states with the same log index and lineage sample, which rule K5 forbids. */
   readonly #statesByLineage = new Map<string, ObservedStoreState>();
 
   /** Returns a state machine whose states are recorded. */
@@ -57,7 +57,7 @@ export class ObservedStoreStates {
   }
 }
 
-/** Returns the states after `from` up to `to`; null if `from` is not in the past of `to`. */
+/** Returns the states after `from` up to `to`; null if `from` is not `to` or one of its ancestors. */
 export function statesBetween(
   from: ObservedStoreState,
   to: ObservedStoreState,

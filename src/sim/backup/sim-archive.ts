@@ -27,7 +27,10 @@ export class SimArchive {
   objectStoreRefusesDeletes = false;
   /** Stands in for the encryption key. Real encryption runs on other threads, so the simulator cannot use it. */
   encryptionKeyId = 0;
-  /** When objects were last damaged. `raftkv check` need not report the damage before the next test restore. */
+  /**
+   * When objects were last damaged. The backup agent may find the damage only at its next test restore, so `raftkv
+   * check` need not report it earlier.
+   */
   damagedAtMs = -Infinity;
   /** When the last backup agent stopped. Infinity while any agent is running. */
   noAgentSinceMs = Infinity;

@@ -16,7 +16,7 @@ export interface FailedRun {
 }
 
 export interface MinimisedFailure extends FailedRun {
-  /** The number of simulations that the search for this smaller run tried. */
+  /** How many simulations it took to find this smaller run. */
   readonly attempts: number;
 }
 

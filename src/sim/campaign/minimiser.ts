@@ -166,7 +166,7 @@ function faultSubsetsToTry<T>(faults: readonly T[]): readonly (readonly T[])[] {
   return [[], ...alone, ...allButOne];
 }
 
-/** Returns simpler network or disk settings to try: each with one fault disabled, and one with a constant latency. */
+/** Returns simpler variants of network or disk settings. Each variant either disables one fault or makes the latency constant. */
 function simplerIoSettings<T extends NetworkSettings | DiskSettings>(settings: T): readonly T[] {
   const faults = Object.entries(settings).filter(
     ([name, value]) => FAULT_PROBABILITY_FIELDS.has(name) && value !== 0,

@@ -1,5 +1,5 @@
 /**
- * The worker processes of a campaign. They run this same program:
+ * The worker processes that simulate many seeds in parallel. They run this same program:
  *
  *   raftkv simulate-worker [--replay]
  *   stdin    "17\n"         run seed 17 after those that were requested before

@@ -3,8 +3,9 @@
  * from the log alone: a repeated write must have no effect, and "expired" is allowed only when a server may have
  * forgotten the call. Unlike the servers, this model forgets nothing.
  *
- * Example with a retry window of 3: calls 1 to 5 of a frontend took effect, and all still await their responses. A
- * retry of call 4 must be "repeated". A retry of call 2 may also be "expired", because three calls have followed it.
+ * Example with a retry window of 3: calls 1 to 5 of a frontend took effect, but their responses were lost. The servers
+ * must remember calls 3 to 5, so a retry of call 4 must be "repeated". A retry of call 2 may be either "repeated" or
+ * "expired".
  */
 import { nativePutsOf, type Command, type RetryIds } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
@@ -47,11 +48,11 @@ export class ExactlyOnceChecker {
 
   /** Checks the result of the command at `index`. Called once per command, in log order, when it is first applied. */
   checkApplied(index: LogIndex, command: Command, { kind }: ApplyResult): void {
-    // There are two kinds of deduplication, and they treat a refused command differently. The frontend's retry ids
-    // (`routed`) are used up as if it had been applied: a resend of the same call must not run it again.
+    // The state machine remembers a refused command's retry ids (`routed`), as it does for an applied command. So if
+    // the frontend resends the call, the command must not run again.
     const result = kind === "refused" ? "applied" : kind;
-    // The client's own request id (`request`) is not used up: if the client retries in a new call, the write must take
-    // effect.
+    // It does not remember a refused command's client request id (`request`). So if the client tries again in a new
+    // call, the write must not be dropped as a duplicate.
     const allowed = this.applyToModelAndGetAllowedResults(
       kind === "refused" ? { ...command, request: null } : command,
       result,

@@ -18,7 +18,7 @@ export class PeerTrafficChecker {
   readonly #settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">;
   readonly #inFlightCountByWindow = new Map<string, number>();
   #peers: Configuration = [];
-  /** How often each peer was removed or got a new incarnation. The leader then resets the peer's in-flight window. */
+  /** How many times the leader has reset each peer's in-flight window, because the peer was removed or got a new incarnation. */
   readonly #inflightResetCountByPeer = new Map<MemberId, number>();
 
   constructor(

@@ -123,8 +123,8 @@ export class InvariantCheckers {
     { hardState, snapshot, log }: RecoveredStorage,
   ): "rebuilt" | "rejoined" {
     const isEmpty = snapshot === null && log.entries.length === 0;
-    // After a rejoin, a server abstains from elections. The exception is a cluster that has had no election yet: there,
-    // the server is in term 1 with a vote for itself.
+    // Recognise the hard state that a rejoin creates. Normally it makes the server abstain. If the cluster has had no
+    // election yet, `hardStateAfterDiskLoss` only sets term 1 and a vote for the server itself.
     const isNew =
       hardState.abstainsUntil !== null || (hardState.currentTerm === 1 && hardState.votedFor === id);
     if (isEmpty && isNew && hardState.hasLostEnd !== true) {

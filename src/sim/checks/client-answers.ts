@@ -24,9 +24,9 @@ export class ClientResponseChecker {
   checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
     for (const { key, value } of nativePutsOf(command)) {
       const index = this.#exactlyOnceChecker.indexOfEntryThatWrote(value);
-      // Once a client has given up on a call, the state machine stops tracking that call. If the call arrives later, it
-      // is dropped as "repeated", even if it never took effect. No client receives that response. The linearizability
-      // check covers the responses that clients do receive.
+      // A call can arrive after its client has given up on it. The state machine no longer tracks the call, and cannot
+      // tell whether it has run, so it drops the call as "repeated". That answer may be wrong, but no client receives
+      // it. The linearizability check covers the answers that clients do receive.
       if (index === undefined && kind === "repeated") continue;
       check("Committed before acknowledged", index !== undefined, () => {
         return `a client is told that ${key} = ${value} is written, but no server has applied it`;

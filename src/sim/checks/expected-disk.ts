@@ -33,7 +33,7 @@ export class ExpectedDisk {
   /** The `entryKey` of every entry that was ever durable, including entries that were truncated later. */
   readonly #keysOfEntriesEverDurable = new Set<number>();
   #hardState: HardState;
-  /** The latest hard state that the store was asked to write. It may reach the disk before the store reports it as durable. */
+  /** The latest hard state that `Storage` was asked to write. It may reach the disk before it is reported as durable. */
   #lastHardStateSentToStorage: HardState;
   /**
    * The contents of the disks that this server has lost. They are kept until it has caught up, because a leader may
@@ -85,8 +85,9 @@ export class ExpectedDisk {
   }
 
   /**
-   * Returns whether the entry is durable now, or was on a disk that the server has lost. A leader may safely count
-   * either towards a quorum, because the server does not vote until it has caught up (rule P9).
+   * Returns whether the entry is durable now, or was on a disk that the server has lost. A leader may count even a lost
+   * entry towards a quorum. The server does not vote until it has caught up (rule P9), so it cannot help to elect a
+   * leader that lacks the entry.
    */
   isOnCurrentOrLostDisk(index: LogIndex, term: Term): boolean {
     return (
@@ -94,7 +95,7 @@ export class ExpectedDisk {
     );
   }
 
-  /** Returns whether the entry is durable, or was before it was truncated. */
+  /** Unlike `hasDurableEntry`, also returns true for a durable entry that was later truncated. */
   wasEverDurable(index: LogIndex, term: Term): boolean {
     return this.hasDurableEntry(index, term) || this.#keysOfEntriesEverDurable.has(entryKey(index, term));
   }
@@ -108,7 +109,7 @@ export class ExpectedDisk {
     }
   }
 
-  /** Records that the store has reported these writes as durable. */
+  /** Records that `Storage` has reported these writes as durable. */
   onPersisted({ hardState, writes }: PendingDiskWrites): void {
     if (this.#hardState.abstainsUntil !== null && hardState?.abstainsUntil === null) this.#lostDisks = [];
     this.#hardState = hardState ?? this.#hardState;
@@ -143,9 +144,9 @@ export class ExpectedDisk {
   }
 
   /**
-   * Records that a snapshot replaces the log. If the log lacks the snapshot's last entry, the log's entries after the
-   * previous snapshot might be uncommitted. The new snapshot could hold different entries at those indexes, so their
-   * terms are recorded as unknown.
+   * Records that a snapshot replaces the log. If the log has the snapshot's last entry, the terms recorded up to that
+   * index stay valid. If not, the log may have diverged anywhere after the previous snapshot, so the terms from there
+   * on become unknown.
    */
   #replaceBySnapshot({ index, term }: LogPosition): void {
     this.#truncate(this.termAt(index) === term ? index : Math.min(index, this.#snapshotIndex));
@@ -160,8 +161,9 @@ export class ExpectedDisk {
   /**
    * Checks what a server recovered at its start, and counts all of it as durable from now on.
    *
-   * After an injected loss of the log's tail, a shorter log is accepted, as long as it reaches the snapshot. The server
-   * cannot always detect such a loss: its end mark may lag, and no later record shows that the lost ones were durable.
+   * If a fault has removed the log's tail, a shorter log is accepted, as long as it reaches the snapshot. The server
+   * cannot always detect the loss. The rest of the log looks complete, and the end mark may be too old to cover the
+   * lost entries.
    */
   onRecovered(found: RecoveredStorage, damaged: boolean): void {
     const { hardState, snapshot, log } = found;
@@ -183,8 +185,9 @@ export class ExpectedDisk {
   }
 
   /**
-   * Checks that a start finds everything that was durable, with no gap between snapshot and log (rules P1, S1, S2). If the files
-   * were damaged, the newest snapshot may be missing, as long as the log holds all its entries.
+   * Checks that a starting server recovers everything that was durable, with no gap between snapshot and log (rules P1,
+   * S1, S2). If the files were damaged, the newest snapshot may be missing, as long as the log has the entries that the
+   * snapshot covered.
    */
   checkRecovery({ hardState, snapshot, log }: RecoveredStorage, damaged: boolean): void {
     const isKnown = [this.#hardState, this.#lastHardStateSentToStorage].some((each) =>
@@ -213,8 +216,8 @@ export class ExpectedDisk {
     for (let index = snapshotIndex + 1; index <= lastIndex; index += 1) {
       const term = this.#entryTerms[index - 1];
       const recovered = recoveredTermAt(index);
-      // Accept any term for an entry that was only in a snapshot. If that snapshot is damaged, a rebuild from an older
-      // one puts the entry back into the log.
+      // This checker does not know the term of an entry that the server got only through a snapshot, so it accepts any
+      // term. The entry can be in the log if that snapshot was damaged, and the server was rebuilt from an older one.
       check("Recovery", term === UNKNOWN_TERM ? recovered !== undefined : recovered === term, () => {
         return `entry ${index} of term ${term} was durable, recovered: ${recovered ?? "nothing"}`;
       });
@@ -222,8 +225,8 @@ export class ExpectedDisk {
   }
 
   /**
-   * Records that a fault has removed the log's tail. Other servers have those entries, but a leader may still count
-   * this server's earlier acknowledgements.
+   * Records that a fault has removed the log's tail, which other servers still have. The old log is remembered, because
+   * a leader may still count this server's acknowledgements of the lost entries.
    */
   onLogTailLost(): void {
     this.#hasLostLogTail = true;
@@ -248,13 +251,13 @@ export class ExpectedDisk {
   }
 
   /**
-   * Returns whether the server abstains from elections until its log has again reached its last durable entry. A server
-   * that abstains this long may truncate a damaged log tail (rule P17).
+   * A server may truncate a damaged log tail only if it abstains from elections until it has the truncated entries back
+   * (rule P17). Returns whether the given hard state guarantees that.
    */
   #abstainsUntilLogTailIsRestored({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
-    // A server that has joined or rejoined keeps abstaining while its log is behind `abstainsUntil` in index or in
-    // term. Check that a log ending at the last durable entry would still be behind.
+    // After a join or rejoin, a server abstains until its log has reached both the index and the term of
+    // `abstainsUntil`. So it is enough if either lies beyond the end of the untruncated log.
     if (hasLostEnd !== true)
       return abstainsUntil.index > this.lastIndex || abstainsUntil.term > this.lastTerm;
     return !isLessUpToDate(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });

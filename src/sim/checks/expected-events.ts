@@ -73,7 +73,7 @@ export class WatchEventChecker {
     this.#nextRevision = revision + 1;
   }
 
-  /** Checks a "compacted" response, and expects events from `revision` on. */
+  /** Checks a response which says that the history before `revision` is compacted. The watch continues at `revision`. */
   checkCompactedResponse(revision: Revision): void {
     const { compactedRevision } = this.#model;
     check("Watches", this.#nextRevision < revision && revision <= compactedRevision, () => {

@@ -150,7 +150,7 @@ export class LeaseChecker {
     return this.#lifetimes.get(lease) ?? [];
   }
 
-  /** Returns the lifetimes of this lease id that have a TTL of `seconds` and had not ended when the call was sent. */
+  /** A lease id can be granted several times. Returns the grants with a TTL of `seconds` that had not ended before `sent`. */
   #lifetimesNotEndedBeforeCall(
     lease: LeaseId,
     sent: TimeAndRevision,

@@ -144,7 +144,7 @@ export interface StorageCheckDependencies {
   readonly filePaths: ServerPaths;
   /** Returns the files as they would be after a power loss now. Returns null if the simulator has damaged them on purpose. */
   readonly filesAfterPowerLoss: () => FileSystem | null;
-  /** Called when the store has reported that a group of writes is durable. */
+  /** Called when `Storage` has reported that a group of writes is durable. */
   readonly onPersisted: () => void;
 }
 
@@ -217,8 +217,8 @@ export function wrapStorageWithChecks(storage: Storage, observer: StorageCheckDe
 
 /**
  * Wraps a snapshot writer, so that `onFinish` gets the sections of a full snapshot just before the writer finishes.
- * `onFinish` is not called for a checkpoint, whose sections contain no keys. Checkpoints are checked from the disk
- * instead.
+ * `onFinish` is not called for a checkpoint, whose sections contain no keys. `wrapStorageWithChecks` checks a
+ * checkpoint by reading it back from the disk.
  */
 function observeSnapshotWriter(
   writer: SnapshotWriter,
@@ -333,8 +333,7 @@ function termToAdoptFromReply(reply: PeerReply | null): Term {
     case "timeoutNowReply":
       return reply.term;
     case "requestVoteReply":
-      // A granted vote never raises the candidate's term. A granted pre-vote does carry a higher term, but that is only
-      // an echo of the term that the candidate proposed.
+      // Only a rejection can reveal a newer term. A granted vote or pre-vote just echoes the term of the request.
       return reply.voteGranted ? 0 : reply.term;
     default:
       // Other replies need not change the term at once. That includes the reply to a snapshot chunk, which reaches the

@@ -1,7 +1,9 @@
 /**
  * State Machine Safety (Raft §5.4.3): all servers commit the same entry at each index, get the same result when they
- * apply it, and have the same state afterwards. A reference state machine applies every entry once, and each result is
- * compared with the etcd model. A snapshot is compared with a replay of the entries up to its index.
+ * apply it, and have the same state afterwards.
+ *
+ * The checker applies every entry to its own instance of the real state machine. It compares that instance's results
+ * with `StoreModel`, a model of etcd's behaviour. A snapshot is compared with a replay of the entries up to its index.
  */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
@@ -70,8 +72,8 @@ export class StateMachineSafetyChecker {
   }
 
   /**
-   * Excludes the cached response for entry `index` from state comparisons. Called when a server cannot cache the
-   * response because it has lost a value to disk damage. Other servers may still have the response.
+   * Servers cache a write's response to answer retries. A server cannot do so if the response includes a value that is
+   * damaged on its disk. Its cache then differs from the others', so state comparisons skip the response for `index`.
    */
   onCachedResponseLost(index: LogIndex): void {
     this.#logIndexesOfLostCachedResponses.add(index);

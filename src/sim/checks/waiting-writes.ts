@@ -1,9 +1,9 @@
 /**
- * Checks that a member resends a timed-out write when it sends other writes (rule F7). To a client, a missing resend
- * looks like any timeout from an injected fault, so the check observes the member instead.
+ * Checks that a member resends a lost write, at the latest together with its next writes (rule F7). To a client, a
+ * missing resend looks like any timeout from an injected fault, so the check observes the member instead.
  *
- * Example with a link timeout of 500 ms: a member forwards write A at 0 ms and write B at 600 ms. B is applied but A is
- * not, which shows that A never reached the log. The member must resend A with its next writes.
+ * Example with `forwardToLeaderTimeoutMs` = 500: a member forwards write A at 0 ms. At 600 ms, after that attempt has
+ * timed out, it forwards write B. If B is applied and A is not, A never reached the log, and must be resent.
  */
 import type { Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -55,9 +55,8 @@ export function installCheckThatLostWritesAreResent(
       check("Pending requests are answered", own.state !== "leftBehind", () => {
         return `server ${serverId} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.lastAttemptAtMs)} ms, while later writes were applied`;
       });
-      // If a newer write is applied while an older one still waits, the older one was lost (see the top of this file).
-      // That does not follow if the newer write is from a frontend, because it may have reached the log earlier through
-      // another member.
+      // If this write was applied, older writes that have timed out and still wait were lost. A write from a frontend
+      // proves nothing, though. The frontend may have sent it through another member first, ahead of the older writes.
       if (kind !== "done" || command.routed !== null) return;
       for (const each of all) {
         if (each.state === "sent" && each.lastAttemptAtMs + forwardToLeaderTimeoutMs + 1 < beganMs)

@@ -115,7 +115,7 @@ export const LIFECYCLE_FAULTS = [
   "majorityUnmounted",
   "startInterrupted",
 ] as const;
-/** The faults of backup/backup-rounds.ts. If the settings enable one, the run tests backups and injects only these faults. */
+/** The faults of backup/backup-rounds.ts. Enabling any of them makes the run a backup test, with faults from this list only. */
 export const BACKUP_FAULTS = [
   "objectDamaged",
   "objectMissing",
@@ -203,7 +203,7 @@ export const RESIZING_EVENTS = [
   "majorityLost",
   "allVolumesLost",
 ] as const;
-/** If the settings enable one of these faults, the run tests resizing and injects only these. */
+/** Enabling any of these faults makes the run a resizing test, with faults from this list only. */
 export const RESIZING_FAULTS = [
   ...RESIZING_EVENTS,
   "founderCrashed",

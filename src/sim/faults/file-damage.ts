@@ -162,9 +162,11 @@ function removeFile(parts: DamageTarget, path: string | null): string | null {
 }
 
 /**
- * Rolls the state file back, so that it no longer lists the last log file. Does nothing unless that log file ends with
- * an entry of the current term. With only older entries, the unlisted file would look like a leftover of an interrupted
- * truncation, and would not reveal the rollback.
+ * Rolls the state file back, so that it no longer lists the last log file.
+ *
+ * The server must be able to detect the rollback. An unlisted log file is not proof, because an interrupted truncation
+ * leaves one too, with entries of older terms. So this fault requires the file to end with an entry of the current
+ * term.
  */
 export const restoreOldStateFile: DamageInjector = (parts) => {
   const { disk, serverId } = parts;
@@ -268,8 +270,8 @@ function withFlippedBit(bytes: Uint8Array, at: number, bit: number): InjectedFil
 
 /**
  * Returns whether flipping a bit at offset `at` would make a log file's last record look like a torn write
- * (storage/log/log-file.ts). A record looks torn if both its content and its terminator are damaged. So this happens if
- * an earlier flip has hit one of the two, and this flip hits the other. `loseLogTail` tests that kind of loss instead.
+ * (storage/log/log-file.ts). That takes two flips: one in the record's content, and one in its terminator. The server
+ * would drop the record, and dropped records are tested separately, by `loseLogTail`.
  */
 function wouldBitFlipLookLikeTornWrite(bytes: Buffer, at: number): boolean {
   const last = bytes.length - 1;

@@ -29,8 +29,9 @@ export function fillQuota(healed: HealedCluster): void {
     );
   const commit = (content: CommandContent): unknown =>
     healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
-  // Stamps (the time and author of each revision) are stored in blocks. If a block filled up during this test, storing
-  // it could exhaust the quota. So if the current block is nearly full, first write until a new block begins.
+  // Only this test's puts should use up the quota. But stamps (the time and author of each revision) count too,
+  // whenever a full block of them is stored. So if the current block is nearly full, first write until a new block
+  // begins.
   while (blockStartOf(model.revision + REVISIONS_PER_QUOTA_TEST) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });

@@ -137,8 +137,8 @@ export class HealedCluster {
   }
 
   /**
-   * A server's files may be deleted while the server is being added to the cluster. It cannot start, so this method
-   * removes it.
+   * A fault can delete a server's files while the server is being added to the cluster. The cluster then has a member
+   * that cannot start. This method removes those members from the configuration.
    */
   #removeMembersWithoutFiles(): void {
     for (const server of this.cluster.servers) {

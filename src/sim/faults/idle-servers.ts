@@ -1,10 +1,10 @@
 /**
- * Checks idle servers for leaks. A server that runs for months must not accumulate anything:
+ * Checks idle servers for leaks. To run for months, a server must meet these conditions:
  *
  *   its log becomes short when snapshots are taken
  *   its directory contains only the files that it uses
  *   the disk space of deleted keys comes back
- *   its history of changes obeys the auto-compaction retention if one applies, or else the history limits
+ *   its history of changes obeys the auto-compaction retention (without one, the history limits)
  *   it accepts as many calls at once as its limits allow, and no more (rule I3)
  *   it takes a snapshot whenever it is asked for one
  */
@@ -26,17 +26,17 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts"
 import { checkSpaceReclaimed } from "./reclaimed-space.ts";
 import { commitAtLeader } from "./targeted/limits.ts";
 
-/** How long the cluster may settle between attempts: several election timeouts. */
+/** How long the cluster runs before a check is made or repeated: several election timeouts. */
 const SETTLE_TIME_US = 1_200_000;
 /**
- * The log must shrink within this many rounds of snapshots. One round may not be enough, because the leader cannot
- * compact its log while it sends a snapshot to a dead follower. It abandons that transfer within this many rounds.
+ * How many snapshots each member may take before its log must be short. One may not be enough, because the leader
+ * cannot compact its log while it tries to send a snapshot to a dead follower. The limit leaves it time to give up.
  */
 const MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS = 6;
 /** How many times a leak check may fail before that counts as a violation. */
 const MAX_LEAK_CHECK_ATTEMPTS = 4;
 
-/** A snapshot chunk with a stale term. A server rejects it without reading its data, so it only occupies a queue slot. */
+/** Used to fill a server's queue of snapshot chunks without side effects. The server rejects it without reading its data. */
 const SNAPSHOT_CHUNK_WITH_STALE_TERM: SnapshotChunk = {
   kind: "snapshotChunk",
   term: 0,
@@ -204,7 +204,8 @@ function checkRetention(healed: HealedCluster, retention: AutoCompactionRetentio
 
 /** Checks that no queue slots have leaked: an idle server must accept exactly as many concurrent calls as its limits allow. */
 function checkQueueCapacity(healed: HealedCluster): void {
-  // Disable authentication: with it, each watch message needs a read, which would occupy the read queue.
+  // Disable authentication. While it is enabled, the permission check for each watch message takes a slot in the read
+  // queue.
   if (healed.cluster.checks.stateMachineChecker.model.currentState.authState.isEnabled)
     commitAtLeader(healed, { kind: "auth", change: { kind: "disable" } });
   const refusals = retryUntilNoProblems(healed, (attempt) => [
@@ -262,8 +263,8 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
   if (leader === null) return [];
   const { maxPendingBytes } = SIM_QUEUE_LIMITS;
   const small = createPut(`small ${attempt}`);
-  // The large value has a second purpose. It takes up a whole section (one line of JSON) in a snapshot, so later
-  // snapshots have to split their data over several sections.
+  // `small` and `large` together fill the write queue exactly. `large` also fills a whole section of a snapshot, so
+  // later snapshots test the splitting of data over several sections.
   const large = createPutOfEncodedSize(maxPendingBytes - encodeCommand(small).length, attempt);
   const puts = [small, large, createPut(`too much ${attempt}`)].map((put) => leader.node.execute(put));
   const outcomes = (healed.runUntilSettled(Promise.all(puts)) ?? []).map(({ kind }) => kind);

@@ -5,7 +5,7 @@ import type { SimServer } from "../world/server.ts";
 /** After this time an operator no longer waits for an answer. */
 const CALL_TIMEOUT_US = 1_000_000;
 
-/** A call that has reached a server, with the server's state at that time. A later crash leaves the call unanswered. */
+/** The server that a call has reached, and its state at that time. If the server crashes later, the call is never answered. */
 interface UnansweredCallToServer {
   readonly server: SimServer;
   readonly serverStateAtCall: SimServer["state"];

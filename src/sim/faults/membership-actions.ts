@@ -122,7 +122,7 @@ export class MembershipActions {
       () => this.#removeAndAddBack(member),
       () => this.#removeAndAddBack(member),
       () => this.#changeMembershipAcrossElection(member, outsider),
-      // A lost disk makes the server get new files, after which `onFilesReplaced` usually removes it from the cluster.
+      // This usually tests membership changes too: `onFilesReplaced` removes the member and adds it back.
       async () => this.#loseDisk(member),
       async () => this.#loseDisk(member),
       async () => this.#loseDisk(member),

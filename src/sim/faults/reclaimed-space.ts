@@ -39,7 +39,8 @@ export function checkSpaceReclaimed(healed: HealedCluster): void {
   const { revision } = model;
   healed.runUntilSettled(leader.node.execute({ kind: "compact", revision, ...NO_DEDUP_IDS }));
   const live = model.history.keyValuesInRangeAt(FULL_KEY_RANGE, revision);
-  // A live key also retains the block that stores its revision's time and author, so count those blocks.
+  // The times and authors of revisions are stored in blocks. A block survives the compaction if a live key was last
+  // modified at one of its revisions, so count those blocks too.
   const { state } = leader.server;
   const stampBytes = (start: number): number =>
     state.kind === "running" ? (state.machine.store.stamps.storedStampBlockFor(start)?.valueLength ?? 0) : 0;

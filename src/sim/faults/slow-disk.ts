@@ -16,7 +16,10 @@ import { rangeOperationWithDefaults } from "../../net/requests/request-format.ts
 const DISK_READ_LATENCY_US = 4000;
 /** How many times the transaction reads all keys, so that it lasts several election timeouts. */
 const RANGE_READS_PER_TXN = 12;
-/** A chunk size so small that every value is evicted from memory at once, and needs a disk read of its own. */
+/**
+ * The size of a segment's write buffers. No two values fit into one, so each value leaves memory at once, and needs its
+ * own disk read.
+ */
 const TINY_SEGMENT_CHUNK_BYTES = 8;
 
 /** Makes each disk read block the leader's process. The leader must answer a large read without losing leadership (rule E14). */

@@ -4,7 +4,7 @@
  *   a follower is cut off, cut off from the leader, or paused   the leader stays (E7, E9, E11)
  *   a follower falls behind the leader's log                    it gets a snapshot, stays a follower during the transfer
  *                                                               (S6), and catches up although clients write. Then the leader
- *                                                               sends it as many messages at once as before (R7)
+ *                                                               uses the full in-flight window for it again (R7)
  *   a follower loses the end of its log                         the leader sends it again (R5)
  *   a follower gets its own forwarded put via a snapshot        the follower answers its client (F7)
  *   there is no disk space for a snapshot                       no partial snapshot is left (see idle-servers.ts)
@@ -20,7 +20,7 @@
  *   the leader is killed                                        another server is elected soon (E10)
  *   the leader is paused while clients write                    it reports no write as done that the next leader has replaced
  *                                                               (C2)
- *   the leader is paused with an unreplicated removal and put   it reports neither as done (C2)
+ *   the leader pauses before replicating a removal and a put    it reports neither as done (C2)
  *
  *   the leader cannot be called, or its entries are lost        it steps down (E13)
  *   the leader's bandwidth is very low                          it commits a large put, and keeps its term (R12)

@@ -1,15 +1,14 @@
 /**
- * Tests one leadership transfer or membership change at a time in a healthy cluster:
+ * Tests one leadership transfer or membership change at a time in a healthy cluster (the codes name rules in src/RULES.md):
  *
- * - Leadership is transferred to a follower. It must lead without waiting for its election timeout (dissertation
- *   §3.10).
+ * - Leadership is transferred to a follower. The follower must lead before its election timeout (dissertation §3.10).
  * - Leadership is transferred to a dead server. The leader must stay in its term and accept writes.
  * - The leader gets SIGTERM. Another server must lead without waiting for an election timeout.
  * - A follower is removed while it is cut off. It must disturb no leader afterwards (M4), and can be added again (M5).
  * - The leader appends a member's removal, but is cut off before it can replicate the entry. The removal must be undone
  *   everywhere (M3), and stay undone after a restart.
  * - The leader is removed. Another server must lead (M4), and the removed server can be added again.
- * - A removal would leave no quorum. It must be refused.
+ * - A removal would leave no quorum. The leader must refuse it.
  * - A new server is added. It must soon vote (M5).
  */
 import type { ConfigurationChangeOutcome } from "../../engine/node/pending-proposals.ts";
@@ -56,8 +55,9 @@ function transferLeadership(healed: HealedCluster): void {
   let candidacies = 0;
   let outcome: string | null = null;
   for (let attempt = 0; attempt < MAX_REQUEST_ATTEMPTS && outcome !== "done"; attempt += 1) {
-    // Count only the elections during the last attempt. If an earlier attempt timed out just after sending TimeoutNow,
-    // the leader accepted writes again. The target's log then fell behind, so it may have lost that election.
+    // Count only the elections during the last attempt, because a failed attempt can cause extra ones. If an attempt
+    // times out just after sending TimeoutNow, the leader accepts writes again. The target then campaigns with an
+    // outdated log, and may lose.
     candidacies = follower.server.electionsStarted;
     outcome = healed.runUntilSettled(leader.node.transferLeadership(to))?.kind ?? null;
   }
@@ -65,8 +65,8 @@ function transferLeadership(healed: HealedCluster): void {
   check("Leadership transfer", outcome === "done" && isLeader, () => {
     return `server ${from} led term ${currentTerm}; the transfer to server ${to}: ${outcome}: ${healed.describe()}`;
   });
-  // Check for an election timeout only at the transfer's target. On a slow disk, the target may have to finish writing
-  // a snapshot before it saves its vote, so other servers may time out meanwhile.
+  // The target's election timer must not have fired. The other servers' timers may fire while they wait for the target,
+  // which on a slow disk may have to finish writing a snapshot before it saves its vote.
   check("Leadership transfer", follower.server.electionsStarted === candidacies, () => {
     return `an election timeout passed during the transfer from server ${from}: ${healed.describe()}`;
   });
@@ -105,9 +105,8 @@ function stopLeader(healed: HealedCluster): void {
   let isTransferred = false;
   const hasNewLeader = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
     const isElected = others.some(({ node }) => node.status().role === "leader");
-    // The transfer counts as successful if the election begins before any server's election timer fires. The election
-    // itself may time out, because a server with a slow disk may have to finish writing a snapshot before it saves a
-    // vote.
+    // The transfer, and not an election timer, must begin the election. Timers that fire later are allowed, because a
+    // server with a slow disk may have to finish writing a snapshot before it saves a vote.
     const hasBegun = isElected || leader.node.status().currentTerm > currentTerm;
     isTransferred ||= hasBegun && countElectionsStarted(healed) === candidacies;
     return isElected;
@@ -147,7 +146,7 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
   const { id } = picked.follower.server;
   const { checks, network, random, fail } = healed.cluster;
   healed.beginPhase(`server ${server.id} is cut off before it can replicate the removal of server ${id}`);
-  // Write an entry first, because otherwise there is nothing new to snapshot.
+  // The leader may be asked for a snapshot below. Write an entry, so that the snapshot has something new to include.
   const put = { kind: "put", key: "end", value: "undone", request: null, routed: null } as const;
   healed.runUntilSettled(node.execute(put));
   checks.membershipResponseChecker.requestChange(server, { kind: "remove", id }).catch(fail);
@@ -237,7 +236,8 @@ function addServer(healed: HealedCluster, leader: ServerWithNode, server: SimSer
     address: isFirstMember ? "" : addressOfNonBootstrapMember(id),
   });
   healed.runUntilConverged(`after server ${id} was added`);
-  // Look up the leader again: a server with its old files may have had a higher term, and so forced an election.
+  // Look up the leader again. If the added server has kept files from an earlier membership, its term may have been
+  // higher than the leader's, which forces an election.
   changeMembershipOrFail(healed, healed.leader ?? leader, { kind: "promote", id });
   healed.runUntilConverged(`after server ${id} was promoted`);
 }

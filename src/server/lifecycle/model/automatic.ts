@@ -2,10 +2,10 @@
  * Chooses the next step of a member with --auto-join. Even a member with intact files surveys its peers first, because
  * its cluster may have been replaced while it was down.
  *
- * In the table, the "order" is the recovery order (order.ts), and the "record" is the cluster id stored on the
- * platform. "Desired" members are those that the platform asks for, or the initial members if there is no platform.
+ * In the table, the "order" is the recovery order (order.ts), and the "stored id" is the cluster id on the platform.
+ * "Desired" members are those that the platform asks for, or the initial members if there is no platform.
  * Files are:
- * - "pending" if they belong to a new cluster that still has to be written to the record;
+ * - "pending" if they belong to a new cluster whose id has yet to be stored on the platform;
  * - "abandoned" if they are marked as removed, replaced or outdated;
  * - "active" in all other cases.
  *
@@ -16,11 +16,11 @@
  *   none       a leader exists, and (on a platform) the member is desired  "apply": ask the leader to add it
  *   none       no sign of a cluster, and all desired members are empty     "bootstrap", or on a platform "found"
  *   active     the files turn out to be removed, replaced or outdated      "giveUp": mark them as abandoned
- *   pending    another cluster is in the record, or has a leader           "putAway": set the files aside
- *   pending    the record names this cluster, or there is no record        "record": register the cluster
- *   abandoned  without files, the member could rejoin or ask to join       "putAway"
- *   active     the record, or else a leader, names another cluster         "wait"
- *   active     the order declares this member lost                         "wait" until the order is invalid
+ *   pending    another cluster has the stored id, or a leader              "putAway": set the files aside
+ *   pending    the stored id is this cluster's, or there is none           "record": store the cluster's id
+ *   abandoned  row 1 or 2 would match if the member had no files           "putAway"
+ *   active     the stored id (or a leader's) is another cluster's          "wait"
+ *   active     the order declares this member lost                         "wait" while the order is valid
  *   active     the cluster still works despite an order                    "refuseOrder": invalidate the order
  *   any        this member has a valid order to carry out (verdict.ts)     see `stepForRecoveryOrder`
  *   active     the files are neither another installation's copy           "serve"
@@ -171,9 +171,9 @@ function decideWhilePlatformRecordIsPending(context: DecisionContext, local: Own
   }
   if (!isDesiredMember(context, context.self)) return waitStep("notWanted");
   if (local.forcedAt !== undefined) return decideWhenNoLeaderToJoin(context);
-  // Files from release 0.5 do not say which recovery order created their cluster, so that order cannot be checked
-  // again. Register the cluster anyway, because the files may be the only copy of the data. Set them aside only if the
-  // order that is configured now has been invalidated.
+  // Files from release 0.5 do not name the recovery order that created them, so the check below cannot be made. They
+  // may be the only copy of the data, so store their cluster id on the platform without the check. Set them aside only
+  // if the current order has been invalidated.
   if (local.order === undefined)
     return {
       kind: context.whyRecoveryOrderIsInvalid === INVALIDATED_RECOVERY_ORDER_REASON ? "putAway" : "record",
@@ -200,8 +200,8 @@ function decideAsActiveMember(context: DecisionContext, local: OwnFilesState): S
   if (local.logSummary === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
   if (isCopy) return stepForRecoveryOrder(context) ?? waitStep("copy", buildRecoveryAdvice(context));
-  // Even if a recovery order declares this member lost, the member keeps serving while it has a leader. If that leader
-  // still has a majority, it invalidates the order within seconds.
+  // A member that the recovery order declares lost must wait, unless it is already serving and has a leader. In that
+  // case the cluster may still work. If it does, the leader invalidates the order within seconds.
   if (isNamedAsLost && (!isServing || isLeaderless))
     return decideAsMemberDeclaredLost(context, recoveryOrder);
   if (intent.platform !== null && survey.platformState === null) {
@@ -241,13 +241,17 @@ function decideWhenLeaderExists(
   return decideToServeUnlessSplitBrain(context, local, advice);
 }
 
-/** Returns the next step for an active member whose cluster has no leader, and that has no recovery order to carry out now. */
+/**
+ * Returns the next step when this member's files are still in use, its cluster has no leader, and there is no recovery
+ * order that it can carry out now.
+ */
 function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFilesState): StartupStep {
   const { intent, recoveryOrder, recoveryOrderText, self, members } = context;
   const objection = recoveryOrder && reasonToRefuseRecovery(recoveryOrder, context);
   const isSurvivor = recoveryOrder?.kind === "force" && recoveryOrder.survivorName === self.name;
-  // This member was ordered to force a new cluster, but the old cluster works again. The members in `lostMemberNames`
-  // refuse to serve while the order is valid. Invalidate the order, so that they do not wait forever.
+  // This member was ordered to force a new cluster, but the old cluster works again. Members that the order declares
+  // lost may be running after all, and they wait while the order is valid (`decideAsMemberDeclaredLost`). Invalidate
+  // the order, so that they can serve.
   if (isSurvivor && recoveryOrder.lostMemberNames.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
   const advice = buildRecoveryAdvice(context);
@@ -262,12 +266,13 @@ function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFilesSta
 }
 
 /**
- * Returns the next step for a member that a recovery order declares lost.
+ * Returns the next step when a recovery order declares this member lost, although the member is running.
  *
- * The order tells another member, the survivor, to force a new cluster. If the survivor has already done so, any write
- * that this member acknowledges will be lost. So this member waits until it can safely invalidate the order:
- * - With a cluster record on the platform: when the old cluster has a majority without the survivor.
- * - Without a record: when the survivor has cancelled the recovery.
+ * The order tells another member, the survivor, to force a new cluster. If the survivor does so, any write that this
+ * member acknowledges will be lost. So this member may serve only after the order is invalidated. It invalidates the
+ * order itself as soon as that is safe:
+ * - If a platform stores the cluster's id: when the old cluster has a majority without the survivor.
+ * - In all other cases: when the survivor has cancelled the recovery.
  */
 function decideAsMemberDeclaredLost(context: DecisionContext, order: OrderToForceNewCluster): StartupStep {
   const { intent, survey, members, recoveryOrderText } = context;
@@ -289,9 +294,8 @@ function hasSurvivorCancelledRecovery(
   { members, clusters, presumedOwnClusterId, recoveryOrderText }: DecisionContext,
   order: OrderToForceNewCluster,
 ): boolean {
-  // The survivor cancels the recovery by giving up the order for good. Another member that the order declares lost may
-  // have seen that already. It sets its own `refusedOrder` only after seeing the cancellation, so that field is proof
-  // enough.
+  // "Cancelled" means that the survivor will never carry out the order. The other members in `lostMemberNames` run this
+  // same check, and set `refusedOrder` only after it passes. So their result can be reused.
   if (
     peersWithData(members).some(
       ({ name, refusedOrder }) => refusedOrder === recoveryOrderText && order.lostMemberNames.includes(name),
@@ -299,8 +303,8 @@ function hasSurvivorCancelledRecovery(
   )
     return true;
   const survivor = members.find(({ name }) => name === order.survivorName);
-  // A survivor that merely has a leader has not cancelled the order: it could lose that leader, and then carry out the
-  // order.
+  // The survivor has cancelled if its log has a term after `lastValidTerm`, or if it has invalidated the order. Having
+  // a leader is not enough: the survivor could lose that leader, and still carry out the order.
   if (survivor?.kind === "holder" && survivor.forceState === null)
     return (
       hasNewLeaderSinceRecoveryOrder(survivor, order) ||
@@ -309,7 +313,7 @@ function hasSurvivorCancelledRecovery(
   const led = clusters.find(
     (cluster) => cluster.clusterId === presumedOwnClusterId && cluster.leaderAddress !== null,
   );
-  // The order is also void if an operator has since removed the survivor from the cluster.
+  // The recovery also counts as cancelled if an operator has removed `survivor` from the cluster.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
 }
 
@@ -322,7 +326,7 @@ function decideWhenNoLeaderToJoin(context: DecisionContext): StartupStep {
 }
 
 /**
- * Returns the step that carries out the recovery order. Returns null if the order may not take effect, or is another
+ * Returns the step that carries out the recovery order. Returns null if the order must not take effect, or is another
  * member's job.
  *
  * - A "force" order: the survivor forms a new one-member cluster from its own files.
@@ -364,12 +368,12 @@ function reasonToAbandonFiles(
 }
 
 /**
- * Returns whether the files are an old copy from when this member was the only voter. With such a copy, the member
+ * Returns whether the files are an old copy from when this member was the only voter. With an old copy, the member
  * would wrongly elect itself.
  *
- * A peer's newer configuration counts as proof only if it has at least three voters. Two voters are possible even with
- * current files: as leader, this member may have replicated the entry that adds the second voter, and crashed before it
- * synced that entry to its own disk.
+ * A peer proves that the files are old if it has a newer configuration with at least three voters. Two voters prove
+ * nothing. As leader, this member may have sent out the entry that adds the second voter, and crashed before its own
+ * fsync.
  */
 function wronglyListsSelfAsOnlyVoter({ survey }: DecisionContext, local: OwnFilesState): boolean {
   const log = ownReplicaState(local);

@@ -60,7 +60,7 @@ export function decideWhetherBootstrapMustWait(
 /**
  * Returns the "serve" step, unless serving would cause a split brain. A one-member cluster stops in two cases:
  * - Another cluster lists this member's address.
- * - Another member of the original cluster has forced its own new cluster, which wins (`mustYieldToCompetingCluster`).
+ * - This member and a former peer have each forced a new cluster, and the peer's wins (`mustYieldToCompetingCluster`).
  */
 export function decideToServeUnlessSplitBrain(
   { intent, survey, rememberedFacts }: StartupFacts,

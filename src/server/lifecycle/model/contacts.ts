@@ -1,4 +1,4 @@
-/** Chooses the addresses that a survey asks, and what a member remembers of the answers. */
+/** Chooses which addresses to contact in a survey, and which facts to remember from the answers. */
 import { type Configuration, findMemberById } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { groupPeersByCluster } from "./clusters.ts";
@@ -22,7 +22,10 @@ const PEER_NAMES_TO_GUESS_IF_SIZE_UNKNOWN = 5;
  */
 const MIN_EXTRA_PEER_NAMES_TO_GUESS = 2;
 
-/** Returns the addresses to survey first, in addition to the members in this member's own configuration. */
+/**
+ * Returns the addresses that a survey starts with, besides the members in this member's configuration. The survey finds
+ * more addresses in the answers.
+ */
 export function addressesToSurvey(
   intent: AutoJoinIntent,
   local: NoFiles | OwnFilesState,

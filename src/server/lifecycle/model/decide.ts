@@ -1,16 +1,17 @@
 /**
- * Decides the next step of a member, at its start and while it serves. Pure: tests/server/lifecycle/search/ checks it for small clusters.
+ * Decides the next step of a member, at its start and while it serves. `decide` is a pure function, which
+ * tests/server/lifecycle/search/ checks for small clusters.
  *
- *   flags, chart values --> intent ---+
+ *   flags, Helm values  --> intent ---+
  *   own directory --------> local ----+--> decide --> step --> act --+
  *   peers, platform ------> survey ---+                              |
  *           ^--------------------------------------------------------+
  *
- * manual.ts and automatic.ts have the table for each intent. Whatever the intent is:
+ * automatic.ts decides for members with --auto-join, and manual.ts for all others. Both follow these rules:
  *
  *   1. No member bootstraps while it has evidence of an earlier cluster, unless a recovery order (order.ts) asks for exactly that.
  *   2. A member stops voting and acknowledging writes once it knows that an order declares it lost, or that its cluster was replaced.
- *   3. Committed entries that the surviving history lacks stay on disk until an operator discards them, and `raftkv check` reports them.
+ *   3. If a recovery leaves out committed entries, they stay on disk until an operator discards them, and `raftkv check` reports them.
  *   4. A start that may have lost acknowledged writes shows in `raftkv check`.
  *   5. An order acts once, and is harmless when it stays in the flags. Without a platform, only the members' files can tell that it has acted.
  *   6. If a majority of the members have intact files and can reach each other, they serve, unless rule 2 forbids it.

@@ -36,12 +36,12 @@ export interface DecisionContext extends StartupFacts {
   readonly replacedClusterIds: readonly string[];
   /** The cluster that this member belongs to, or would join; NO_CLUSTER_ID if none is known. */
   readonly presumedOwnClusterId: string;
-  /** The target cluster's actual and desired members, sorted by name. */
+  /** The members that the cluster `presumedOwnClusterId` has or should have (`survey.desiredMembers`), sorted by name. */
   readonly members: readonly SurveyedMember[];
   readonly self: SurveyedMember;
   /**
-   * The members whose addresses now belong to another cluster that has a leader, as after a restore that this member
-   * has missed. Always empty on a platform.
+   * The members whose addresses are now in the member list of another cluster that has a leader. For example, the peers
+   * may have restored a backup while this member was down. Computed only without a platform; on a platform it is empty.
    */
   readonly membersInOtherCluster: readonly SurveyedMember[];
   /** The recovery order's text, valid or not; "" if there is none. */

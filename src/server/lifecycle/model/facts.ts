@@ -48,7 +48,10 @@ export interface OwnFilesState extends OwnMembershipRecord {
    * was merely down at the time.
    */
   readonly yieldsToClaims: boolean;
-  /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
+  /**
+   * A summary of the log. Reading the log is slow, so this stays "unread" until a decision needs it. "unreadable" means
+   * that not even a forced start can use the log.
+   */
   readonly logSummary: ReplicaState | "unread" | "unreadable";
   /**
    * The member's progress in starting. In "repairing", it waits for peers to supply data. In "opened", it has read its
@@ -91,11 +94,11 @@ export interface OwnMembershipRecord {
   readonly id: MemberId;
   /** Whether the files may still serve, and if not, why. */
   readonly standing: MembershipStatus;
-  /** The id of the cluster that `clusterId` replaces, if any. Set only while the `MembershipStatus` is "pending". */
+  /** The id of the cluster that `clusterId` replaces, if any. Set only while `standing` is "pending". */
   readonly replaces?: string | null;
   /** The recovery order that created this new cluster. Set only while `standing` is "pending". */
   readonly order?: string;
-  /** Where this member's log ended before it forced a new cluster. Set only while `standing` is "pending". */
+  /** The end of the log when this member forced the new cluster. Set only while `standing` is "pending". */
   readonly forcedAt?: LogEnd;
   /** The addresses of the members that were running when `standing` became "removed", "replaced" or "outdated". */
   readonly contacts?: readonly string[];
@@ -121,13 +124,16 @@ export type PeerState =
   | { readonly kind: "empty" }
   /** The peer has files, but will never serve from them again. */
   | { readonly kind: "stopped" }
-  /** The peer is still starting, and does not report its last log entry. */
+  /** The peer is still starting, and its log position is unknown. If the position is known, the kind is "holder". */
   | { readonly kind: "starting"; readonly hasFiles: boolean }
   /** An unrelated server answered at the peer's address, because DNS is stale. */
   | { readonly kind: "stranger" }
   | { readonly kind: "silent" };
 
-/** The state of a member that has a cluster's files. A waiting member sends it to peers as JSON, so fields may only be added. */
+/**
+ * The state of a member that has a cluster's files. While a member waits to start, it sends this state to its peers as
+ * JSON. Fields may therefore be added, but not renamed or removed.
+ */
 export interface ReplicaState extends SurvivorRankCriteria {
   readonly kind: "holder";
   readonly clusterId: string;
@@ -145,8 +151,8 @@ export interface ReplicaState extends SurvivorRankCriteria {
   /** The text of the last recovery order that this member has permanently refused (the "refuseOrder" step); "" if none. */
   readonly refusedOrder: string;
   /**
-   * Whether the member has joined, but has not yet received the log entry that adds it. Such a member cannot force a
-   * new cluster.
+   * Whether the member is so new that its log does not yet have the entry that added it to the cluster. If so, it
+   * cannot force a new cluster.
    */
   readonly isBlank: boolean;
   /** Whether the member cannot start normally from its files, so that their only remaining use is to force a new cluster. */
@@ -162,9 +168,12 @@ export interface ReplicaState extends SurvivorRankCriteria {
 export interface RememberedFacts {
   /** The last cluster that has either answered a survey or sent this member a Claim RPC (facts/callers.ts). */
   readonly lastSeenCluster: ClusterIdAndAddresses | null;
-  /** Another cluster may report that it lists this member (facts/callers.ts). This is the address in that report, or null. */
+  /** The address under which another cluster says that it lists this member (facts/callers.ts); null if none does. */
   readonly ownAddressInOtherCluster: string | null;
-  /** The id of a cluster that has recently sent Raft messages here, but has not yet sent its member list (Claim RPC). */
+  /**
+   * The id of a cluster that has recently sent Raft messages here, and so may count this server as a member. A
+   * bootstrap waits for that cluster to send its member list (facts/callers.ts).
+   */
   readonly idOfClusterThatBlocksBootstrap: string | null;
   /** The last answer of the platform. */
   readonly platformState: PlatformState | null;

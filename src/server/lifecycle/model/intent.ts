@@ -93,7 +93,7 @@ export interface ClusterTokenAndBackup {
 export interface NewClusterSpec {
   /** The initial members, sorted by id. */
   readonly members: Configuration;
-  /** Default: the cluster has no token, and starts empty. */
+  /** The cluster token, and the backup to restore. By default, there is neither. */
   readonly origin?: ClusterTokenAndBackup;
   /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;

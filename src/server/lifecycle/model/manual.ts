@@ -2,13 +2,13 @@
  * Chooses the next step of a member without --auto-join. The first matching row applies. step.ts defines the steps:
  * "refuse" fails the start, and "fence" keeps the member from serving until an operator acts.
  *
- * A member with files, which may serve without surveying its peers first:
+ * A member with files does not wait for a survey. The rows about peers apply only if a survey has been made:
  *
  *   --force-new-cluster is set, and was refused at an earlier start         refuse
  *   --force-new-cluster is set, and was not set at the previous start       force (force-guard.ts may object)
  *   a peer's cluster has replaced this member's cluster                     fence
  *   the files were fenced before (`FilesCondition` "forked" or "claimed")   refuse
- *   it is the only member, and must yield to another cluster (clusters.ts)  fence
+ *   it is the only member, and would cause a split brain (clusters.ts)      fence
  *   in all other cases                                                      serve
  *
  * A member without files:
@@ -17,7 +17,7 @@
  *   `rejoinsIfListedByCluster`, and a cluster has sent Raft messages        wait
  *   `creationMethod` is "added", and a cluster lists this address           join, or refuse if it has run before
  *   `creationMethod` is "lost", and a cluster lists this address            rejoin
- *   `creationMethod` is itself a step                                       that step
+ *   `creationMethod` is "bootstrap", "join" or "rejoin"                     that step
  *   in all other cases                                                      refuse
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -89,8 +89,9 @@ function decideWithoutFiles(intent: ManualMembershipIntent, facts: StartupFacts)
 }
 
 /**
- * Returns the next step toward joining or rejoining a cluster that lists this member, or null if no such cluster is
- * known. Joins and rejoins check their own preconditions, so a wrong choice here fails safely.
+ * Looks for a cluster that has this member's address in its member list. Returns the next step toward joining or
+ * rejoining that cluster, or null if none is known. A wrong choice between "join" and "rejoin" fails safely, because
+ * both steps check their own preconditions.
  */
 function decideJoinIfListedByCluster(
   intent: ManualMembershipIntent,

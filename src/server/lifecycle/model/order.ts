@@ -10,7 +10,7 @@
  * unless c1 has had a leader after term 7. The syntax avoids commas, because `helm --set` splits values at them.
  */
 
-/** The cluster id in a recovery order for an installation that has never had a cluster. */
+/** Stands for the cluster id when there is no cluster yet. The order `none:restore` creates the first cluster from a backup. */
 export const NO_CLUSTER_ID = "none";
 export const RECOVERY_ORDER_SYNTAX =
   "ID[@TERM]:force:SURVIVOR[:LOST+LOST], ID[@TERM]:restore or ID[@TERM]:empty";
@@ -48,8 +48,8 @@ export function formatRecoveryOrder(order: RecoveryOrder): string {
 }
 
 /**
- * Returns the lowest `lastValidTerm` that a new recovery order may have, after the order `refused` was invalidated. For
- * example, after `c1@7:restore` was invalidated, an order for c1 needs at least `@8`.
+ * Returns the lowest TERM that a new recovery order (`ID@TERM:...`) may have. `refused` is the last invalidated order.
+ * For example, if `refused` is `c1@7:restore`, a new order for cluster c1 needs at least `@8`.
  */
 export function minTermForNextRecoveryOrder(clusterId: string, refused: string): number {
   const order = parseRecoveryOrder(refused);

@@ -31,7 +31,8 @@ export function needsManualRecovery({ condition }: OwnFilesState): boolean {
  * new name. Such files list the original cluster's addresses. Serving from them would impersonate a member of that
  * cluster, or send new members to it.
  *
- * The files of a single member with a non-pod address, such as a converted etcd at localhost, never count as a copy.
+ * There is one exception: files are not a copy if they list just one address, and it is not a pod's DNS name. An
+ * example is a converted etcd that ran at localhost.
  */
 export function isFromOtherInstallation({ platform, peers }: AutoJoinIntent, local: OwnFilesState): boolean {
   const listed = ownReplicaState(local)?.members.map(({ address }) => address) ?? local.savedMemberAddresses;
@@ -78,8 +79,8 @@ export function stateToReportToPeers(
 }
 
 /**
- * The survey answer that says nothing about the member's disk, for example because its directory is unreadable. Here
- * `hasFiles: false` means "not known to have files", and not "empty".
+ * The survey answer of a member that cannot say what is on its disk, for example because its directory is unreadable.
+ * Despite `hasFiles: false`, the member may have files.
  */
 export const STATE_REPORTED_IF_FILES_UNKNOWN: PeerState = { kind: "starting", hasFiles: false };
 
@@ -94,8 +95,8 @@ export function stateToReportWhileWaiting(
   if (local.kind === "etcd") return STATE_REPORTED_IF_FILES_UNKNOWN;
   if (step?.waitReason === "otherCluster") return { kind: "stopped" };
   if (intent.kind === "automatic") return stateToReportToPeers(intent, local, survey?.platformState ?? null);
-  // A cluster sends its member list (the Claim RPC) only to a server that answers Status requests. So a member that is
-  // waiting for that list reports "empty". In the "starting" state, it would reject Status requests.
+  // The member may be waiting for a cluster to send its member list (the Claim RPC). A cluster sends the list only
+  // after a successful Status request. A "starting" member rejects Status requests, so report "empty" instead.
   const awaitsClaim =
     step?.waitReason === "listening" ||
     step?.waitReason === "called" ||

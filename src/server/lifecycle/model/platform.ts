@@ -35,8 +35,8 @@ export interface PeerAddressSource {
 export interface PlatformClusterRecord {
   readonly clusterId: string;
   /**
-   * The ids of the clusters that recoveries have replaced. If a recovery order restored the very first cluster from a
-   * backup, there was no cluster to replace, and the list has the placeholder `NO_CLUSTER_ID`.
+   * The ids of the clusters that recoveries have replaced. A recovery order can also restore a backup where no cluster
+   * has existed before. That adds `NO_CLUSTER_ID` to the list.
    */
   readonly replaced: readonly string[];
   /**
@@ -45,8 +45,8 @@ export interface PlatformClusterRecord {
    */
   readonly refused?: string;
   /**
-   * The log index of a committed configuration with several voters. If a member is the sole voter in a configuration
-   * with a lower index, it can conclude that its files are an old copy.
+   * The log index of a committed configuration with several voters. It reveals old copies of a member's files. For
+   * example, if `grownAt` is 40, files whose latest configuration has one voter and index 10 are outdated.
    */
   readonly grownAt?: number;
   /** The record's version for compare-and-swap. */
@@ -59,18 +59,21 @@ export interface PlatformState {
   readonly clusterRecord: PlatformClusterRecord | null;
   /** The operator's recovery order (order.ts); "" if there is none. */
   readonly recoveryOrderText: string;
-  /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
+  /**
+   * The command-line arguments for reading the backup agent's archive: its location and flags. The list is empty if no
+   * agent is installed, and absent if the platform does not say.
+   */
   readonly archive?: readonly string[];
   /** The names of the pods that still have old settings, because the rolling update is waiting for a pod to become ready. */
   readonly outdated?: readonly string[];
 }
 
-/** Options for polling with `Platform.read`. After a failure, `read` may back off, and reject polls for some seconds. */
+/**
+ * Options for calling `Platform.read` periodically. After a failure, reads with these options may be rejected for some
+ * seconds, as a backoff.
+ */
 export interface PlatformReadOptions {
-  /**
-   * How long a cached answer may be reused, provided that the watches on the platform's (Kubernetes) objects report no
-   * change.
-   */
+  /** How long a cached answer may be reused. It expires earlier if a Kubernetes watch reports a change. */
   readonly maxCacheAgeMs: number;
 }
 
@@ -79,7 +82,7 @@ export interface PlatformReadOptions {
  * `compareAndSwapClusterRecord` may have taken effect even if it rejects.
  */
 export interface Platform {
-  /** Reads the platform's state. Without `poll`, the answer is always fresh. With `poll`, it may come from a cache. */
+  /** Reads the platform's state. Periodic callers pass `poll` to allow a cached answer. Other callers get a fresh one. */
   read(poll?: PlatformReadOptions): Promise<PlatformState>;
   /** Replaces the cluster record by compare-and-swap. Resolves to false if the stored record is no longer `former`. */
   compareAndSwapClusterRecord(

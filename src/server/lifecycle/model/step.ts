@@ -8,7 +8,7 @@ export type StartupStep =
   /** Requests for more facts: "survey" asks the peers for their state, and "examine" reads this member's log. */
   { readonly kind: "survey" } | { readonly kind: "examine" } | ServeStep | WaitStep | StepWithSideEffects;
 
-/** Steps that change the member's files or the platform's cluster record, and the step that refuses to start. */
+/** The steps that change the member's files or the platform's cluster record. Also includes "refuse", which fails the start. */
 export type StepWithSideEffects =
   | { readonly kind: "convert" }
   | BootstrapStep
@@ -36,8 +36,8 @@ export type StepWithSideEffects =
   /** Sets the member's files aside in a subdirectory. */
   | { readonly kind: "putAway" }
   /**
-   * Invalidates a recovery order permanently. If `needsRead` is set, a linearizable read must first prove that the
-   * cluster has a leader.
+   * Invalidates a recovery order permanently, because the cluster works without a recovery. If `needsRead` is set, the
+   * member first confirms with a linearizable read that the cluster works.
    */
   | { readonly kind: "refuseOrder"; readonly text: string; readonly needsRead: boolean }
   | StartupRefusalStep;
@@ -63,8 +63,9 @@ export interface ServeStep {
   readonly kind: "serve";
   readonly advice: RecoveryAdvice | null;
   /**
-   * A member of a competing cluster, if any. Two clusters compete if two members of one cluster have each forced a new
-   * cluster, or if a replaced cluster is still running beside its replacement.
+   * A member of a competing cluster, if any. Clusters compete in two cases:
+   * - Members A and B were in the same cluster, and each has forced its own new cluster.
+   * - A replaced cluster is still running beside its replacement.
    */
   readonly memberOfCompetingCluster: ReplicaState | null;
 }
@@ -112,14 +113,14 @@ export type Remedy =
   | { readonly kind: "scale"; readonly size: number }
   | { readonly kind: "removeOrder" }
   /**
-   * `others` serve a cluster other than `RecoveryAdvice.clusterId`. Only the operator knows which of the two has the
-   * right data.
+   * There are two clusters: `RecoveryAdvice.clusterId`, and the cluster that `others` serve. Only the operator knows
+   * which has the right data.
    */
   | { readonly kind: "chooseCluster"; readonly others: readonly SurveyedMember[] }
   /** The recovery order is valid, and the member called `name` has yet to carry it out. */
   | { readonly kind: "awaitMember"; readonly name: string };
 
-/** An actual or desired member of the target cluster, with its survey answer. */
+/** A member that the cluster has or should have, with its survey answer. */
 export type SurveyedMember = SurveyedPeer & { readonly name: string; readonly ordinal: number | null };
 
 export function waitStep(obstacle: WaitReason, advice: RecoveryAdvice | null = null): WaitStep {

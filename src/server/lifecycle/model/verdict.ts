@@ -1,4 +1,4 @@
-/** Decides whether a recovery order may take effect (rule B9), and what to advise the operator of a cluster without a leader. */
+/** Decides whether a recovery order may take effect (rule B9), and what the operator should do when there is no leader. */
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLogLessUpToDate, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
@@ -26,8 +26,8 @@ export interface RecoveryRefusal {
 }
 
 /**
- * Returns why a recovery order must not take effect, or null. A "restore" or "empty" order may replace a member's
- * usable files only if there is no platform.
+ * Returns why a recovery order must not take effect, or null. On a platform, one of the reasons is that a "restore" or
+ * "empty" order would replace files that a member can still use.
  */
 export function reasonToRefuseRecovery(
   order: RecoveryOrder,
@@ -73,7 +73,7 @@ export function hasNewLeaderSinceRecoveryOrder(
   return (last.term ?? 0) > (lastValidTerm ?? Infinity);
 }
 
-/** Returns what to tell the operator of a cluster without a leader. */
+/** Returns the advice that the operator gets when the cluster has no leader. */
 export function buildRecoveryAdvice(context: DecisionContext): RecoveryAdvice {
   const { recoveryOrder, members, presumedOwnClusterId, recoveryOrderText } = context;
   const objection = recoveryOrder && reasonToRefuseRecovery(recoveryOrder, context);
@@ -148,9 +148,9 @@ function chooseRemedyForLostQuorum({
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
-  // The unreachable members could be a majority that still serves behind a partition. `voters` is empty if no peer has
-  // reported a configuration, for example during a repair. In that case, treat any unreachable member as a possible
-  // majority.
+  // The unreachable members could be a majority that still serves behind a partition. If no peer has reported a
+  // configuration, as during a repair, the size of a majority is unknown. In that case, wait even if only one member is
+  // unreachable.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : isMajorityUnreachable(members);
   if (mayBeCutOff && leaderlessMs < WAIT_FOR_PARTITION_TO_HEAL_MS) return null;
   return {
@@ -162,7 +162,6 @@ function chooseRemedyForLostQuorum({
   };
 }
 
-/** Returns whether nothing is known about the files at an address. */
 export function isPeerDiskStateUnknown({ kind }: PeerState): boolean {
   return kind === "silent" || kind === "starting" || kind === "stranger";
 }

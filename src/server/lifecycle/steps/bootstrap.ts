@@ -13,8 +13,8 @@
  * for the operator.
  *
  * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
- * its disk, C is unreachable, and B starts for the first time. A and B see exactly what they see in a new cluster whose C is late.
- * They would create a second, empty cluster at the same addresses. Only C can tell them that it has no data.
+ * its disk, C is unreachable, and B starts for the first time. To A and B, this looks like a new cluster where C has yet to start.
+ * They would create a second, empty cluster at the same addresses. Only C can tell them whether a cluster already exists.
  *
  * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It then needs --rejoin, as after a lost disk.
  * If all initial servers have lost their disks, the flags create another, empty cluster. Servers that were added to the
@@ -73,8 +73,8 @@ const ALL_MEMBERS_NEEDED_ADVICE =
 interface ExistingClusterDetector {
   readonly handlers: Partial<Handlers<"KeyValueStore">>;
   /**
-   * Returns whether a cluster has contacted this server, and `decide` has not yet confirmed that the bootstrap should
-   * continue. During this pause, the server must not send out a new cluster id. It may still accept one from a peer.
+   * Returns true from the moment an existing cluster contacts this server until `decide` lets the bootstrap continue.
+   * The pause keeps this server from sending out a new cluster id (step 2 above), but not from receiving one (step 3).
    */
   readonly isBootstrapPaused: () => boolean;
 }
@@ -189,8 +189,8 @@ class BootstrappingServer {
   #missingMemberReasons: readonly string[] = [];
   #nextClusterSearchAtMs = -Infinity;
   /**
-   * When this server first found itself listed in a running cluster. Reset to null whenever the coordinator (the server
-   * with the lowest id) is still waiting to bootstrap, because the coordinator may yet send the cluster id.
+   * When this server first found itself listed in a running cluster. It is null while the server with the lowest id is
+   * waiting to bootstrap, because that server may still send the cluster id.
    */
   #existingClusterFirstSeenAtMs: number | null = null;
   #adviceWhileWaiting: string = ALL_MEMBERS_NEEDED_ADVICE;
@@ -209,9 +209,8 @@ class BootstrappingServer {
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [backup.restoredStateId]),
       ...(revisionBump === 0 ? [] : [`--bump-revision ${revisionBump}`]),
-      // A bootstrap fails unless all members have the same `#bootstrapSettingsText`. Release 0.1 does not add "new
-      // token key", which deliberately keeps it from restoring together with later releases. It would keep the backup's
-      // token signing key, and so start with a different state.
+      // A restore replaces the backup's token signing key, but release 0.1 keeps the key. A mix of releases would
+      // therefore start with different states. This extra text makes their settings differ, so their bootstrap fails.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#clusterSpec = cluster;
@@ -258,9 +257,10 @@ class BootstrappingServer {
   }
 
   /**
-   * Rejects if a running cluster already lists this server, which means that the server was added later or has lost its
-   * files. But the cluster may also be brand new, with the coordinator's Bootstrap RPC still on its way to this server.
-   * So an initial member rejects only after `BOOTSTRAP_RPC_TIMEOUT_MS`.
+   * Rejects if a running cluster already lists this server. There are two cases:
+   * - The server was added after the bootstrap, and has never started. The method rejects at once.
+   * - The server seems to have lost its files. But the cluster may be brand new, with the Bootstrap RPC still on its
+   *   way here. So the method rejects only after `BOOTSTRAP_RPC_TIMEOUT_MS`.
    */
   async #throwIfAlreadyMember(): Promise<void> {
     const { id, addresses } = this.#setupContext;
@@ -313,7 +313,7 @@ class BootstrappingServer {
   #isPeerReadyToBootstrap(member: Member, status: ServerStatus | RaftKvError): boolean {
     if (status instanceof RaftKvError || isUnrelatedServer(this.#setupContext, this.#members, status))
       return false;
-    // A member that reports `waitingAt` is still looking for a running cluster, so it is not ready to bootstrap.
+    // A peer sets `waitingAt` while it is still looking for a running cluster. It has not decided to bootstrap yet.
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);

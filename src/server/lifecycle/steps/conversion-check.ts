@@ -92,9 +92,9 @@ class EtcdConversionCheck {
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
-    // While etcd 3.5 or later runs, skip this check: its database may lag its WAL, but catches up when etcd stops. The
-    // database of etcd 3.4 does not record entries that changed nothing, so its lag can outlast a stop. That lag could
-    // make the conversion fail, so check 3.4 even while it runs.
+    // The database of a running etcd may lag behind its WAL. From etcd 3.5 on, the lag disappears when etcd stops, so
+    // it is not reported. The database of etcd 3.4 does not record entries that changed nothing. Its lag can therefore
+    // remain after a stop and fail the conversion, so 3.4 is checked even while it runs.
     const isRunning = await isLocked(this.#databasePath);
     await this.#checkWithRetries("whether the database has every write of the log", async (etcd) => {
       if (!(isRunning && etcd.hasExactConsistentIndex)) etcd.requireWalFullyApplied();
@@ -109,8 +109,8 @@ class EtcdConversionCheck {
 
   async #checkDirectory(): Promise<void> {
     const { fs, path } = this.#directory;
-    // A dry run must not write. `needsConversion` may finish an interrupted conversion, but only if etcd's files are
-    // gone from the directory, and here they are present.
+    // `needsConversion` is safe in this dry run, because etcd's files are present. It writes only if they are gone, to
+    // finish an interrupted conversion.
     if ((await readExpectedPlaceholderId(fs, path)) === null) await needsConversion(fs, path);
     else this.#findings.warnings.push(`the files of RaftKV in ${path} would be set aside`);
     await access(path, constants.W_OK).catch((cause: unknown) => {
@@ -132,8 +132,8 @@ class EtcdConversionCheck {
   }
 
   /**
-   * Runs `use` on freshly opened files, and retries if etcd has written meanwhile. On failure, adds a finding and
-   * resolves to null.
+   * Opens etcd's files, and passes them to the callback `use`. If that fails and etcd has changed the files meanwhile,
+   * tries again. After a final failure, records the problem in `#findings` and resolves to null.
    */
   async #checkWithRetries<T>(what: string, use: (etcd: EtcdDirectory) => Promise<T>): Promise<T | null> {
     const { fs, path } = this.#directory;

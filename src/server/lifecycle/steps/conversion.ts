@@ -12,8 +12,8 @@
  * do so only while the first voter is still converting, so it does step 3 last.
  *
  * A member that is interrupted in step 3 starts over. If the cluster has committed entries by then, the member rejoins
- * as after a lost disk (rejoin.ts). That is necessary because the member may already have voted in the new cluster,
- * and lost that vote because somebody put etcd's files back.
+ * as after a lost disk (rejoin.ts). The reason is that a more dangerous case looks the same: the member finished
+ * converting and voted, and then an operator put etcd's files back, which erased the vote.
  */
 import { readFile, stat } from "node:fs/promises";
 import { askIfPeerAuthWouldSucceed, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
@@ -162,8 +162,8 @@ class ServerConvertingFromEtcd {
     if (auth === null || (isLate && this.#isVoter())) return null;
     if (isFirst && hasPasswords) {
       await this.#pollVotersUntil("have converted their files", async ({ clusterId, commitIndex }) => {
-        // Stop waiting once the cluster has committed entries. An unconverted voter must now rejoin. Its rejoin needs
-        // this server to be running in the cluster, so the two would wait for each other forever.
+        // Stop waiting once the cluster has committed entries, to avoid a deadlock. From then on, an unconverted voter
+        // must rejoin (see the top of this file), and its rejoin waits for this server to start.
         if (commitIndex > LOG_POSITION_AFTER_CONVERSION.index) return "all";
         return clusterId !== "";
       });
@@ -249,7 +249,7 @@ class ServerConvertingFromEtcd {
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
-        // If the cluster requires neither logins nor client certificates, any caller may read the users. That exposes
+        // If the cluster requires neither logins nor client certificates, any caller may fetch the user list. That exposes
         // nothing new, because the same caller could later download a whole snapshot from this port.
         const mayKnow =
           this.#setupContext.authenticator.isFromServer(call) ||

@@ -2,9 +2,12 @@
  * Starts a member from a copy of its files (rule P20). The original may have voted or acknowledged entries after the
  * copy was made, so the member first asks all voters for their terms and log positions (term-poll.ts).
  *
- * If some voters do not respond, the member starts anyway, with the same risks as a start from a volume snapshot. It
- * starts at once if a running majority has every entry that the copy records as synced. Without such a majority, it
- * starts after a timeout if the copied files are consistent, and keeps polling if they are not (rebuilding.ts).
+ * If some voters do not respond, the first matching case applies:
+ * - A running majority has every entry that the copy records as synced. The member starts at once.
+ * - The copied files are consistent. The member starts after a timeout.
+ * - The copied files are inconsistent. The member keeps polling (rebuilding.ts).
+ *
+ * The first two cases have the same risks as a start from a volume snapshot.
  */
 import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
 import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
@@ -97,8 +100,8 @@ async function findUsableStateInCopy(
   copy: CopiedFiles,
 ): Promise<RecoverableFileSet | null> {
   const candidate = await findRecoverableFileSetInCopy(fs, filePaths, copy);
-  // An end mark without `origin` (the directory's fingerprint) comes from an older release. Skip the truncation check
-  // in that case. The check relies on the size of log files, and their padding in older releases is unknown.
+  // A truncated log file is recognised by its size. Older releases may have padded log files to other sizes, so skip
+  // the check for their files. Their end marks have no `origin`.
   if (copy.endMark.origin === undefined) return candidate;
   return candidate?.isLastLogFileTruncated && isLessUpToDate(candidate.lastPosition, copy.endMark)
     ? null
@@ -106,10 +109,11 @@ async function findUsableStateInCopy(
 }
 
 /**
- * Accepts the copied files as this member's state, and resolves to true. The caller must hold the member's lock.
+ * Tries to accept the copied files as this member's state, and resolves to whether it did. The caller must hold the
+ * member's lock.
  *
- * The original member may have acknowledged more entries after the copy was made. The voters' `highestLogPosition`
- * tells how far the copy must catch up to cover them. Resolves to false if the poll could not determine that position.
+ * The original member may have acknowledged more entries after the copy was made. To get them back, this member must
+ * catch up to `highestLogPosition`. If the term poll could not determine that position, the files are not accepted.
  */
 export async function tryAcceptCopiedFiles(
   { fs, filePaths, id }: CopiedFilesContext,
@@ -146,9 +150,10 @@ async function pollVotersAndAcceptCopiedFiles(
   const keepAsking = async (): Promise<void> => {
     for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
       const poll = await pollTerms(server, clusterId, configuration);
-      // A majority's answers are enough only if the files are certainly a copy. Files of kind "touched" merely have
-      // changed attributes, and may be a damaged original. An original must not forget acknowledged entries, which only
-      // an unreachable voter might have. So for "touched" files, all voters must answer.
+      // With answers from only a majority, this member may forget an entry that it has acknowledged: the entry's other
+      // replica may be on an unreachable voter. That risk is accepted only for files that are certainly a copy. Files
+      // of kind "touched" merely have changed attributes, and may be a damaged original. For them, all voters must
+      // answer.
       const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajorityIsUp : null;
       const isEnough =
         !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);

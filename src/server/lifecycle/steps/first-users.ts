@@ -1,7 +1,8 @@
 /**
- * Copies the cluster's users and roles to a new server before it serves. Without them, the server would accept
- * unauthenticated calls until it has caught up. Without TLS, any program could then send it forged log entries. If a
- * forged entry had the same index and term as the leader's entry, the leader would never overwrite it.
+ * Copies the cluster's users and roles to a new server, so that it enforces authentication before it has caught up.
+ *
+ * On a server with neither authentication nor TLS, any program could append forged log entries. If a forged entry had
+ * the same index and term as the leader's entry, the leader would never overwrite it.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { authSectionItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";
@@ -26,8 +27,8 @@ export function decodeAuthState(text: string, address: string): AuthState {
 }
 
 /**
- * Saves the users and roles of the member at `address`. Rejects with RaftKvError if the member does not respond or refuses this server,
- * or if the file cannot be written.
+ * Fetches the users and roles from the member at `address`, and writes them to this server's users file. Rejects with
+ * RaftKvError if the member does not respond or refuses this server, or if the write fails.
  */
 export async function copyUsersFromPeer(
   { fs, stateDirectory, id, authenticator }: MemberSetupContext,

@@ -38,14 +38,14 @@ interface ForceNewClusterDependencies extends SurveyDependencies, StateLocation 
 }
 
 /**
- * Publishes `notice`, which tells the other members that this one is forcing a new cluster. `notice` is kept by
- * reference, so if the caller changes it later, the other members see the change.
+ * Starts serving `notice` to the other members, to tell them that this member is forcing a new cluster. The caller may
+ * modify `notice` afterwards: each request is answered with its current content.
  */
 export type ForcedStartAnnouncer = (former: FormerCluster, notice: ForcedStartAnnouncement) => Promise<void>;
 
 /**
- * Performs --force-new-cluster, and records success or refusal in `mark`. Rejects like `forceNewClusterOnDisk`, and with
- * RaftKvError "failedPrecondition" if the peers' answers forbid it.
+ * Performs --force-new-cluster, and records success or refusal in `mark`. Rejects with RaftKvError "failedPrecondition"
+ * if `reasonNotToForceNewCluster` returns a reason. Errors from `forceNewClusterOnDisk` are passed on.
  */
 export async function forceNewCluster(
   server: ForceNewClusterDependencies,

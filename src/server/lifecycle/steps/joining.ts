@@ -6,9 +6,9 @@
  * acknowledged (rule P9). These steps prevent that:
  *   1. Listen on the server's port. This proves that the old process has ended, and keeps any other from starting.
  *   2. Send ReadIndex to the leader. The leader confirms its leadership with a majority, and returns a commit index J.
- *      Next, ask the leader for its term T and its configuration. The leader must have committed up to J. The
+ *      Next, ask the leader for its term T and its configuration. Its commit index must be at least J. The
  *      configuration must not contain this id, except as a non-voter that has never started (api/members.ts).
- *   3. Create the files with no members, currentTerm = T and votedFor = this id. The new server abstains until its log
+ *   3. Create the files with an empty member list, currentTerm = T and votedFor = this id. The new server abstains until its log
  *      reaches J (HardState). Its incarnation is J, which is at least that of any old member with this id (rule P18).
  *
  * Why this is safe: the new server grants no vote up to term T. In later terms, there are two kinds of candidates:
@@ -146,8 +146,8 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
  * Confirms a leader with ReadIndex, and then reads its status, which therefore has an up-to-date configuration.
  * Resolves to an error message on failure.
  *
- * A new leader counts as unconfirmed until it has committed up to its read index. Until then, its configuration may
- * show an id as free although the removal of that member could still be undone.
+ * A new leader counts as unconfirmed until it has committed up to its read index. Until then, the removal of a member
+ * could still be undone, so a joining server must not reuse that member's id.
  */
 export async function confirmLeadershipAndReadStatus(
   authenticator: Authenticator,

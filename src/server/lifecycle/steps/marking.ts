@@ -1,5 +1,5 @@
 /**
- * Stores three kinds of decision: to abandon the member's files, to stop in favour of another cluster, and to
+ * Makes three kinds of decision durable: to abandon the member's files, to stop in favour of another cluster, and to
  * invalidate a recovery order. None of them changes the data files, so they can be stored while the member serves.
  */
 import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
@@ -20,11 +20,11 @@ import type { StepWithSideEffects } from "../model/step.ts";
 export type PersistedDecision = Extract<StepWithSideEffects, { kind: "giveUp" | "fence" | "refuseOrder" }>;
 
 /**
- * Stores a decision in a marker file or in the platform's cluster record. A "fence" decision means that this member
- * must stop serving, so after storing one, the function always rejects with the reason.
- *
- * If the compare-and-swap on the record fails, nothing is stored. That is not an error, because the member reads the
- * record again for its next decision.
+ * Makes a decision durable:
+ * - "giveUp" is written to the member's membership record.
+ * - "refuseOrder" is written to the platform's cluster record, or to a file if there is no record. A failed
+ *   compare-and-swap is ignored, because the member reads the record again for its next decision.
+ * - "fence" (this member must stop serving) is written to a marker file. The function then rejects with the reason.
  */
 export async function persistLifecycleDecision(
   location: StateLocation,

@@ -162,9 +162,9 @@ export async function serveRpcsDuringStartup(
 }
 
 /**
- * Returns the HTTP handler of a member that has no files yet. Client calls that this handler accepts are queued, and
- * run once the member has started. So if the port's JSON API is disabled, this handler must already refuse JSON calls.
- * Only the Status call stays available.
+ * Returns the HTTP handler of a member that has no files yet. If the port's JSON API is disabled, the handler refuses
+ * all JSON calls except Status. An accepted call would be queued and run once the member has started, and so would
+ * bypass that setting.
  */
 function startupHttpHandler(
   { options }: MemberSetupContext,

@@ -16,8 +16,8 @@ const DISK_FULL_POLL_MS = 1000;
  */
 const APPLY_STALL_BEFORE_FILE_DISCARD_MS = 10_000;
 /**
- * A member that started without data may have just discarded its files. It must run this long before another discard,
- * because each discard costs a full snapshot transfer.
+ * Limits how often a follower discards its files to free space, because each discard costs a full snapshot transfer. A
+ * member starts empty after a discard, so this delay applies after every start without data.
  */
 const MIN_TIME_BETWEEN_FILE_DISCARDS_MS = 600_000;
 
@@ -74,8 +74,9 @@ export async function waitUntilFilesMustBeDiscarded(
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
     if (clock.nowMs() < stuck.sinceMs + APPLY_STALL_BEFORE_FILE_DISCARD_MS) continue;
     const others = await follower.fetchStatusesOfOtherVoters();
-    // Read the snapshot's size from the leader's status, because a transfer may never begin. The leader keeps the log
-    // entries that a follower with a full disk lacks, and so sees no need to send it a snapshot.
+    // Find out whether the leader's snapshot would fit on this disk. Take its size from the leader's status, instead of
+    // waiting for a transfer. The leader may never begin one, because it keeps the log entries that a follower with a
+    // full disk lacks.
     const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};
     if (snapshotBytes === undefined || snapshotIndex <= follower.appliedIndex()) continue;
     const neededBytes = diskBytesNeededForSnapshot(snapshotBytes);

@@ -19,8 +19,8 @@ import { type MemberSetupContext, checkDiskIsWritable } from "./new-server.ts";
 import { reportRestoredBackup, openBackup } from "./restoring.ts";
 
 /**
- * Creates the files of a one-member cluster, which may serve only after it is registered on the platform.
- * `inEmptyDirectory` sets existing files aside, and then calls its argument.
+ * Creates the files of a one-member cluster. The member may serve only after the cluster's id is stored on the
+ * platform. `inEmptyDirectory` must set existing files aside, and then call `create`.
  */
 export async function bootstrapAlone(
   server: MemberSetupContext & MemberComponents,

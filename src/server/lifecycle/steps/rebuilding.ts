@@ -3,9 +3,9 @@
  * ports open, lets peers read its files, and tries these repairs in turn. Retired files allow only the third.
  *
  *   1. Correct a flipped bit in the state file, or make another local repair (storage/rebuild/local-repair.ts).
- *   2. Fetch the damaged data from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
+ *   2. Fetch the damaged data from other members, without losing a vote or an entry (storage/rebuild/rebuild.ts).
  *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
- *   4. Without a leader, replace a lost state file when all voters answer (term-poll.ts).
+ *   4. If there is no leader to allow a rejoin, recreate a lost state file from all voters' answers (term-poll.ts).
  *
  * If the files were copied from a running member, each attempt first polls the voters to see whether the copy can be
  * used (copied-member.ts). No file is discarded before a repair succeeds, because it may have the last copy of an
@@ -116,8 +116,8 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
-    // Mention the saved copy only if it is a copy of the file that the error names. If that file is missing,
-    // `damage.path` falls back to the state file, so the state file was saved instead.
+    // If the error is about a missing file, `damage.path` is the state file instead. The saved copy is then unrelated
+    // to the error, so do not mention it.
     const isCopy = damaged.bytes.length > 0 && filePathFromError(damage.error) === damage.path;
     const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
     memberComponents.metrics.repairs.record({ what: "rebuild", why });
@@ -256,7 +256,10 @@ async function attemptRebuild(
   }
 }
 
-/** Tries once to start from copied files. Resolves to null on success, or else to what the member waits for. */
+/**
+ * Tries once to accept files that were copied from a running member (copied-member.ts). Resolves to null on success, or
+ * else to what the member waits for.
+ */
 async function acceptCopiedFilesOrSayWhyNot(
   server: FileRepairContext,
   copy: RecoverableFileSet,
@@ -291,7 +294,7 @@ async function tryReplaceLostStateFile(
 }
 
 /**
- * Returns whether `other` must have every committed entry. That holds if it is the only voter besides `id` and is not
+ * Returns whether `other` is certain to have every committed entry. That holds if it is the only voter besides `id` and is not
  * abstaining, because every majority then includes it.
  */
 function peerHasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean {

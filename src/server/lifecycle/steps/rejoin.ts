@@ -5,15 +5,16 @@
  * vote twice in a term, or elect a leader that lacks those entries. These steps prevent that:
  *   1. Listen on the member's port. This proves that the old process has ended, and keeps a second one from starting.
  *   2. Ask the leader to commit a configuration entry J that gives the member a new incarnation. A process with the old
- *      files refuses all requests from servers that have J (node/messenger.ts), so only other members can commit J.
+ *      files refuses all requests from servers that have J (node/messenger.ts), so it cannot help to commit J.
  *   3. Create the files with that incarnation and the leader's term. The member abstains until its log has J.
  *
  * Why this is safe: J is committed, so every later leader has J (Raft §5.4.1). A process with the old files never
  * receives J, and never votes for a candidate that has J (rule P18). So it cannot help to elect a leader, even if it
  * comes back. Once the new log has J, it has every entry that the member helped to commit before.
  *
- * For example, server 2 of three loses its disk. Servers 0 and 1 commit entry 500, which gives it incarnation 500. It
- * starts empty, and votes again once it has entry 500. The leader does not change, so writes continue meanwhile.
+ * For example, a cluster has three servers, and server 2 loses its disk. Servers 0 and 1 commit entry 500, which gives
+ * server 2 incarnation 500. Server 2 starts empty, and votes again once it has entry 500. The leader does not change,
+ * so writes continue meanwhile.
  *
  * Step 3 creates the state file last, and atomically. An earlier crash may leave a log without a state file, which the
  * next start treats as damage (rebuilding.ts).
@@ -70,9 +71,11 @@ export interface ClusterToRejoin {
 }
 
 /**
- * Creates the server's files. Rejects with RaftKvError: "failedPrecondition" when the cluster has fewer than three
- * voters, no majority commits its new incarnation, the member is running elsewhere,
- * or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
+ * Creates the server's files. Rejects with RaftKvError:
+ * - "failedPrecondition" if the server already has files or is running elsewhere, if the cluster has fewer than three
+ *   voters, or if no majority commits the server's new incarnation.
+ * - "io" if the server's port is in use, or a file cannot be written.
+ * - "diskFull".
  */
 export async function rejoin(server: MemberSetupContext, cluster: ClusterToRejoin): Promise<void> {
   if (!joinsAsLearner(server, cluster.members))
@@ -88,9 +91,9 @@ export async function rejoin(server: MemberSetupContext, cluster: ClusterToRejoi
       { hardState },
     );
   };
-  // Answer FetchValues during the rejoin, to avoid a deadlock. A leader with a damaged value asks every member for a
-  // copy, and waits for all answers. Without the value, the leader may be unable to send a checkpoint or to commit, and
-  // this rejoin needs both.
+  // Answer FetchValues during the rejoin, to avoid a deadlock. The rejoin waits for the leader to commit and to send a
+  // checkpoint. A leader with a damaged value may first have to repair it, and the repair waits for every member to
+  // answer FetchValues.
   await whileHoldingPort(server, create, {
     FetchValues: fetchValuesHandler(fs, serverPaths(stateDirectory, id), cluster.clusterId),
   });
@@ -219,9 +222,9 @@ async function planLegacyRejoin(
   checkVotersAllowRejoin(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
   await copyUsersFromPeer(server, clusterId, latest.address);
-  // To avoid voting twice in a term, this member rejoins with a term above all voters' terms
-  // (legacy/rejoin-by-term.ts). That term would depose the leader, and stop writes for an election timeout. To avoid
-  // the pause, first move the cluster to the higher term with a leadership transfer.
+  // If the voters' highest term is 7, this member rejoins in term 8, so that it cannot vote twice in a term
+  // (legacy/rejoin-by-term.ts). Term 8 would depose the leader, and stop writes for an election timeout. A leadership
+  // transfer moves the cluster to term 8 beforehand, without that pause.
   const [leader, successor] = [true, false].map((leads) =>
     voters.find(({ role }) => (role === "leader") === leads),
   );
@@ -242,8 +245,8 @@ async function planLegacyRejoin(
 }
 
 /**
- * Returns whether this server is a learner with --auto-join. Such a learner uses the rejoin protocol even for its first
- * start. A rejoin normally needs a cluster of at least three voters. A learner is exempt, because it never counts toward a majority.
+ * Returns whether this server is a learner with --auto-join, which uses `rejoin` even for its first start. For a
+ * learner, `rejoin` skips its check for at least three voters, because a learner never counts toward a majority.
  */
 function joinsAsLearner({ id, options }: MemberSetupContext, members: Configuration): boolean {
   return options?.intent.kind === "automatic" && findMemberById(members, id)?.voter !== true;

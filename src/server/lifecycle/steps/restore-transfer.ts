@@ -15,8 +15,8 @@ const CHUNK_BYTES = 256 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
 const BACKUP_OFFER_INTERVAL_MS = 2000;
 /**
- * After a transfer, the sender offers the backup again, in case the transfer or the restore has failed. The delay is
- * long because reading the backup may be expensive.
+ * How long the sender waits after a transfer before it asks whether the receiver still needs the backup, as after a
+ * failed transfer or restore. The delay is long because each transfer reads the whole backup, which may be expensive.
  */
 const BACKUP_RESEND_DELAY_MS = 15_000;
 
@@ -85,7 +85,7 @@ async function* inChunks(parts: AsyncIterable<Uint8Array>): AsyncGenerator<Buffe
 export class BackupUploadReceiver {
   readonly backupPath: string;
   readonly #fs: FileSystem;
-  /** The recovery order whose backup is expected; "" if there is none. */
+  /** A backup is accepted only if its sender names this recovery order. "" if no backup is expected. */
   #expectedRecoveryOrder = "";
   #transfer: { readonly id: string; bytes: number; isComplete: boolean } | null = null;
   #queueTail: Promise<unknown> = Promise.resolve();

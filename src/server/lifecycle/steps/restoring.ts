@@ -80,7 +80,7 @@ export function reportRestoredBackup(
 
 /**
  * Returns advice if a peer is restoring a different point of the archive than this server, and "" otherwise. `peers` is
- * the field of that name in the peer's status. Besides the member list, it contains the peer's `restoredStateId`.
+ * the text of the peer's bootstrap settings (`ServerStatus.peers`), which includes its `restoredStateId`.
  */
 export function restorePointMismatchAdvice(backup: RestoreSource | null, peers: string): string {
   if (backup === null || backup.archived === null || peers.includes(backup.restoredStateId)) return "";

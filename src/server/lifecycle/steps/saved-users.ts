@@ -1,7 +1,7 @@
 /**
  * Loads a member's saved users and roles at startup. If the users file is damaged, they come from the peers, or else
- * from the snapshot and the log. If neither source is certainly up to date, the member does not start, because it might
- * serve clients that should have to log in.
+ * from the snapshot and the log. If neither source is certainly up to date, the member does not start. An outdated
+ * source could say that authentication is disabled, and the member would let every client in.
  */
 import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
@@ -30,8 +30,8 @@ export async function loadStartupAuthState(
 ): Promise<AuthState> {
   const { stateDirectory } = server.options;
   const { identity } = recovered;
-  // Use the newest users file of all servers in the state directory, because this server may have been down when
-  // authentication was enabled. If any of those files is damaged, read only this server's file.
+  // Several servers can share a state directory, each with its own users file. Use the newest file, because this server
+  // may have been down when authentication was enabled. If any of the files is damaged, read only this server's.
   const read = (): Promise<AuthState> =>
     loadLatestUsers(fs, stateDirectory, identity.clusterId).catch(() =>
       loadSavedUsers(fs, stateDirectory, identity),
@@ -97,7 +97,8 @@ export async function mayHaveAuthEnabled(
 ): Promise<boolean> {
   const saved = await loadLatestUsers(fs, stateDirectory, clusterId).catch(nullIfRaftKvError);
   if (saved === null || saved.isEnabled) return true;
-  // The users file may be missing, so check the snapshot and the log for users too.
+  // If the users file is missing, `saved` is the initial state, with authentication disabled. That proves nothing, so
+  // look for signs of authentication in the snapshot and the log.
   if (
     saved.hasNeverChanged &&
     (isAuthEnabledInSnapshot || logFragments.some(({ entries }) => entries.values().some(isAuthCommandEntry)))

@@ -1,12 +1,12 @@
 /**
- * A term poll lets a member that has forgotten votes or entries return to a cluster without a leader (rule P21). All
+ * A member may have forgotten votes or entries. A term poll lets it return even if there is no leader (rule P21). All
  * other voters must answer. Their terms are read from their state files, so even a voter that awaits a repair can
  * answer.
  *
  * Votes. A candidate saves its term before it asks for votes, so the member can have voted or followed a leader only in
  * terms that some voter has saved. The member adopts the highest such term, and grants no vote in it. Its earlier
  * process cannot vote either: it has ended, since this process holds the port. A member that has lost its state file
- * also skips further terms, in case the candidate has lost its state file too (lost-state.ts).
+ * adopts an even higher term, in case the candidate has lost its state file too (lost-state.ts).
  *
  * Entries. The member needs an upper bound for the entries that it may have acknowledged. It does not campaign until
  * its own log reaches the bound, and it votes only for candidates whose logs do (rule P17).
@@ -32,9 +32,9 @@ import { laterPosition } from "../../../engine/storage/rebuild/log-end.ts";
 
 const PEER_ANSWER_TIMEOUT_MS = 2000;
 /**
- * A member with copied files may stop waiting for unreachable voters once a majority is up. A voter counts toward that
- * majority only after this uptime. If it has only just started, the unreachable voters may be starting too, and are
- * worth waiting for.
+ * A member that starts from a copy of its files (copied-member.ts) can do without some voters' answers if a majority is
+ * up. A voter counts toward that majority only after this uptime. If it has only just started, the unreachable voters
+ * may be starting too, and their answers are worth waiting for.
  */
 const MIN_UPTIME_TO_COUNT_IN_MAJORITY_MS = 1000;
 
@@ -45,12 +45,12 @@ export interface TermPollResult {
   readonly highestTerm: Term;
   /**
    * The highest log position among the other voters; null unless all of them have reported one. A voter that has lost
-   * its log tail counts with the position where its log used to end.
+   * its log tail reports where its log used to end.
    */
   readonly highestLogPosition: LogPosition | null;
   /**
-   * The highest log position among the voters that have answered. Null unless a majority is up. That majority consists
-   * of this member and the voters that pass `countsTowardRunningMajority`; merely answering is not enough.
+   * The highest log position among the voters that have answered; null unless a majority is up, including this member.
+   * A voter is "up" if it serves, does not abstain, and has run for `MIN_UPTIME_TO_COUNT_IN_MAJORITY_MS`.
    */
   readonly highestPositionIfMajorityIsUp: LogPosition | null;
 }

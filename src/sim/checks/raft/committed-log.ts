@@ -26,7 +26,7 @@ export class CommittedLog {
   }
 
   /**
-   * Returns the start of the committed log, up to but excluding the first entry that was committed during `term` or
+   * Returns a prefix of the committed log, up to but excluding the first entry that was committed during `term` or
    * later. What counts is the committing server's term, not the entry's own term.
    */
   entriesCommittedBeforeTerm(term: Term): readonly Entry[] {

@@ -13,7 +13,7 @@ const NO_CONFIGURATION: IndexedConfiguration = { index: 0, configuration: [] };
 
 /** The configurations in the log of one server. */
 interface RaftConfigurationsOfServer {
-  /** The configuration that the server was created with. Log entries up to `initial.index` do not override it. */
+  /** The configuration that the server was created with. Only log entries after its `index` override it. */
   readonly configurationAtCreation: IndexedConfiguration;
   /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
   configurationsInLog: IndexedConfiguration[];
@@ -109,9 +109,9 @@ export class ConfigurationTracker {
   }
 
   /**
-   * Returns whether server `id` takes its configuration from a log entry that is not compacted yet. If so, the
-   * simulator must not silently drop the server's log tail. The server would revert to an older configuration, in which
-   * it might be the only voter and elect itself.
+   * Returns whether the latest configuration of server `id` is in its log, and not yet compacted into a snapshot. If
+   * so, the simulator must not remove the log's tail unnoticed, because the configuration could be lost with it. In an
+   * older configuration, the server might be the only voter and elect itself.
    */
   isLatestConfigurationStillInLog(id: MemberId): boolean {
     const view = this.#configurationsByServer.get(id);
@@ -167,8 +167,8 @@ export class ConfigurationTracker {
   }
 
   /**
-   * All configurations that are in effect or may still be committed. This includes truncated ones, which a crash can
-   * bring back.
+   * All configurations that are in effect or may still be committed. This includes truncated ones, because a crash
+   * undoes a truncation that has not reached the disk.
    */
   get activeOrCommittableConfigurations(): readonly Configuration[] {
     const latest = [...this.#configurationsByServer.keys()].map((id) => this.latestConfigurationOf(id));

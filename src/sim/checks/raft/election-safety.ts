@@ -111,8 +111,8 @@ export class ElectionSafetyChecker {
   }
 
   /**
-   * Checks that an abstaining server does not vote. A server that has caught up may grant a pre-vote while its hard
-   * state on disk still says that it abstains, because a pre-vote promises nothing.
+   * Checks that an abstaining server does not vote. When the server has caught up, it takes a moment to save the end of
+   * its abstention to disk. It may already grant pre-votes in that moment, because a pre-vote promises nothing.
    */
   #checkMayVote(id: MemberId, preVote: boolean): void {
     const mayVote = !this.abstains(id) || (preVote && this.#serversCaughtUpAfterDiskLoss.has(id));

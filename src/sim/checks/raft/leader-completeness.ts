@@ -12,8 +12,9 @@ export class LeaderCompletenessChecker {
   }
 
   /**
-   * Checks that a new leader has every entry committed in earlier terms. Entries from later terms are not required.
-   * They can exist if the server was paused before it counted its votes, and another leader was elected meanwhile.
+   * Checks that a new leader has every entry committed in earlier terms. It may lack entries committed in later terms.
+   * For example, a candidate is paused before it counts its votes for term 5, and the leader of term 6 commits entries
+   * meanwhile.
    */
   onBecameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
     for (const { index, term } of this.#committedLog.entriesCommittedBeforeTerm(currentTerm)) {

@@ -9,10 +9,10 @@ import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
 
 export class LogMatchingChecker {
-  /** Every entry that any server has appended, by `entryKey`. */
+  /** Every entry that any server has appended, by index and term. */
   readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
 
-  /** Checks that `entry` and the term before it match every other log that has an entry with the same index and term. */
+  /** Checks that all entries with this index and term have the same payload, and follow an entry of the same term. */
   checkAppend(entry: Entry, node: ObservedNode): void {
     const { index, term } = entry;
     const { firstLogIndex, lastLogIndex } = node.status();

@@ -72,8 +72,8 @@ export class MembershipResponseChecker {
   }
 
   /**
-   * Checks that the reason for a refusal is true of the committed configuration. Callers rely on that: AddMember treats
-   * the refusal "already a voter" as success.
+   * Checks that the committed configuration justifies the refusal of a membership change. A wrong reason would do harm:
+   * for example, AddMember treats the refusal "already a voter" as success.
    */
   #checkRefusal(
     { id }: ConfigurationChange,

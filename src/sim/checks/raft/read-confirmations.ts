@@ -39,9 +39,9 @@ export class ReadIndexChecker {
   }
 
   /**
-   * Checks that a majority confirmed the server's leadership before it answered a ReadIndex request. `sentBefore` is
-   * the value of `sentRequestCount` when the request arrived. `hasLed` is true if the server was leader then, or is
-   * now.
+   * Checks that a majority confirmed the server's leadership before it answered a ReadIndex request.
+   * - `sentBefore`: the value of `sentRequestCount` when the ReadIndex request arrived.
+   * - `hasLed`: whether the server was the leader at that arrival, or is the leader now.
    */
   checkMajorityConfirmedLeadership(
     { id, configuration, currentTerm }: RaftStatus,

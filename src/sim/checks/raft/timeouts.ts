@@ -24,7 +24,7 @@ export interface ServerViewForTimeoutChecks {
    * election timer.
    */
   readonly isReceivingSnapshot: boolean;
-  /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
+  /** Counts the unanswered client calls that arrived before `untilUs` and were accepted by the server as leader. */
   countPendingClientCalls(untilUs: number): number;
   /** Counts the unanswered peer requests that arrived before `untilUs` and must write entries or a vote to disk. */
   countPendingAppendsAndVotes(untilUs: number): number;
@@ -32,7 +32,10 @@ export interface ServerViewForTimeoutChecks {
 
 interface ServerTimestamps {
   resumedFromPauseAtUs: number;
-  /** When the server's election timer was last reset. Each moment at which the server may not campaign counts as a reset. */
+  /**
+   * When the server's election timer was last reset. While the server is not allowed to campaign, this tracks the
+   * current time.
+   */
   electionTimerResetAtUs: number;
   leaderTransferFailedAtUs: number;
   /** When the server was first seen not to lead; null while it leads. */
@@ -71,7 +74,10 @@ export class TimeoutChecker {
     this.#timestampsOf(id).leaderTransferFailedAtUs = this.#timeline.nowUs;
   }
 
-  /** Counts a snapshot's installation as leader contact, because syncing and loading take time after the last chunk. */
+  /**
+   * Restarts the election timer. Syncing and loading a snapshot take time after its last chunk, and that time must not
+   * count as silence from the leader.
+   */
   onSnapshotInstalled(id: MemberId): void {
     this.#timestampsOf(id).electionTimerResetAtUs = this.#timeline.nowUs;
   }

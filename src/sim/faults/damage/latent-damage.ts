@@ -28,8 +28,8 @@ export function awaitDamageDetection(healed: HealedCluster): void {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
       healed.runUntil(POLL_INTERVAL_US, () => !isUnaware());
     }
-    // Restart the server, so that it discards any damaged data written after its last checkpoint. Otherwise its next
-    // checkpoint would include that data.
+    // Data written after the last checkpoint may still be damaged, and must not get into the next checkpoint. A restart
+    // discards that data, because the server loads the last checkpoint and applies the log again.
     if (isUnaware()) server.kill();
     server.start();
     healed.runUntil(DAMAGE_DETECTION_TIMEOUT_US, () => {

@@ -9,13 +9,13 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from 
 import { pipelinesOnlyFullBatches } from "../../world/node-options.ts";
 import { HEAVY_LOAD_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
-/** `leaveFollowerBehind` writes a value as large as this many snapshot chunks, so that a transfer takes several messages. */
+/** The size of the value that `leaveFollowerBehind` writes. It makes a snapshot transfer take several messages. */
 const SNAPSHOT_SIZE_IN_CHUNKS = 10;
 /**
- * The most snapshots that a follower may need to catch up while clients write. More would suggest an endless cycle.
+ * While clients write, a follower must catch up after at most this many snapshots. More would suggest an endless cycle.
  *
- * One is not always enough, because log compaction does not wait for unreachable followers. If a transfer begins while
- * the follower is unreachable, the entries after that snapshot can be gone by the time the follower has installed it.
+ * One is not always enough. The leader may pick the snapshot to send while the follower is still unreachable. Log
+ * compaction does not wait for unreachable followers, so the entries after that snapshot can be gone when it arrives.
  */
 const MAX_SNAPSHOTS_TO_CATCH_UP = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
@@ -145,8 +145,10 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   healed.runFor(settings.network.latencyMaxUs);
   network.heal();
   // Slow the clients down so that the follower can catch up, even if it stores entries one by one. Together, they now
-  // send about one operation in the time that it takes to replicate one entry. An operation adds about one entry on
-  // average: half of the operations are writes, and a write can add two entries (itself and a compaction).
+  // send about one operation per replication round trip.
+  //
+  // On average, that is about one entry: every second operation is a write, which can add a compaction as a second
+  // entry.
   for (const client of clients) client.resume(clients.length * healed.meanReplicationLatencyUs);
   if (random.chance(FOLLOWER_DISK_FULL_CHANCE)) fillDiskDuringSnapshot(healed, follower);
   const allowedUs = CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;

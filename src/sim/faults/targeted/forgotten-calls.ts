@@ -8,10 +8,11 @@ const UNUSED_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 
 /**
  * Checks that a retried call does not take effect again, even if the servers have evicted its result.
- *
- * A frontend's calls 2 and 1 arrive in that order. Another frontend's calls evict them from the retry window, and both
- * are retried. Next, call 3 updates the servers' record of the first frontend's calls (its session), and calls 2 and 1
- * are retried once more. checks/applied-once.ts checks each result.
+ * checks/applied-once.ts checks each result of these steps:
+ * 1. A frontend's first two calls arrive out of order.
+ * 2. Another frontend's calls evict them from the retry window.
+ * 3. The first frontend retries both calls.
+ * 4. It sends a third call, which updates its session, and retries the first two again.
  */
 export function retryEvictedCalls(healed: HealedCluster): void {
   const { leader, cluster } = healed;
