@@ -196,7 +196,7 @@ export class ListeningPort {
   /**
    * Returns whether a call must be queued until the member is ready. Client calls are queued.
    *
-   * While the member has no usable files ("waiting"), multiplexed streams are queued too. A stream is long-lived and
+   * Until the real services exist (stage "waiting"), multiplexed streams are queued too. A stream is long-lived and
    * carries many calls. If it were accepted now, it would keep the temporary handlers after the member has started.
    * Queueing the stream blocks nobody, because the caller sends each call separately in the meantime.
    */

@@ -96,7 +96,7 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   readonly bcryptCost: number;
   /** If set, a new cluster creates the user "root" with this password, and enables authentication (membership/root-user.ts). */
   readonly rootPassword: ByteString | null;
-  /** --require-auth: the client ports refuse calls until authentication is enabled. */
+  /** --require-auth: the client ports refuse calls whenever authentication is disabled. */
   readonly refusesClientsWhileAuthDisabled: boolean;
   /** Whether a new cluster refuses clients until it is a standby. */
   readonly waitsToBecomeStandby: boolean;

@@ -25,8 +25,8 @@ const ETCD_CODEC_OPTIONS: CodecOptions = {
 };
 
 /**
- * The type of a generated protobuf message after decoding with OPTIONS: strings and bytes become ByteString, and enums
- * become numbers.
+ * The type of a generated protobuf message after decoding with `ETCD_CODEC_OPTIONS`: strings and bytes become
+ * ByteString, and enums become numbers.
  */
 export type DecodedProtobuf<Value> = Value extends Buffer
   ? ByteString

@@ -206,7 +206,7 @@ export class ClusterResizer {
    * Stores the current configuration's log index on the platform, as `PlatformClusterRecord.grownAt`. Resolves to
    * whether the index is stored. A sole voter uses it at startup to detect that its files predate the cluster's growth.
    *
-   * The configuration must have several voters. It must also be committed, because even up-to-date files may lack an
+   * Stores nothing unless the configuration has several voters and is committed. Even up-to-date files may lack an
    * uncommitted entry.
    */
   async #saveConfigurationIndexOnPlatform(view: PlatformState | null): Promise<boolean> {

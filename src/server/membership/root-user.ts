@@ -23,7 +23,7 @@ const AUTH_REQUIRED_MESSAGE =
   'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
 
 /**
- * Implements --require-auth: refuses clients until authentication is enabled. Call this before the ports open.
+ * Implements --require-auth: refuses clients whenever authentication is disabled. Call this before the ports open.
  *
  * Setting `options.rootPassword` is not enough, because `setUpRootAuth` enables authentication only in an empty
  * cluster. It skips a cluster whose data already existed, was restored, or was copied to a standby.

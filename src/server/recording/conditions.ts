@@ -52,7 +52,7 @@ export class HealthChangeRecorder {
   }
 
   /**
-   * Records the changes since the last poll. The end of a full disk is normally recorded only after
+   * Records the changes since the last poll. Recovery from a full disk is normally recorded only after
    * `HEALTH_CHANGE_DEBOUNCE_MS`. Pass `isLast` at shutdown to record it at once.
    */
   poll(isLast: boolean = false): void {

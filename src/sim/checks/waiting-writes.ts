@@ -55,8 +55,8 @@ export function installCheckThatLostWritesAreResent(
       check("Pending requests are answered", own.state !== "leftBehind", () => {
         return `server ${serverId} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.lastAttemptAtMs)} ms, while later writes were applied`;
       });
-      // If this write was applied, older writes that have timed out and still wait were lost. A write from a frontend
-      // proves nothing, though. The frontend may have sent it through another member first, ahead of the older writes.
+      // An applied write proves the loss of each waiting write whose last attempt timed out before this one began. A
+      // write from a frontend proves nothing, because it may have reached the log earlier through another member.
       if (kind !== "done" || command.routed !== null) return;
       for (const each of all) {
         if (each.state === "sent" && each.lastAttemptAtMs + forwardToLeaderTimeoutMs + 1 < beganMs)

@@ -16,10 +16,10 @@
  *   none       a leader exists, and (on a platform) the member is desired  "apply": ask the leader to add it
  *   none       no sign of a cluster, and all desired members are empty     "bootstrap", or on a platform "found"
  *   active     the files turn out to be removed, replaced or outdated      "giveUp": mark them as abandoned
- *   pending    another cluster has the stored id, or a leader              "putAway": set the files aside
+ *   pending    another cluster's id is stored, or a leader exists          "putAway": set the files aside
  *   pending    the stored id is this cluster's, or there is none           "record": store the cluster's id
  *   abandoned  row 1 or 2 would match if the member had no files           "putAway"
- *   active     the stored id (or a leader's) is another cluster's          "wait"
+ *   active     the stored id (if none, a leader) names another cluster     "wait"
  *   active     the order declares this member lost                         "wait" while the order is valid
  *   active     the cluster still works despite an order                    "refuseOrder": invalidate the order
  *   any        this member has a valid order to carry out (verdict.ts)     see `stepForRecoveryOrder`

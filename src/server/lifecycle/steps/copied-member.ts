@@ -3,8 +3,9 @@
  * copy was made, so the member first asks all voters for their terms and log positions (term-poll.ts).
  *
  * If some voters do not respond, the first matching case applies:
- * - A running majority has every entry that the copy records as synced. The member starts at once.
- * - The copied files are consistent. The member starts after a timeout.
+ * - The files are certainly a copy, there is no leader, and a running majority has every entry that the copy records as
+ *   synced. The member starts at once.
+ * - The copied files are consistent. The member starts after a timeout, or as soon as it finds a leader.
  * - The copied files are inconsistent. The member keeps polling (rebuilding.ts).
  *
  * The first two cases have the same risks as a start from a volume snapshot.

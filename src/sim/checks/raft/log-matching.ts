@@ -12,7 +12,7 @@ export class LogMatchingChecker {
   /** Every entry that any server has appended, by index and term. */
   readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
 
-  /** Checks that all entries with this index and term have the same payload, and follow an entry of the same term. */
+  /** Checks that all entries with this index and term have the same payload, and agree on the previous entry's term. */
   checkAppend(entry: Entry, node: ObservedNode): void {
     const { index, term } = entry;
     const { firstLogIndex, lastLogIndex } = node.status();
