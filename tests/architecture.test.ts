@@ -102,7 +102,7 @@ const SIMULATED = /^(base|engine|etcd-files|routing|sim)\/(?!config|observabilit
 
 /** The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges. */
 const MACHINE =
-  /\bBun\b|(?<![.#])\bprocess\.(?!scheduleInput\b|setTimer\b|kill\(\))|\bconsole\b|\bfetch\b|\bWorker\b/;
+  /\bBun\b|(?<![.#])\bprocess\.(?!scheduleIoCallback\b|setTimer\b|kill\(\))|\bconsole\b|\bfetch\b|\bWorker\b/;
 
 /** The modules from outside that may be used in virtual time: the same input, the same answer. */
 const TIMELESS_MODULES: Readonly<Record<string, string>> = {

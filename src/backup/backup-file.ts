@@ -110,7 +110,7 @@ function loadSegmentsFrom(whole: OpenFileWithOffset, content: SnapshotContent): 
     async openValuesFile(info) {
       const values = { ...whole, startOffset: start + info.keys.size };
       await verifyFileChecksum(values, info.values);
-      start = values.start + info.values.size;
+      start = values.startOffset + info.values.size;
       return backingFileReaderOf(values);
     },
   });

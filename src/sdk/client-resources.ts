@@ -99,7 +99,7 @@ export class ClientResources {
       this.#keptAliveLeases.delete(lease);
       this.#leasesNoLongerRenewed.add(lease);
     });
-    subscribeToAbort(lease.disposedSignal, () => this.#leasesNoLongerRenewed.delete(lease));
+    subscribeToAbort(lease.disposed, () => this.#leasesNoLongerRenewed.delete(lease));
     this.closingSignal.throwIfAborted();
     return lease;
   }
@@ -113,7 +113,7 @@ export class ClientResources {
     this.#unscopedLocksByLease.set(lock.lease, lock);
     subscribeToAbort(lock.signal, () => {
       if (this.closingSignal.aborted) return;
-      if (lock.lostSignal.aborted && !lock.releasedSignal.aborted) warn(lock.lostSignal.reason.message);
+      if (lock.lost.aborted && !lock.released.aborted) warn(lock.lost.reason.message);
       lock.lease.stopRenewing();
     });
     return lock;
@@ -137,7 +137,7 @@ export class ClientResources {
         lock,
       );
       lock.lease.abortIfRenewalOverdue();
-      lock.lostSignal.throwIfAborted();
+      lock.lost.throwIfAborted();
       return result;
     } finally {
       this.#runningLockCallbacks.delete(work);
@@ -174,7 +174,7 @@ export class ClientResources {
       ({ controllerToUnblockClose }) => controllerToUnblockClose.signal,
     );
     const locks = this.#unexpiredLeases().flatMap(
-      (lease) => this.#unscopedLocksByLease.get(lease)?.releasedSignal ?? [],
+      (lease) => this.#unscopedLocksByLease.get(lease)?.released ?? [],
     );
     await Promise.all([
       waitForAllAborted(works, deadline),

@@ -81,7 +81,7 @@ export class HeldLease implements Lease {
   }
 
   /** Aborted when `revoke` succeeds. Also aborted when disposal finishes, even if it failed to revoke the lease. */
-  get disposedSignal(): AbortSignal {
+  get disposed(): AbortSignal {
     return this.#abortedWhenDisposed.signal;
   }
 

@@ -43,9 +43,9 @@ export interface LockContender {
 export interface HeldLock extends Lock {
   readonly lease: HeldLease;
   /** Aborts when the lock is no longer held. Unlike `signal`, it is not triggered by `abort()`. */
-  readonly lostSignal: AbortSignal;
+  readonly lost: AbortSignal;
   /** Aborted when the holder calls `release`. */
-  readonly releasedSignal: AbortSignal;
+  readonly released: AbortSignal;
   /** Asks the holder to stop, by aborting `signal`. The lock stays held. */
   abort(reason: unknown): void;
 }
@@ -225,8 +225,8 @@ function newHeldLock(
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
-    lostSignal: signal,
-    releasedSignal: released.signal,
+    lost: signal,
+    released: released.signal,
     guard,
     lease,
     fencingToken: guard.fencingToken,

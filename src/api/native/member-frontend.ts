@@ -13,7 +13,7 @@ import { createLoadServiceHandlers, type LocalLoadStatsSource } from "../load/lo
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { frontEndService, createProcessManagerThatRefuses } from "./frontend-service.ts";
 import { serverStatus, type NativeKeyValueServiceContext } from "./key-value-service.ts";
-import { createGetAndPutHandlers } from "./member-keys.ts";
+import { createMemberKeyHandlers } from "./member-keys.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { createCompareMembersHandler } from "./member-comparison.ts";
 import { journalService } from "../journal/journal-service.ts";
@@ -54,7 +54,7 @@ export class FrontEndServicesOnMember {
     const service = frontEndService({
       handleTimelineRpc: journal.Timeline,
       currentCluster: current,
-      keyHandlers: createGetAndPutHandlers(context),
+      keyHandlers: createMemberKeyHandlers(context),
       handleCompareMembersRpc: this.#withLazyConnection(
         createCompareMembersHandler(current, context.clock, context.node),
       ),

@@ -17,7 +17,7 @@ import {
 } from "./native-write.ts";
 import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
-export function createGetAndPutHandlers(context: NativeKeyValueServiceContext): KeyHandlers {
+export function createMemberKeyHandlers(context: NativeKeyValueServiceContext): KeyHandlers {
   return {
     Get: (request, call) => catchAsFrontendReply(() => get(context, request, call)),
     Put: (request, call) => writeOrForwardToLeader(context, call, () => parsePut(request, context.limits)),

@@ -176,7 +176,7 @@ function abortError({ reason }) {
   return hasCode(reason, "lockLost", "leaseExpired", "closed") ? reason : new KvError("aborted", "the call was aborted", { cause: reason });
 }
 var abortListenersBySignal = new WeakMap;
-function onAbort(signal, listener) {
+function subscribeToAbort(signal, listener) {
   if (signal?.aborted === true)
     listener();
   if (signal === undefined || signal.aborted)
@@ -190,14 +190,14 @@ function onAbort(signal, listener) {
 function linkedAbortController(...signals) {
   const controller = new AbortController;
   for (const signal of signals)
-    onAbort(controller.signal, onAbort(signal, () => controller.abort(signal?.reason)));
+    subscribeToAbort(controller.signal, subscribeToAbort(signal, () => controller.abort(signal?.reason)));
   return controller;
 }
 function raceAgainstDeadline(work, budget) {
   let [timer, forget] = [];
   return new Promise((resolve, reject) => {
     timer = setTimeout(() => resolve(undefined), Math.ceil(timeLeftMs(budget)));
-    forget = onAbort(budget.signal, () => resolve(undefined));
+    forget = subscribeToAbort(budget.signal, () => resolve(undefined));
     work.then(resolve, reject);
   }).finally(() => {
     clearTimeout(timer);
@@ -314,7 +314,7 @@ class ByteChain {
 }
 
 // src/base/text.ts
-var strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+var strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 function encodeWtf8(text) {
   if (text.isWellFormed())
     return Buffer.from(text, "utf8");
@@ -334,7 +334,7 @@ function decodeWtf8At(bytes, start, end) {
 }
 function decodeWtf8(bytes) {
   try {
-    return strictDecoder.decode(bytes);
+    return strictUtf8Decoder.decode(bytes);
   } catch {
     return decodeWithSurrogates(bytes);
   }
@@ -349,11 +349,11 @@ function decodeWithSurrogates(bytes) {
         at += 1;
         continue;
       }
-      text += strictDecoder.decode(bytes.subarray(start, at)) + String.fromCharCode(surrogate);
+      text += strictUtf8Decoder.decode(bytes.subarray(start, at)) + String.fromCharCode(surrogate);
       at += 3;
       start = at;
     }
-    text += strictDecoder.decode(bytes.subarray(start));
+    text += strictUtf8Decoder.decode(bytes.subarray(start));
   } catch {
     return null;
   }
@@ -746,7 +746,7 @@ class ZeroCopyMessageWriter extends MessageWriter {
   writeByteRange(range) {
     if (range.length < MIN_ZERO_COPY_FIELD_BYTES)
       return super.writeByteRange(range);
-    this.#zeroCopyFields.push({ range, bufferedBytesAfterField: this.#bufferedBytes });
+    this.#zeroCopyFields.push({ range, bufferedByteCountAfterField: this.#bufferedBytes });
     this.#zeroCopyByteCount += range.length;
   }
   toBuffer(freeBytes) {
@@ -757,15 +757,15 @@ class ZeroCopyMessageWriter extends MessageWriter {
     chain.copy(copy, freeBytes, 0, chain.length);
     return copy;
   }
-  toChain() {
+  finishWithoutCopyingLongFields() {
     const own = super.toBuffer(0);
     return this.#zeroCopyByteCount === 0 ? own : this.#interleaveZeroCopyFields(own, 0);
   }
   #interleaveZeroCopyFields(bytes, first) {
     const ranges = [];
     let start = first;
-    for (const { range, bufferedBytesAfterField } of this.#zeroCopyFields.toReversed()) {
-      const end = bytes.length - bufferedBytesAfterField;
+    for (const { range, bufferedByteCountAfterField } of this.#zeroCopyFields.toReversed()) {
+      const end = bytes.length - bufferedByteCountAfterField;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;
     }
@@ -850,7 +850,7 @@ var HTTP2_REQUIRED_ERROR = new GrpcError(STATUS.unavailable, "a proxy forwards g
 
 // src/net/grpc/message.ts
 var LENGTH_PREFIX_BYTES = 5;
-var MAX_COPIED_MESSAGE_BYTES = 16 * 1024;
+var MAX_BYTES_TO_CONCAT_WITH_PREFIX = 16 * 1024;
 function lengthPrefixOf(byteLength) {
   const prefix = Buffer.alloc(LENGTH_PREFIX_BYTES);
   prefix.writeUInt32BE(byteLength, 1);
@@ -870,11 +870,11 @@ var EMPTY_LIST = [];
 class MessageFieldScanner {
   clusterId = "";
   elementsOfSoleRepeatedField = [];
-  #integers = Array.from({ length: 32 }, () => 0);
+  #integersByFieldNumber = Array.from({ length: 32 }, () => 0);
   #presentFieldMask = 0;
   #cachedClusterId = "";
   #cachedClusterIdBytes = NO_BYTES;
-  scan(cursor, integerBits, listTag = -1) {
+  tryScanExpectedFields(cursor, integerBits, listTag = -1) {
     this.clusterId = "";
     this.#presentFieldMask = 0;
     if (this.elementsOfSoleRepeatedField.length > 0)
@@ -886,14 +886,14 @@ class MessageFieldScanner {
       const number = tag >>> 3;
       if (tag === listTag)
         this.elementsOfSoleRepeatedField.push(cursor.readMessage());
-      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & MAY_HAVE_CLUSTER_ID_BIT) !== 0)
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & FIELD_MASK_ALLOWING_CLUSTER_ID) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number))
         return false;
       else if ((integerBits & 1 << number) === 0)
         return false;
       else {
-        this.#integers[number] = cursor.readInteger();
+        this.#integersByFieldNumber[number] = cursor.readInteger();
         this.#presentFieldMask |= 1 << number;
       }
     }
@@ -907,7 +907,7 @@ class MessageFieldScanner {
     return elementsOfSoleRepeatedField;
   }
   optionalInteger(number) {
-    return (this.#presentFieldMask & 1 << number) === 0 ? undefined : this.#integers[number];
+    return (this.#presentFieldMask & 1 << number) === 0 ? undefined : this.#integersByFieldNumber[number];
   }
   integer(number) {
     return this.optionalInteger(number) ?? 0;
@@ -938,7 +938,7 @@ class MessageFieldScanner {
   }
 }
 var fieldScanner = new MessageFieldScanner;
-var MAY_HAVE_CLUSTER_ID_BIT = 1;
+var FIELD_MASK_ALLOWING_CLUSTER_ID = 1;
 function fieldMaskOf(numbers) {
   return Object.values(numbers).reduce((bits, number) => bits | 1 << number, 0);
 }
@@ -956,7 +956,7 @@ function writeBoolean(out, number, value = false) {
   if (value)
     writeOptionalInteger(out, number, 1);
 }
-var APPEND_FIELDS = {
+var APPEND_ARGS_FIELD_NUMBERS = {
   term: 1,
   leaderId: 2,
   prevLogIndex: 3,
@@ -966,44 +966,44 @@ var APPEND_FIELDS = {
   toIncarnation: 18,
   runId: 31
 };
-var APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
+var APPEND_FIELD_MASK = fieldMaskOf(APPEND_ARGS_FIELD_NUMBERS) | FIELD_MASK_ALLOWING_CLUSTER_ID;
 var ENTRIES_FIELD = 5;
-var appendEntriesCodec = {
+var codecForAppendEntriesArgs = {
   write(out, message) {
     const { entries } = message;
     if (message.history !== undefined || typeof entries !== "function")
       return false;
-    writeOptionalInteger(out, APPEND_FIELDS.runId, message.runId);
-    writeOptionalInteger(out, APPEND_FIELDS.toIncarnation, message.toIncarnation);
-    writeOptionalInteger(out, APPEND_FIELDS.to, message.to);
+    writeOptionalInteger(out, APPEND_ARGS_FIELD_NUMBERS.runId, message.runId);
+    writeOptionalInteger(out, APPEND_ARGS_FIELD_NUMBERS.toIncarnation, message.toIncarnation);
+    writeOptionalInteger(out, APPEND_ARGS_FIELD_NUMBERS.to, message.to);
     fieldScanner.writeClusterId(out, message.clusterId);
-    writeInteger(out, APPEND_FIELDS.leaderCommit, message.leaderCommit);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
-    writeInteger(out, APPEND_FIELDS.prevLogTerm, message.prevLogTerm);
-    writeInteger(out, APPEND_FIELDS.prevLogIndex, message.prevLogIndex);
-    writeInteger(out, APPEND_FIELDS.leaderId, message.leaderId);
-    writeInteger(out, APPEND_FIELDS.term, message.term);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.prevLogTerm, message.prevLogTerm);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.prevLogIndex, message.prevLogIndex);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.leaderId, message.leaderId);
+    writeInteger(out, APPEND_ARGS_FIELD_NUMBERS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD)))
+    if (!fieldScanner.tryScanExpectedFields(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD)))
       return null;
     return {
-      term: fieldScanner.integer(APPEND_FIELDS.term),
-      leaderId: fieldScanner.integer(APPEND_FIELDS.leaderId),
-      prevLogIndex: fieldScanner.integer(APPEND_FIELDS.prevLogIndex),
-      prevLogTerm: fieldScanner.integer(APPEND_FIELDS.prevLogTerm),
+      term: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.term),
+      leaderId: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.leaderId),
+      prevLogIndex: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.prevLogIndex),
+      prevLogTerm: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.prevLogTerm),
       entries: fieldScanner.takeRepeatedField(),
-      leaderCommit: fieldScanner.integer(APPEND_FIELDS.leaderCommit),
+      leaderCommit: fieldScanner.integer(APPEND_ARGS_FIELD_NUMBERS.leaderCommit),
       clusterId: fieldScanner.clusterId,
-      to: fieldScanner.optionalInteger(APPEND_FIELDS.to),
-      toIncarnation: fieldScanner.optionalInteger(APPEND_FIELDS.toIncarnation),
+      to: fieldScanner.optionalInteger(APPEND_ARGS_FIELD_NUMBERS.to),
+      toIncarnation: fieldScanner.optionalInteger(APPEND_ARGS_FIELD_NUMBERS.toIncarnation),
       history: null,
-      runId: fieldScanner.optionalInteger(APPEND_FIELDS.runId)
+      runId: fieldScanner.optionalInteger(APPEND_ARGS_FIELD_NUMBERS.runId)
     };
   }
 };
-var APPEND_REPLY_FIELDS = {
+var APPEND_REPLY_FIELD_NUMBERS = {
   term: 1,
   success: 2,
   conflictIndex: 16,
@@ -1016,92 +1016,97 @@ var APPEND_REPLY_FIELDS = {
   isWatched: 27,
   electionTimeoutMs: 28
 };
-var APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY_FIELDS);
-var appendEntriesReplyCodec = {
+var APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY_FIELD_NUMBERS);
+var codecForAppendEntriesReply = {
   write(out, message) {
     if (message.history !== undefined)
       return false;
-    writeOptionalInteger(out, APPEND_REPLY_FIELDS.electionTimeoutMs, message.electionTimeoutMs);
-    writeBoolean(out, APPEND_REPLY_FIELDS.isWatched, message.isWatched);
-    writeOptionalInteger(out, APPEND_REPLY_FIELDS.timeOfDayMs, message.timeOfDayMs);
-    writeOptionalInteger(out, APPEND_REPLY_FIELDS.roomBytes, message.roomBytes);
-    writeBoolean(out, APPEND_REPLY_FIELDS.isWritingSlowly, message.isWritingSlowly);
-    writeBoolean(out, APPEND_REPLY_FIELDS.cannotCallLeader, message.cannotCallLeader);
-    writeBoolean(out, APPEND_REPLY_FIELDS.diskFull, message.diskFull);
-    writeInteger(out, APPEND_REPLY_FIELDS.conflictTerm, message.conflictTerm);
-    writeInteger(out, APPEND_REPLY_FIELDS.conflictIndex, message.conflictIndex);
-    writeBoolean(out, APPEND_REPLY_FIELDS.success, message.success);
-    writeInteger(out, APPEND_REPLY_FIELDS.term, message.term);
+    writeOptionalInteger(out, APPEND_REPLY_FIELD_NUMBERS.electionTimeoutMs, message.electionTimeoutMs);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.isWatched, message.isWatched);
+    writeOptionalInteger(out, APPEND_REPLY_FIELD_NUMBERS.timeOfDayMs, message.timeOfDayMs);
+    writeOptionalInteger(out, APPEND_REPLY_FIELD_NUMBERS.roomBytes, message.roomBytes);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.isWritingSlowly, message.isWritingSlowly);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.cannotCallLeader, message.cannotCallLeader);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.diskFull, message.diskFull);
+    writeInteger(out, APPEND_REPLY_FIELD_NUMBERS.conflictTerm, message.conflictTerm);
+    writeInteger(out, APPEND_REPLY_FIELD_NUMBERS.conflictIndex, message.conflictIndex);
+    writeBoolean(out, APPEND_REPLY_FIELD_NUMBERS.success, message.success);
+    writeInteger(out, APPEND_REPLY_FIELD_NUMBERS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, APPEND_REPLY_FIELD_MASK))
+    if (!fieldScanner.tryScanExpectedFields(cursor, APPEND_REPLY_FIELD_MASK))
       return null;
     return {
-      term: fieldScanner.integer(APPEND_REPLY_FIELDS.term),
-      success: fieldScanner.boolean(APPEND_REPLY_FIELDS.success),
-      conflictIndex: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictIndex),
-      conflictTerm: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictTerm),
-      diskFull: fieldScanner.boolean(APPEND_REPLY_FIELDS.diskFull),
-      cannotCallLeader: fieldScanner.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
-      isWritingSlowly: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
-      roomBytes: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
-      timeOfDayMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
-      isWatched: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWatched),
-      electionTimeoutMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
+      term: fieldScanner.integer(APPEND_REPLY_FIELD_NUMBERS.term),
+      success: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.success),
+      conflictIndex: fieldScanner.integer(APPEND_REPLY_FIELD_NUMBERS.conflictIndex),
+      conflictTerm: fieldScanner.integer(APPEND_REPLY_FIELD_NUMBERS.conflictTerm),
+      diskFull: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.diskFull),
+      cannotCallLeader: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.cannotCallLeader),
+      isWritingSlowly: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.isWritingSlowly),
+      roomBytes: fieldScanner.optionalInteger(APPEND_REPLY_FIELD_NUMBERS.roomBytes),
+      timeOfDayMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELD_NUMBERS.timeOfDayMs),
+      isWatched: fieldScanner.boolean(APPEND_REPLY_FIELD_NUMBERS.isWatched),
+      electionTimeoutMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELD_NUMBERS.electionTimeoutMs),
       history: null
     };
   }
 };
-var FORWARD_FIELDS = { checkedIndex: 2, from: 3, to: 17 };
-var FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
+var FORWARD_ARGS_FIELD_NUMBERS = { checkedIndex: 2, from: 3, to: 17 };
+var FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_ARGS_FIELD_NUMBERS) | FIELD_MASK_ALLOWING_CLUSTER_ID;
 var COMMANDS_FIELD = 1;
-var forwardCodec = {
+var codecForForwardArgs = {
   write(out, message) {
     const { commands } = message;
     if (typeof commands !== "function")
       return false;
-    writeOptionalInteger(out, FORWARD_FIELDS.to, message.to);
+    writeOptionalInteger(out, FORWARD_ARGS_FIELD_NUMBERS.to, message.to);
     fieldScanner.writeClusterId(out, message.clusterId);
-    writeOptionalInteger(out, FORWARD_FIELDS.from, message.from);
-    writeInteger(out, FORWARD_FIELDS.checkedIndex, message.checkedIndex);
+    writeOptionalInteger(out, FORWARD_ARGS_FIELD_NUMBERS.from, message.from);
+    writeInteger(out, FORWARD_ARGS_FIELD_NUMBERS.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
+    if (!fieldScanner.tryScanExpectedFields(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
       return null;
     return {
       commands: fieldScanner.takeRepeatedField().map(({ bytes, offset, end }) => sliceOrCopy(bytes, offset, end)),
-      checkedIndex: fieldScanner.integer(FORWARD_FIELDS.checkedIndex),
-      from: fieldScanner.optionalInteger(FORWARD_FIELDS.from),
+      checkedIndex: fieldScanner.integer(FORWARD_ARGS_FIELD_NUMBERS.checkedIndex),
+      from: fieldScanner.optionalInteger(FORWARD_ARGS_FIELD_NUMBERS.from),
       clusterId: fieldScanner.clusterId,
-      to: fieldScanner.optionalInteger(FORWARD_FIELDS.to)
+      to: fieldScanner.optionalInteger(FORWARD_ARGS_FIELD_NUMBERS.to)
     };
   }
 };
-var FORWARD_REPLY_FIELDS = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
-var FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY_FIELDS);
-var leaderReplyCodec = {
+var FORWARD_REPLY_FIELD_NUMBERS = {
+  accepted: 1,
+  rightsIndex: 3,
+  committedIndex: 4,
+  committedTerm: 5
+};
+var FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY_FIELD_NUMBERS);
+var codecForForwardReply = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
     if (refusal !== "" || (answer ?? status ?? error ?? reason ?? withheld) !== undefined)
       return false;
-    writeInteger(out, FORWARD_REPLY_FIELDS.committedTerm, message.committedTerm);
-    writeInteger(out, FORWARD_REPLY_FIELDS.committedIndex, message.committedIndex);
-    writeInteger(out, FORWARD_REPLY_FIELDS.rightsIndex, message.rightsIndex);
-    writeInteger(out, FORWARD_REPLY_FIELDS.accepted, message.accepted);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.committedTerm, message.committedTerm);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.committedIndex, message.committedIndex);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.rightsIndex, message.rightsIndex);
+    writeInteger(out, FORWARD_REPLY_FIELD_NUMBERS.accepted, message.accepted);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, FORWARD_REPLY_FIELD_MASK))
+    if (!fieldScanner.tryScanExpectedFields(cursor, FORWARD_REPLY_FIELD_MASK))
       return null;
     return {
-      accepted: fieldScanner.integer(FORWARD_REPLY_FIELDS.accepted),
+      accepted: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.accepted),
       refusal: "",
-      rightsIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.rightsIndex),
-      committedIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedIndex),
-      committedTerm: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedTerm),
+      rightsIndex: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.rightsIndex),
+      committedIndex: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.committedIndex),
+      committedTerm: fieldScanner.integer(FORWARD_REPLY_FIELD_NUMBERS.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -1110,58 +1115,63 @@ var leaderReplyCodec = {
     };
   }
 };
-var READ_INDEX_FIELDS = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 };
-var READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
-var readIndexCodec = {
+var READ_INDEX_ARGS_FIELD_NUMBERS = {
+  supportedVersion: 17,
+  askerId: 18,
+  askerTerm: 19,
+  runId: 31
+};
+var READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_ARGS_FIELD_NUMBERS) | FIELD_MASK_ALLOWING_CLUSTER_ID;
+var codecForReadIndexArgs = {
   write(out, message) {
-    writeOptionalInteger(out, READ_INDEX_FIELDS.runId, message.runId);
-    writeInteger(out, READ_INDEX_FIELDS.askerTerm, message.askerTerm);
-    writeInteger(out, READ_INDEX_FIELDS.askerId, message.askerId);
-    writeOptionalInteger(out, READ_INDEX_FIELDS.supportedVersion, message.supportedVersion);
+    writeOptionalInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.runId, message.runId);
+    writeInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.askerTerm, message.askerTerm);
+    writeInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.askerId, message.askerId);
+    writeOptionalInteger(out, READ_INDEX_ARGS_FIELD_NUMBERS.supportedVersion, message.supportedVersion);
     fieldScanner.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, READ_INDEX_FIELD_MASK))
+    if (!fieldScanner.tryScanExpectedFields(cursor, READ_INDEX_FIELD_MASK))
       return null;
     return {
       clusterId: fieldScanner.clusterId,
-      supportedVersion: fieldScanner.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
-      askerId: fieldScanner.integer(READ_INDEX_FIELDS.askerId),
-      askerTerm: fieldScanner.integer(READ_INDEX_FIELDS.askerTerm),
-      runId: fieldScanner.optionalInteger(READ_INDEX_FIELDS.runId)
+      supportedVersion: fieldScanner.optionalInteger(READ_INDEX_ARGS_FIELD_NUMBERS.supportedVersion),
+      askerId: fieldScanner.integer(READ_INDEX_ARGS_FIELD_NUMBERS.askerId),
+      askerTerm: fieldScanner.integer(READ_INDEX_ARGS_FIELD_NUMBERS.askerTerm),
+      runId: fieldScanner.optionalInteger(READ_INDEX_ARGS_FIELD_NUMBERS.runId)
     };
   }
 };
-var READ_INDEX_REPLY_FIELDS = { index: 1, indexTerm: 24 };
-var READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY_FIELDS);
-var readIndexReplyCodec = {
+var READ_INDEX_REPLY_FIELD_NUMBERS = { index: 1, indexTerm: 24 };
+var READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY_FIELD_NUMBERS);
+var codecForReadIndexReply = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined)
       return false;
-    writeInteger(out, READ_INDEX_REPLY_FIELDS.indexTerm, message.indexTerm);
-    writeInteger(out, READ_INDEX_REPLY_FIELDS.index, message.index);
+    writeInteger(out, READ_INDEX_REPLY_FIELD_NUMBERS.indexTerm, message.indexTerm);
+    writeInteger(out, READ_INDEX_REPLY_FIELD_NUMBERS.index, message.index);
     return true;
   },
   read(cursor) {
-    if (!fieldScanner.scan(cursor, READ_INDEX_REPLY_FIELD_MASK))
+    if (!fieldScanner.tryScanExpectedFields(cursor, READ_INDEX_REPLY_FIELD_MASK))
       return null;
     return {
-      index: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.index),
+      index: fieldScanner.integer(READ_INDEX_REPLY_FIELD_NUMBERS.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.indexTerm)
+      indexTerm: fieldScanner.integer(READ_INDEX_REPLY_FIELD_NUMBERS.indexTerm)
     };
   }
 };
 var FAST_CODECS = {
-  ".raft.AppendEntriesArgs": appendEntriesCodec,
-  ".raft.AppendEntriesReply": appendEntriesReplyCodec,
-  ".raft.ForwardArgs": forwardCodec,
-  ".raft.LeaderReply": leaderReplyCodec,
-  ".raft.ReadIndexArgs": readIndexCodec,
-  ".raft.ReadIndexReply": readIndexReplyCodec
+  ".raft.AppendEntriesArgs": codecForAppendEntriesArgs,
+  ".raft.AppendEntriesReply": codecForAppendEntriesReply,
+  ".raft.ForwardArgs": codecForForwardArgs,
+  ".raft.LeaderReply": codecForForwardReply,
+  ".raft.ReadIndexArgs": codecForReadIndexArgs,
+  ".raft.ReadIndexReply": codecForReadIndexReply
 };
 
 // src/base/received.ts
@@ -1176,7 +1186,7 @@ var DECODE_AS_CURSOR_FIELD_OPTION = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
 var RAFT_PROTO_CODEC_OPTIONS = {
   representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
-  maxFields: 1e4,
+  maxFieldsPerMessage: 1e4,
   shortcuts: FAST_CODECS
 };
 var DEFAULT_VALUES = {
@@ -1199,14 +1209,14 @@ class MessageCodec {
   #fields;
   #fieldsByNumber;
   #defaults;
-  #maxFields;
+  #maxFieldsPerMessage;
   #fastCodec;
   static of(type, options = RAFT_PROTO_CODEC_OPTIONS) {
     return codecs.get(options)?.get(type) ?? new MessageCodec(type, options);
   }
   constructor(type, options) {
     codecs.set(options, (codecs.get(options) ?? new Map).set(type, this));
-    this.#maxFields = options.maxFields;
+    this.#maxFieldsPerMessage = options.maxFieldsPerMessage;
     this.#fastCodec = options.shortcuts?.[type.fullName];
     this.#fields = type.fieldsArray.map((field) => buildFieldDescriptor(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber = [];
@@ -1222,7 +1232,7 @@ class MessageCodec {
   encodeLengthPrefixedZeroCopy(message) {
     this.#writeTopLevelMessage(message);
     writeLengthPrefix(writer);
-    return writer.toChain();
+    return writer.finishWithoutCopyingLongFields();
   }
   decode(bytes) {
     const usual = this.#fastCodec?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
@@ -1231,7 +1241,7 @@ class MessageCodec {
   read(cursor) {
     const message = { ...this.#defaults };
     for (let fields = 0;cursor.offset < cursor.end; fields++) {
-      if (fields === this.#maxFields)
+      if (fields === this.#maxFieldsPerMessage)
         throw invalidArgumentError(`a message has more than ${fields} fields`);
       const tag = cursor.readInteger();
       const field = this.#fieldsByNumber[tag >>> 3];
@@ -1390,11 +1400,11 @@ var SCALAR_FIELD_KINDS = {
 };
 var ETCD_CODEC_OPTIONS = {
   representationByType: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
-  maxFields: Infinity
+  maxFieldsPerMessage: Infinity
 };
-var NATIVE_CODEC_OPTIONS = {
+var NATIVE_API_CODEC_OPTIONS = {
   representationByType: { ...SCALAR_FIELD_KINDS, int64: "number" },
-  maxFields: Infinity
+  maxFieldsPerMessage: Infinity
 };
 var cachedNativeSchema = null;
 function typedRpc(service, name) {
@@ -1405,7 +1415,7 @@ function rpcByName(service, name, options) {
   const codecOf = (side) => {
     const schema = isNative ? cachedNativeSchema ??= schemaFromJson(RAFT_SCHEMA) : etcdSchema();
     const type = resolveSchemaMethod(schema, service, name)[side];
-    return MessageCodec.of(requireDefined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
+    return MessageCodec.of(requireDefined(type, `no RPC ${name}`), isNative ? NATIVE_API_CODEC_OPTIONS : options);
   };
   let [request, response] = [];
   return {
@@ -1477,7 +1487,7 @@ class HeldLease {
   get remainingMs() {
     return timeLeftMs({ deadline: this.#lastRenewalSentAtMs + this.#ttlMs });
   }
-  get disposedSignal() {
+  get disposed() {
     return this.#abortedWhenDisposed.signal;
   }
   get lostSignal() {
@@ -1565,9 +1575,9 @@ class ClientResources {
   #closeController = new AbortController;
   #keptAliveLeases = new Set;
   #leasesNoLongerRenewed = new Set;
-  #locksWithoutCallbackByLease = new WeakMap;
+  #unscopedLocksByLease = new WeakMap;
   #runningLockCallbacks = new Set;
-  #lockCallbackContext = new import_node_async_hooks.AsyncLocalStorage;
+  #asyncContextOfLockCallbacks = new import_node_async_hooks.AsyncLocalStorage;
   #inFlightWriteCount = 0;
   #refusesWrites = false;
   #abortedWhenWritesHaveDrained = new AbortController;
@@ -1601,7 +1611,7 @@ class ClientResources {
       }
     };
   }
-  async newLease(ttl, budget, connection = this.#connection) {
+  async grantLease(ttl, budget, connection = this.#connection) {
     const lease = await this.runAndAbortOnClose(budget, (step) => HeldLease.grant(connection, ttl, step));
     for (const work of this.#enclosingLockCallbacks())
       work.leases.add(lease);
@@ -1609,22 +1619,22 @@ class ClientResources {
       if (old.remainingMs === 0)
         this.#leasesNoLongerRenewed.delete(old);
     this.#keptAliveLeases.add(lease);
-    onAbort(lease.signal, () => {
+    subscribeToAbort(lease.signal, () => {
       this.#keptAliveLeases.delete(lease);
       this.#leasesNoLongerRenewed.add(lease);
     });
-    onAbort(lease.disposedSignal, () => this.#leasesNoLongerRenewed.delete(lease));
+    subscribeToAbort(lease.disposed, () => this.#leasesNoLongerRenewed.delete(lease));
     this.closingSignal.throwIfAborted();
     return lease;
   }
-  trackLockWithoutCallback(lock) {
+  trackUnscopedLock(lock) {
     this.closingSignal.throwIfAborted();
-    this.#locksWithoutCallbackByLease.set(lock.lease, lock);
-    onAbort(lock.signal, () => {
+    this.#unscopedLocksByLease.set(lock.lease, lock);
+    subscribeToAbort(lock.signal, () => {
       if (this.closingSignal.aborted)
         return;
-      if (lock.lostSignal.aborted && !lock.releasedSignal.aborted)
-        warn(lock.lostSignal.reason.message);
+      if (lock.lost.aborted && !lock.released.aborted)
+        warn(lock.lost.reason.message);
       lock.lease.stopRenewing();
     });
     return lock;
@@ -1633,34 +1643,34 @@ class ClientResources {
     this.closingSignal.throwIfAborted();
     const work = {
       leases: new WeakSet([lock.lease]),
-      abortedWhenCloseMayProceed: new AbortController
+      controllerToUnblockClose: new AbortController
     };
     this.#runningLockCallbacks.add(work);
     try {
-      const result = await this.#lockCallbackContext.run([...this.#enclosingLockCallbacks(), work], run, lock);
+      const result = await this.#asyncContextOfLockCallbacks.run([...this.#enclosingLockCallbacks(), work], run, lock);
       lock.lease.abortIfRenewalOverdue();
-      lock.lostSignal.throwIfAborted();
+      lock.lost.throwIfAborted();
       return result;
     } finally {
       this.#runningLockCallbacks.delete(work);
       if (this.#runningLockCallbacks.size === 0)
-        this.#lockCallbackContext.disable();
-      work.abortedWhenCloseMayProceed.abort();
+        this.#asyncContextOfLockCallbacks.disable();
+      work.controllerToUnblockClose.abort();
       await lock.release();
     }
   }
   close(deadline) {
     this.#closeDeadlineMs ??= deadline;
     if (this.#closeDeadlineMs === Infinity)
-      for (const { abortedWhenCloseMayProceed } of this.#enclosingLockCallbacks())
-        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: abortedWhenCloseMayProceed.signal }).then(() => abortedWhenCloseMayProceed.abort());
+      for (const { controllerToUnblockClose } of this.#enclosingLockCallbacks())
+        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: controllerToUnblockClose.signal }).then(() => controllerToUnblockClose.abort());
     this.#closePromise ??= this.#releaseAll(deadline);
     this.#closeController.abort(new KvError("closed", "the client is closed"));
     return this.#closePromise;
   }
   async #releaseAll(deadline) {
-    const works = Array.from(this.#runningLockCallbacks, ({ abortedWhenCloseMayProceed }) => abortedWhenCloseMayProceed.signal);
-    const locks = this.#unexpiredLeases().flatMap((lease) => this.#locksWithoutCallbackByLease.get(lease)?.releasedSignal ?? []);
+    const works = Array.from(this.#runningLockCallbacks, ({ controllerToUnblockClose }) => controllerToUnblockClose.signal);
+    const locks = this.#unexpiredLeases().flatMap((lease) => this.#unscopedLocksByLease.get(lease)?.released ?? []);
     await Promise.all([
       waitForAllAborted(works, deadline),
       waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS))
@@ -1670,8 +1680,8 @@ class ClientResources {
       await waitForAllAborted([this.#abortedWhenWritesHaveDrained.signal], deadline);
     await this.#connection.drainWrites({ deadline });
     const running = [...this.#runningLockCallbacks];
-    for (const { abortedWhenCloseMayProceed } of running)
-      abortedWhenCloseMayProceed.abort();
+    for (const { controllerToUnblockClose } of running)
+      controllerToUnblockClose.abort();
     const unused = this.#unexpiredLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();
@@ -1680,11 +1690,11 @@ class ClientResources {
     return [...this.#keptAliveLeases, ...this.#leasesNoLongerRenewed].filter((lease) => lease.remainingMs > 0);
   }
   #enclosingLockCallbacks() {
-    return (this.#lockCallbackContext.getStore() ?? []).filter((work) => this.#runningLockCallbacks.has(work));
+    return (this.#asyncContextOfLockCallbacks.getStore() ?? []).filter((work) => this.#runningLockCallbacks.has(work));
   }
 }
 async function waitForAllAborted(signals, deadline) {
-  const aborts = signals.map((signal) => new Promise((resolve) => onAbort(signal, resolve)));
+  const aborts = signals.map((signal) => new Promise((resolve) => subscribeToAbort(signal, resolve)));
   await raceAgainstDeadline(Promise.all(aborts), { deadline });
 }
 
@@ -1863,7 +1873,7 @@ var ETCD_TEXT_BY_REFUSAL = {
 };
 
 // src/client-core/error-names.ts
-var COMMON_ERROR_TEXTS = {
+var ERROR_TEXTS_SHARED_WITH_ETCD = {
   ...ETCD_TEXT_BY_REFUSAL,
   noLeader: "no leader",
   notLeader: "not leader",
@@ -1883,7 +1893,7 @@ var ERROR_TEXT_PATTERNS = [
   ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
   ["leaderUnknown", /no leader/]
 ];
-var ERROR_NAME_BY_TEXT = new Map(Object.entries({ ...COMMON_ERROR_TEXTS, ...ETCD_ONLY_ERROR_TEXTS }).map(([name, text]) => [
+var ERROR_NAME_BY_TEXT = new Map(Object.entries({ ...ERROR_TEXTS_SHARED_WITH_ETCD, ...ETCD_ONLY_ERROR_TEXTS }).map(([name, text]) => [
   text,
   name
 ]));
@@ -1903,7 +1913,7 @@ var REASON_BY_MESSAGE = new Map([
   ["election: session is expired", "verdict"],
   ["mutex: session is expired", "verdict"]
 ]);
-function reasonOfText(message) {
+function errorReasonFromMessage(message) {
   if (!message.startsWith(ETCD_ERROR_PREFIX))
     return REASON_BY_MESSAGE.get(message) ?? null;
   return ETCD_ERRORS_BY_TEXT.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
@@ -1911,7 +1921,7 @@ function reasonOfText(message) {
 
 // src/net/wire/error-codes.ts
 function reasonOf({ reason, message }) {
-  return reason === "" ? reasonOfText(message) : reason;
+  return reason === "" ? errorReasonFromMessage(message) : reason;
 }
 
 // src/client-core/classify.ts
@@ -1944,7 +1954,7 @@ var REFUSAL_CODE_BY_GRPC_STATUS = {
   [STATUS.unauthenticated]: "unauthenticated",
   [STATUS.unimplemented]: "unsupported"
 };
-function classify(errorStatus, isRaftKv = false) {
+function classifyErrorStatus(errorStatus, isRaftKv = false) {
   const [code, effect, remedy] = CLASSIFICATION_BY_ERROR_NAME.get(errorStatus.name) ?? CLASSIFICATION_BY_ERROR_REASON.get(errorStatus.reason) ?? classifyByStatusCode(errorStatus, isRaftKv);
   return { code, writeEffect: effect, remedy };
 }
@@ -1963,7 +1973,7 @@ function classifyByStatusCode({ status, reason }, isRaftKv) {
   return ["invalidArgument", "unknown", null];
 }
 function isCertificateRefusal(errorStatus) {
-  return errorStatus.status === STATUS.unauthenticated && classify(errorStatus).remedy === null;
+  return errorStatus.status === STATUS.unauthenticated && classifyErrorStatus(errorStatus).remedy === null;
 }
 function errorStatusOf(error) {
   if (error instanceof GrpcError)
@@ -1981,7 +1991,7 @@ function findErrorStatus(error) {
 }
 function classifyError(error) {
   const ending = findErrorStatus(error);
-  return ending && classify(ending);
+  return ending && classifyErrorStatus(ending);
 }
 function hasErrorName(error, ...names) {
   const name = findErrorStatus(error)?.name;
@@ -1994,7 +2004,7 @@ function isPermissionDenied(error) {
 // src/client-core/failure.ts
 function toAttemptFailure(cause, { address, isRaftKv }) {
   const ending = errorStatusOf(cause);
-  const { code, writeEffect, remedy } = classify(ending, isRaftKv);
+  const { code, writeEffect, remedy } = classifyErrorStatus(ending, isRaftKv);
   return {
     error: new KvError(code, `${address}: ${userFacingErrorText(cause.details, ending.reason)}`, { cause }),
     writeEffect,
@@ -2007,7 +2017,7 @@ function clusterIdMismatchFailure(address) {
 }
 
 // src/sdk/reading/progress.ts
-var progressReliabilityByEndpoint = new WeakMap;
+var trustsWatchProgressByEndpoint = new WeakMap;
 function etcdSendsProgressAfterEvents(version) {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || major === 3 && (minor > 5 || minor === 5 && patch >= 13);
@@ -2015,12 +2025,12 @@ function etcdSendsProgressAfterEvents(version) {
 async function hasReliableProgressNotify(connection, endpoint, options) {
   if (endpoint.isRaftKv)
     return true;
-  if (!progressReliabilityByEndpoint.has(endpoint)) {
+  if (!trustsWatchProgressByEndpoint.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.newTimeBudget(options)).then(({ version }) => etcdSendsProgressAfterEvents(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
     if (verdict !== undefined && connection.currentEndpoint === endpoint)
-      progressReliabilityByEndpoint.set(endpoint, verdict);
+      trustsWatchProgressByEndpoint.set(endpoint, verdict);
   }
-  return progressReliabilityByEndpoint.get(endpoint) === true;
+  return trustsWatchProgressByEndpoint.get(endpoint) === true;
 }
 
 // src/sdk/watch.ts
@@ -2038,14 +2048,14 @@ class ResumingWatch {
   #nextRevision;
   #highestSeenRevision;
   #clusterId;
-  #undeliveredEventsPerRevision = [];
+  #undeliveredEventBatches = [];
   #queuedBytes = 0;
   #stream = null;
   constructor(connection, range, options) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
     this.#highestSeenRevision = options.after ?? 0;
     this.#nextRevision = options.after === undefined ? parseIntegerArgument(options.fromRevision, "fromRevision") : options.after + 1;
-    this.#untilInitialRevisionIsRead = this.#readStoreRevision(options.startsLocally);
+    this.#untilInitialRevisionIsRead = this.#refreshAndCheckStoreRevision(options.startsLocally);
     if (this.#nextRevision === 0)
       connection.pendingWatchStarts.add(this.#untilInitialRevisionIsRead);
     this.#untilInitialRevisionIsRead.catch(() => {}).then(() => connection.pendingWatchStarts.delete(this.#untilInitialRevisionIsRead));
@@ -2053,7 +2063,7 @@ class ResumingWatch {
   get isStopped() {
     return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
   }
-  async askForProgress() {
+  async tryRequestProgress() {
     const stream = this.#stream;
     if (stream === null)
       return true;
@@ -2079,7 +2089,7 @@ class ResumingWatch {
           yield* this.#readOneStream(currentEndpoint, signal);
         failures = this.#nextRevision > before ? 0 : failures + 1;
         await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
-        while (!await this.#readStoreRevision().then(() => true, falseIfTransient)) {
+        while (!await this.#refreshAndCheckStoreRevision().then(() => true, falseIfTransient)) {
           await this.#options.onOutage?.(this.#nextRevision);
           await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
         }
@@ -2091,7 +2101,7 @@ class ResumingWatch {
       stop.abort();
     }
   }
-  async #readStoreRevision(serializable = false) {
+  async #refreshAndCheckStoreRevision(serializable = false) {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.newTimeBudget(this.#options));
     this.#clusterId = response.header?.cluster_id;
@@ -2101,7 +2111,7 @@ class ResumingWatch {
     this.#nextRevision ||= this.#highestSeenRevision + 1;
   }
   async* #readOneStream(endpoint, signal) {
-    const stream = endpoint.stream(RPCS.watch);
+    const stream = endpoint.openStream(RPCS.watch);
     const state = {};
     const askForProgress = () => void stream.write({ progress_request: {} });
     this.#stream = { endpoint, askForProgress };
@@ -2148,13 +2158,13 @@ class ResumingWatch {
         prev_kv: this.#options.previous
       }
     });
-    const forget = onAbort(signal, finish);
+    const forget = subscribeToAbort(signal, finish);
     try {
-      while (state.end === undefined || this.#undeliveredEventsPerRevision.length > 0) {
-        if (this.#undeliveredEventsPerRevision.length === 0)
+      while (state.end === undefined || this.#undeliveredEventBatches.length > 0) {
+        if (this.#undeliveredEventBatches.length === 0)
           await new Promise((resolve) => state.wake = resolve);
         this.#queuedBytes = 0;
-        for (const whole of this.#undeliveredEventsPerRevision.splice(0))
+        for (const whole of this.#undeliveredEventBatches.splice(0))
           if (!signal.aborted)
             yield whole;
       }
@@ -2168,7 +2178,7 @@ class ResumingWatch {
   #queueResponse(response, unfinished) {
     const { events, fragment } = response;
     if (events.length === 0 && unfinished.length === 0)
-      return this.#queueRevision(responseRevision(response), []);
+      return this.#enqueueEventsOfRevision(responseRevision(response), []);
     for (const { kv, prev_kv } of events) {
       if (kv === null || kv.mod_revision < this.#nextRevision)
         continue;
@@ -2183,16 +2193,16 @@ class ResumingWatch {
     for (const { kv, prev_kv } of events)
       this.#queuedBytes += estimatedMemoryBytes(kv) + estimatedMemoryBytes(prev_kv);
     if (events[0] !== undefined)
-      this.#queueRevision(Number(events[0].kv.mod_revision), events);
+      this.#enqueueEventsOfRevision(Number(events[0].kv.mod_revision), events);
   }
-  #queueRevision(revision, events) {
+  #enqueueEventsOfRevision(revision, events) {
     this.#highestSeenRevision = Math.max(this.#highestSeenRevision, revision);
     if (revision < this.#nextRevision)
       return;
     this.#nextRevision = revision + 1;
-    if (this.#undeliveredEventsPerRevision.at(-1)?.events.length === 0)
-      this.#undeliveredEventsPerRevision.pop();
-    this.#undeliveredEventsPerRevision.push({ revision, events });
+    if (this.#undeliveredEventBatches.at(-1)?.events.length === 0)
+      this.#undeliveredEventBatches.pop();
+    this.#undeliveredEventBatches.push({ revision, events });
   }
 }
 function estimatedMemoryBytes(kv) {
@@ -2220,15 +2230,15 @@ function clusterChanged() {
 
 // src/sdk/locks.ts
 var RETRY_DELAY_MS = 100;
-function acquireQueuedLock(contender, budget) {
+function waitToAcquireLock(contender, budget) {
   return acquireByJoiningQueue(joinQueueAndWait, contender, budget);
 }
 async function acquireIfFree(contender, budget) {
-  const { kvs } = await contender.connection.read(RPCS.range, { ...lockQueueRange(contender.name), limit: 1, keys_only: true }, budget);
+  const { kvs } = await contender.connection.read(RPCS.range, { ...keyRangeOfLockQueue(contender.name), limit: 1, keys_only: true }, budget);
   if (kvs.length > 0)
     return;
   try {
-    return await acquireByJoiningQueue(joinQueueIfEmpty, contender, budget);
+    return await acquireByJoiningQueue(acquireLockIfUncontended, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict"))
       return;
@@ -2237,7 +2247,7 @@ async function acquireIfFree(contender, budget) {
 }
 async function acquireByJoiningQueue(takeTurn, contender, budget) {
   const { connection, name } = contender;
-  const queue = lockQueueRange(name);
+  const queue = keyRangeOfLockQueue(name);
   for (let isFirst = true;; isFirst = false) {
     const lease = await contender.newLease(singleCallBudget(connection, budget)).catch((error) => {
       if (isFirst || timeLeftMs(budget) <= RETRY_DELAY_MS)
@@ -2269,7 +2279,7 @@ async function acquireByJoiningQueue(takeTurn, contender, budget) {
     }
   }
 }
-async function joinQueueIfEmpty({ connection, name, value }, queue, lease, budget) {
+async function acquireLockIfUncontended({ connection, name, value }, queue, lease, budget) {
   const key = contenderKey(name, lease);
   const isEmpty = { ...queue, target: "CREATE", create_revision: 0 };
   const request = {
@@ -2319,7 +2329,7 @@ function newHeldLock(connection, lease, guard, revision) {
   const held = new AbortController;
   const { signal } = held;
   const lose = (cause) => held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
-  onAbort(lease.signal, () => {
+  subscribeToAbort(lease.signal, () => {
     const { reason } = lease.signal;
     lose(hasCode(reason.cause, "clusterChanged") ? reason.cause : reason);
   });
@@ -2341,8 +2351,8 @@ function newHeldLock(connection, lease, guard, revision) {
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
-    lostSignal: signal,
-    releasedSignal: released.signal,
+    lost: signal,
+    released: released.signal,
     guard,
     lease,
     fencingToken: guard.fencingToken,
@@ -2353,7 +2363,12 @@ function newHeldLock(connection, lease, guard, revision) {
 async function readLockQueueHead(connection, name, options) {
   requireLockName(name);
   rejectUnknownOptions(options);
-  const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 };
+  const request = {
+    ...keyRangeOfLockQueue(name),
+    sort_target: "CREATE",
+    sort_order: "ASCEND",
+    limit: 1
+  };
   const response = await connection.read(RPCS.range, request, connection.newTimeBudget(options));
   return [response.kvs[0], responseRevision(response)];
 }
@@ -2368,7 +2383,7 @@ async function* observe(connection, name, options) {
       if (first?.mod_revision !== yieldedRevision)
         yield electionLeaderOf(first);
       yieldedRevision = first?.mod_revision;
-      await waitForNextChange(connection, first === undefined ? lockQueueRange(name) : { key: first.key }, revision, options.signal);
+      await waitForNextChange(connection, first === undefined ? keyRangeOfLockQueue(name) : { key: first.key }, revision, options.signal);
     } catch (error) {
       if (options.signal?.aborted === true || connection.closed.aborted)
         return;
@@ -2394,7 +2409,7 @@ function requireLockName(name) {
 function contenderKey(name, lease) {
   return `${name}/${lease.id.toString(16)}`;
 }
-function lockQueueRange(name) {
+function keyRangeOfLockQueue(name) {
   return parseRangeArgument({ prefix: `${name}/` });
 }
 function singleCallBudget(connection, { deadline, signal }) {
@@ -2406,17 +2421,17 @@ var RETRY_BACKOFF2 = { firstMs: 50, maxMs: 2000 };
 
 class KeptAliveRegistration {
   #params;
-  #abortedOnCloseOrFailure;
+  #lifetimeAbortController;
   #ownLeasesById = new Map;
   #currentLease;
   #lastSeenKeyLeaseId;
   #connection;
-  #overwritesKeyOfOtherProcess = false;
+  #mayOverwriteKeyOfOtherProcess = false;
   #lastWarning;
   constructor(registrant, lease) {
     this.#params = registrant;
     this.#connection = registrant.connection;
-    this.#abortedOnCloseOrFailure = linkedAbortController(registrant.connection.closed);
+    this.#lifetimeAbortController = linkedAbortController(registrant.connection.closed);
     this.#currentLease = lease;
     this.#lastSeenKeyLeaseId = lease.id;
     this.#ownLeasesById.set(lease.id, lease);
@@ -2449,7 +2464,7 @@ class KeptAliveRegistration {
     return this.#lastSeenKeyLeaseId === this.#currentLease.id && !this.#currentLease.signal.aborted && !this.signal.aborted;
   }
   get signal() {
-    return this.#abortedOnCloseOrFailure.signal;
+    return this.#lifetimeAbortController.signal;
   }
   get error() {
     return hasCode(this.signal.reason, "closed") ? undefined : this.signal.reason;
@@ -2459,7 +2474,7 @@ class KeptAliveRegistration {
     return this.close();
   }
   async #end(reason) {
-    this.#abortedOnCloseOrFailure.abort(reason);
+    this.#lifetimeAbortController.abort(reason);
     await Promise.all(Array.from(this.#ownLeasesById.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
   async #keepRegistered() {
@@ -2468,7 +2483,7 @@ class KeptAliveRegistration {
       signal.throwIfAborted();
       const { clusterReplacedSignal } = this.#connection;
       const attempt = linkedAbortController(signal, clusterReplacedSignal);
-      const forget = onAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
+      const forget = subscribeToAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
       try {
         if (this.#currentLease.signal.aborted) {
           const budget = this.#connection.newTimeBudget({ signal: attempt.signal });
@@ -2498,7 +2513,7 @@ class KeptAliveRegistration {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#currentLease.stopRenewing();
     this.#connection = this.#connection.latestClusterConnection;
-    this.#overwritesKeyOfOtherProcess ||= this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
+    this.#mayOverwriteKeyOfOtherProcess ||= this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
   }
   #warn(what) {
     if (what === this.#lastWarning || this.signal.aborted)
@@ -2516,12 +2531,12 @@ class KeptAliveRegistration {
     for (const id of this.#ownLeasesById.keys())
       if (id !== lease.id && id !== this.#lastSeenKeyLeaseId)
         this.#ownLeasesById.delete(id);
-    if (stored === undefined || stored.lease !== lease.id && (this.#overwritesKeyOfOtherProcess || this.#ownLeasesById.has(stored.lease))) {
+    if (stored === undefined || stored.lease !== lease.id && (this.#mayOverwriteKeyOfOtherProcess || this.#ownLeasesById.has(stored.lease))) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 };
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
-      this.#overwritesKeyOfOtherProcess = false;
+      this.#mayOverwriteKeyOfOtherProcess = false;
       this.#lastWarning = undefined;
       await waitForNextChange(connection, { key }, responseRevision(response), lease.signal);
     }
@@ -2530,14 +2545,14 @@ class KeptAliveRegistration {
 
 // src/sdk/values.ts
 var import_node_buffer = require("node:buffer");
-var strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+var strictUtf8Decoder2 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 var BYTES_CODEC = {
   encode: (value) => parseBytesArgument(value, "a value"),
   decode: (bytes) => new Uint8Array(bytes)
 };
 var TEXT_CODEC = {
   encode: BYTES_CODEC.encode,
-  decode: (bytes) => strictUtf8Decoder.decode(bytes)
+  decode: (bytes) => strictUtf8Decoder2.decode(bytes)
 };
 function jsonCodec(schema) {
   const parse = async (json) => {
@@ -2553,7 +2568,7 @@ function jsonCodec(schema) {
     throw new Error(issues.join("; "), { cause: result.issues });
   };
   return {
-    decode: (bytes) => parse(strictUtf8Decoder.decode(bytes)),
+    decode: (bytes) => parse(strictUtf8Decoder2.decode(bytes)),
     async encode(value) {
       try {
         const json = JSON.stringify(value, rejectLossyJson);
@@ -2835,13 +2850,13 @@ var STAGED_DELETION = /* @__PURE__ */ Symbol("absent");
 class MirrorEntries {
   entries = new Map;
   decodingErrorsByKey = new Map;
-  totalKeyCount = 0;
+  keyCountIncludingInvalid = 0;
   #stagedChanges = new Map;
   #codec;
-  #onInvalid;
+  #onInvalidValue;
   constructor(codec, onInvalid) {
     this.#codec = codec;
-    this.#onInvalid = onInvalid;
+    this.#onInvalidValue = onInvalid;
   }
   async stage(kvs) {
     for (const kv of kvs) {
@@ -2854,7 +2869,7 @@ class MirrorEntries {
       } catch (cause) {
         const error = invalidValue(kv, cause);
         this.decodingErrorsByKey.set(key, error);
-        this.#onInvalid(error);
+        this.#onInvalidValue(error);
       }
       if (value === STAGED_DELETION && !this.entries.has(key))
         this.#stagedChanges.delete(key);
@@ -2870,7 +2885,7 @@ class MirrorEntries {
       else
         this.entries.set(key, value);
     this.#stagedChanges.clear();
-    this.totalKeyCount = this.entries.size + this.decodingErrorsByKey.size;
+    this.keyCountIncludingInvalid = this.entries.size + this.decodingErrorsByKey.size;
     return hasChanges;
   }
 }
@@ -2890,9 +2905,9 @@ class LiveMirror {
   #range;
   #labelForWarnings;
   #codec;
-  #onInvalid;
+  #onInvalidValue;
   #stopController;
-  #currentSyncController;
+  #syncAbortController;
   #callTimeoutMs;
   #listeners = new Set;
   #revisionWaiters = new Set;
@@ -2911,12 +2926,12 @@ class LiveMirror {
     this.#range = parseRangeArgument(options);
     this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
-    this.#onInvalid = options.onInvalid;
+    this.#onInvalidValue = options.onInvalid;
     this.#cache = this.#newCache();
     this.#stopController = linkedAbortController(connection.closed);
-    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
+    this.#syncAbortController = linkedAbortController(this.#stopController.signal);
     this.#callTimeoutMs = options.timeoutMs;
-    onAbort(this.#stopController.signal, () => {
+    subscribeToAbort(this.#stopController.signal, () => {
       clearTimeout(this.#stalenessTimer);
       this.#notifyListeners();
       this.#listeners.clear();
@@ -2928,11 +2943,11 @@ class LiveMirror {
     const { signal } = connection.newTimeBudget(options);
     const mirror = new LiveMirror(connection, options, codec);
     const stop = mirror.#stopController;
-    const forget = onAbort(signal, () => {
+    const forget = subscribeToAbort(signal, () => {
       if (mirror.#revision === 0 || signal?.reason?.name !== "TimeoutError")
         stop.abort(signal?.reason);
     });
-    onAbort(stop.signal, forget);
+    subscribeToAbort(stop.signal, forget);
     try {
       await mirror.#start();
       return mirror;
@@ -2948,7 +2963,7 @@ class LiveMirror {
     return this.#error;
   }
   get isInTouch() {
-    return !this.#currentSyncController.signal.aborted && this.#error === undefined && ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS;
+    return !this.#syncAbortController.signal.aborted && this.#error === undefined && ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS;
   }
   get size() {
     return this.#cache.entries.size;
@@ -3000,13 +3015,13 @@ class LiveMirror {
     return this.close();
   }
   get #callOptions() {
-    return { timeoutMs: this.#callTimeoutMs, signal: this.#currentSyncController.signal };
+    return { timeoutMs: this.#callTimeoutMs, signal: this.#syncAbortController.signal };
   }
   #isStopped() {
     return this.#stopController.signal.aborted;
   }
   #newCache() {
-    return new MirrorEntries(this.#codec, (error) => void callAndWarnOnError(() => this.#onInvalid?.(error)));
+    return new MirrorEntries(this.#codec, (error) => void callAndWarnOnError(() => this.#onInvalidValue?.(error)));
   }
   async #start() {
     let source;
@@ -3020,13 +3035,13 @@ class LiveMirror {
       throw abortError(this.#stopController.signal);
     if (this.#error !== undefined)
       throw this.#error;
-    this.#syncAcrossClusterChanges(source);
+    this.#syncAcrossClusterReplacements(source);
   }
-  async #syncAcrossClusterChanges(first) {
+  async #syncAcrossClusterReplacements(first) {
     for (let source = first;!this.#isStopped(); source = null) {
-      const session = this.#currentSyncController;
+      const session = this.#syncAbortController;
       const fail = (error) => this.#fail(error, session);
-      const forget = onAbort(this.#connection.clusterReplacedSignal, () => session.abort());
+      const forget = subscribeToAbort(this.#connection.clusterReplacedSignal, () => session.abort());
       await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollStoreRevision().catch(fail)]);
       forget();
       if (!this.#isStopped())
@@ -3036,7 +3051,7 @@ class LiveMirror {
   async #resetForNewCluster() {
     if (this.#revisionInCurrentCluster > 0)
       warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
-    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
+    this.#syncAbortController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#revisionInCurrentCluster = 0;
     this.#lastKnownFreshAt = INFINITELY_LONG_AGO;
@@ -3045,7 +3060,7 @@ class LiveMirror {
     this.#connection = this.#connection.latestClusterConnection;
   }
   async #loadAllKeys() {
-    const began = now();
+    const began = readBothClocks();
     const source = { replica: this.#newCache(), revision: 0 };
     const least = this.#revisionInCurrentCluster;
     let request = { ...this.#range, limit: FIRST_PAGE_KEY_LIMIT, revision: 0 };
@@ -3064,7 +3079,7 @@ class LiveMirror {
     return source;
   }
   async #runWatchLoop(source) {
-    for (let failures = 0;!this.#currentSyncController.signal.aborted; failures++) {
+    for (let failures = 0;!this.#syncAbortController.signal.aborted; failures++) {
       try {
         source ??= await this.#loadAllKeys();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
@@ -3088,9 +3103,9 @@ class LiveMirror {
     }
   }
   #publishStagedChanges({ replica, revision }) {
-    if (this.#currentSyncController.signal.aborted || revision < this.#revisionInCurrentCluster)
+    if (this.#syncAbortController.signal.aborted || revision < this.#revisionInCurrentCluster)
       return;
-    this.#setError(this.#onInvalid === undefined ? replica.decodingErrorsByKey.values().next().value : undefined);
+    this.#setError(this.#onInvalidValue === undefined ? replica.decodingErrorsByKey.values().next().value : undefined);
     if (this.#error !== undefined)
       return this.#notifyListeners();
     const hasChanges = replica.applyStagedChanges() || replica !== this.#cache;
@@ -3101,9 +3116,9 @@ class LiveMirror {
   }
   async #pollStoreRevision() {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#lastKnownFreshAt;!this.#currentSyncController.signal.aborted; ) {
+    for (let began = this.#lastKnownFreshAt;!this.#syncAbortController.signal.aborted; ) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
-      began = now();
+      began = readBothClocks();
       const least = this.#revisionInCurrentCluster;
       const budget = this.#connection.newTimeBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
@@ -3123,14 +3138,14 @@ class LiveMirror {
   #resetStalenessTimer() {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
-    if (remainingMs > 0 && !this.#currentSyncController.signal.aborted)
+    if (remainingMs > 0 && !this.#syncAbortController.signal.aborted)
       this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
   async #catchUpTo(revision, budget) {
-    const session = this.#currentSyncController;
+    const session = this.#syncAbortController;
     let movedMs = performance.now();
-    for (let waits = 1;this.#revisionInCurrentCluster < revision || session !== this.#currentSyncController; waits++) {
+    for (let waits = 1;this.#revisionInCurrentCluster < revision || session !== this.#syncAbortController; waits++) {
       if (budget.signal?.aborted === true)
         throw abortError(budget.signal);
       if (this.#isStopped())
@@ -3141,7 +3156,7 @@ class LiveMirror {
         throw this.#error ?? new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`);
       const before = this.#revisionInCurrentCluster;
       if (waits > 1)
-        this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
+        this.#requestWatchProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
       const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_REQUEST_BACKOFF, waits));
       await this.#waitForRevision(revision, { ...budget, deadline });
       if (this.#revisionInCurrentCluster > before)
@@ -3151,20 +3166,20 @@ class LiveMirror {
   async #waitForRevision(revision, budget) {
     let wake;
     const waiter = () => {
-      if (this.#revisionInCurrentCluster >= revision || this.#currentSyncController.signal.aborted)
+      if (this.#revisionInCurrentCluster >= revision || this.#syncAbortController.signal.aborted)
         wake?.();
     };
     this.#revisionWaiters.add(waiter);
     await raceAgainstDeadline(new Promise((resolve) => wake = resolve), budget);
     this.#revisionWaiters.delete(waiter);
   }
-  async #askForProgress(isOverdue) {
+  async #requestWatchProgress(isOverdue) {
     if (this.#isRequestingWatchProgress || this.#watch === null || this.#error !== undefined)
       return;
-    const session = this.#currentSyncController;
+    const session = this.#syncAbortController;
     this.#isRequestingWatchProgress = true;
     try {
-      const isAsked = await this.#watch.askForProgress();
+      const isAsked = await this.#watch.tryRequestProgress();
       const needsScan = this.#connection.currentEndpoint?.isRaftKv === false && (!isAsked || isOverdue);
       if (needsScan && performance.now() >= this.#nextScanForChangesAtMs)
         await this.#advanceRevisionIfKeysUnchanged().catch(falseIfTransient);
@@ -3181,7 +3196,7 @@ class LiveMirror {
     const response = await this.#connection.read(RPCS.range, request, this.#connection.newTimeBudget(this.#callOptions));
     const pauseMs = (performance.now() - startMs) * PAUSE_MS_PER_MS_OF_SCAN;
     this.#nextScanForChangesAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
-    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#cache.totalKeyCount;
+    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#cache.keyCountIncludingInvalid;
     if (!isUnchanged || this.#revisionInCurrentCluster !== before || this.#error !== undefined || this.#watch === null)
       return;
     this.#revisionInCurrentCluster = Math.max(before, responseRevision(response));
@@ -3214,7 +3229,7 @@ class LiveMirror {
         callAndWarnOnError(listener);
   }
 }
-function now() {
+function readBothClocks() {
   return { monotonicMs: performance.now(), wallMs: Date.now() };
 }
 function ageMs({ monotonicMs, wallMs }) {
@@ -3230,7 +3245,7 @@ async function callAndWarnOnError(callback) {
 
 // src/sdk/update.ts
 var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
-var MAX_BYTES_FOR_VALUE_COMPARE = 256 * 1024;
+var MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
 var MAX_VALUE_COMPARISONS_PER_TXN = 63;
 function createUpdateMethod(connection, codec, queues) {
   const view = queues.allocateStoreViewId();
@@ -3293,7 +3308,7 @@ function compareAndSwapTxn(keys, old, values) {
     mod_revision: old[at]?.mod_revision ?? 0
   }));
   const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
-  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
+  if (bytes <= MAX_VALUE_BYTES_TO_COMPARE_IN_TXN && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
     for (const kv of old)
       if (kv !== undefined)
         compare.push({ key: kv.key, target: "VALUE", value: kv.value });
@@ -3440,28 +3455,28 @@ function newClient(connection) {
   const updateQueues = new UpdateQueues;
   const contenderOf = (name, value, { ttl }) => {
     requireLockName(name);
-    return { connection, name, value, newLease: (budget) => resources.newLease(ttl, budget) };
+    return { connection, name, value, newLease: (budget) => resources.grantLease(ttl, budget) };
   };
   const forwardAborts = (lock, { signal }) => {
-    const forgetCaller = onAbort(signal, () => {
+    const forgetCaller = subscribeToAbort(signal, () => {
       if (signal?.reason?.name !== "TimeoutError")
         lock.abort(signal?.reason);
     });
-    const forgetClosing = onAbort(closingSignal, () => lock.abort(new KvError("lockLost", `the client of the lock ${lock.guard.key} is closing`, {
+    const forgetClosing = subscribeToAbort(closingSignal, () => lock.abort(new KvError("lockLost", `the client of the lock ${lock.guard.key} is closing`, {
       cause: closingSignal.reason
     })));
-    onAbort(lock.signal, forgetCaller);
-    onAbort(lock.signal, forgetClosing);
+    subscribeToAbort(lock.signal, forgetCaller);
+    subscribeToAbort(lock.signal, forgetClosing);
     return lock;
   };
   const waitForLock = async (name, value, options) => {
     const contender = contenderOf(name, value, options);
-    const lock = await resources.runAndAbortOnClose(newTimeBudget(options, Infinity), (budget) => acquireQueuedLock(contender, budget));
+    const lock = await resources.runAndAbortOnClose(newTimeBudget(options, Infinity), (budget) => waitToAcquireLock(contender, budget));
     return forwardAborts(lock, options);
   };
   const campaign = async (name, value, options = {}) => {
     rejectUnknownOptions(options, "ttl");
-    return resources.trackLockWithoutCallback(await waitForLock(name, value, options));
+    return resources.trackUnscopedLock(await waitForLock(name, value, options));
   };
   const close = async (options) => resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
   return {
@@ -3470,8 +3485,8 @@ function newClient(connection) {
     json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
       rejectUnknownOptions(options, "ttl");
-      const lease = await resources.newLease(options.ttl, connection.newTimeBudget(options));
-      onAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
+      const lease = await resources.grantLease(options.ttl, connection.newTimeBudget(options));
+      subscribeToAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
@@ -3481,7 +3496,7 @@ function newClient(connection) {
         connection,
         key: parseKeyArgument(key),
         value: parseBytesArgument(value, "a value"),
-        newLease: (budget, current) => resources.newLease(ttl, budget, current)
+        newLease: (budget, current) => resources.grantLease(ttl, budget, current)
       }, connection.newTimeBudget(options));
     },
     lock: (name, options) => campaign(name, "", options),
@@ -3489,7 +3504,7 @@ function newClient(connection) {
       rejectUnknownOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
       const lock = await resources.runAndAbortOnClose(connection.newTimeBudget(options), (budget) => acquireIfFree(contender, budget));
-      return lock && resources.trackLockWithoutCallback(forwardAborts(lock, options));
+      return lock && resources.trackUnscopedLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
       rejectUnknownOptions(options, "ttl", "value");
@@ -3506,12 +3521,12 @@ function newClient(connection) {
 // src/client-core/call.ts
 var MAX_LOGINS_PER_CALL = 3;
 async function callWithRetries(steps) {
-  const { login } = steps;
+  const { loginManager } = steps;
   for (let logins = 0;; ) {
     const preparing = steps.prepare?.() ?? null;
     if (preparing !== null)
       await preparing;
-    const token = login?.token ?? null;
+    const token = loginManager?.token ?? null;
     const outcome = await steps.send();
     if ("response" in outcome)
       return outcome.response;
@@ -3519,7 +3534,7 @@ async function callWithRetries(steps) {
     const mayLogIn = remedy === "login" ? logins < MAX_LOGINS_PER_CALL : logins === 0 && isPermissionDenied(error);
     if (mayLogIn) {
       logins += 1;
-      const renewal = login?.renew(error, token, steps.authenticate);
+      const renewal = loginManager?.renew(error, token, steps.authenticate);
       const isRenewed = renewal !== undefined && await (steps.limitLoginWait?.(renewal) ?? renewal) !== false;
       if (!isRenewed && !hasErrorName(error, "oldToken"))
         throw error;
@@ -3533,7 +3548,7 @@ async function callWithRetries(steps) {
 // src/client-core/login.ts
 var MIN_LOGIN_INTERVAL_MS = 1000;
 
-class Login {
+class LoginManager {
   #loadAccounts;
   #clock;
   #token = null;
@@ -3550,7 +3565,7 @@ class Login {
   get pendingLogin() {
     return this.#pendingLogin;
   }
-  credentials(otherwise) {
+  credentialsProvider(otherwise) {
     return (address) => {
       if (this.#token !== null)
         return [["token", this.#token]];
@@ -3558,7 +3573,7 @@ class Login {
     };
   }
   logIn(authenticate) {
-    return this.#pendingLogin ??= this.#tryAccounts(authenticate).finally(() => this.#pendingLogin = null);
+    return this.#pendingLogin ??= this.#logInWithFirstValidAccount(authenticate).finally(() => this.#pendingLogin = null);
   }
   async renew(refusal, sentToken, authenticate) {
     if (this.#token !== null && this.#token !== sentToken)
@@ -3588,7 +3603,7 @@ class Login {
       throw refusal;
     }
   }
-  async #tryAccounts(authenticate) {
+  async #logInWithFirstValidAccount(authenticate) {
     const accounts = await this.#loadAccounts();
     for (const [at, account] of accounts.entries()) {
       try {
@@ -3666,10 +3681,10 @@ function errorOutcome(status) {
 
 // src/client-core/silence.ts
 var LIVENESS_CHECK_INTERVAL_MS = 500;
-var MAX_BYTES_WITHOUT_EXTRA_TIMEOUT = 16 * 1024;
-var IGNORED_BYTES_PER_LIVENESS_CHECK = 256;
-var IGNORED_BYTES_PER_CALL = 32;
-var BYTES_PER_TIMEOUT_EXTENSION = 32 * 1024;
+var SLOW_UPLOAD_THRESHOLD_BYTES = 16 * 1024;
+var HTTP2_OVERHEAD_BYTES_PER_LIVENESS_CHECK = 256;
+var HTTP2_OVERHEAD_BYTES_PER_CALL = 32;
+var BYTES_IN_TRANSIT_TO_DOUBLE_TIMEOUT = 32 * 1024;
 var MAX_TIMEOUT_MULTIPLIER = 5;
 
 class SilenceDetector {
@@ -3686,16 +3701,16 @@ class SilenceDetector {
   }
   get hasTimedOut() {
     const transitBytes = this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes + this.#partialResponseBytes;
-    const timeouts = Math.min(MAX_TIMEOUT_MULTIPLIER, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT_EXTENSION));
+    const timeouts = Math.min(MAX_TIMEOUT_MULTIPLIER, 1 + Math.floor(transitBytes / BYTES_IN_TRANSIT_TO_DOUBLE_TIMEOUT));
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
   recordCallStart(requestBytes) {
     this.#callsSinceLivenessCheck += 1;
-    if (requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT)
+    if (requestBytes > SLOW_UPLOAD_THRESHOLD_BYTES)
       this.#inFlightUploadBytes += requestBytes;
   }
   recordCallEnd(requestBytes) {
-    const largeBytes = requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT ? requestBytes : 0;
+    const largeBytes = requestBytes > SLOW_UPLOAD_THRESHOLD_BYTES ? requestBytes : 0;
     this.#inFlightUploadBytes -= largeBytes;
     this.#possiblyQueuedUploadBytes += largeBytes;
   }
@@ -3710,7 +3725,7 @@ class SilenceDetector {
   updateSilentTime(receivedBytes) {
     const newBytes = receivedBytes - this.#receivedBytes;
     const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes > 0;
-    const isDownloading = newBytes > IGNORED_BYTES_PER_LIVENESS_CHECK + IGNORED_BYTES_PER_CALL * this.#callsSinceLivenessCheck;
+    const isDownloading = newBytes > HTTP2_OVERHEAD_BYTES_PER_LIVENESS_CHECK + HTTP2_OVERHEAD_BYTES_PER_CALL * this.#callsSinceLivenessCheck;
     if (isDownloading && !this.#hasAnswerSinceLivenessCheck)
       this.#partialResponseBytes += newBytes;
     const isMoving = this.#hasAnswerSinceLivenessCheck || isUploading || isDownloading;
@@ -3848,10 +3863,10 @@ class Endpoint {
       this.#serverSilenceDetector.recordCallStart(requestBytes);
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#inFlightCalls.add(open);
-      const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
+      const forget = [subscribeToAbort(budget.signal, cancel), subscribeToAbort(until, cancel)];
     });
   }
-  stream({
+  openStream({
     path,
     requestSerialize,
     responseDeserialize
@@ -4012,25 +4027,25 @@ var ASSUME_REPLACED_AFTER_MS = 5000;
 class ClusterReplacementDetector {
   #addresses;
   knownMemberAddresses = new Set;
-  #firstMismatchMsByAddress = new Map;
+  #otherClusterFirstSeenAtMsByAddress = new Map;
   constructor(addresses) {
     this.#addresses = addresses;
   }
   recordOwnClusterAnswer(address) {
     this.knownMemberAddresses.add(address);
-    if (this.#firstMismatchMsByAddress.size > 0)
-      this.#firstMismatchMsByAddress.clear();
+    if (this.#otherClusterFirstSeenAtMsByAddress.size > 0)
+      this.#otherClusterFirstSeenAtMsByAddress.clear();
   }
   resetIfErrorMeansNoLeader(error) {
     if (hasErrorName(error, "noLeader", "leaderUnknown"))
-      this.#firstMismatchMsByAddress.clear();
+      this.#otherClusterFirstSeenAtMsByAddress.clear();
   }
-  recordMismatchAndCheckReplaced(address, nowMs) {
-    const sinceMs = this.#firstMismatchMsByAddress.get(address) ?? nowMs;
-    this.#firstMismatchMsByAddress.set(address, sinceMs);
+  recordOtherClusterAndCheckReplaced(address, nowMs) {
+    const sinceMs = this.#otherClusterFirstSeenAtMsByAddress.get(address) ?? nowMs;
+    this.#otherClusterFirstSeenAtMsByAddress.set(address, sinceMs);
     if (!this.knownMemberAddresses.has(address))
       return false;
-    return nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS || this.#addresses.every((each) => this.#firstMismatchMsByAddress.has(each));
+    return nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS || this.#addresses.every((each) => this.#otherClusterFirstSeenAtMsByAddress.has(each));
   }
 }
 
@@ -4061,17 +4076,23 @@ class WriteIdAllocator {
   }
 }
 
+// src/client-core/call-state.ts
+var OVERLOAD_RETRY_POLICY = { factor: 20, minMs: 200, maxMs: 2500 };
+function timeNeededForOverloadRetryMs(lastAttemptMs) {
+  const { factor, minMs, maxMs } = OVERLOAD_RETRY_POLICY;
+  return Math.min(maxMs, Math.max(minMs, factor * lastAttemptMs));
+}
+
 // src/client-core/connection.ts
 var RETRY_BACKOFF4 = { firstMs: 10, maxMs: 250 };
-var TIME_NEEDED_FOR_OVERLOAD_RETRY = { factor: 20, minMs: 200, maxMs: 2500 };
 var REPLACED_CLUSTER_POLL_BACKOFF = { firstMs: 1000, maxMs: 60000 };
-var CLUSTER_POLL_TIMEOUT_MS = 5000;
+var REPLACED_CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 class FailoverConnection {
   pendingWatchStarts = new Set;
   #settings;
   #dialSettings;
-  #login;
+  #loginManager;
   #authenticate = (account) => this.read(RPCS.authenticate, account, this.newTimeBudget());
   #closeController = new AbortController;
   #writeIdAllocator = new WriteIdAllocator;
@@ -4084,12 +4105,12 @@ class FailoverConnection {
   #endpointWithVerifiedCluster = null;
   #replacementDetector;
   #clusterReplacedController = new AbortController;
-  #nextClusterConnection = null;
-  #firstClusterConnection = this;
+  #connectionToNextCluster = null;
+  #connectionToFirstCluster = this;
   #needsLogin = false;
   constructor(settings) {
     const { account } = settings;
-    this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
+    this.#loginManager = account && new LoginManager(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
     this.#replacementDetector = new ClusterReplacementDetector(settings.addresses);
     this.#dialSettings = {
@@ -4106,9 +4127,9 @@ class FailoverConnection {
     return this.#clusterReplacedController.signal;
   }
   get latestClusterConnection() {
-    let latest = this.#firstClusterConnection;
-    while (latest.#nextClusterConnection !== null)
-      latest = latest.#nextClusterConnection;
+    let latest = this.#connectionToFirstCluster;
+    while (latest.#connectionToNextCluster !== null)
+      latest = latest.#connectionToNextCluster;
     return latest;
   }
   get currentEndpoint() {
@@ -4145,7 +4166,7 @@ class FailoverConnection {
       await raceAgainstDeadline(new Promise((resolve) => this.#onWritesDrained = resolve), budget);
   }
   async logIn() {
-    await this.#login?.logIn(this.#authenticate);
+    await this.#loginManager?.logIn(this.#authenticate);
     this.#needsLogin = false;
   }
   async requireOneCluster() {
@@ -4178,31 +4199,31 @@ class FailoverConnection {
     endpoint.abandon();
   }
   async #call(rpc, request, budget, write) {
-    const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
+    const login = rpc.path === RPCS.authenticate.path ? null : this.#loginManager;
     if (login !== null && this.#needsLogin)
       await raceAgainstDeadline(this.logIn(), budget);
     const call = {
       budget,
-      login,
+      loginManager: login,
       attemptCount: 0,
       endpoint: this.currentEndpoint,
-      sentAtMs: 0,
+      lastAttemptSentAtMs: 0,
       lastError: null,
       minTimeLeftToRetryMs: 0,
-      wrongClusterAddresses: []
+      addressesOfOtherClusters: []
     };
     try {
       return await callWithRetries({
-        login,
+        loginManager: login,
         authenticate: this.#authenticate,
         prepare: () => {
           const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pendingLogin;
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
-          this.#throwIfAbortedOrLate(budget, call.lastError);
+          this.#throwIfAbortedOrTimedOut(budget, call.lastError);
           call.attemptCount += 1;
-          call.sentAtMs = performance.now();
+          call.lastAttemptSentAtMs = performance.now();
           const outcome = await this.#attempt(requireDefined(call.endpoint, "a call has an endpoint"), rpc, request, budget, write);
           if ("error" in outcome)
             call.lastError = outcome.error;
@@ -4218,19 +4239,19 @@ class FailoverConnection {
     }
   }
   async #awaitEndpoint(call) {
-    const { budget, login } = call;
+    const { budget, loginManager } = call;
     do {
       if (call.attemptCount > 0)
         await sleep(backoffMs(RETRY_BACKOFF4, call.attemptCount) * (0.5 + Math.random()), budget);
-      if (login?.token === null && login.pendingLogin !== null)
-        await raceAgainstDeadline(login.pendingLogin, budget);
+      if (loginManager?.token === null && loginManager.pendingLogin !== null)
+        await raceAgainstDeadline(loginManager.pendingLogin, budget);
       if (call.minTimeLeftToRetryMs > 0 && timeLeftMs(budget) < call.minTimeLeftToRetryMs)
         await this.#failAtDeadline(call);
-      this.#throwIfAbortedOrLate(budget, call.lastError);
+      this.#throwIfAbortedOrTimedOut(budget, call.lastError);
       if (this.currentEndpoint === null)
         await raceAgainstDeadline(this.#picker.openNextEndpoint(this.closed), budget).catch((error) => {
           this.#replacementDetector.resetIfErrorMeansNoLeader(error);
-          if (call.wrongClusterAddresses.length > 0)
+          if (call.addressesOfOtherClusters.length > 0)
             return;
           if (error.code === "unauthenticated")
             throw error;
@@ -4245,31 +4266,30 @@ class FailoverConnection {
     const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(timeLeftMs(budget), stop);
     stop.abort();
-    this.#throwIfAbortedOrLate({ deadline: 0, signal: budget.signal }, lastError);
+    this.#throwIfAbortedOrTimedOut({ deadline: 0, signal: budget.signal }, lastError);
   }
   #prepareRetry(call, { error, remedy }, write) {
-    const { budget, wrongClusterAddresses } = call;
+    const { budget, addressesOfOtherClusters } = call;
     const endpoint = requireDefined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      if (this.#nextClusterConnection !== null && wrongClusterAddresses.includes(endpoint.address))
+      if (this.#connectionToNextCluster !== null && addressesOfOtherClusters.includes(endpoint.address))
         throw error;
-      wrongClusterAddresses.push(endpoint.address);
+      addressesOfOtherClusters.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => wrongClusterAddresses.includes(address)))
+    if (this.#settings.addresses.every((address) => addressesOfOtherClusters.includes(address)))
       throw error;
-    this.#throwIfAbortedOrLate(budget, error);
+    this.#throwIfAbortedOrTimedOut(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF4.firstMs)
       endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined)
       throw error;
-    const { factor, minMs, maxMs } = TIME_NEEDED_FOR_OVERLOAD_RETRY;
-    const tookMs = performance.now() - call.sentAtMs;
-    call.minTimeLeftToRetryMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+    const tookMs = performance.now() - call.lastAttemptSentAtMs;
+    call.minTimeLeftToRetryMs = remedy === "waiting" ? timeNeededForOverloadRetryMs(tookMs) : 0;
   }
   #withToken(headers) {
-    if (this.#login === null)
+    if (this.#loginManager === null)
       return headers;
-    const { token, pendingLogin } = this.#login;
+    const { token, pendingLogin } = this.#loginManager;
     if (token !== null)
       return { ...headers, token };
     const { token: _, ...others } = headers;
@@ -4281,7 +4301,7 @@ class FailoverConnection {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check))
         return check;
-      this.#throwIfAbortedOrLate(budget, null);
+      this.#throwIfAbortedOrTimedOut(budget, null);
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
@@ -4293,7 +4313,7 @@ class FailoverConnection {
         return { error: refusal, writeEffect: "none", remedy: "otherMember" };
     }
     const attempt = await endpoint.send(rpc, request, budget, write === null ? {} : this.#prepareWrite(write, endpoint));
-    if ("response" in attempt && this.#verifyClusterId(attempt.response, endpoint)) {
+    if ("response" in attempt && this.#checkIsOwnCluster(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
       this.#lastSeenRevision = responseRevision(attempt.response) || this.#lastSeenRevision;
       return attempt;
@@ -4307,7 +4327,7 @@ class FailoverConnection {
   #needsClusterIdCheck(endpoint) {
     return this.#clusterId !== undefined && endpoint !== this.#endpointWithVerifiedCluster;
   }
-  #verifyClusterId({ header }, endpoint) {
+  #checkIsOwnCluster({ header }, endpoint) {
     const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
     if (clusterId === 0n)
       return true;
@@ -4322,35 +4342,35 @@ class FailoverConnection {
     if (clusterId === this.#clusterId) {
       this.#replacementDetector.recordOwnClusterAnswer(address);
       this.#closeNewClusterConnection();
-    } else if (this.#nextClusterConnection === null && this.#replacementDetector.recordMismatchAndCheckReplaced(address, performance.now())) {
+    } else if (this.#connectionToNextCluster === null && this.#replacementDetector.recordOtherClusterAndCheckReplaced(address, performance.now())) {
       const successor = new FailoverConnection({
         ...this.#settings,
         firstAddressIndex: this.#settings.addresses.indexOf(address)
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
-      successor.#firstClusterConnection = this.#firstClusterConnection;
+      successor.#connectionToFirstCluster = this.#connectionToFirstCluster;
       for (const each of this.#replacementDetector.knownMemberAddresses)
         successor.#replacementDetector.recordOwnClusterAnswer(each);
-      onAbort(this.closed, () => successor.close());
-      this.#nextClusterConnection = successor;
+      subscribeToAbort(this.closed, () => successor.close());
+      this.#connectionToNextCluster = successor;
       this.#clusterReplacedController.abort();
-      this.#pollForOldCluster(successor.closed);
+      this.#pollForReplacedCluster(successor.closed);
     }
   }
-  async #pollForOldCluster(signal) {
+  async #pollForReplacedCluster(signal) {
     for (let polls = 1;; polls++) {
       await new Promise((resolve) => setTimeout(resolve, backoffMs(REPLACED_CLUSTER_POLL_BACKOFF, polls)).unref());
       if (signal.aborted)
         return;
-      await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, newTimeBudget({ signal }, REPLACED_CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
     }
   }
   #closeNewClusterConnection() {
-    const successor = this.#nextClusterConnection;
+    const successor = this.#connectionToNextCluster;
     if (successor === null)
       return;
-    this.#nextClusterConnection = null;
+    this.#connectionToNextCluster = null;
     this.#clusterReplacedController = new AbortController;
     successor.#closeNewClusterConnection();
     successor.#clusterReplacedController.abort();
@@ -4358,7 +4378,7 @@ class FailoverConnection {
   }
   async #awaitRetryScope(write, endpoint, budget) {
     await raceAgainstDeadline(endpoint.refreshRetryScope(), budget);
-    this.#throwIfAbortedOrLate(budget, null);
+    this.#throwIfAbortedOrTimedOut(budget, null);
     if (!endpoint.isUsable)
       return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
     if (!write.mayHaveApplied || endpoint.retryScope !== undefined)
@@ -4374,14 +4394,14 @@ class FailoverConnection {
     write.id ??= this.#writeIdAllocator.next(this.#settings.account?.name ?? user, this.#lastSeenRevision);
     return { headers: { [RETRY_IDS_HEADER]: write.id.headerValue(write.mayHaveApplied) } };
   }
-  #throwIfAbortedOrLate(budget, last) {
+  #throwIfAbortedOrTimedOut(budget, last) {
     if (budget.signal?.aborted === true)
       throw abortError(budget.signal);
     this.closed.throwIfAborted();
     if (timeLeftMs(budget) >= 1)
       return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    const code = this.#nextClusterConnection === null ? "unavailable" : "clusterChanged";
+    const code = this.#connectionToNextCluster === null ? "unavailable" : "clusterChanged";
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause
     });
@@ -4468,7 +4488,7 @@ class SocketChannel {
   async #resolve(address) {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.resolveHostToIps(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.earlierDialsToAddress).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.timesAddressWasDialed).map((host) => {
       const connect = new AbortController;
       this.#connectAbortControllers.push(connect);
       return { addresses: [{ host, port, signal: connect.signal }] };
@@ -4563,7 +4583,7 @@ function dialSettingsFor(tls) {
     grpc,
     dial: (address, round) => new SocketChannel(grpc, address, {
       resolveHostToIps: resolveHostAddresses,
-      earlierDialsToAddress: round,
+      timesAddressWasDialed: round,
       performTlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
     })
   };

@@ -95,7 +95,10 @@ interface ListOptions extends ReadOptions {
     readonly prefix: Bytes;
     /** The most items to yield. Default: all. */
     readonly limit?: number | undefined;
-    /** The key to start at, including the prefix. If it does not exist, the list starts at the next key in its order. */
+    /**
+     * The key to start at, including the prefix. If it does not exist, the list starts at the next higher key, or with
+     * `reverse` at the next lower key.
+     */
     readonly start?: Bytes | undefined;
     /** Yields the highest key first. */
     readonly reverse?: boolean | undefined;
@@ -128,7 +131,7 @@ interface Entry<Value> extends Named {
     readonly value: Value;
     readonly createRevision: number;
     readonly modRevision: number;
-    /** How often the key was put since it was created. */
+    /** How many times the key has been put since it was created. */
     readonly version: number;
     /** The id of the key's lease. JSON.stringify of the entry writes it as a decimal string. */
     readonly lease: bigint | undefined;
@@ -165,8 +168,8 @@ interface KeyListing extends AsyncIterable<string> {
     revision(): Promise<number>;
 }
 /**
- * A local, continuously updated copy of the keys under a prefix. Reads with no `await` between them all see the same
- * revision.
+ * A local, continuously updated copy of the keys under a prefix. It never changes while synchronous code runs, so
+ * consecutive reads see the same revision until the next `await`.
  */
 interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
     /** The store's revision that the entries reflect. It decreases only after the cluster was restored or replaced. */
@@ -224,8 +227,8 @@ interface TransactionResult<Value> {
     readonly succeeded: boolean;
     readonly revision: number;
     /**
-     * One result per operation that ran: the entry that a get found, or else undefined. Reading this throws if a value is
-     * invalid.
+     * One result for each operation of the executed branch. It is the entry for a get that found its key, and undefined
+     * in all other cases. Accessing this property throws if one of the values is invalid.
      */
     readonly results: readonly (Entry<Value> | undefined)[];
 }
@@ -290,7 +293,7 @@ interface Lease extends AsyncDisposable {
 interface Registration extends AsyncDisposable {
     /** False while its lease cannot be renewed, or another client has replaced the key. */
     readonly isRegistered: boolean;
-    /** Aborted when the registration has ended for good: it was closed, or has an `error`. */
+    /** Aborted when the registration ends for good, by being closed or by a permanent failure (see `error`). */
     readonly signal: AbortSignal;
     /** The error that has ended the registration, such as "permissionDenied". */
     readonly error: KvError | undefined;
@@ -318,7 +321,7 @@ interface Leader {
     readonly value: string;
     readonly fencingToken: number;
 }
-/** The part of https://standardschema.dev that is used. */
+/** The subset of the Standard Schema interface (https://standardschema.dev) that this client needs. */
 interface Schema<Input, Output> {
     readonly "~standard": {
         readonly validate: (value: unknown) => SchemaResult<Output> | Promise<SchemaResult<Output>>;

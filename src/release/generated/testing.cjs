@@ -155,12 +155,12 @@ var UNINHERITED_ENV_PATTERN = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)
 var LOG_TAIL_LINES = 20;
 
 class SandboxProcess {
-  process;
+  childProcess;
   exitReason = null;
   #exitPromise;
   constructor(script, args, output) {
     const variables = Object.entries(process.env).filter(([name]) => !UNINHERITED_ENV_PATTERN.test(name));
-    this.process = import_node_child_process.spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
+    this.childProcess = import_node_child_process.spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
       detached: true,
       env: Object.fromEntries(variables),
       stdio: ["pipe", output, output]
@@ -170,25 +170,25 @@ class SandboxProcess {
         this.exitReason = end;
         done();
       };
-      this.process.on("error", (error) => finish(error.message));
-      this.process.on("exit", (code, signal) => finish(signal ?? `exit code ${code}`));
+      this.childProcess.on("error", (error) => finish(error.message));
+      this.childProcess.on("exit", (code, signal) => finish(signal ?? `exit code ${code}`));
     });
-    this.process.stdin?.on("error", () => {});
-    this.process.stdin?.unref?.();
-    this.process.unref();
+    this.childProcess.stdin?.on("error", () => {});
+    this.childProcess.stdin?.unref?.();
+    this.childProcess.unref();
   }
   signal(name) {
-    if (this.exitReason !== null || this.process.pid === undefined)
+    if (this.exitReason !== null || this.childProcess.pid === undefined)
       return;
     try {
-      process.kill(-this.process.pid, name);
+      process.kill(-this.childProcess.pid, name);
     } catch (error) {
       if (error.code !== "ESRCH")
         throw error;
     }
   }
   waitForExit() {
-    this.process.ref();
+    this.childProcess.ref();
     return this.#exitPromise;
   }
 }
@@ -208,12 +208,12 @@ class Sandbox {
     const log = import_node_fs.openSync(import_node_path2.join(this.directory, `${name}.log`), "w");
     try {
       const child = new SandboxProcess(WAIT_THEN_EXEC_SCRIPT, command, log);
-      if (child.process.pid === undefined)
+      if (child.childProcess.pid === undefined)
         return child;
       this.#stopSignalByChild.set(child, signal);
-      this.#sendPidsToWatchdog(() => child.process.stdin?.end(`
+      this.#sendPidsToWatchdog(() => child.childProcess.stdin?.end(`
 `));
-      child.process.on("exit", () => {
+      child.childProcess.on("exit", () => {
         this.#stopSignalByChild.delete(child);
         this.#sendPidsToWatchdog();
       });
@@ -234,14 +234,14 @@ class Sandbox {
     await Promise.all(Array.from(this.#stopSignalByChild.keys(), (child) => child.waitForExit()));
     for (const port of this.#ports)
       port.release();
-    this.#watchdog.process.stdin?.end();
+    this.#watchdog.childProcess.stdin?.end();
     await this.#watchdog.waitForExit();
-    if (this.#watchdog.process.exitCode !== 0)
+    if (this.#watchdog.childProcess.exitCode !== 0)
       throw new Error(`${this.directory} could not be removed`);
   }
   #sendPidsToWatchdog(onWritten) {
-    const groups = Array.from(this.#stopSignalByChild, ([child, signal]) => `${signal}:${child.process.pid}`);
-    this.#watchdog.process.stdin?.write(`${groups.join(" ")}
+    const groups = Array.from(this.#stopSignalByChild, ([child, signal]) => `${signal}:${child.childProcess.pid}`);
+    this.#watchdog.childProcess.stdin?.write(`${groups.join(" ")}
 `, onWritten);
   }
 }

@@ -16,7 +16,7 @@ interface ClusterOptions {
 interface TestCluster extends AsyncDisposable {
     /** "127.0.0.1:PORT" of each member. A restart does not change it. */
     readonly endpoints: readonly string[];
-    /** Waits for a leader, and resolves to its index. Rejects unless a majority of the members is running. */
+    /** Waits for a leader, and resolves to its index in `endpoints`. Rejects unless a majority of the members is running. */
     leader(): Promise<number>;
     /** Kills the leader, and resolves to its index. Does not wait for a new leader. */
     killLeader(): Promise<number>;

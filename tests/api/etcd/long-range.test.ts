@@ -1,4 +1,5 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import { SegmentValueReader } from "../../../src/engine/kv/store/reading/segment-value-reader.ts";
 import { CHUNK_NOT_READY_YET, type ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { FairScheduler } from "../../../src/net/grpc/server/turn-queue.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
@@ -95,13 +96,14 @@ test.each([
   const { segments } = store;
   let [nowMs, stepMs, longestMs] = [0, 0, 0];
   segments.tuning = { ...segments.tuning, nowMs: () => nowMs };
-  const readValue = segments.readValue.bind(segments);
-  segments.readValue = (id, target, at) => {
+  const readValue = SegmentValueReader.prototype.readValue;
+  using slowRead = spyOn(SegmentValueReader.prototype, "readValue");
+  slowRead.mockImplementation(function (this: SegmentValueReader, id, target, at) {
     nowMs += 2;
     stepMs += 2;
     longestMs = Math.max(longestMs, stepMs);
-    readValue(id, target, at);
-  };
+    readValue.call(this, id, target, at);
+  });
   const inSteps = <R>(steps: Generator<unknown, R, void>): R => {
     for (;;) {
       stepMs = 0;

@@ -21,7 +21,10 @@ async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promis
     machine: new KvStateMachine(),
     node: { status: () => ({ id: 1, diskFull }), health: { stallCause: null } },
     authorizer: EVERY_RIGHT,
-    access: { waitForRestartCatchUp: async () => {}, registerLeaderHandler: () => async () => leadersAnswer },
+    access: {
+      waitForRestartCatchUp: async () => {},
+      registerHandlerToRunOnLeader: () => async () => leadersAnswer,
+    },
     hasLeader: () => true,
     queue: new FairScheduler(),
   };

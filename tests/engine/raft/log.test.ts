@@ -119,7 +119,7 @@ describe("the log", () => {
     for (const through of [1, 4]) expect(() => log.compact(through)).toThrow(AssertionError);
   });
 
-  test("R10: firstIndexOfTerm returns the first index with that term or a later one", () => {
+  test("R10: firstIndexWithTermAtLeast returns the first index with that term or a later one", () => {
     fc.assert(
       fc.property(anyTerms, fc.integer({ min: 0, max: 10 }), (terms, term) => {
         const position = terms.findIndex((other) => other >= term);

@@ -43,7 +43,7 @@ export const fullDiskMutants: readonly Mutant[] = [
     violates: "Pending requests are answered",
     what: "Puts that a full disk holds up get no answer until there is space.",
     file: "src/engine/node/node.ts",
-    find: "      this.#proposer.settleAllAsUnknown(\"the disk is full\");\n",
+    find: '      this.#proposer.settleAllAsUnknown("the disk is full");\n',
     replace: "",
     focus: { ...targeting("fillLeadersDisk"), servers: 2 },
   },
