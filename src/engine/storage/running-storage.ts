@@ -316,13 +316,16 @@ export class RunningStorage implements Storage {
   }
 
   async #saveHardState(next: HardState): Promise<void> {
-    const { stateFile } = this.#dependencies;
+    const { stateFile, endMark } = this.#dependencies;
     const { currentTerm, votedFor, abstainsUntil } = stateFile.current.hardState;
     assert(next.currentTerm >= currentTerm, "currentTerm never falls");
     const keepsVote = next.currentTerm > currentTerm || votedFor === null || next.votedFor === votedFor;
     assert(keepsVote, "a vote never changes within a term");
     const mayAbstain = next.abstainsUntil === null || abstainsUntil !== null;
     assert(mayAbstain, "a server that has voted does not begin to abstain");
+    // The server may vote again because its log has caught up. Make the end mark durable first, so that recovery
+    // notices if the disk loses those entries.
+    if (abstainsUntil !== null && next.abstainsUntil === null) await endMark.sync();
     await stateFile.save({ hardState: next });
   }
 

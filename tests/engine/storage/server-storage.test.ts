@@ -7,6 +7,7 @@ import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk, type FileOperation } from "../../../src/sim/world/memory-file-system.ts";
 import { COMMIT_HINT_FILE } from "../../../src/engine/storage/log/commit-files.ts";
+import { readEndMark } from "../../../src/engine/storage/log/end-mark.ts";
 import { makeDirectoryDurably } from "../../../src/engine/storage/fs/durable-files.ts";
 import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
 import {
@@ -437,4 +438,17 @@ test("S1: the log is durable up to a snapshot before the state file names the sn
   await refusal(storage.persist(group(null, append(noop(2, 1)), compact(2, 1, 0))));
   disk.crash();
   expect((await readServer(disk.mount(), "raft_state")).log.entries).toHaveLength(2);
+});
+
+test("P17: the end mark is durable before a server that has caught up votes again", async () => {
+  const disk = new MemoryDisk();
+  const fs = disk.mount();
+  const hardState = { ...term(1), abstainsUntil: { index: 1, term: 1 } };
+  await createServerStorage(fs, "state", IDENTITY, { hardState });
+  const { storage } = await openServerStorage(fs, "state", IDENTITY.serverId);
+  await storage.persist(group(null, append(noop(1, 1))));
+  await storage.persist(group(term(1)));
+  const afterPowerCut = disk.copyDurableState().mount();
+  expect(await readEndMark(afterPowerCut, "state/server_1", IDENTITY.clusterId)).toMatchObject({ index: 1 });
+  await storage.close();
 });
