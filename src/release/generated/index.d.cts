@@ -52,7 +52,7 @@ interface ConnectOptions {
     readonly password?: string | undefined;
     /** The timeout of `connect`, and the default timeout of all calls. Default: 10,000. */
     readonly timeoutMs?: number | undefined;
-    /** Aborts `connect`, but no later calls. */
+    /** Aborts `connect`. It has no effect once the client is connected. */
     readonly signal?: AbortSignal | undefined;
 }
 /** A string stands for its UTF-8 bytes. */
@@ -174,11 +174,11 @@ interface KeyListing extends AsyncIterable<string> {
 interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
     /** The store's revision that the entries reflect. It decreases only after the cluster was restored or replaced. */
     readonly revision: number;
-    /** Whether the mirror is known to have every write that was acknowledged more than five seconds ago. */
+    /** Whether the mirror is known to be at most five seconds behind the cluster's acknowledged writes. */
     readonly isInTouch: boolean;
     /**
-     * The error that keeps the mirror from updating. "invalidValue" clears when the value is corrected; other errors are
-     * permanent. Outages and restores do not set it.
+     * The error that keeps the mirror from updating. "invalidValue" means that a key's value cannot be decoded, and
+     * clears when that value is corrected. Other errors are permanent. Outages and restores cause no error.
      */
     readonly error: KvError | undefined;
     /** Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it. */
@@ -247,7 +247,7 @@ interface Store<Value, Input = Value> {
         readonly revision: number;
         readonly value: Input;
     }>;
-    /** Replaces the values of several keys in one revision. `change` gets and returns them in the order of the keys. */
+    /** Replaces the values of several keys in one revision. `change` gets and returns the values in the same order as `keys`. */
     update<KeyList extends readonly Bytes[] | []>(keys: KeyList, change: (old: Each<KeyList, Value | undefined>) => readonly Input[] | Promise<readonly Input[]>, options?: WriteOptions): Promise<{
         readonly revision: number;
         readonly values: Each<KeyList, Input>;
