@@ -154,7 +154,7 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   const allowedUs = CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
   const healedUs = timeline.nowUs;
   let follows = false;
-  const hasCaughtUp = healed.runUntil(allowedUs, () => {
+  const isCaughtUp = (): boolean => {
     const isFollower = follower.node?.status().role === "follower";
     check("Stable leader", !follows || isFollower, () => {
       return `server ${follower.id} loses contact to the leader while it gets a snapshot: ${healed.describe()}`;
@@ -162,7 +162,13 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
     follows ||= isFollower && checks.timeoutChecker.electionTimerResetAtUs(follower.id) > healedUs;
     const leaderIndex = leader.node?.status().lastLogIndex;
     return follower.node?.status().durableIndex === leaderIndex;
-  });
+  };
+  let hasCaughtUp = healed.runUntil(allowedUs / 2, isCaughtUp);
+  if (!hasCaughtUp) {
+    // The clients may be adding entries as fast as the follower can store them. Halve their rate.
+    for (const client of clients) client.resume(2 * clients.length * healed.meanReplicationLatencyUs);
+    hasCaughtUp = healed.runUntil(allowedUs / 2, isCaughtUp);
+  }
   for (const client of clients) client.stop();
   const snapshots = follower.installedSnapshotCount - installedSnapshotCount;
   check("Convergence", hasCaughtUp && snapshots <= MAX_SNAPSHOTS_TO_CATCH_UP, () => {
