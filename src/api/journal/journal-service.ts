@@ -16,7 +16,7 @@ import { epochSeconds } from "../../base/observability/metrics.ts";
  * - Its keys are the kinds of journal events that the Timeline RPC returns.
  * - Its values are the kinds that these events get in the cluster's Status reply. Null means that Status omits the event.
  */
-const TIMELINE_KIND_BY_JOURNAL_KIND: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
+const STATUS_EVENT_KIND_BY_JOURNAL_KIND: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
   started: "restarted",
   stopped: "unreachable",
   crashed: "unreachable",
@@ -86,7 +86,7 @@ function readLocalEvents(
   const events =
     method === "Events"
       ? all
-      : all.filter(({ kind }) => kind in TIMELINE_KIND_BY_JOURNAL_KIND).slice(-MAX_TIMELINE_EVENTS);
+      : all.filter(({ kind }) => kind in STATUS_EVENT_KIND_BY_JOURNAL_KIND).slice(-MAX_TIMELINE_EVENTS);
   const fault = `cannot use its journal, so events may be missing${isRedacted ? "" : `: ${journal.fileError}`}`;
   const warnings = [...(journal.fileError === null ? [] : [fault]), ...droppedEventWarnings(events, sinceMs)];
   return {
@@ -146,7 +146,7 @@ export function toStatusReplyEvents(
 ): readonly ClusterEvent[] {
   const down = new Set<MemberId>();
   const found = events.flatMap(({ timeMs, kind: detailed, cause, member: id = 0, term }): ClusterEvent[] => {
-    const kind = TIMELINE_KIND_BY_JOURNAL_KIND[detailed] ?? null;
+    const kind = STATUS_EVENT_KIND_BY_JOURNAL_KIND[detailed] ?? null;
     if (kind === null || cause === "first" || (kind === "reachable" && !down.has(id))) return [];
     if (kind === "unreachable") down.add(id);
     else down.delete(id);
