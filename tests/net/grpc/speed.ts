@@ -26,6 +26,8 @@ const LOADS = [
 /** What is measured of each checkout. */
 interface Library {
   readonly GrpcServer: typeof GrpcServer;
+  readonly createUnaryMethod?: typeof createUnaryMethod;
+  /** The name of `createUnaryMethod` up to release 0.5. */
   readonly unary: typeof createUnaryMethod;
   readonly frameMessage: typeof frameMessage;
 }
@@ -34,9 +36,14 @@ interface Library {
 async function serve(root: string): Promise<void> {
   const files = ["server/server", "server/unary-method", "message"];
   const modules = await Promise.all(files.map((file) => import(`${root}/src/net/grpc/${file}.ts`)));
-  const { GrpcServer, unary, frameMessage }: Library = Object.assign({}, ...modules);
+  const {
+    GrpcServer,
+    unary,
+    createUnaryMethod = unary,
+    frameMessage,
+  }: Library = Object.assign({}, ...modules);
   const answer = frameMessage(Buffer.alloc(10));
-  const method = unary((_, call) => {
+  const method = createUnaryMethod((_, call) => {
     call.send(answer);
     call.end();
   });
