@@ -7,9 +7,21 @@ import { LOGS } from "./logs.ts";
 import { SELF_JOINED_LOGS, VERSION_4_LOGS } from "./version-4-logs.ts";
 import { fixtureOf, replay, type Recording } from "./replay.ts";
 
-const IN_ENGINE = { codec: "engine/kv/commands/command-codec.ts", machine: "engine/kv/state-machine.ts" };
+const IN_ENGINE = {
+  codec: "engine/kv/commands/command-codec.ts",
+  results: "engine/kv/txn/result-codec.ts",
+  machine: "engine/kv/state-machine.ts",
+};
 const RELEASES = new Map([
-  ["08cada9", { logs: LOGS, codec: "kv/command-codec.ts", machine: "kv/state-machine.ts" }],
+  [
+    "08cada9",
+    {
+      logs: LOGS,
+      codec: "kv/command-codec.ts",
+      results: "kv/transaction-codec.ts",
+      machine: "kv/state-machine.ts",
+    },
+  ],
   ["afa4fc6c", { logs: VERSION_4_LOGS, ...IN_ENGINE }],
   ["95f98a20", { logs: SELF_JOINED_LOGS, ...IN_ENGINE }],
 ]);
@@ -21,6 +33,7 @@ const directory = await mkdtemp(`${tmpdir()}/raftkv-release-`);
 try {
   await $`git archive ${commit} src proto | tar -x -C ${directory}`.cwd(`${import.meta.dir}/../../../..`);
   const { encodeCommand, decodeCommand } = await import(`${directory}/src/${release.codec}`);
+  const { encodeResult } = await import(`${directory}/src/${release.results}`);
   const { KvStateMachine } = await import(`${directory}/src/${release.machine}`);
   const recordings = Object.entries(release.logs).map(([name, commands]): Recording => {
     const log = commands.map((each) =>
@@ -32,8 +45,11 @@ try {
       Array.from(machine.store.keys(range), (key) => machine.store.at(key, revision));
     // Up to release 0.5, these methods have other names.
     machine.addToLineage ??= machine.record;
-    machine.startHashing ??= machine.hash;
-    const outcome = replay(machine, decodeCommand, log);
+    machine.startHashing ??= (hasKeys: boolean): unknown => {
+      const hashing = machine.hash(hasKeys);
+      return Object.assign(hashing, { advanceAndGetHashIfDone: hashing.step });
+    };
+    const outcome = replay(machine, decodeCommand, log, encodeResult);
     return { name, log, outcome };
   });
   await Bun.write(fixtureOf(commit), brotliCompressSync(JSON.stringify(recordings)));

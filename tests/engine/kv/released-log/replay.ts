@@ -45,6 +45,7 @@ export function replay(
   machine: KvStateMachine,
   decode: (bytes: Buffer) => Command,
   log: readonly Step[],
+  encode: typeof encodeResult = encodeResult,
 ): Outcome {
   const results: string[] = [];
   for (const step of log) {
@@ -52,7 +53,7 @@ export function replay(
     else {
       const index = machine.appliedIndex + 1;
       const command = Buffer.from(step, "base64");
-      results.push(describe(machine.apply(index, decode(command))));
+      results.push(describe(machine.apply(index, decode(command)), encode));
       if (hasLineage(machine))
         machine.addToLineage({ index, term: 1, payload: { kind: "command", command } });
     }
@@ -92,12 +93,12 @@ function fill(machine: KvStateMachine, count: number): void {
   }
 }
 
-function describe(result: ApplyResult): string {
+function describe(result: ApplyResult, encode: typeof encodeResult): string {
   if (result.kind === "expired") return result.kind;
   const answer = result.kind === "refused" ? result.why : result.answer;
   if (answer === null || typeof answer === "string") return `${result.kind} ${answer}`;
   const long = result.kind === "applied" ? result.long : undefined;
-  const response = long === undefined ? answer.response : encodeResult(long).toString("latin1");
+  const response = long === undefined ? answer.response : encode(long).toString("latin1");
   return `${result.kind} at ${answer.revision}: ${short(response)}`;
 }
 
