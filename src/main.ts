@@ -53,7 +53,7 @@ async function runJob(job: InterruptibleJob, asJson: boolean): Promise<number> {
   const signal = createAbortSignalForTermination();
   const { output, exitCode } = await job.run(signal).catch(failureResult);
   await print(output, asJson);
-  return signal.aborted && job.ownsExitCode !== true ? Number(signal.reason) : exitCode;
+  return signal.aborted && job.keepsExitCodeAfterSignal !== true ? Number(signal.reason) : exitCode;
 }
 
 /** Runs the service until a signal arrives or it ends by itself. Returns the exit code. */

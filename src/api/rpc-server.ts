@@ -97,9 +97,9 @@ export interface RpcServerOptions {
   readonly transport?: GrpcServerFactory;
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
-  readonly onRefused?: (client: string, reason: string) => void;
+  readonly onClientRefused?: (client: string, reason: string) => void;
   /** Called when the server closes a connection because its client misbehaved or holds too much memory. */
-  readonly onDropped?: (client: string, reason: string) => void;
+  readonly onConnectionDropped?: (client: string, reason: string) => void;
   readonly guard?: Pick<AuthGuard, "authorizeUnlessDeferred"> | null;
   /** The port's TLS settings. By default it serves plaintext. */
   readonly tls?: ServerTls | null;
@@ -113,7 +113,7 @@ export interface RpcServerOptions {
   /** Whether this is a client port, which does not serve the methods that only members call. */
   readonly isForClients?: boolean;
   /** Called when a call begins. Returns a callback for its final status. */
-  readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
+  readonly onCallStarted?: (path: string, call: ServerCall) => (status: number) => void;
 }
 
 /** Serves RPCs of raft.proto on a set of addresses, and other HTTP requests on the same port. */
@@ -127,20 +127,20 @@ export class RpcServer {
   #closeGraceMs = CLOSE_GRACE_MS;
 
   /**
-   * `onRefused` is called with the client's address and the reason when TLS prevents a connection. Without a `guard`,
+   * `onClientRefused` is called with the client's address and the reason when TLS prevents a connection. Without a `guard`,
    * all calls are allowed.
    */
   constructor({
     transport = newGrpcServer,
     http,
-    onRefused,
-    onDropped,
+    onClientRefused,
+    onConnectionDropped,
     guard = null,
     gate = null,
     access,
     isForClients = false,
     tls = null,
-    observe,
+    onCallStarted,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
     queue = new FairScheduler(),
   }: RpcServerOptions = {}) {
@@ -150,12 +150,12 @@ export class RpcServer {
     this.#isClientPort = isForClients;
     this.#server = transport({
       tls,
-      ...(onRefused === undefined ? {} : { onRefused }),
+      ...(onClientRefused === undefined ? {} : { onClientRefused }),
       ...(guard === null ? {} : { authorize: (call, path) => guard.authorizeUnlessDeferred(call, path) }),
-      ...(observe === undefined ? {} : { observe }),
-      ...(onDropped === undefined ? {} : { onDropped }),
-      turns: this.queue,
-      isUrgent: (path) => URGENT_PEER_METHOD_PATHS.has(path),
+      ...(onCallStarted === undefined ? {} : { onCallStarted }),
+      ...(onConnectionDropped === undefined ? {} : { onConnectionDropped }),
+      scheduler: this.queue,
+      isHighPriorityMethod: (path) => URGENT_PEER_METHOD_PATHS.has(path),
       classifyCaller: classifyAsMemberProbeOrClient,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
@@ -224,6 +224,6 @@ function classifyAsMemberProbeOrClient(path: string): CallerClass {
   // A port accepts a few connections beyond its limit, and may evict them later, unless they are classified as
   // "member". Only Raft RPCs count for that. Some other peer RPCs need no credentials, so any client could call one to
   // avoid eviction.
-  if (row?.rights === "raft") return "member";
+  if (row?.requiredPrivilege === "raft") return "member";
   return row?.peer !== undefined || HEALTH_CHECK_PATHS.has(path) ? "probe" : "client";
 }

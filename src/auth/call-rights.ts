@@ -32,5 +32,5 @@ export const REQUIRED_PRIVILEGES = {
 
 /** Maps each gRPC method path to the method's privilege class. */
 export const PRIVILEGE_CLASS_BY_PATH: ReadonlyMap<string, PrivilegeClass> = new Map(
-  Array.from(METHODS, ([path, { rights }]) => [path, rights]),
+  Array.from(METHODS, ([path, { requiredPrivilege }]) => [path, requiredPrivilege]),
 );

@@ -33,7 +33,7 @@ export interface AuthGuardOptions {
   /** Whether this process accepts only TLS connections from clients. */
   readonly isEncrypted: boolean;
   /** Whether all peers share the cluster secret. Ignored with TLS, where certificates authenticate peers. */
-  readonly arePeersProven?: boolean;
+  readonly mustPeersAuthenticate?: boolean;
   readonly authenticator: Authenticator;
   readonly getAuthState: () => UserAuthView;
   /**
@@ -41,7 +41,7 @@ export interface AuthGuardOptions {
    * check to the member to which it forwards the call. A member defers the check until it has applied the latest
    * permissions.
    */
-  readonly checkedLater?: ReadonlySet<string>;
+  readonly methodsAuthorizedLater?: ReadonlySet<string>;
   /** Called with the client's address and the reason when a call is refused. */
   readonly onRefused?: (client: string, reason: string) => void;
 }
@@ -71,9 +71,9 @@ export class AuthGuard {
     this.#options = options;
   }
 
-  /** Calls `authorize` before a method begins, unless the method is in `checkedLater`. */
+  /** Calls `authorize` before a method begins, unless the method is in `methodsAuthorizedLater`. */
   authorizeUnlessDeferred(call: CallWithCallerInfo, path: string): void {
-    if (this.#options.checkedLater?.has(path) !== true) this.authorize(call, path);
+    if (this.#options.methodsAuthorizedLater?.has(path) !== true) this.authorize(call, path);
   }
 
   /** Returns whether the caller may call everything, because neither TLS nor authentication is in use. */
@@ -127,7 +127,7 @@ export class AuthGuard {
   }
 
   #identifyAndAuthorize(call: CallWithCallerInfo, path: string): CallerIdentity {
-    const { isEncrypted, arePeersProven = false } = this.#options;
+    const { isEncrypted, mustPeersAuthenticate = false } = this.#options;
     const authority = this.#options.getAuthState();
     const { isEnabled } = authority;
     if (this.#mayCallEveryMethod(call)) return cachedIdentityOf(call);
@@ -140,7 +140,7 @@ export class AuthGuard {
       const what = "clients without a certificate need a user, but authentication is not enabled";
       throw new GrpcError(STATUS.permissionDenied, `${what}: see "raftkv auth enable --help"`);
     }
-    if (needed === "anybody" || (needed === "server" && !isEncrypted && !arePeersProven)) {
+    if (needed === "anybody" || (needed === "server" && !isEncrypted && !mustPeersAuthenticate)) {
       return cachedIdentityOf(call);
     }
     const identity = this.authenticator.identify(

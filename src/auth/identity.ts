@@ -55,8 +55,8 @@ const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
  * load, and to record who caused a revision or an event.
  */
 const PATHS_FORWARDING_CLIENT_ADDRESS = methodPathsWhere(
-  ({ rights }, path) =>
-    path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
+  ({ requiredPrivilege }, path) =>
+    path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(requiredPrivilege),
 );
 const UNTRUSTED_CLIENT_HEADER_VALUE = "stranger";
 const ACT_AS_USER_PREFIX = "user ";
@@ -73,7 +73,7 @@ interface ConnectionAuthInfo {
   /** Whether the connection is treated as coming from a cluster process. */
   isFromServer: boolean;
   /** Whether the caller's certificate would identify a peer, but counts only as a user's because this is a client port. */
-  hasServerCertificate?: boolean;
+  hasPeerCertOnClientPort?: boolean;
   /** The common name of the client certificate, or null if there is none. */
   readonly user: ByteString | null;
   /** Caches the last valid proof of the cluster secret, because checking one takes 8 µs. */
@@ -107,7 +107,7 @@ export interface AuthenticatorOptions {
   /** The path of the cluster secret file, or null if there is none. */
   readonly clusterSecretPath: string | null;
   /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
-  readonly distrustsClients?: boolean;
+  readonly marksAnonymousCallsUntrusted?: boolean;
   /** The certificate that this process shows to its peers. It decides which certificates `isPeerCertificate` accepts. */
   readonly ownCertificate?: X509Certificate | null;
 }
@@ -125,7 +125,12 @@ export class Authenticator {
   readonly #credentialsByConnection = new WeakMap<ByteStream, ConnectionAuthInfo>();
 
   constructor(
-    { dialer, clusterSecretPath, distrustsClients = false, ownCertificate = null }: AuthenticatorOptions,
+    {
+      dialer,
+      clusterSecretPath,
+      marksAnonymousCallsUntrusted = false,
+      ownCertificate = null,
+    }: AuthenticatorOptions,
     secret: SecretProverAndVerifier = new ClusterSecret(clusterSecretPath),
   ) {
     this.dialer = dialer;
@@ -135,7 +140,7 @@ export class Authenticator {
     this.secretProverAndVerifier = secret;
     this.#ownCertificate = ownCertificate;
     this.#anonymousMetadata = [
-      [ACT_AS_HEADER, distrustsClients ? UNTRUSTED_CLIENT_HEADER_VALUE : "anonymous"],
+      [ACT_AS_HEADER, marksAnonymousCallsUntrusted ? UNTRUSTED_CLIENT_HEADER_VALUE : "anonymous"],
     ];
   }
 
@@ -247,7 +252,7 @@ export class Authenticator {
       // A CLI command that uses a server certificate always sends `raftkv-as: server`. A client port does not grant
       // that claim (see `withoutPeerPrivileges`). Instead of refusing the command, treat it as the user that the
       // certificate names.
-      const isOwnCall = who === "server" && client.hasServerCertificate === true;
+      const isOwnCall = who === "server" && client.hasPeerCertOnClientPort === true;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }
     if (who === "server") return SERVER_CALLER_IDENTITY;
@@ -270,7 +275,7 @@ export class Authenticator {
   /** Treats the connection's certificate as a user certificate, even if it is also valid for servers. */
   treatAsClient(connection: ByteStream): void {
     const client = this.#connectionCredentials(connection);
-    client.hasServerCertificate ??= client.isFromServer;
+    client.hasPeerCertOnClientPort ??= client.isFromServer;
     client.isFromServer = false;
   }
 

@@ -207,7 +207,7 @@ export class Authorizer {
   }
 
   lazyPermissionsNeededForKeys(keys: AccessedKeys | null): GetRequiredPermissions {
-    const operation = keys?.isFiltered ? null : keys?.operation;
+    const operation = keys?.omitsUnreadableKeys ? null : keys?.operation;
     return operation
       ? () => permissionsNeededForOperation(operation, this.#stateMachine.store)
       : NO_PERMISSIONS_REQUIRED;

@@ -45,7 +45,7 @@ interface TokenClaims {
   /** Null if the token was issued by release 0.3 or by an external JWT issuer. */
   readonly loginRevisionAndTime: StoreRevisionAndTimeAtLogin | null;
   /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the first write after the login. */
-  isLoginTimeChecked?: boolean;
+  wasCheckedForClockSetBack?: boolean;
 }
 
 export interface TokenOptions {
@@ -163,8 +163,8 @@ function wasClockSetBack(claim: TokenClaims, { store }: AuthAndStore): boolean {
   if (claim.loginRevisionAndTime === null || store === undefined) return false;
   const [revision, timeMs] = claim.loginRevisionAndTime;
   if ((store.stamps.lastBackwardJump?.[0] ?? 0) > revision) return true;
-  if (claim.isLoginTimeChecked === true || store.revision <= revision) return false;
-  claim.isLoginTimeChecked = true;
+  if (claim.wasCheckedForClockSetBack === true || store.revision <= revision) return false;
+  claim.wasCheckedForClockSetBack = true;
   try {
     const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
     return next !== null && next.timeMs < timeMs - MAX_CLOCK_SKEW_MS;

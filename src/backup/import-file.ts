@@ -39,7 +39,8 @@ export async function* readImportFile(
   for await (const lines of isLines
     ? readJsonLines(chunks)
     : readTopLevelValues(new JsonCursor(chunks), warn)) {
-    for (const { dropped } of lines) if (dropped !== undefined) counts[dropped] += 1;
+    for (const { droppedAttribute } of lines)
+      if (droppedAttribute !== undefined) counts[droppedAttribute] += 1;
     yield lines;
   }
   for (const what of ["lease", "flags"] as const)

@@ -20,7 +20,7 @@ export interface KeyValueRecord extends KeyValueToPut {
    * Set if the record is imported without one of its attributes. A lease is dropped because etcd's output lacks its
    * TTL. Consul's flags are dropped because RaftKV has no equivalent.
    */
-  readonly dropped?: "lease" | "flags";
+  readonly droppedAttribute?: "lease" | "flags";
 }
 
 /** Where a record begins. */
@@ -112,7 +112,7 @@ function decodeEtcdRecord({ key, value, lease }: Fields, place: RecordLocation):
     value: decodeBase64Field(place, "value", value ?? ""),
     ttl: null,
   };
-  return Number(lease ?? 0) === 0 ? content : { ...content, dropped: "lease" };
+  return Number(lease ?? 0) === 0 ? content : { ...content, droppedAttribute: "lease" };
 }
 
 function decodeConsulRecord({ key, value, flags }: Fields, place: RecordLocation): KeyValueRecord {
@@ -121,7 +121,7 @@ function decodeConsulRecord({ key, value, flags }: Fields, place: RecordLocation
     value: decodeBase64Field(place, "value", value === null ? "" : value),
     ttl: null,
   };
-  return Number(flags) === 0 ? content : { ...content, dropped: "flags" };
+  return Number(flags) === 0 ? content : { ...content, droppedAttribute: "flags" };
 }
 
 function decodeBase64Field(place: RecordLocation, field: string, value: unknown): ByteString {

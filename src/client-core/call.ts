@@ -18,18 +18,18 @@ export interface CallHooks<Response, Failure extends FailedAttempt = FailedAttem
   readonly loginManager: LoginManager | null;
   readonly authenticate: Authenticate;
   /** Returns a promise to await before the next attempt, or null if there is nothing to wait for. */
-  prepare?(): Promise<void> | null;
+  waitBeforeAttempt?(): Promise<void> | null;
   send(): Promise<{ readonly response: Response } | Failure>;
   /**
    * Waits for a login, but only until this call's deadline. The login is not cancelled at the deadline, because other
    * calls may be waiting for it.
    */
-  limitLoginWait?(login: Promise<boolean>): Promise<boolean | undefined>;
+  awaitLoginUntilDeadline?(login: Promise<boolean>): Promise<boolean | undefined>;
   /**
    * Prepares to retry after a failure that may be fixed by waiting or by switching to another member. If this hook is
    * omitted, a call is retried only after a new login.
    */
-  retry?(failure: Failure): void;
+  prepareRetry?(failure: Failure): void;
 }
 
 export async function callWithRetries<Response, Failure extends FailedAttempt>(
@@ -37,7 +37,7 @@ export async function callWithRetries<Response, Failure extends FailedAttempt>(
 ): Promise<Response> {
   const { loginManager } = steps;
   for (let logins = 0; ;) {
-    const preparing = steps.prepare?.() ?? null;
+    const preparing = steps.waitBeforeAttempt?.() ?? null;
     if (preparing !== null) await preparing;
     const token = loginManager?.token ?? null;
     const outcome = await steps.send();
@@ -49,11 +49,11 @@ export async function callWithRetries<Response, Failure extends FailedAttempt>(
       logins += 1;
       const renewal = loginManager?.renew(error, token, steps.authenticate);
       const isRenewed =
-        renewal !== undefined && (await (steps.limitLoginWait?.(renewal) ?? renewal)) !== false;
+        renewal !== undefined && (await (steps.awaitLoginUntilDeadline?.(renewal) ?? renewal)) !== false;
       // Retry the error "oldToken" even if no new login took place. etcd returns it when a user or role changes during
       // a call, even to a client that authenticates by certificate and so has no token to renew.
       if (!isRenewed && !hasErrorName(error, "oldToken")) throw error;
-    } else if (remedy === null || remedy === "login" || steps.retry === undefined) throw error;
-    else steps.retry(outcome);
+    } else if (remedy === null || remedy === "login" || steps.prepareRetry === undefined) throw error;
+    else steps.prepareRetry(outcome);
   }
 }

@@ -246,7 +246,7 @@ export class FailoverConnection {
       return await callWithRetries<Response, AttemptFailure>({
         loginManager: login,
         authenticate: this.#authenticate,
-        prepare: () => {
+        waitBeforeAttempt: () => {
           const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pendingLogin;
           return isReady ? null : this.#awaitEndpoint(call);
         },
@@ -264,8 +264,8 @@ export class FailoverConnection {
           if ("error" in outcome) call.lastError = outcome.error;
           return outcome;
         },
-        limitLoginWait: (renewal) => raceAgainstDeadline(renewal, budget),
-        retry: (failure) => this.#prepareRetry(call, failure, write),
+        awaitLoginUntilDeadline: (renewal) => raceAgainstDeadline(renewal, budget),
+        prepareRetry: (failure) => this.#prepareRetry(call, failure, write),
       });
     } catch (error) {
       // An "unauthenticated" error carries no cluster id. If the endpoint's id is still unchecked, the error may come

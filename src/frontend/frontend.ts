@@ -58,23 +58,24 @@ export interface CommonFrontendOptions {
   readonly authenticator: Authenticator;
 }
 
-export interface FrontendOptions extends CommonFrontendOptions, Pick<SupervisorOptions, "sharesMachine"> {
+export interface FrontendOptions
+  extends CommonFrontendOptions, Pick<SupervisorOptions, "mayShareHostWithOtherCluster"> {
   /**
    * The number of servers to create if no cluster exists. If a cluster exists, its servers are restarted with their
    * data instead. With null, no server is started.
    */
   readonly initialServerCount: number | null;
   /** The settings of --force-new-cluster, which starts the server with the most complete log as a one-member cluster. */
-  readonly forced?: ForceNewClusterIntent | null;
+  readonly forceNewCluster?: ForceNewClusterIntent | null;
   readonly version: string;
-  readonly pages?: WebPageHandler;
+  readonly webPageHandler?: WebPageHandler;
   /** Aborting this signal cancels the frontend's startup, and stops any servers started so far. */
-  readonly stop?: AbortSignal;
+  readonly startupAbortSignal?: AbortSignal;
   /** The command that starts a server process. It defaults to this executable. */
-  readonly command?: readonly string[];
+  readonly raftkvCommand?: readonly string[];
   readonly timings?: Partial<SupervisorTimings>;
   /** The command that starts the backup agent, without its --address flag. */
-  readonly agentCommand?: readonly string[] | null;
+  readonly backupAgentCommand?: readonly string[] | null;
 }
 
 export interface Frontend {
@@ -93,10 +94,17 @@ export interface SupervisingFrontend extends Frontend {
  * RaftKvError "io" if the port is in use, or with the error from taking over an existing cluster or creating a new one.
  */
 export async function startFrontend(options: FrontendOptions): Promise<SupervisingFrontend> {
-  const { config, authenticator, initialServerCount, stop, forced = null, agentCommand = null } = options;
-  const agent = agentCommand === null ? null : new BackupAgentProcess(agentCommand);
+  const {
+    config,
+    authenticator,
+    initialServerCount,
+    startupAbortSignal,
+    forceNewCluster = null,
+    backupAgentCommand = null,
+  } = options;
+  const agent = backupAgentCommand === null ? null : new BackupAgentProcess(backupAgentCommand);
   const current = new CurrentCluster(authenticator, {
-    onMembers: (cluster) => {
+    onMembersChanged: (cluster) => {
       supervisor.recordMembers(cluster);
       agent?.ensureRunningForCluster(cluster);
     },
@@ -105,41 +113,41 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     config,
     authenticator,
     fs: new OsFileSystem(),
-    raftkvCommand: options.command ?? selfCommand(),
+    raftkvCommand: options.raftkvCommand ?? selfCommand(),
     logger: createLogger("frontend", "supervisor"),
     onClusterChanged: (cluster) => {
       current.set(cluster);
       if (cluster !== null && cluster !== "changing") agent?.ensureRunningForCluster(cluster);
     },
     timings: options.timings ?? {},
-    sharesMachine: options.sharesMachine,
+    mayShareHostWithOtherCluster: options.mayShareHostWithOtherCluster,
   });
   const serving = await startFrontendServices(options, current, supervisor);
   const logger = createLogger("frontend");
   const cancel = (): void => {
     supervisor.stopAll().catch((error: unknown) => logger.error("not every server was stopped", { error }));
   };
-  stop?.addEventListener("abort", cancel);
+  startupAbortSignal?.addEventListener("abort", cancel);
   let adoptedSize: number | null;
   try {
-    const cluster = await supervisor.adoptExistingCluster(forced);
+    const cluster = await supervisor.adoptExistingCluster(forceNewCluster);
     adoptedSize = cluster?.members.length ?? null;
     if (cluster === null) {
       if (initialServerCount === null) current.set(null);
-      else await supervisor.newCluster(initialServerCount);
-    } else if (initialServerCount !== null || forced !== null) {
+      else await supervisor.replaceWithNewCluster(initialServerCount);
+    } else if (initialServerCount !== null || forceNewCluster !== null) {
       await supervisor.startMembers(deadlineIn(MEMBER_START_TIMEOUT_MS));
     }
   } catch (error) {
     try {
-      if (stop?.aborted === true) await supervisor.stopAll();
+      if (startupAbortSignal?.aborted === true) await supervisor.stopAll();
     } finally {
       await Promise.all([serving.close(), agent?.stop()]);
       await supervisor.releaseLock();
     }
     throw error;
   } finally {
-    stop?.removeEventListener("abort", cancel);
+    startupAbortSignal?.removeEventListener("abort", cancel);
   }
   return {
     memberCountFoundAtStartup: adoptedSize,
@@ -159,7 +167,7 @@ export interface RoutingFrontendOptions extends CommonFrontendOptions {
   /** The server addresses at which to look for the cluster. Must not be empty. */
   readonly seeds: readonly SeedServer[];
   readonly version: string;
-  readonly pages?: WebPageHandler;
+  readonly webPageHandler?: WebPageHandler;
 }
 
 /**
@@ -196,8 +204,8 @@ async function startFrontendServices(
     tls,
     authenticator,
     version,
-    pages,
-  }: Pick<FrontendOptions, keyof CommonFrontendOptions | "version" | "pages">,
+    webPageHandler,
+  }: Pick<FrontendOptions, keyof CommonFrontendOptions | "version" | "webPageHandler">,
   current: CurrentCluster,
   servers: ServerProcessManager,
 ): Promise<Pick<RpcServer, "drain" | "close">> {
@@ -211,11 +219,11 @@ async function startFrontendServices(
   const http = httpService({
     version,
     listenHosts: hosts,
-    isEncrypted,
+    portRequiresTls: isEncrypted,
     problems: (isUrgent) => current.problems(isUrgent),
     metrics: () => [...calls.collect(), ...certificates.metrics()],
     serveGrpc: (connection) => rpcServer.serve(connection),
-    pages,
+    webPageHandler,
   });
   // A request to start servers may arrive while none is running. Its permissions are therefore checked against the
   // users that the servers have saved on disk.
@@ -226,7 +234,7 @@ async function startFrontendServices(
     isEncrypted,
     authenticator,
     getAuthState: () => authority,
-    checkedLater: methodPathsWhere(({ frontend }) => frontend !== undefined),
+    methodsAuthorizedLater: methodPathsWhere(({ frontend }) => frontend !== undefined),
     onRefused: throttledConnectionLogger(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
@@ -241,9 +249,9 @@ async function startFrontendServices(
     http,
     tls,
     maxRequestBytes: etcdRequestSizeLimit(config.limits),
-    observe: (path, call) => calls.begin(path, call),
-    onRefused: throttledConnectionLogger(log, "connection refused"),
-    onDropped: throttledConnectionLogger(log, "connection closed"),
+    onCallStarted: (path, call) => calls.begin(path, call),
+    onClientRefused: throttledConnectionLogger(log, "connection refused"),
+    onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
     guard: config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca ? guard : withoutPeerPrivileges(guard),
   });
   const service = frontEndService({

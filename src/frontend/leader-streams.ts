@@ -168,7 +168,7 @@ export class LeaderStreamRelay {
     }
     const client = member.dialer.newClient(member.address, {
       maxMessageBytes: Infinity,
-      silenceMs: PING_AFTER_IDLE_MS,
+      keepaliveIntervalMs: PING_AFTER_IDLE_MS,
       streamWindowBytes: STREAM_WINDOW_BYTES,
     });
     const connection = {

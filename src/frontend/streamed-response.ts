@@ -80,11 +80,11 @@ export class StreamedResponse implements ResponseHandler {
       throw this.#callOutcome.error ?? NOT_EXACTLY_ONE_MESSAGE_ERROR;
   }
 
-  began(headers: readonly HeaderField[]): void {
+  onResponseHeaders(headers: readonly HeaderField[]): void {
     if (hasDelayedByRateLimitHeader(headers)) this.onRateLimitDelay?.();
   }
 
-  bytes(bytes: Buffer): void {
+  onRawBytes(bytes: Buffer): void {
     this.#chunks.push(bytes);
     this.#receivedBytes += bytes.length;
     if (

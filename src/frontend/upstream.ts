@@ -33,7 +33,7 @@ export class UpstreamStream extends ClientStream {
     }
   }
 
-  admits(byteLength: number): boolean {
+  isReadyForMessage(byteLength: number): boolean {
     if (byteLength < MIN_BYTES_NEEDING_RESERVATION) return true;
     this.#memoryForIncomingMessage ??= this.#downstream.memory.reserveForProxiedMessage(byteLength, () =>
       this.call.openWindowForMessage(),

@@ -28,7 +28,7 @@ export interface ClusterConnectionOptions {
   readonly dialer: Dialer;
   readonly addresses?: AddressOverrides;
   /** Called when the leader reports a changed member list. */
-  readonly onMembers?: (cluster: Cluster) => void;
+  readonly onMembersChanged?: (cluster: Cluster) => void;
 }
 
 const STATUS_TIMEOUT_MS = 500;
@@ -63,8 +63,13 @@ export class ClusterConnection {
   #pollCount = 0;
   #closed = false;
 
-  constructor({ cluster, dialer, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
-    this.#onMembersChanged = onMembers;
+  constructor({
+    cluster,
+    dialer,
+    addresses = new Map(),
+    onMembersChanged = () => {},
+  }: ClusterConnectionOptions) {
+    this.#onMembersChanged = onMembersChanged;
     this.#members = new KnownMembers(cluster, addresses);
     this.#clients = new MemberRpcClients(this.#members.cluster, dialer);
   }

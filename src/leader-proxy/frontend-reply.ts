@@ -25,7 +25,7 @@ export function failedReply(code: WireCode, error: string): ReplyFromFrontend {
 
 /** Returns the reply to a call that was refused before it was sent to any server. */
 export function refusedReply(error: RaftKvError): ReplyFromFrontend {
-  return failedReply(ERROR_WIRE_MAPPINGS[error.code].wire, describeError(error));
+  return failedReply(ERROR_WIRE_MAPPINGS[error.code].replyCode, describeError(error));
 }
 
 /**
@@ -33,5 +33,5 @@ export function refusedReply(error: RaftKvError): ReplyFromFrontend {
  * involve the leader.
  */
 export function failedStartOrStopReply(error: RaftKvError): ReplyFromFrontend {
-  return { wrongLeader: false, error: describeError(error), code: ERROR_WIRE_MAPPINGS[error.code].wire };
+  return { wrongLeader: false, error: describeError(error), code: ERROR_WIRE_MAPPINGS[error.code].replyCode };
 }

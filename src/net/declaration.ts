@@ -50,14 +50,14 @@ type PermissionCheckTiming =
 interface MethodTraits {
   readonly check?: Exclude<PermissionCheckTiming, "atStart">;
   /** Rate limits do not apply, although the method accesses keys. Set it on methods that release a lock or only wait. */
-  readonly unrated?: true;
+  readonly isExemptFromRateLimits?: true;
   /**
    * Excluded from the per-client load statistics. A member passes this call on to its peers, which would otherwise
    * count that member as a client.
    */
-  readonly uncounted?: true;
+  readonly isOmittedFromClientLoad?: true;
   /** The handler keeps no reference to the request after responding, so its buffer can be reused. */
-  readonly borrowsRequest?: true;
+  readonly allowsRequestBufferReuse?: true;
   /**
    * Marks a peer-only method, which client ports do not serve.
    * - "queued": scheduled like a client call.
@@ -77,23 +77,23 @@ interface MethodTraits {
   readonly isMultiplexed?: true;
   readonly stream?: "server" | "bidi";
   /** A call may block indefinitely. */
-  readonly endless?: true;
+  readonly mayBlockIndefinitely?: true;
   /**
    * Excluded from latency metrics, because the method waits for a lock, process or transfer. Alert rules written for
    * etcd would mistake those waits for slow requests.
    */
-  readonly untimed?: true;
+  readonly isOmittedFromLatencyMetrics?: true;
   /**
    * Any request may produce a large response, so the server reserves extra memory for every call
    * (api/etcd/kv/answer-size.ts).
    */
-  readonly largeAnswer?: true;
+  readonly mayHaveLargeResponse?: true;
   /** The method can be retried safely, although its `FrontendRoute` is not "read" or "localRead". */
   readonly isSafeToRetry?: true;
 }
 
 interface MethodSpec<Request> extends Omit<MethodTraits, "check"> {
-  readonly rights: PrivilegeClass;
+  readonly requiredPrivilege: PrivilegeClass;
   readonly format: RequestSpec<Request>;
   readonly check: PermissionCheckTiming;
   /**
@@ -102,7 +102,7 @@ interface MethodSpec<Request> extends Omit<MethodTraits, "check"> {
    */
   readonly frontend?: FrontendRoute;
   /** The method's paths in the JSON gateway, after "/v3/". */
-  readonly json: readonly string[];
+  readonly jsonGatewayPaths: readonly string[];
 }
 
 export interface MethodDeclaration<Request = unknown> extends MethodSpec<Request> {
@@ -123,7 +123,14 @@ export function declareRpc<Request>(
   traits: MethodTraits = {},
 ): MethodSpec<Request> {
   const check = traits.check ?? (format.keys === undefined ? "atStart" : "linearizable");
-  return { ...traits, rights, format, check, json, ...(frontend !== null && { frontend }) };
+  return {
+    ...traits,
+    requiredPrivilege: rights,
+    format,
+    check,
+    jsonGatewayPaths: json,
+    ...(frontend !== null && { frontend }),
+  };
 }
 
 /** Declares a method of etcd's API. Its handler checks permissions itself, to report errors in the same order as etcd. */

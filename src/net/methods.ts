@@ -39,23 +39,34 @@ import type { ServiceName } from "./wire/definition.ts";
 
 export const RPC = {
   FrontEnd: declareService("raft.FrontEnd", {
-    StartRaft: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StartRaft"], { untimed: true }),
-    NewCluster: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/NewCluster"], { untimed: true }),
-    StartServer: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StartServer"], { untimed: true }),
-    StopServer: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StopServer"], { untimed: true }),
-    ReplaceServer: declareRpc("cluster", KEYLESS_SPEC, "own", [], { untimed: true }),
+    StartRaft: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StartRaft"], {
+      isOmittedFromLatencyMetrics: true,
+    }),
+    NewCluster: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/NewCluster"], {
+      isOmittedFromLatencyMetrics: true,
+    }),
+    StartServer: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StartServer"], {
+      isOmittedFromLatencyMetrics: true,
+    }),
+    StopServer: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StopServer"], {
+      isOmittedFromLatencyMetrics: true,
+    }),
+    ReplaceServer: declareRpc("cluster", KEYLESS_SPEC, "own", [], { isOmittedFromLatencyMetrics: true }),
     Get: declareRpc("keys", SPEC_OF_GET_SENT_TO_FRONTEND, "own", [], {
-      largeAnswer: true,
+      mayHaveLargeResponse: true,
       isSafeToRetry: true,
       check: "inHandler",
     }),
     Put: declareRpc("keys", NATIVE_PUT_REQUEST_SPEC, "own", [], { check: "inHandler" }),
     PutMany: declareRpc("keys", PUT_MANY_REQUEST_SPEC, "own", [], { check: "inHandler" }),
     Status: declareRpc("open", KEYLESS_SPEC, "own", ["raftkv/Status"], { isSafeToRetry: true }),
-    CompareMembers: declareRpc("open", KEYLESS_SPEC, "own", [], { untimed: true, isSafeToRetry: true }),
+    CompareMembers: declareRpc("open", KEYLESS_SPEC, "own", [], {
+      isOmittedFromLatencyMetrics: true,
+      isSafeToRetry: true,
+    }),
     ExpiringClients: declareRpc("cluster", KEYLESS_SPEC, "own", [], { isSafeToRetry: true }),
     WhoAmI: declareRpc("open", KEYLESS_SPEC, "own", ["raftkv/WhoAmI"], { isSafeToRetry: true }),
-    AddMember: declareRpc("cluster", KEYLESS_SPEC, "own", [], { untimed: true }),
+    AddMember: declareRpc("cluster", KEYLESS_SPEC, "own", [], { isOmittedFromLatencyMetrics: true }),
     PromoteMember: declareRpc("cluster", KEYLESS_SPEC, "own", []),
     RemoveMember: declareRpc("cluster", KEYLESS_SPEC, "own", []),
     TransferLeadership: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/TransferLeadership"]),
@@ -70,13 +81,13 @@ export const RPC = {
     Get: declareRpc("keys", SPEC_OF_GET_SENT_TO_MEMBER, null, [], { check: "inHandler" }),
     Put: declareRpc("keys", NATIVE_PUT_REQUEST_SPEC, null, [], { check: "inHandler" }),
     PutMany: declareRpc("keys", PUT_MANY_REQUEST_SPEC, null, [], { check: "inHandler" }),
-    TakeSnapshot: declareRpc("cluster", KEYLESS_SPEC, null, [], { untimed: true }),
+    TakeSnapshot: declareRpc("cluster", KEYLESS_SPEC, null, [], { isOmittedFromLatencyMetrics: true }),
     ReadSnapshot: declareRpc("cluster", KEYLESS_SPEC, null, []),
-    AddMember: declareRpc("cluster", KEYLESS_SPEC, null, [], { untimed: true }),
+    AddMember: declareRpc("cluster", KEYLESS_SPEC, null, [], { isOmittedFromLatencyMetrics: true }),
     PromoteMember: declareRpc("cluster", KEYLESS_SPEC, null, []),
     RemoveMember: declareRpc("cluster", KEYLESS_SPEC, null, []),
     TransferLeadership: declareRpc("cluster", KEYLESS_SPEC, null, []),
-    CountErrors: declareRpc("cluster", KEYLESS_SPEC, null, [], { uncounted: true }),
+    CountErrors: declareRpc("cluster", KEYLESS_SPEC, null, [], { isOmittedFromClientLoad: true }),
     AppendEntries: declarePeerRpc("commands", { hidesTimeout: true, isMultiplexed: true }),
     RequestVote: declarePeerRpc("urgent"),
     InstallSnapshot: declarePeerRpc("urgent", { hidesTimeout: true }),
@@ -99,7 +110,7 @@ export const RPC = {
   }),
   History: declareService("raft.History", {
     Changes: declareRpc("keys", HISTORY_CHANGES_REQUEST_SPEC, "read", ["raftkv/Changes"], {
-      largeAnswer: true,
+      mayHaveLargeResponse: true,
     }),
     Moment: declareRpc("keys", requestSpecFromCodec(REVISION_TIME_RPC), "read", ["raftkv/Moment"], {
       check: "linearizable",
@@ -107,39 +118,51 @@ export const RPC = {
   }),
   Sizes: declareService("raft.Sizes", {
     Children: declareRpc("keys", requestSpecFromCodec(SIZES_UNDER_PREFIX_RPC), "read", ["raftkv/Children"], {
-      largeAnswer: true,
-      untimed: true,
+      mayHaveLargeResponse: true,
+      isOmittedFromLatencyMetrics: true,
       check: "linearizable",
     }),
   }),
   Backup: declareService("raft.Backup", {
-    ReadLog: declareRpc("cluster", KEYLESS_SPEC, "own", [], { untimed: true, isSafeToRetry: true }),
-    TakeBase: declareRpc("cluster", KEYLESS_SPEC, "own", [], { untimed: true, isSafeToRetry: true }),
+    ReadLog: declareRpc("cluster", KEYLESS_SPEC, "own", [], {
+      isOmittedFromLatencyMetrics: true,
+      isSafeToRetry: true,
+    }),
+    TakeBase: declareRpc("cluster", KEYLESS_SPEC, "own", [], {
+      isOmittedFromLatencyMetrics: true,
+      isSafeToRetry: true,
+    }),
     ReadBase: declareRpc("cluster", KEYLESS_SPEC, "own", [], { isSafeToRetry: true }),
-    ReadHash: declareRpc("cluster", KEYLESS_SPEC, "own", [], { untimed: true, isSafeToRetry: true }),
+    ReadHash: declareRpc("cluster", KEYLESS_SPEC, "own", [], {
+      isOmittedFromLatencyMetrics: true,
+      isSafeToRetry: true,
+    }),
     ReadLineage: declareRpc("keys", KEYLESS_SPEC, "own", [], { isSafeToRetry: true }),
     ForgetArchive: declareRpc("cluster", KEYLESS_SPEC, "own", []),
     ReportArchived: declareRpc("cluster", KEYLESS_SPEC, "own", [], {
-      untimed: true,
+      isOmittedFromLatencyMetrics: true,
       isSafeToRetry: true,
-      uncounted: true,
+      isOmittedFromClientLoad: true,
     }),
   }),
   Load: declareService("raft.Load", {
-    Top: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/Top"], { isSafeToRetry: true, uncounted: true }),
+    Top: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/Top"], {
+      isSafeToRetry: true,
+      isOmittedFromClientLoad: true,
+    }),
     Series: declareRpc("open", KEYLESS_SPEC, "own", ["raftkv/Series"], {
       isSafeToRetry: true,
-      uncounted: true,
+      isOmittedFromClientLoad: true,
     }),
   }),
   Journal: declareService("raft.Journal", {
     Events: declareRpc("keys", KEYLESS_SPEC, "own", ["raftkv/Events"], {
       isSafeToRetry: true,
-      uncounted: true,
+      isOmittedFromClientLoad: true,
     }),
     Timeline: declareRpc("open", KEYLESS_SPEC, "own", ["raftkv/Timeline"], {
       isSafeToRetry: true,
-      uncounted: true,
+      isOmittedFromClientLoad: true,
     }),
   }),
   Limits: declareService("raft.Limits", {
@@ -156,34 +179,37 @@ export const RPC = {
       },
     ),
     ListLimits: declareRpc("cluster", requestSpecFromCodec(LIST_LIMITS_RPC), "read", ["raftkv/ListLimits"], {
-      uncounted: true,
+      isOmittedFromClientLoad: true,
       check: "inHandler",
     }),
   }),
   Standby: declareService("raft.Standby", {
     ReadStandby: declareRpc("cluster", KEYLESS_SPEC, "read", [], { check: "linearizable" }),
-    TakeStep: declareRpc("cluster", KEYLESS_SPEC, "write", [], { check: "linearizable", untimed: true }),
+    TakeStep: declareRpc("cluster", KEYLESS_SPEC, "write", [], {
+      check: "linearizable",
+      isOmittedFromLatencyMetrics: true,
+    }),
   }),
   KV: declareService("etcdserverpb.KV", {
     Range: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "byRequest", ["kv/range"], {
-      largeAnswer: true,
+      mayHaveLargeResponse: true,
       isSafeToRetry: true,
     }),
     RangeStream: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "own", [], { stream: "server" }),
-    Put: declareEtcdRpc("keys", PUT_REQUEST_SPEC, "write", ["kv/put"], { borrowsRequest: true }),
+    Put: declareEtcdRpc("keys", PUT_REQUEST_SPEC, "write", ["kv/put"], { allowsRequestBufferReuse: true }),
     DeleteRange: declareEtcdRpc("keys", DELETE_REQUEST_SPEC, "write", ["kv/deleterange"], {
-      borrowsRequest: true,
+      allowsRequestBufferReuse: true,
     }),
     Txn: declareEtcdRpc("keys", TXN_REQUEST_SPEC, "write", ["kv/txn"], {
-      largeAnswer: true,
-      borrowsRequest: true,
+      mayHaveLargeResponse: true,
+      allowsRequestBufferReuse: true,
     }),
     Compact: declareEtcdRpc("history", KEYLESS_SPEC, "write", ["kv/compaction"]),
   }),
   Watch: declareService("etcdserverpb.Watch", {
     Watch: declareEtcdRpc("keys", KEYLESS_SPEC, "own", ["watch"], {
       stream: "bidi",
-      endless: true,
+      mayBlockIndefinitely: true,
       isSafeToRetry: true,
     }),
   }),
@@ -246,15 +272,17 @@ export const RPC = {
   }),
   Lock: declareService("v3lockpb.Lock", {
     Lock: declareEtcdRpc("keys", LOCK_REQUEST_SPEC, "queued", ["lock/lock"], {
-      endless: true,
-      untimed: true,
+      mayBlockIndefinitely: true,
+      isOmittedFromLatencyMetrics: true,
     }),
-    Unlock: declareEtcdRpc("keys", UNLOCK_REQUEST_SPEC, "write", ["lock/unlock"], { unrated: true }),
+    Unlock: declareEtcdRpc("keys", UNLOCK_REQUEST_SPEC, "write", ["lock/unlock"], {
+      isExemptFromRateLimits: true,
+    }),
   }),
   Election: declareService("v3electionpb.Election", {
     Campaign: declareEtcdRpc("keys", CAMPAIGN_REQUEST_SPEC, "queued", ["election/campaign"], {
-      endless: true,
-      untimed: true,
+      mayBlockIndefinitely: true,
+      isOmittedFromLatencyMetrics: true,
     }),
     Proclaim: declareEtcdRpc("keys", PROCLAIM_REQUEST_SPEC, "write", ["election/proclaim"]),
     Leader: declareEtcdRpc("keys", ELECTION_QUERY_REQUEST_SPEC, "read", ["election/leader"], {
@@ -262,10 +290,12 @@ export const RPC = {
     }),
     Observe: declareEtcdRpc("keys", ELECTION_QUERY_REQUEST_SPEC, "own", ["election/observe"], {
       stream: "server",
-      endless: true,
-      unrated: true,
+      mayBlockIndefinitely: true,
+      isExemptFromRateLimits: true,
     }),
-    Resign: declareEtcdRpc("keys", RESIGN_REQUEST_SPEC, "write", ["election/resign"], { unrated: true }),
+    Resign: declareEtcdRpc("keys", RESIGN_REQUEST_SPEC, "write", ["election/resign"], {
+      isExemptFromRateLimits: true,
+    }),
   }),
   Health: declareService("grpc.health.v1.Health", {
     Check: declareRpc("open", KEYLESS_SPEC, "localRead", []),

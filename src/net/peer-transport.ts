@@ -222,7 +222,7 @@ export class PeerTransport implements Transport {
     flushConnections();
   }
 
-  sinceProgressMs(to: MemberId): number | null {
+  msSinceUploadProgress(to: MemberId): number | null {
     const atMs = this.#peers.get(to)?.lastSendProgressAtMs ?? null;
     return atMs === null ? null : performance.now() - atMs;
   }
@@ -234,7 +234,7 @@ export class PeerTransport implements Transport {
     return this.#dialer.scheduleFailureCallback(() => onEnd("failed"));
   }
 
-  reachPeers(): number {
+  connectAndCountReachablePeers(): number {
     let reached = 0;
     for (const { clientForControlMessages } of this.#peers.values()) {
       clientForControlMessages.grpc.ensureConnected();
@@ -253,7 +253,7 @@ export class PeerTransport implements Transport {
   #stayConnected(): void {
     const { clock } = this.#dialer.network;
     this.#reconnectTimer?.cancel();
-    this.reachPeers();
+    this.connectAndCountReachablePeers();
     if (this.#peers.size > 0)
       this.#reconnectTimer = clock.setTimer(msUntilNextPoll(clock, RECONNECT_INTERVAL_MS), () =>
         this.#stayConnected(),
@@ -269,7 +269,7 @@ export class PeerTransport implements Transport {
     const newClient = (pace?: UploadProgressListener): RpcClient<"KeyValueStore"> =>
       new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), { pace });
     const pace: UploadProgressListener = {
-      progressed: () => (peer.lastSendProgressAtMs = performance.now()),
+      onProgress: () => (peer.lastSendProgressAtMs = performance.now()),
       onSlowLink: (bytesPerSecond) => this.#observer?.onSlowLink(id, bytesPerSecond),
     };
     const peer: PeerClients = {
@@ -317,8 +317,8 @@ function clusterVersionsReplyFromStatus(status: ServerStatus, id: MemberId, clus
   }
   return {
     kind: "versionsReply",
-    cluster: clusterVersionOrDefault(status.clusterVersion),
-    supported: clusterVersionOrDefault(status.supportedVersion),
+    clusterVersion: clusterVersionOrDefault(status.clusterVersion),
+    maxSupportedClusterVersion: clusterVersionOrDefault(status.supportedVersion),
     appliedIndex: status.lastApplied,
   };
 }

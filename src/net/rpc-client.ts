@@ -101,7 +101,7 @@ export class RpcClient<S extends ServiceName> {
     timeoutMs: number,
     done: (outcome: ResponseOf<S, M> | RaftKvError) => void,
     credentials: Metadata = NO_METADATA,
-    began?: ResponseHandler["began"],
+    began?: ResponseHandler["onResponseHeaders"],
   ): void {
     const { path, frameRequestZeroCopy, responseDeserialize } = requireDefined(
       services[this.#service][method],

@@ -52,11 +52,11 @@ export function loadServerTls(options: TlsOptions, needsClientCertificate: boole
 /** The TLS settings of a port, and of further ports with the same services. Null means plaintext. */
 export interface PortTlsSettings {
   readonly tls: ServerTls | null;
-  readonly further?: readonly { readonly tls: ServerTls | null }[];
+  readonly additionalPorts?: readonly { readonly tls: ServerTls | null }[];
 }
 
-export function acceptsOnlyTls({ tls, further = [] }: PortTlsSettings): boolean {
-  return tls?.allowsPlain === false && further.every(acceptsOnlyTls);
+export function acceptsOnlyTls({ tls, additionalPorts = [] }: PortTlsSettings): boolean {
+  return tls?.allowsPlain === false && additionalPorts.every(acceptsOnlyTls);
 }
 
 export function requiresClientCertificates(ports: PortTlsSettings): boolean {

@@ -43,8 +43,8 @@ export function flagsPage(): string {
 }
 
 function flagTable(flags: readonly (readonly [name: string, flag: Parameters[string]])[]): string {
-  const rows = flags.map(([name, { placeholder, help, default: text }]) => [
-    inlineCodeList([placeholder === null ? `--${name}` : `--${name} ${placeholder}`]),
+  const rows = flags.map(([name, { valueNameInHelp, help, default: text }]) => [
+    inlineCodeList([valueNameInHelp === null ? `--${name}` : `--${name} ${valueNameInHelp}`]),
     stripRaftKvOnlyLabel(help).replaceAll("*", "\\*"),
     text === null ? "" : inlineCodeList([text]),
   ]);

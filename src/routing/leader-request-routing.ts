@@ -13,7 +13,7 @@ import { ROUTING_RETRY_DELAY_MS, type RoutingDependencies } from "./write-routin
  */
 const LOCAL_APPLY_TIMEOUT_MS = 250;
 
-export interface LeaderOnlyRequestOptions extends Omit<WriteCaller, "needsLeadership"> {
+export interface LeaderOnlyRequestOptions extends Omit<WriteCaller, "failsIfNotLeader"> {
   /**
    * Whether the request changes state. If so, it is not retried after an unknown outcome: the retry could fail because
    * the first attempt succeeded.

@@ -33,7 +33,7 @@ export interface WriteCaller {
   /** The client's call. Absent for the member's internal writes. */
   readonly caller?: RemoteOrInternalCall;
   /** If true, the write is never forwarded, and fails as soon as this member is not the leader. */
-  readonly needsLeadership?: boolean;
+  readonly failsIfNotLeader?: boolean;
 }
 
 export interface PendingWrite extends Proposal {

@@ -104,9 +104,9 @@ export class WriteRouting {
     this.#batchPacer = new PeerRequestPacer(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
     parts.node.addObserver({
       beforeTurn: () => this.#sendQueuedWrites(),
-      applied: (ids, result) => this.#pendingWrites.resolveApplied(ids, result),
+      onApply: (ids, result) => this.#pendingWrites.resolveApplied(ids, result),
       afterTurn: () => this.#afterTurn(),
-      halted: () => this.#stop(),
+      onHalted: () => this.#stop(),
     });
   }
 
@@ -328,14 +328,14 @@ export class WriteRouting {
     if (this.#sendQueue.length > 0) node.wake();
   }
 
-  #scheduleExpiryCheck({ deadlineMs, needsLeadership }: WriteCaller): void {
+  #scheduleExpiryCheck({ deadlineMs, failsIfNotLeader }: WriteCaller): void {
     this.#nextWriteExpiryAtMs =
-      needsLeadership === true ? -Infinity : Math.min(this.#nextWriteExpiryAtMs, deadlineMs);
+      failsIfNotLeader === true ? -Infinity : Math.min(this.#nextWriteExpiryAtMs, deadlineMs);
   }
 
   #failIfTimedOutOrDeposed(write: PendingWrite, nowMs: number): boolean {
-    const { deadlineMs, needsLeadership } = write.writer;
-    const isDeposed = needsLeadership === true && this.#dependencies.node.status().role !== "leader";
+    const { deadlineMs, failsIfNotLeader } = write.writer;
+    const isDeposed = failsIfNotLeader === true && this.#dependencies.node.status().role !== "leader";
     if (nowMs < deadlineMs && !isDeposed) return false;
     this.#pendingWrites.failWrite(write, { kind: "timedOut", refusal: write.lastRefusal });
     return true;

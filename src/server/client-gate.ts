@@ -10,8 +10,8 @@ import type { GrpcServerOptions } from "../net/grpc/server/server.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
-const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, rights, service }) =>
-  isNative ? rights !== "open" && rights !== "raft" : service !== "Health",
+const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, requiredPrivilege, service }) =>
+  isNative ? requiredPrivilege !== "open" && requiredPrivilege !== "raft" : service !== "Health",
 );
 
 type PortKind = "peer" | "client";

@@ -43,7 +43,7 @@ export function createEngineDependencies(
   onFailure: (error: unknown) => void,
   onEvent: (event: NodeEvent) => void,
 ): EngineDependencies {
-  const { clock, timeOfDay } = system;
+  const { clock, nowEpochMs } = system;
   const logLowBandwidth = createSlowLinkLogger(
     system,
     log,
@@ -57,14 +57,14 @@ export function createEngineDependencies(
     raftOptions: raftOptions(system, config, id),
     tickMs: config.raft.tickMs,
     limits: { ...config.limits, maxPendingRpcs: MAX_PENDING_RPCS, maxPendingReads: MAX_PENDING_READS },
-    corruptCheckMs: config.corruptCheckMs,
+    corruptionCheckIntervalMs: config.corruptionCheckIntervalMs,
     snapshots: {
       ...config.snapshot,
       chunkBytes: MAX_LEGACY_OR_BACKUP_CHUNK_BYTES,
       checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
     },
     clock,
-    timeOfDay,
+    nowEpochMs,
     transport: metrics.peerMetrics.instrument(
       new PeerTransport(
         identity.clusterId,
@@ -79,7 +79,7 @@ export function createEngineDependencies(
     reserve,
     recovered,
     machine: new KvStateMachine(undefined, { ...DEFAULT_STORE_TUNING, nowMs: () => clock.nowMs() }),
-    meter: metrics.engineMetrics,
+    metrics: metrics.engineMetrics,
     createLeaderLink: (node) =>
       new GrpcLeaderLink(
         identity.clusterId,
@@ -88,7 +88,7 @@ export function createEngineDependencies(
         links,
       ),
     routerId: system.newRouterId(),
-    routingOf: (parts) =>
+    routingFactory: (parts) =>
       createLegacyCompatibleRouting(
         parts,
         createLegacyLeaderConnector(authenticator, createAddressLookup(parts.node, addresses)),

@@ -20,7 +20,7 @@ export interface EngineDependencies extends Omit<NodeDependencies, "history" | "
   readonly createLeaderLink: (node: Node) => RoutingDependencies["link"];
   readonly routerId: number;
   /** Creates the layer that forwards requests to the leader. Default: `createRouting`. */
-  readonly routingOf?: (parts: RoutingDependencies) => Routing;
+  readonly routingFactory?: (parts: RoutingDependencies) => Routing;
 }
 
 export interface Engine {
@@ -38,7 +38,7 @@ export function createEngine({
   config,
   createLeaderLink,
   routerId,
-  routingOf = createRouting,
+  routingFactory = createRouting,
   ...parts
 }: EngineDependencies): Engine {
   const { machine, clock, limits, raftOptions } = parts;
@@ -61,7 +61,7 @@ export function createEngine({
       for (const listener of listeners) listener();
     },
   });
-  const routing = routingOf({ node, clock, link: createLeaderLink(node), routerId, limits });
+  const routing = routingFactory({ node, clock, link: createLeaderLink(node), routerId, limits });
   return {
     node,
     machine,

@@ -66,7 +66,7 @@ export async function openMemberFiles(
     id,
     stateDirectory,
     memberComponents: server,
-    onWaiting,
+    onWaitingForPeers: onWaiting,
   };
   metrics.repairs.setRebuildCount(await countRebuilds(fs, files));
   const isRetired = condition === "retired";

@@ -171,14 +171,14 @@ export class ListeningPort {
       ...first,
       // Delay the handshake until the services exist, so that gRPC clients keep waiting or use another member, as with
       // etcd.
-      ...(this.#isForClients && { speaksLastUntil: this.#servicesReady.promise }),
+      ...(this.#isForClients && { deferHandshakesUntil: this.#servicesReady.promise }),
       http: (request) => this.#options.http(request),
       methods: {
         get: (path) =>
           this.isQueueingCalls ? this.#methodWithQueueing(path) : this.#options.methods.get(path),
       },
-      observe: (path, call) =>
-        this.#shouldQueue(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
+      onCallStarted: (path, call) =>
+        this.#shouldQueue(call, path) ? null : (this.#options.onCallStarted?.(path, call) ?? null),
       authorize: (call, path) => {
         if (!this.isQueueingCalls || !RPC_PATHS_QUEUED_UNTIL_READY.has(path))
           this.#options.authorize?.(call, path);

@@ -115,7 +115,7 @@ export type ServerOptionsWithoutId = Omit<ServerOptions, "id">;
 export interface MemberComponents {
   readonly system: OperatingSystem;
   readonly options: ServerOptions;
-  readonly openPorts: ListeningPorts;
+  readonly listeningPorts: ListeningPorts;
   readonly callingClusterTracker: CallingClusterTracker;
   readonly clientGate: ClientGate;
   /** Settles when the member has ended. */
@@ -176,7 +176,7 @@ export interface PeerListenOptions {
   readonly isAddressFromConfigFile: boolean;
   readonly tls: ServerTls | null;
   /** Additional peer ports, which differ from the main one in their port number or scheme (http or https). */
-  readonly further?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
+  readonly additionalPorts?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
 }
 
 /** A port for clients or metrics. It does not serve peer RPCs. */

@@ -21,10 +21,10 @@ export interface PortPolicy {
 export function portAccessRules(
   ports: PortTlsSettings,
   { allowsRemotePlaintext, allowsAnonymousAdmin }: PortPolicy,
-): Required<Pick<AuthGuardOptions, "isEncrypted" | "arePeersProven">> {
+): Required<Pick<AuthGuardOptions, "isEncrypted" | "mustPeersAuthenticate">> {
   return {
     isEncrypted: !allowsAnonymousAdmin && acceptsOnlyTls(ports),
-    arePeersProven: requiresClientCertificates(ports) || !allowsRemotePlaintext,
+    mustPeersAuthenticate: requiresClientCertificates(ports) || !allowsRemotePlaintext,
   };
 }
 

@@ -39,9 +39,9 @@ export class MemberRpcServers {
 
   constructor(process: MemberComponents, files: MemberFiles, engine: Engine, services: ApiComponents) {
     const { peerListenOptions, clientPorts } = process.options;
-    const { guard, callQueue, keyValueHandlers, frontEndServices, etcd } = services;
+    const { authGuard, callQueue, keyValueHandlers, frontEndServices, etcd } = services;
     const onRefused = throttledConnectionLogger(process.log, "connection refused");
-    this.#listeningPorts = process.openPorts;
+    this.#listeningPorts = process.listeningPorts;
     const add = (at: ServedPortOptions, kind: "peer" | "client", position: number): RpcServer => {
       const isForClients = kind === "client";
       const open = this.#listeningPorts.getOrCreatePort(kind, position);
@@ -59,9 +59,9 @@ export class MemberRpcServers {
         gate: services.rateLimitingService.gate,
         access: etcd.access,
         isForClients,
-        onRefused,
-        onDropped: throttledConnectionLogger(process.log, "connection closed"),
-        observe: (path, call) => process.metrics.calls.begin(path, call),
+        onClientRefused: onRefused,
+        onConnectionDropped: throttledConnectionLogger(process.log, "connection closed"),
+        onCallStarted: (path, call) => process.metrics.calls.begin(path, call),
       };
       const server: RpcServer = open.newServer(options, process.clientGate);
       this.#servedPorts.push({ server, portOptions: at, listener: open, isForClients });
@@ -81,15 +81,15 @@ export class MemberRpcServers {
       ]);
       return server;
     };
-    this.peerServer = add({ ...peerListenOptions, serves: "all", guard }, "peer", 0);
+    this.peerServer = add({ ...peerListenOptions, serves: "all", guard: authGuard }, "peer", 0);
     assert(
       this.peerServer.pathsWithoutHandler().length === 0,
       `no handler serves ${this.peerServer.pathsWithoutHandler().join(", ")}`,
     );
-    for (const [position, at] of (peerListenOptions.further ?? []).entries())
-      add({ ...at, serves: "all", guard }, "peer", 1 + position);
+    for (const [position, at] of (peerListenOptions.additionalPorts ?? []).entries())
+      add({ ...at, serves: "all", guard: authGuard }, "peer", 1 + position);
     for (const [position, at] of clientPorts.entries())
-      add({ ...at, guard: clientPortGuard(guard, at) }, "client", position);
+      add({ ...at, guard: clientPortGuard(authGuard, at) }, "client", position);
   }
 
   /** Starts serving on all ports, reusing any that were opened earlier in the start. Rejects with RaftKvError "io" on failure. */
@@ -144,9 +144,9 @@ function httpOptions(
   return {
     version: options.releaseVersion,
     listenHosts: hosts,
-    isEncrypted: tls?.allowsPlain === false,
+    portRequiresTls: tls?.allowsPlain === false,
     // As in etcd, the host whitelist does not apply to a metrics port.
-    sites: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.siteAllowlist,
+    siteAllowlist: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.siteAllowlist,
     ...clientGate.wrapHealthToFailWhileClosed(
       memberHealthSource(node, () => collectServerHealth(node, machine, capacity), system.clock),
     ),
@@ -157,6 +157,6 @@ function httpOptions(
       ...incidents.metrics(),
     ],
     servesJson: options.servesJson,
-    pages: serves === "metrics" ? undefined : options.webPageHandler,
+    webPageHandler: serves === "metrics" ? undefined : options.webPageHandler,
   };
 }

@@ -116,7 +116,7 @@ export async function startServer(
   files: MemberFiles,
   supervise: (parts: LifecycleHookDependencies) => MemberLifecycleHooks,
 ): Promise<ServingMember> {
-  const { options, openPorts, ended } = server;
+  const { options, listeningPorts, ended } = server;
   const { id, stateDirectory, releaseVersion, peerListenOptions, system } = options;
   const { clock } = system;
   const { log, authenticator } = server;
@@ -213,7 +213,7 @@ export async function startServer(
   services.seriesRecorder.start();
   // Read the memory limit again with each measurement of the disk, because a container can be resized while it runs.
   files.diskSpace.onMeasured = (freeDiskBytes) =>
-    capacity.recordResources({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
+    capacity.recordResources({ memoryLimitBytes: system.memoryLimitBytes(), freeDiskBytes });
   files.diskSpace.onMeasured(null);
   log.info("serving", {
     hosts: peerListenOptions.hosts,
@@ -239,14 +239,14 @@ export async function startServer(
     await publishMemberAttributes(membership, stopping.signal, () => ports.logListeningAddresses(log));
   };
   const published = Object.keys(options.publishedAttributes).length > 0 || mayDiffer ? becomeReady() : null;
-  if (openPorts.isQueueingCalls) {
+  if (listeningPorts.isQueueingCalls) {
     const released = new AbortController();
     const ready =
       published ?? waitUntilCaughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
     const served = server.clientGate.isClosed ? ready.then(() => server.clientGate.waitUntilOpen()) : ready;
     void Promise.race([served, pause(clock, MAX_WAIT_FOR_LEADER_AT_STARTUP_MS)]).finally(() => {
       released.abort();
-      openPorts.releaseQueuedCalls();
+      listeningPorts.releaseQueuedCalls();
     });
   }
   if (options.stopsWhenRemoved) {
@@ -299,7 +299,13 @@ export function createMemberComponents(
   const { clock } = system;
   const processId = system.randomId();
   const plainLog = system.createLogger("server", String(id));
-  const journal = new Journal({ memberId: id, processId, clock, timeOfDay: system.timeOfDay, log: plainLog });
+  const journal = new Journal({
+    memberId: id,
+    processId,
+    clock,
+    nowEpochMs: system.nowEpochMs,
+    log: plainLog,
+  });
   const log = journalledLogger(plainLog, journal);
   const secretPath = resolve(options.clusterSecretPath ?? clusterSecretPath(stateDirectory));
   const authenticator = new Authenticator(
@@ -311,7 +317,7 @@ export function createMemberComponents(
     processId,
     callingClusterTracker: callers,
     ended,
-    openPorts,
+    listeningPorts: openPorts,
     clientGate: new ClientGate(),
     journal,
     incidents: new IncidentTracker(journal, system),
@@ -325,7 +331,12 @@ export function createMemberComponents(
     metrics: new ServerMetrics(new RepairTracker(log, clock), () => clock.nowMs()),
     fsyncMonitor: new FsyncMonitor(log, clock),
     certificateMonitor: new CertificateExpiryMonitor(
-      [peerListenOptions, ...(peerListenOptions.further ?? []), ...options.clientPorts, options.dialer],
+      [
+        peerListenOptions,
+        ...(peerListenOptions.additionalPorts ?? []),
+        ...options.clientPorts,
+        options.dialer,
+      ],
       log,
     ),
     addresses: new MemberAddressBook(config, options.peerAddressOverrides),

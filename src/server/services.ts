@@ -40,7 +40,7 @@ import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts
 import { sourceClusterFieldAfterTakeover } from "../api/native/standby-service.ts";
 
 export interface ApiComponents {
-  readonly guard: AuthGuard;
+  readonly authGuard: AuthGuard;
   readonly users: LatestAuthStateTracker;
   readonly authorizer: Authorizer;
   readonly members: Members;
@@ -62,28 +62,28 @@ export interface ApiComponents {
 /** The components for authentication and authorization. */
 interface AuthComponents extends Pick<
   ApiComponents,
-  "guard" | "users" | "authorizer" | "requiresClusterSecret"
+  "authGuard" | "users" | "authorizer" | "requiresClusterSecret"
 > {
   readonly tokens: Tokens;
 }
 
 export function buildServices(server: MemberComponents, files: MemberFiles, engine: Engine): ApiComponents {
   const { options, log, addresses, authenticator, system } = server;
-  const { clock, timeOfDay, randomInt, newSecret } = system;
+  const { clock, nowEpochMs, randomInt, generateSecureRandomString } = system;
   const { node, machine } = engine;
   const access = buildAuthComponents(server, files, engine);
-  const { guard, users, authorizer, tokens, requiresClusterSecret } = access;
+  const { authGuard, users, authorizer, tokens, requiresClusterSecret } = access;
   const members = new Members(node, machine, addresses, options.publishedAttributes, files.identity, {
     urls: authenticator.dialer.urls,
     isTls: options.peerListenOptions.tls !== null,
   });
-  const { callQueue } = server.openPorts.getOrCreatePort("peer", 0);
-  const finished = new FinishedCallPublisher(guard);
+  const { callQueue } = server.listeningPorts.getOrCreatePort("peer", 0);
+  const finished = new FinishedCallPublisher(authGuard);
   server.metrics.calls.finishedCallListener = finished;
   finished.addListener(createCallLogger(log, options.config.slowCallThresholds, clock));
   server.metrics.engineMetrics.onApplied = createSlowApplyLogger(log, options.config.slowCallThresholds);
   const accounting = options.config.tracksUsageStatistics
-    ? new LoadAccounting({ finishedCallPublisher: finished, clock, timeOfDay, randomInt })
+    ? new LoadAccounting({ finishedCallPublisher: finished, clock, nowEpochMs, randomInt })
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
@@ -101,23 +101,23 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   const etcd = new EtcdServices({
     ...engine,
     audit: server.audit,
-    finished,
+    streamActivityReporter: finished,
     members,
     log,
-    progressMs: options.watchProgressIntervalMs,
+    watchProgressIntervalMs: options.watchProgressIntervalMs,
     electionTimeoutMs: options.config.raft.electionTimeoutMinMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock,
     // The leader derives the time from all members' clocks. A follower lacks those readings, so it uses its local
     // clock.
-    timeOfDay: () => (node.status().role === "leader" ? node.wallClock.nowEpochMs() : null) ?? timeOfDay(),
+    nowEpochMs: () => (node.status().role === "leader" ? node.wallClock.nowEpochMs() : null) ?? nowEpochMs(),
     queue: callQueue,
     authenticator,
     authorizer,
     tokens,
-    passwordService: new PasswordService(clock, newSecret(), options.bcryptCost),
-    newSecret,
+    passwordService: new PasswordService(clock, generateSecureRandomString(), options.bcryptCost),
+    generateSecureRandomString,
     waitUntilUsersSavedToDisk: () => users.whenSaved(),
     checkPeersCanAuthenticate: checkMembers,
   });
@@ -127,10 +127,10 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   const frontEnd = new FrontEndServicesOnMember({
     ...context,
     peerAddressOverrides: options.peerAddressOverrides,
-    timeOfDay,
+    nowEpochMs,
     loadAccounting: accounting,
     timeSeriesRecorder: series,
-    usesPeerPorts: (call) =>
+    callerNeedsPeerUrls: (call) =>
       options.intent.kind === "automatic" && call.connection.localPort === options.peerListenOptions.port,
   });
   const rates = startRateLimiting(
@@ -147,7 +147,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     frontEnd.close();
   };
   return {
-    guard,
+    authGuard,
     users,
     authorizer,
     members,
@@ -174,7 +174,7 @@ function createMetricSeriesRecorder(
     fs: files.unmeteredFs,
     path: `${serverPaths(options.stateDirectory, options.id).directory}/${METRIC_SERIES_FILE}`,
     clock: system.clock,
-    timeOfDay: system.timeOfDay,
+    nowEpochMs: system.nowEpochMs,
     log,
     loadAccounting: accounting,
     readCounters: () => ({
@@ -205,7 +205,7 @@ function buildAuthComponents(
   );
   const tokens = new Tokens(
     users,
-    system.timeOfDay,
+    system.nowEpochMs,
     options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
     options.tokens,
   );
@@ -218,12 +218,12 @@ function buildAuthComponents(
     ...rules,
     authenticator,
     getAuthState: () => authority,
-    checkedLater: methodPathsWhere(({ check }) => check !== "atStart"),
+    methodsAuthorizedLater: methodPathsWhere(({ check }) => check !== "atStart"),
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const authorizer = new Authorizer(guard, node, machine, users);
-  if (!rules.arePeersProven) warnOfUnauthenticatedPeers(log, authorizer, users);
-  return { guard, users, tokens, authorizer, requiresClusterSecret: needsSecret };
+  if (!rules.mustPeersAuthenticate) warnOfUnauthenticatedPeers(log, authorizer, users);
+  return { authGuard: guard, users, tokens, authorizer, requiresClusterSecret: needsSecret };
 }
 
 /** Builds the dependencies of the handlers for RaftKV's own API (raft.proto). */
@@ -231,7 +231,7 @@ function nativeApiContext(
   server: MemberComponents,
   { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
-  { guard, users, authorizer, requiresClusterSecret }: AuthComponents,
+  { authGuard, users, authorizer, requiresClusterSecret }: AuthComponents,
   members: Members,
   etcd: EtcdServices,
 ): NativeKeyValueServiceContext {
@@ -244,7 +244,7 @@ function nativeApiContext(
     node,
     access: etcd.access,
     journal: server.journal,
-    calls: metrics.calls,
+    callMetrics: metrics.calls,
     audit: server.audit,
     requestTimeoutMs: config.frontEnd.requestTimeoutMs,
     forwardHandler: routing.forwardHandler,
@@ -254,7 +254,7 @@ function nativeApiContext(
     identity,
     addresses,
     authenticator,
-    isEncrypted: acceptsOnlyTls(options.peerListenOptions),
+    peerPortRequiresTls: acceptsOnlyTls(options.peerListenOptions),
     limits: config.limits,
     clock,
     version: releaseVersion,
@@ -262,7 +262,7 @@ function nativeApiContext(
     onClaimedAsClusterMember: createClaimRpcHandler(server, identity, node),
     joinRefusalReason: (address) => reasonToRefuseNewMember(server, identity.clusterId, address),
     readFile: createReadFileRpcHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
-    health: () => collectServerHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
+    health: () => collectServerHealth(node, machine, capacity, metrics.repairs, system.nowEpochMs()),
     usage: createMemoryAndDiskUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),
     vitals: () => collectVitals(server, { machine, capacity }, etcd.limitViolationTracker),
     uptimeAndPeerStats: () => ({
@@ -272,7 +272,7 @@ function nativeApiContext(
     }),
     getValueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => ({
-      ...callerRights(call, guard, users.auth),
+      ...callerRights(call, authGuard, users.auth),
       ...(node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS && { retryScope: identity.clusterId }),
       ...sourceClusterFieldAfterTakeover(machine),
     }),

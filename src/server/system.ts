@@ -37,12 +37,12 @@ export interface OperatingSystem {
   readonly cpuUs: () => number;
   readonly clock: Clock;
   /** Returns the wall-clock time in milliseconds, which can jump backwards. */
-  readonly timeOfDay: () => number;
+  readonly nowEpochMs: () => number;
   /** Returns a random integer from `min` to `max`, both included. */
   readonly randomInt: (min: number, max: number) => number;
   readonly randomId: () => string;
   /** Returns a cryptographically random string. */
-  readonly newSecret: () => string;
+  readonly generateSecureRandomString: () => string;
   readonly newRouterId: () => number;
   readonly createLogger: (...name: readonly string[]) => Logger;
   readonly createFileSystem: (...meters: ConstructorParameters<typeof OsFileSystem>) => FileSystem;
@@ -77,10 +77,10 @@ export const REAL_OPERATING_SYSTEM: OperatingSystem = {
     return user + system;
   },
   clock: systemClock,
-  timeOfDay: () => Date.now(),
+  nowEpochMs: () => Date.now(),
   randomInt: (min, max) => min + Math.floor(Math.random() * (max - min + 1)),
   randomId: () => randomUUID(),
-  newSecret: () => randomBytes(32).toString("base64url"),
+  generateSecureRandomString: () => randomBytes(32).toString("base64url"),
   newRouterId,
   createLogger,
   createFileSystem: (...meters) => new OsFileSystem(...meters),

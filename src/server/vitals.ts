@@ -23,7 +23,7 @@ export function collectVitals(
   const { connectionCountWithoutOverflow, maxConnections } = sharedConnectionLimit();
   return {
     memoryBytes: system.anonymousMemoryBytes(),
-    memoryLimitBytes: resources.memoryBytes,
+    memoryLimitBytes: resources.memoryLimitBytes,
     indexBytes: Math.round(machine.store.memoryBytes),
     indexLimitBytes: capacity.maxIndexBytes,
     storeBytes: capacity.quotaUsageBytes,

@@ -14,8 +14,8 @@ export interface SimulationResult {
   /** The outcomes of the clients' operations. */
   readonly operations: { readonly done: number; readonly unknown: number; readonly failed: number };
   /** The faults that the settings made possible. */
-  readonly enabled: readonly FaultKind[];
-  readonly faults: FaultCounter;
+  readonly enabledFaultKinds: readonly FaultKind[];
+  readonly faultCounter: FaultCounter;
   /** The violation that ended the run; null if every property held. */
   readonly violation: Violation | null;
 }

@@ -60,7 +60,7 @@ export interface SimulationOptions {
   /** Called with every event as it happens. */
   readonly onTrace?: (event: TraceEvent) => void;
   /** Called after every scheduled action and injected fault, before the checks. It must not change the cluster. */
-  readonly onStep?: (cluster: SimCluster) => void;
+  readonly afterEachActionOrFault?: (cluster: SimCluster) => void;
 }
 
 /**
@@ -102,7 +102,7 @@ class Simulation {
   readonly #settings: SimulationSettings;
   readonly #timeline = new Timeline();
   readonly #trace: SimTrace;
-  readonly #onStep: SimulationOptions["onStep"];
+  readonly #afterEachActionOrFault: SimulationOptions["afterEachActionOrFault"];
   readonly #operationHistory = new OperationHistory();
   readonly #cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
@@ -111,11 +111,16 @@ class Simulation {
   #failure: unknown = null;
   #eventCount = 0;
 
-  constructor({ seed, settings = settingsFromSeed(seed), onTrace, onStep }: SimulationOptions) {
+  constructor({
+    seed,
+    settings = settingsFromSeed(seed),
+    onTrace,
+    afterEachActionOrFault,
+  }: SimulationOptions) {
     this.#seed = seed;
     this.#settings = settings;
     this.#trace = new SimTrace(onTrace ?? null);
-    this.#onStep = onStep;
+    this.#afterEachActionOrFault = afterEachActionOrFault;
     this.#cluster = this.#createCluster(new Random(seed, 2));
   }
 
@@ -191,8 +196,8 @@ class Simulation {
         unknown: count("unknown", "unanswered"),
         failed: count("failed"),
       },
-      enabled: enabledFaults(this.#settings),
-      faults: this.#cluster.faultCounter,
+      enabledFaultKinds: enabledFaults(this.#settings),
+      faultCounter: this.#cluster.faultCounter,
       violation,
     };
   }
@@ -244,9 +249,9 @@ class Simulation {
 
   /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */
   #runUntil(durationUs: number, isDone: () => boolean): boolean {
-    // `onStep` must be called after every injected fault, and a fault may have been injected since this method last
+    // `afterEachActionOrFault` must be called after every injected fault, and a fault may have been injected since this method last
     // ran.
-    this.#onStep?.(this.#cluster);
+    this.#afterEachActionOrFault?.(this.#cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {
       const action = requireDefined(this.#timeline.advanceToNextAction(), "a cluster always has a timer");
@@ -254,7 +259,7 @@ class Simulation {
       check("Convergence", this.#eventCount < MAX_EVENTS, () => `more than ${MAX_EVENTS} events`);
       action();
       drainMicrotasks();
-      this.#onStep?.(this.#cluster);
+      this.#afterEachActionOrFault?.(this.#cluster);
       this.#throwIfFailed();
       if (this.#serverOfLastEvent === null) continue;
       this.#checkAfterEvent(this.#serverOfLastEvent);

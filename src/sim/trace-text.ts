@@ -74,7 +74,7 @@ function describeMessage(message: PeerRequest | PeerReply): string {
     case "versions":
       return "asks for the versions";
     case "versionsReply":
-      return `has cluster version ${message.cluster}, and supports ${message.supported}`;
+      return `has cluster version ${message.clusterVersion}, and supports ${message.maxSupportedClusterVersion}`;
     case "fetchValues":
       return `asks for ${message.values.length} values`;
     case "fetchValuesReply":

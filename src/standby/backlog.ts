@@ -71,8 +71,8 @@ export class RevisionBacklog implements AsyncDisposable {
     const cursor = new MessageCursor(bytes);
     for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
       if (tag === integerTag(REVISION_FIELD_NUMBER))
-        batch.changes.push({ revision: cursor.readVarint64(), items: [] });
-      else batch.changes.at(-1)?.items.push(cursor.readBytes());
+        batch.changes.push({ revision: cursor.readVarint64(), encodedKeyVersions: [] });
+      else batch.changes.at(-1)?.encodedKeyVersions.push(cursor.readBytes());
     }
     return batch.changes;
   }
@@ -95,9 +95,9 @@ export class RevisionBacklog implements AsyncDisposable {
   }
 }
 
-function revisionToProtobufFields({ revision, items }: RevisionChanges): readonly Field[] {
+function revisionToProtobufFields({ revision, encodedKeyVersions }: RevisionChanges): readonly Field[] {
   return [
     [REVISION_FIELD_NUMBER, revision],
-    ...items.map((item): Field => [ENCODED_CHANGE_FIELD_NUMBER, item]),
+    ...encodedKeyVersions.map((item): Field => [ENCODED_CHANGE_FIELD_NUMBER, item]),
   ];
 }

@@ -139,9 +139,9 @@ export function fetchLastChangedKeys({ standby, state }: StandbyWriter): Promise
     const changed: ChangedKey[] = [];
     if (after >= state.revision) return changed;
     try {
-      for await (const { revision, items } of changesAfter(link, after, true)) {
+      for await (const { revision, encodedKeyVersions } of changesAfter(link, after, true)) {
         for (const item of decodeCopiedVersionsAndLeases(
-          Buffer.concat(items.slice(-COMPARED_KEYS_PER_REVISION)),
+          Buffer.concat(encodedKeyVersions.slice(-COMPARED_KEYS_PER_REVISION)),
         ))
           if ("key" in item) changed.unshift({ key: Buffer.from(item.key, "latin1"), revision });
         if (revision >= state.revision) break;

@@ -131,7 +131,7 @@ export class StandbySyncSession implements StandbySyncContext {
     if (lacking.length === 0) return;
     if (writer.state.loads === 0 || lacking[0]?.revision !== writer.state.revision + 1)
       throw this.source.unavailableError(`revision ${writer.state.revision + 1} has not arrived`);
-    const versions = lacking.flatMap(({ items }) => items);
+    const versions = lacking.flatMap(({ encodedKeyVersions }) => encodedKeyVersions);
     // Ignore a failure to fetch the leases, because the revisions must be stored even if the source has just failed.
     // `copyLeasesPeriodically` can copy the leases later.
     const leases = (await fetchLeasesOfKeys(this.source, versions).catch(nullIfRaftKvError)) ?? [];

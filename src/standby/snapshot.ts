@@ -137,9 +137,9 @@ export class SourceSnapshot implements AsyncDisposable {
           yield batch;
           [batch, bytes] = [[], 0];
         }
-        batch.push({ revision, items: [] });
+        batch.push({ revision, encodedKeyVersions: [] });
       }
-      batch.at(-1)?.items.push(item);
+      batch.at(-1)?.encodedKeyVersions.push(item);
       bytes += item.length;
     }
     yield batch;

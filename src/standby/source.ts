@@ -31,10 +31,11 @@ export async function connectSource(
     return await connectToAny(cluster, clock, until);
   } catch (error) {
     const addresses =
-      cluster.remembered?.addresses.filter((address) => !cluster.addresses.includes(address)) ?? [];
+      cluster.lastKnownSourceCluster?.addresses.filter((address) => !cluster.addresses.includes(address)) ??
+      [];
     if (addresses.length === 0) throw error;
     const link = await connectToAny({ ...cluster, addresses }, clock, until).catch(nullIfRaftKvError);
-    if (link !== null && link.clusterId === cluster.remembered?.clusterId) return link;
+    if (link !== null && link.clusterId === cluster.lastKnownSourceCluster?.clusterId) return link;
     link?.[Symbol.dispose]();
     throw error;
   }
@@ -50,7 +51,7 @@ export function sourceAccessOptions(
   mayBeFenced: boolean = isTakingOver(phaseOf(state)),
 ): ClusterLinkOptions {
   const { clusterId, advertisedAddresses: addresses } = readStandbyNotes(state).source;
-  return mayBeFenced ? { ...source, remembered: { clusterId, addresses } } : source;
+  return mayBeFenced ? { ...source, lastKnownSourceCluster: { clusterId, addresses } } : source;
 }
 
 async function connectToAny(
@@ -97,7 +98,7 @@ async function connectToAny(
   // During a takeover, reaching the standby at a source address is not a permanent error. A DNS name or a load balancer
   // may already have been switched to the standby.
   const isMoved = (error: RaftKvError): boolean =>
-    cluster.remembered !== undefined && hasErrorName(error, "standby");
+    cluster.lastKnownSourceCluster !== undefined && hasErrorName(error, "standby");
   throw (
     errors.find((error): boolean => !isMoved(error) && !isTransientFailure(error)) ??
     new RaftKvError("unavailable", `${why}. ${advice}`)

@@ -91,7 +91,7 @@ async function serve(
   const port = await freePorts(1);
   const guard = new AuthGuard({
     isEncrypted: true,
-    arePeersProven: true,
+    mustPeersAuthenticate: true,
     getAuthState: () => AUTH_DISABLED_VIEW,
     authenticator,
     ...options,
@@ -228,7 +228,7 @@ test("a call that is passed on has the rights of its client, and no others", asy
     const metadata = authenticator.forwardingCredentialsOf(served)(`127.0.0.1:${last}`);
     relayed.push(call(toLast, KEYS, "", { metadata }));
   };
-  const first = await serve({ checkedLater: new Set([KEYS]) }, pass);
+  const first = await serve({ methodsAuthorizedLater: new Set([KEYS]) }, pass);
   const clients: readonly (readonly [certificate: string, metadata: Metadata])[] = [
     ["alice", []],
     ["alice", [["token", "root"]]],

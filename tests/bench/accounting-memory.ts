@@ -64,7 +64,7 @@ const accounting = new LoadAccounting({
       return { cancel() {} };
     },
   },
-  timeOfDay: () => nowMs,
+  nowEpochMs: () => nowMs,
   randomInt: (min, max) => min + Math.floor(Math.random() * (max - min + 1)),
 });
 

@@ -90,7 +90,7 @@ class SlowCall {
     return error ?? (Buffer.concat(this.chunks.splice(0)).equals(frameMessage(expected)) ? "whole" : "wrong");
   }
 
-  bytes(bytes: Buffer): void {
+  onRawBytes(bytes: Buffer): void {
     this.chunks.push(bytes);
     if (this.#isReading) this.call.replenishWindow();
   }

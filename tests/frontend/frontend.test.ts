@@ -50,7 +50,7 @@ async function start(initialServers: number | null, its: Config = config): Promi
     authenticator: NO_CREDENTIALS_AUTHENTICATOR,
     initialServerCount: initialServers,
     version: "test",
-    command: FAKE_COMMAND,
+    raftkvCommand: FAKE_COMMAND,
     timings: { startRaftRpcTimeoutMs: PATIENT_MS },
   });
   running.push(frontend);

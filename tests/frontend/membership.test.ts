@@ -24,10 +24,10 @@ const REFUSAL: Partial<GenericResponse> = {
 class Scene implements AsyncDisposable {
   readonly fakes: FakeCluster;
   readonly membership: MembershipProxy;
-  /** What onMembers was called with. */
+  /** What onMembersChanged was called with. */
   readonly reported: Cluster[] = [];
   readonly current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR, {
-    onMembers: (cluster) => this.reported.push(cluster),
+    onMembersChanged: (cluster) => this.reported.push(cluster),
   });
 
   private constructor(fakes: FakeCluster) {

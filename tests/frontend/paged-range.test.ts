@@ -27,7 +27,7 @@ longTest("streams that wait for room on one connection get all their pages", asy
   ]);
   const { port } = await startServer(
     { [path]: pagedRangeMethod(async () => page) },
-    { maxHeldBytes: 16 * 2 ** 20 },
+    { memoryBudgetBytes: 16 * 2 ** 20 },
   );
   const client = newClient(port);
   const request = encodeMessage([

@@ -18,6 +18,6 @@ test("each row is a method in proto/, and streams as that does", () => {
 });
 
 test("no JSON path belongs to two methods", () => {
-  const paths = [...METHODS.values()].flatMap(({ json = [] }) => json);
+  const paths = [...METHODS.values()].flatMap(({ jsonGatewayPaths = [] }) => jsonGatewayPaths);
   expect(new Set(paths).size).toBe(paths.length);
 });

@@ -120,7 +120,7 @@ longTest(
       if (steps === silenceAt) proxy.treat("forward", { kind: "hold" });
     };
     const client = new RpcClient("KeyValueStore", `127.0.0.1:${proxy.port}`, undefined, undefined, {
-      pace: { progressed, onSlowLink() {} },
+      pace: { onProgress: progressed, onSlowLink() {} },
     });
     const append = (): Promise<unknown> =>
       client.call("AppendEntries", { clusterId: "c".repeat(150_000) }, 600);

@@ -15,7 +15,7 @@ test.each([10, 1010, 7777, 61_010])(
     peers.set(1, {});
     await peers.pass(1000);
     expect(peers.requestsOf("Status")).toMatchObject([{ host: 1 }]);
-    expect(transport.reachPeers()).toBe(1);
+    expect(transport.connectAndCountReachablePeers()).toBe(1);
     transport.close();
   },
 );

@@ -140,7 +140,7 @@ test("between near members, entries wait for the last reply", async () => {
 
 test("a follower with watches learns of each commit at once", async () => {
   const { cluster, clock, write } = await start();
-  cluster.node(1).addObserver({ isWatched: () => true });
+  cluster.node(1).addObserver({ hasWatchingClients: () => true });
   // It may rest until its next reply.
   await clock.advance(5);
   for (let n = 0; n < 5; n++) {
@@ -211,7 +211,7 @@ test("R13: when the other follower stalls, one write waits for the resting one",
 
 test("a follower with watches learns the commit of its own writes from the replies alone", async () => {
   const { cluster, writes } = await writingAt(1);
-  cluster.node(1).addObserver({ isWatched: () => true });
+  cluster.node(1).addObserver({ hasWatchingClients: () => true });
   const requests = cluster.record("appendEntries");
   await writes(20);
   // Each follower still gets a heartbeat with every tick, which five writes take.
@@ -326,11 +326,15 @@ test("C1: a frontend's call that reaches a member twice is applied once, and ans
 test("a write that needs leadership never leaves its member, and ends when that is deposed", async () => {
   const { cluster, clock, forwards, write } = await start();
   const needsLeadership = true;
-  expect((await cluster.finish(write(0, put("a"), { needsLeadership }))).kind).toBe("done");
-  expect((await cluster.finish(write(1, put("b"), { needsLeadership }))).kind).toBe("timedOut");
+  expect((await cluster.finish(write(0, put("a"), { failsIfNotLeader: needsLeadership }))).kind).toBe("done");
+  expect((await cluster.finish(write(1, put("b"), { failsIfNotLeader: needsLeadership }))).kind).toBe(
+    "timedOut",
+  );
   cluster.isolate(0);
   const sinceMs = clock.nowMs();
-  expect((await cluster.finish(write(0, put("c"), { needsLeadership }))).kind).toBe("unknown");
+  expect((await cluster.finish(write(0, put("c"), { failsIfNotLeader: needsLeadership }))).kind).toBe(
+    "unknown",
+  );
   expect(clock.nowMs() - sinceMs).toBeLessThan(2000);
   expect(forwards).toEqual([]);
 });

@@ -50,6 +50,9 @@ describe("scenarios", () => {
   });
 
   test("Raft §5.2: the header names the scenario and what it covers", () => {
-    expect(parseScenario(HEADER)).toMatchObject({ title: "A title", covers: "E1; Raft §5.2" });
+    expect(parseScenario(HEADER)).toMatchObject({
+      title: "A title",
+      coveredRulesAndSections: "E1; Raft §5.2",
+    });
   });
 });

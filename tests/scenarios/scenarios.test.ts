@@ -14,7 +14,7 @@ const files = readdirSync(import.meta.dir)
 for (const file of files) {
   const path = join(import.meta.dir, file);
   const scenario = parseScenario(readFileSync(path, "utf8"));
-  test(`${scenario.covers}: ${scenario.title} (${file})`, () => {
+  test(`${scenario.coveredRulesAndSections}: ${scenario.title} (${file})`, () => {
     const actual = runScenario(scenario);
     if (mayUpdate) writeFileSync(path, actual);
     else expect(actual).toBe(scenario.text);

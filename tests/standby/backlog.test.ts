@@ -9,7 +9,7 @@ import type { RevisionChanges } from "../../src/standby/rpc/changes.ts";
 function revisions(count: number): RevisionChanges[] {
   return Array.from({ length: count }, (_, at) => ({
     revision: 2 ** 40 + at,
-    items: [Buffer.alloc(900, at), Buffer.alloc(100, at + 1)],
+    encodedKeyVersions: [Buffer.alloc(900, at), Buffer.alloc(100, at + 1)],
   }));
 }
 

@@ -52,7 +52,7 @@ export interface BackupContext {
   };
   readonly audit: Pick<ClientActionAuditor, "recordDownload">;
   /** Returns whether the backup agent is authorised only on peer ports, and so needs the other members' peer URLs. */
-  readonly usesPeerPorts?: (call: CallContext) => boolean;
+  readonly callerNeedsPeerUrls?: (call: CallContext) => boolean;
   /** Forwards the backup agent's progress report to the other members. */
   readonly broadcastBackupProgress: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
 }
@@ -212,10 +212,10 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
 }
 
 function otherMemberUrls(
-  { members, identity, usesPeerPorts }: BackupContext,
+  { members, identity, callerNeedsPeerUrls }: BackupContext,
   call: CallContext,
 ): readonly string[] {
-  const kind = usesPeerPorts?.(call) === true ? "peerUrls" : "clientUrls";
+  const kind = callerNeedsPeerUrls?.(call) === true ? "peerUrls" : "clientUrls";
   return members.list().flatMap((member) => (member.id === identity.serverId ? [] : member[kind]));
 }
 

@@ -101,7 +101,7 @@ export function serveUnary<Request>(
   };
   if (rpc.isMultiplexed)
     return [rpc.path, withMultiplexing(method, serveMultiplexed(pipeline, rpc, handler))];
-  return [rpc.path, rpc.borrowsRequest ? borrowing : method];
+  return [rpc.path, rpc.allowsRequestBufferReuse ? borrowing : method];
 }
 
 /**

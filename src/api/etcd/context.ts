@@ -14,14 +14,14 @@ import { etcdError, STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export interface EtcdContext extends LeaderRequirementContext {
   /** Returns a cryptographically random string. */
-  readonly newSecret: () => string;
+  readonly generateSecureRandomString: () => string;
   readonly machine: StateReader;
   readonly access: StoreAccess;
   readonly authorizer: Authorizer;
   readonly audit: ClientActionAuditor;
   readonly headerEncoder: ResponseHeaderEncoder;
   /** Reports the activity of open streams to load accounting and the call log. */
-  readonly finished?: StreamActivityReporter | undefined;
+  readonly streamActivityReporter?: StreamActivityReporter | undefined;
   readonly watchHub: WatchHub;
   readonly leaseExpiryManager: LeaseExpiryManager;
   /** The size limits for writes and transactions. */

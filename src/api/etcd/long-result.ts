@@ -84,7 +84,7 @@ export function* buildResponseInSteps(
 export function returnedKeyCount(result: OperationResult): number {
   if (result.kind === "transaction")
     return result.results.reduce((sum, each) => sum + returnedKeyCount(each), 0);
-  return (result.kind === "range" ? result.versions : result.former).length;
+  return (result.kind === "range" ? result.versions : result.previousVersions).length;
 }
 
 /** Nests `message` in an outer protobuf message, as field number `field`. */
@@ -111,11 +111,11 @@ function* resultToChunkedMessage(
     ]);
   }
   if (result.kind !== "transaction") {
-    const rest = encodeResult({ ...result, former: result.former.slice(0, 0) });
+    const rest = encodeResult({ ...result, previousVersions: result.previousVersions.slice(0, 0) });
     const field = result.kind === "put" ? PUT_RESPONSE_FIELDS.prev_kv : DELETE_RANGE_RESPONSE_FIELDS.prev_kvs;
     return concatMessages([
       singleChunkMessage(rest),
-      yield* versionsToChunkedMessage(field, result.former, pace),
+      yield* versionsToChunkedMessage(field, result.previousVersions, pace),
     ]);
   }
   const parts = [singleChunkMessage(encodeResult({ ...result, results: [] }))];

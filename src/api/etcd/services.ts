@@ -47,7 +47,7 @@ export interface EtcdServicesOptions {
   readonly members: Members;
   readonly log: Logger;
   /** How often idle watches get a progress notification. */
-  readonly progressMs: number | undefined;
+  readonly watchProgressIntervalMs: number | undefined;
   /** Registers a listener that runs after log entries have been applied. */
   readonly addAppliedListener: (listener: () => void) => void;
   /** The minimum election timeout. */
@@ -55,13 +55,13 @@ export interface EtcdServicesOptions {
   readonly routing: Routing;
   readonly clock: Clock;
   /** Returns the wall-clock time in milliseconds. */
-  readonly timeOfDay?: () => number;
+  readonly nowEpochMs?: () => number;
   /** The clock for lease expiry, which the simulator can run faster. Defaults to `clock`. */
   readonly leaseTimeSource?: Clock;
   /** The size of the slices in which WatchHub delivers changes. */
   readonly watchSliceBytes?: number;
   readonly queue: FairScheduler;
-  readonly finished?: StreamActivityReporter;
+  readonly streamActivityReporter?: StreamActivityReporter;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
   readonly authenticator: Authenticator;
@@ -70,7 +70,7 @@ export interface EtcdServicesOptions {
   readonly tokens: Tokens;
   readonly passwordService: PasswordService;
   /** Returns a cryptographically random string. */
-  readonly newSecret: () => string;
+  readonly generateSecureRandomString: () => string;
   /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSavedToDisk: () => Promise<void>;
   /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
@@ -89,7 +89,7 @@ export class EtcdServices {
     const { clusterId, longIds } = members.clusterIdentity;
     const headers = new ResponseHeaderEncoder(clusterId, node.status().id, () => node.currentTerm, longIds);
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
-    node.addObserver({ isWatched: () => hub.metricCounts.inStep > 0 });
+    node.addObserver({ hasWatchingClients: () => hub.metricCounts.inStep > 0 });
     const leaseClock = new LeaseExpiryManager(node, machine, options.leaseTimeSource ?? clock);
     this.limitViolationTracker = new LimitViolationTracker(
       () => machine.clusterInfo.limits,
@@ -100,7 +100,7 @@ export class EtcdServices {
     const quotaUsage = new QuotaUsage(machine);
     node.addObserver({
       afterTurn: () => quotaUsage.advancePrefixUsageScan() && node.wake(),
-      halted: () => quotaUsage.stop(),
+      onHalted: () => quotaUsage.stop(),
     });
     routing.forwardHandler.quotaGate = new QuotaGate({
       node,
@@ -112,7 +112,7 @@ export class EtcdServices {
     // Compute no hashes during log replay after a restart, which can repeat many compactions.
     machine.onBeforeCompaction = (revision, isOfClient) =>
       hashes.saveHashBeforeCompaction(revision, isOfClient && node.hasCaughtUpAfterRestart);
-    node.addObserver({ halted: () => hashes.stop() });
+    node.addObserver({ onHalted: () => hashes.stop() });
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = {
       ...options,
@@ -142,7 +142,7 @@ export class EtcdServices {
       ...hashService(context, node.hasher, hashes),
       ...authService(context),
       ...usageLimitService({ ...context, limitViolationTracker: this.limitViolationTracker, quotaUsage }),
-      ...historyService(context, options.timeOfDay),
+      ...historyService(context, options.nowEpochMs),
       createPrefixSizesMethod(context),
       ...standbyService(context),
       [RPC.Watch.Watch.path, createWatchMethod(context)],

@@ -224,7 +224,7 @@ export class StoreAccess {
       call,
       command,
       getRequiredPermissions: this.#authorizer.lazyPermissionsNeededForCommand(command),
-      needsLeadership: false,
+      failsIfNotLeader: false,
       userOwningRetryIds,
       handleOutcome: use,
     };
@@ -243,7 +243,7 @@ export class StoreAccess {
       call,
       command,
       getRequiredPermissions: needs,
-      needsLeadership,
+      failsIfNotLeader: needsLeadership,
       userOwningRetryIds: "",
       handleOutcome: (outcome) => outcome,
     });
@@ -334,7 +334,7 @@ interface ClientWrite<R> {
   readonly call: StoreCaller;
   readonly command: Command;
   readonly getRequiredPermissions: GetRequiredPermissions;
-  readonly needsLeadership: boolean;
+  readonly failsIfNotLeader: boolean;
   /** The only user who may use the write's retry ids, or "" for any user. */
   readonly userOwningRetryIds: ByteString;
   readonly handleOutcome: OutcomeHandler<R>;
@@ -345,7 +345,7 @@ class WriteAttempt<R> implements WriteCaller {
   readonly author: string;
   readonly caller: StoreCaller;
   readonly deadlineMs: number;
-  readonly needsLeadership: boolean;
+  readonly failsIfNotLeader: boolean;
   readonly #clientWrite: ClientWrite<R>;
   readonly #authorizer: Authorizer;
   readonly #user: string;
@@ -358,7 +358,7 @@ class WriteAttempt<R> implements WriteCaller {
     this.author = call.author ?? rights.authorOf(call, this.#user);
     this.caller = call;
     this.deadlineMs = deadlineMs;
-    this.needsLeadership = write.needsLeadership;
+    this.failsIfNotLeader = write.failsIfNotLeader;
   }
 
   hasPermission(): boolean {

@@ -37,13 +37,13 @@ export interface HttpServiceOptions extends HealthSource {
   /** The hosts on which this port listens. */
   readonly listenHosts: readonly string[];
   /** Whether the port requires TLS. Defaults to false. */
-  readonly isEncrypted?: boolean;
-  readonly sites?: SiteAllowlist;
+  readonly portRequiresTls?: boolean;
+  readonly siteAllowlist?: SiteAllowlist;
   /** Returns the metrics to export in addition to the common process metrics. */
   readonly metrics: () => readonly Metric[];
   /** Attaches an in-memory connection of the JSON gateway to the gRPC server. */
   readonly serveGrpc: (connection: ByteStream) => void;
-  readonly pages?: WebPageHandler | undefined;
+  readonly webPageHandler?: WebPageHandler | undefined;
   /** Whether etcd's JSON API is served under /v3/. Defaults to true. */
   readonly servesJson?: boolean;
 }
@@ -51,16 +51,16 @@ export interface HttpServiceOptions extends HealthSource {
 const HOST_NOT_ALLOWED_MESSAGE = "the Host header is not in --host-whitelist: add it there, or use TLS\n";
 
 export function httpService(options: HttpServiceOptions): HttpHandler {
-  const { listenHosts, isEncrypted, sites = EMPTY_SITE_ALLOWLIST } = options;
+  const { listenHosts, portRequiresTls, siteAllowlist = EMPTY_SITE_ALLOWLIST } = options;
   const route = createHttpRouter(options);
   return async (request) => {
-    if (violatesHostWhitelist(request, sites, isEncrypted))
+    if (violatesHostWhitelist(request, siteAllowlist, portRequiresTls))
       return plainTextResponse(HOST_NOT_ALLOWED_MESSAGE, 421);
-    const refusal = crossSiteRefusal(request, listenHosts, isEncrypted, sites);
+    const refusal = crossSiteRefusal(request, listenHosts, portRequiresTls, siteAllowlist);
     if (refusal !== null) return jsonErrorResponse(new GrpcError(STATUS.permissionDenied, refusal));
     // OPTIONS is a browser's CORS preflight request.
     const response = request.method === "OPTIONS" ? new Response(null) : await route(request);
-    for (const [name, value] of corsHeaders(request, sites)) response.headers.append(name, value);
+    for (const [name, value] of corsHeaders(request, siteAllowlist)) response.headers.append(name, value);
     return response;
   };
 }
@@ -84,7 +84,7 @@ function overloadMetrics(): readonly Metric[] {
 }
 
 function createHttpRouter(options: HttpServiceOptions): HttpHandler {
-  const { version, metrics, serveGrpc, pages, servesJson = true } = options;
+  const { version, metrics, serveGrpc, webPageHandler, servesJson = true } = options;
   const versions = { version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION, storage: ETCD_VERSION };
   const answers = new Map<string, HealthEndpointHandler>([
     ...healthEndpointHandlersByPath(options),
@@ -112,7 +112,7 @@ function createHttpRouter(options: HttpServiceOptions): HttpHandler {
     if (answer === undefined || path === "/metrics") await waitForOwnEventLoopTurn();
     if (request.responseEvents.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)
-      return (isRead ? await pages?.(path) : null) ?? plainTextResponse("404 page not found\n", 404);
+      return (isRead ? await webPageHandler?.(path) : null) ?? plainTextResponse("404 page not found\n", 404);
     return isRead
       ? answer(new URLSearchParams(query))
       : plainTextResponse("Method Not Allowed\n", 405, { allow: "GET" });

@@ -29,8 +29,8 @@ import { acquireGatewayClient } from "./gateway-clients.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
 const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
-  [...METHODS].flatMap(([path, { json = [] }]) =>
-    json.map((each) => [`/v3/${each}`, path.slice(1)] as const),
+  [...METHODS].flatMap(([path, { jsonGatewayPaths = [] }]) =>
+    jsonGatewayPaths.map((each) => [`/v3/${each}`, path.slice(1)] as const),
   ),
 );
 
@@ -102,7 +102,8 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
       return jsonErrorResponse(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
     let claim: MemoryReservation | null = null;
     try {
-      if (METHODS.get(`/${method}`)?.largeAnswer === true) claim = await reserveResponseMemory(request);
+      if (METHODS.get(`/${method}`)?.mayHaveLargeResponse === true)
+        claim = await reserveResponseMemory(request);
       return await callGrpcMethod(request, method, serve, () => claim?.release());
     } catch (error) {
       if (error instanceof GrpcError) return jsonErrorResponse(error);
@@ -141,7 +142,7 @@ async function callGrpcMethod(
   const responses = new JsonResponseConverter(type, form, {
     startCall: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
     adjustBufferedBytes: request.chargeMemory,
-    onDelayed,
+    onDelayedByRateLimit: onDelayed,
     runOnScheduler: (work) => runOnScheduler(request, work),
   });
   const close = (): void => {
@@ -154,7 +155,7 @@ async function callGrpcMethod(
   responses.call.send(requests, true);
   // Treat an HTTP/1 half-close as cancellation only for calls that may block indefinitely, such as Watch and Lock. `nc`
   // half-closes right after its request, and still expects the response.
-  if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
+  if (METHODS.get(`/${name}`)?.mayBlockIndefinitely === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new JsonResponseBody(responses, isStream, request.chargeMemory, close);
   let first: Buffer | null;

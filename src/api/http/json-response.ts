@@ -36,7 +36,7 @@ export interface JsonConverterOptions {
   /** Accounts for buffered bytes. A negative count releases them. */
   readonly adjustBufferedBytes: (bytes: number) => void;
   /** Called when a rate limit starts to delay the call. */
-  readonly onDelayed?: () => void;
+  readonly onDelayedByRateLimit?: () => void;
   /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
   readonly runOnScheduler: <R>(work: () => R) => Promise<R>;
 }
@@ -66,11 +66,11 @@ export class JsonResponseConverter implements ResponseHandler {
     return done === true ? null : value;
   }
 
-  began(headers: readonly HeaderField[]): void {
-    if (hasDelayedByRateLimitHeader(headers)) this.#options.onDelayed?.();
+  onResponseHeaders(headers: readonly HeaderField[]): void {
+    if (hasDelayedByRateLimitHeader(headers)) this.#options.onDelayedByRateLimit?.();
   }
 
-  bytes(bytes: Buffer): void {
+  onRawBytes(bytes: Buffer): void {
     this.#receivedBuffers.push(bytes);
     this.#bufferedBytes += bytes.length;
     this.#options.adjustBufferedBytes(bytes.length);
@@ -225,17 +225,17 @@ function messageToJson(type: protobuf.Type, cursor: MessageCursor): string {
   for (let id = 1; id < values.length; id++) {
     const value = values[id];
     if (value === undefined) continue;
-    const { first, later, end } = labels[id] as FieldDelimiters;
-    text += (text === "" ? first : later) + value + end;
+    const { prefixIfFirstField, prefixIfLaterField, suffix } = labels[id] as FieldDelimiters;
+    text += (text === "" ? prefixIfFirstField : prefixIfLaterField) + value + suffix;
   }
   return text === "" ? "{}" : `${text}}`;
 }
 
 /** The precomputed JSON text around a field's value. Building it for every key would double the time to encode a list. */
 interface FieldDelimiters {
-  readonly first: string;
-  readonly later: string;
-  readonly end: string;
+  readonly prefixIfFirstField: string;
+  readonly prefixIfLaterField: string;
+  readonly suffix: string;
 }
 
 const delimitersByType = new Map<protobuf.Type, readonly FieldDelimiters[]>();
@@ -247,7 +247,7 @@ function buildFieldDelimiters({ fieldsArray }: protobuf.Type): readonly FieldDel
       string,
       string,
     ];
-    labels[id] = { first, later, end: repeated ? "]" : "" };
+    labels[id] = { prefixIfFirstField: first, prefixIfLaterField: later, suffix: repeated ? "]" : "" };
   }
   return labels;
 }

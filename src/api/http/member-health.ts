@@ -89,7 +89,7 @@ export function memberHealthSource(node: Node, health: () => ServerHealth, clock
         timer.cancel(),
       );
     },
-    isBehind: () => !node.hasCaughtUpAfterRestart,
+    isCatchingUpAfterStart: () => !node.hasCaughtUpAfterRestart,
     isLearner() {
       const { id, configuration } = node.status();
       // A server that has not been added yet counts as a learner, because it has no vote.

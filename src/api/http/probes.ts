@@ -9,7 +9,7 @@ export interface HealthSource {
   /** Tries a linearizable read. Resolves to the error message, or to null on success. */
   readonly read?: () => Promise<string | null>;
   /** Returns whether the server has not caught up since its start. */
-  readonly isBehind?: () => boolean;
+  readonly isCatchingUpAfterStart?: () => boolean;
   readonly isLearner?: () => boolean;
 }
 
@@ -64,7 +64,7 @@ interface HealthCheckStats {
   readonly type: string;
   readonly name: string;
   /** The check's last result, or null if it has not run. */
-  isOk: boolean | null;
+  didLastRunPass: boolean | null;
   success: number;
   error: number;
 }
@@ -77,10 +77,10 @@ const countsByHealthCheck = new Map<string, HealthCheckStats>();
 export function healthEndpointHandlersByPath(
   source: HealthSource,
 ): ReadonlyMap<string, HealthEndpointHandler> {
-  const { read, isBehind, isLearner } = source;
+  const { read, isCatchingUpAfterStart, isLearner } = source;
   const ready: Readonly<Record<string, HealthCheck>> = {
     data_corruption: (kinds) => (kinds.has("corrupt") ? "alarm activated: CORRUPT" : null),
-    serializable_read: () => (isBehind?.() === true ? NOT_CAUGHT_UP_MESSAGE : null),
+    serializable_read: () => (isCatchingUpAfterStart?.() === true ? NOT_CAUGHT_UP_MESSAGE : null),
     linearizable_read: async (kinds) =>
       kinds.has("noLeader") ? "etcdserver: no leader" : ((await read?.()) ?? null),
     non_learner: () => (isLearner?.() === true ? "not supported for learner" : null),
@@ -152,7 +152,7 @@ async function unhealthyReason(source: HealthSource, query: URLSearchParams): Pr
   const stall = firstProblemText(STALL_MESSAGES, kinds);
   if (stall !== null) return `STALLED: ${stall}`;
   if (kinds.has("noLeader")) return "RAFT NO LEADER";
-  if (source.isBehind?.() === true) return `BEHIND: ${NOT_CAUGHT_UP_MESSAGE}`;
+  if (source.isCatchingUpAfterStart?.() === true) return `BEHIND: ${NOT_CAUGHT_UP_MESSAGE}`;
   const failure = (await source.read?.()) ?? null;
   return failure === null ? "" : `RANGE ERROR:${failure}`;
 }
@@ -170,12 +170,18 @@ export function plainTextResponse(
 
 /** Returns a check's counters, creating them if needed. Once created, they appear in /metrics. */
 function getOrCreateHealthCheckStats(type: string, name: string): HealthCheckStats {
-  return countsByHealthCheck.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
+  return countsByHealthCheck.getOrInsert(`${type}/${name}`, {
+    type,
+    name,
+    didLastRunPass: null,
+    success: 0,
+    error: 0,
+  });
 }
 
 function recordCheckResult(type: string, name: string, isOk: boolean): void {
   const counts = getOrCreateHealthCheckStats(type, name);
-  counts.isOk = isOk;
+  counts.didLastRunPass = isOk;
   counts[isOk ? "success" : "error"] += 1;
 }
 
@@ -191,7 +197,9 @@ export function collectHealthProbeMetrics(): readonly Metric[] {
     gauge(
       "etcd_server_healthcheck",
       "Whether a check passed the last time.",
-      all.filter(({ isOk }) => isOk !== null).map(({ type, name, isOk }) => [{ name, type }, Number(isOk)]),
+      all
+        .filter(({ didLastRunPass }) => didLastRunPass !== null)
+        .map(({ type, name, didLastRunPass }) => [{ name, type }, Number(didLastRunPass)]),
     ),
     counter(
       "etcd_server_healthchecks_total",

@@ -41,7 +41,7 @@ const TIMELINE_RPC_TIMEOUT_MS = 500;
 export interface LocalJournalSource {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   readonly journal: Pick<Journal, "events" | "fileError">;
-  readonly timeOfDay: () => number;
+  readonly nowEpochMs: () => number;
   readonly isRoot: (call: CallContext) => boolean;
   /** Returns the ids and names of all members. */
   readonly memberNames: () => readonly { readonly id: MemberId; readonly name: string }[];
@@ -66,7 +66,7 @@ export function journalService(current: CurrentCluster, own: LocalJournalSource 
         localMember: own && { identity: own.identity, read: () => readLocalEvents(own, method, args, call) },
         ...(method === "Timeline" && { timeoutMs: TIMELINE_RPC_TIMEOUT_MS }),
       },
-      (answers) => mergeReplies(answers, Math.round(own?.timeOfDay() ?? 1000 * epochSeconds())),
+      (answers) => mergeReplies(answers, Math.round(own?.nowEpochMs() ?? 1000 * epochSeconds())),
     );
   return {
     Events: (args, call) => serve("Events", args, call),
@@ -95,7 +95,7 @@ function readLocalEvents(
       .memberNames()
       .map(({ id, name }) => ({ id, name, error: "", warnings: id === identity.serverId ? warnings : [] })),
     isRedacted,
-    nowMs: Math.round(own.timeOfDay()),
+    nowMs: Math.round(own.nowEpochMs()),
   };
 }
 
@@ -136,7 +136,7 @@ function clockSkewWarnings(aheadMs: number): readonly string[] {
 }
 
 function redactEvent(event: JournalEvent): JournalEvent {
-  return { ...event, text: eventKindTraits(event.kind).redacted ?? event.text, user: "", address: "" };
+  return { ...event, text: eventKindTraits(event.kind).redactedText ?? event.text, user: "", address: "" };
 }
 
 /** Converts journal events to the `events` field of a Status reply, which supports only the event kinds of release 0.1. */

@@ -37,7 +37,7 @@ export interface JournalOptions {
   readonly memberId: MemberId;
   readonly processId: string;
   readonly clock: Clock;
-  readonly timeOfDay: () => number;
+  readonly nowEpochMs: () => number;
   readonly log: Pick<Logger, "info" | "warn">;
 }
 
@@ -102,12 +102,12 @@ export class Journal {
 
   /** Stores an event without logging it or sending it to other members. */
   storeLocally({ member = this.#options.memberId, atMs, ...given }: NewEvent): JournalEvent {
-    const { processId, clock, timeOfDay } = this.#options;
+    const { processId, clock, nowEpochMs } = this.#options;
     const agoMs = atMs === undefined ? 0 : clock.nowMs() - atMs;
     const event = {
       ...BLANK_EVENT,
       id: `${processId.slice(0, 8)}-${++this.#lastEventNumber}`,
-      timeMs: Math.max(0, Math.round(timeOfDay() - agoMs)),
+      timeMs: Math.max(0, Math.round(nowEpochMs() - agoMs)),
       ...(member !== null && { member }),
       ...given,
       text:
@@ -137,7 +137,7 @@ export class Journal {
    * event's repeat count and returns null.
    */
   storeOrCountRepeat(topic: string, given: NewEvent): JournalEvent | null {
-    const nowMs = Math.round(this.#options.timeOfDay());
+    const nowMs = Math.round(this.#options.nowEpochMs());
     const first = this.#eventList.get(this.#firstEventIdByDedupKey.get(topic) ?? "");
     if (first === undefined || !isStillCountingRepeats(first, nowMs)) {
       if (this.#firstEventIdByDedupKey.size >= MAX_EVENTS_TRACKED_FOR_REPEATS)

@@ -36,7 +36,7 @@ interface LogThrottle {
 
 interface LimitViolationCounters {
   limit: UsageLimit;
-  readonly byMeasure: Partial<Record<LimitKind, ViolationCounter>>;
+  readonly byLimitKind: Partial<Record<LimitKind, ViolationCounter>>;
 }
 
 export class LimitViolationTracker {
@@ -160,7 +160,7 @@ export class LimitViolationTracker {
     return this.#totalViolationsByLimitKind.get(limitKindKey(limit, measure)) ?? 0;
   }
 
-  #getOrCreateCountersForLimit(limit: UsageLimit): LimitViolationCounters["byMeasure"] {
+  #getOrCreateCountersForLimit(limit: UsageLimit): LimitViolationCounters["byLimitKind"] {
     const known = this.#countersByLimitId.get(limitSubjectId(limit));
     // Compare by value too, because installing a snapshot replaces each limit with an equal object.
     if (
@@ -168,13 +168,13 @@ export class LimitViolationTracker {
       (known.limit === limit || JSON.stringify(known.limit) === JSON.stringify(limit))
     ) {
       known.limit = limit;
-      return known.byMeasure;
+      return known.byLimitKind;
     }
     const present = new Set(this.#getLimits().map(limitSubjectId));
     for (const id of this.#countersByLimitId.keys()) if (!present.has(id)) this.#countersByLimitId.delete(id);
-    const counts = { limit, byMeasure: {} };
+    const counts = { limit, byLimitKind: {} };
     this.#countersByLimitId.set(limitSubjectId(limit), counts);
-    return counts.byMeasure;
+    return counts.byLimitKind;
   }
 }
 

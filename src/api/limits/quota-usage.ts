@@ -68,7 +68,7 @@ export class QuotaUsage {
     const onResize = (key: ByteString, bytes: number): void => {
       for (const sum of sums) if (key.startsWith(sum.prefix)) sum.bytes += bytes;
     };
-    store.onResize = sums.length === 0 ? null : onResize;
+    store.onKeyValueSizeChange = sums.length === 0 ? null : onResize;
   }
 }
 

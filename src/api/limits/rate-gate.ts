@@ -79,7 +79,7 @@ export class RateGate {
   ): GrpcMethodImplementation {
     const { rateLimiter, requestLimits } = this.dependencies;
     const rpc = METHODS.get(path);
-    if (rpc?.format.keys === undefined || rpc.unrated) return method;
+    if (rpc?.format.keys === undefined || rpc.isExemptFromRateLimits) return method;
     const route = { gate: this, rpc, decode: cachingRequestDecoder(rpc, requestLimits), scheduler: turns };
     return (call) =>
       rateLimiter.hasNoLimits ? method(call) : new RateLimitedCall(route, call, method(call));
@@ -195,7 +195,7 @@ class RateLimitedCall implements CallHandler {
     try {
       const reservation = reservationWithin(null);
       if (reservation === null || !authorizer.mayAccessKeys(call, keys)) return null;
-      if (!keys.isFiltered || keys.operation?.kind !== "range") return reservation;
+      if (!keys.omitsUnreadableKeys || keys.operation?.kind !== "range") return reservation;
       return reservationWithin(authorizer.historyVisibilityOf(call, keys.operation.range).readableRanges);
     } catch (error) {
       if (error instanceof GrpcError) return null;
@@ -280,8 +280,8 @@ class RateLimitedCall implements CallHandler {
   }
 }
 
-function rateLimitError({ limit, measure }: TokenBucketQueue, why: string): GrpcError {
-  const what = `${limit[measure]} ${RATE_UNIT_NAMES[measure]} per second for ${describeLimitTarget(limit)}`;
+function rateLimitError({ limit, limitKind }: TokenBucketQueue, why: string): GrpcError {
+  const what = `${limit[limitKind]} ${RATE_UNIT_NAMES[limitKind]} per second for ${describeLimitTarget(limit)}`;
   const text = `the limit of ${what} ${why}: nothing was written or read`;
   return grpcErrorWithReason("overloaded", STATUS.resourceExhausted, `etcdserver: ${text}`);
 }

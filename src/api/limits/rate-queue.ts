@@ -77,7 +77,7 @@ export interface MemberIdAndClock {
 }
 
 export class TokenBucketQueue {
-  readonly measure: RateLimitKind;
+  readonly limitKind: RateLimitKind;
   #limit: UsageLimit;
   readonly #memberId: number;
   readonly #clock: Clock;
@@ -119,7 +119,7 @@ export class TokenBucketQueue {
     onReportDue: () => void,
   ) {
     this.#limit = limit;
-    this.measure = rate;
+    this.limitKind = rate;
     this.#memberId = memberId;
     this.#clock = clock;
     this.#onUsageReportDue = onReportDue;
@@ -136,7 +136,7 @@ export class TokenBucketQueue {
     const former = this.#limit;
     this.#limit = limit ?? former;
     this.#isLimitRemoved = limit === null;
-    if (this.#limit[this.measure] !== former[this.measure] || this.#limit.isDryRun !== former.isDryRun)
+    if (this.#limit[this.limitKind] !== former[this.limitKind] || this.#limit.isDryRun !== former.isDryRun)
       this.#tokenBalance = BURST_WINDOW_MS * this.#tokensPerMs;
     this.#scheduleAdmission(0);
   }
@@ -242,7 +242,7 @@ export class TokenBucketQueue {
   }
 
   get #tokensPerMs(): number {
-    return (this.#limit[this.measure] ?? 0) / 1000;
+    return (this.#limit[this.limitKind] ?? 0) / 1000;
   }
 
   #refillAndDeduct(amount: number): void {

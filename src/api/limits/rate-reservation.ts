@@ -73,7 +73,7 @@ export class RateReservation {
         this.#appliedCharges.push(queuedCharge);
         continue;
       }
-      this.#dependencies.limitViolationTracker.recordViolation(queue.limit, queue.measure);
+      this.#dependencies.limitViolationTracker.recordViolation(queue.limit, queue.limitKind);
       if (queue.limit.isDryRun) {
         if (tokenCost === null) this.#queuesOfExceededDryRunLimits.push(queue);
         else queue.recordUsage(tokenCost);
@@ -92,7 +92,7 @@ export class RateReservation {
     if (currentWaitQueue !== null)
       this.#dependencies.limitViolationTracker.warnThatQueueIsFull(
         currentWaitQueue.limit,
-        currentWaitQueue.measure,
+        currentWaitQueue.limitKind,
       );
   }
 

@@ -79,12 +79,12 @@ export class MemberRateLimiter {
     let user: ByteString | undefined;
     for (const { queue, range } of this.#queuesByLimitId.values()) {
       if (range === null && queue.limit.name !== (user ??= userOf())) continue;
-      const amount = tokensForRequest(requestCost, queue.measure, range);
+      const amount = tokensForRequest(requestCost, queue.limitKind, range);
       if (amount !== 0)
         charges.push({
           queue,
           tokenCost: amount,
-          priority: isWriteRate(queue.measure) ? requestCost.priority : 0,
+          priority: isWriteRate(queue.limitKind) ? requestCost.priority : 0,
         });
     }
     if (charges.length === 0) return null;

@@ -76,13 +76,13 @@ function rangesOverlap(a: KeyRange, b: KeyRange): boolean {
  * holds the ranges that the caller may see; null means all.
  */
 export function requestCostOf(
-  { operation, isFiltered }: AccessedKeys,
+  { operation, omitsUnreadableKeys }: AccessedKeys,
   store: Store,
   visible: readonly KeyRange[] | null = null,
 ): RequestCost {
   if (operation === null)
     return { accessesByTxnBranch: [[{ isWrite: true, range: null, keyValueBytesIfKnown: 0 }]] };
-  if (isFiltered && operation.kind === "range")
+  if (omitsUnreadableKeys && operation.kind === "range")
     return {
       accessesByTxnBranch: (visible ?? [operation.range]).map((each) => [
         toRateLimitedRead(intersection(each, operation.range)),

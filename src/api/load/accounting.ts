@@ -38,7 +38,7 @@ export interface LoadAccountingDependencies {
   readonly finishedCallPublisher: FinishedCallPublisher;
   readonly clock: Pick<Clock, "setTimer">;
   /** Returns the wall-clock time. Load is counted per wall-clock second, so that all members report on the same period. */
-  readonly timeOfDay: () => number;
+  readonly nowEpochMs: () => number;
   /** Returns an integer from `min` to `max`. */
   readonly randomInt: (min: number, max: number) => number;
 }
@@ -64,7 +64,7 @@ export class LoadAccounting {
 
   constructor(parts: LoadAccountingDependencies) {
     this.#dependencies = parts;
-    this.#createdAtEpochMs = parts.timeOfDay();
+    this.#createdAtEpochMs = parts.nowEpochMs();
     parts.finishedCallPublisher.addListener((finished) => this.#sampleCall(finished));
   }
 
@@ -73,7 +73,7 @@ export class LoadAccounting {
    * before it.
    */
   recentLoad(seconds: number): LoadWindow {
-    const nowMs = this.#dependencies.timeOfDay();
+    const nowMs = this.#dependencies.nowEpochMs();
     const now = Math.floor(nowMs / 1000);
     const tables = new LoadTables();
     for (const second of this.#perSecondBuckets)
@@ -129,7 +129,7 @@ export class LoadAccounting {
     const tables = this.#loadTablesForThisSecond ?? this.#startCountingLoadForThisSecond();
     const { methodPath } = finished;
     const rpc = METHODS.get(methodPath);
-    if (rpc?.uncounted) return;
+    if (rpc?.isOmittedFromClientLoad) return;
     const uses = finished.keyOperations();
     const load = loadOfCall(finished, uses);
     const example = {
@@ -142,7 +142,7 @@ export class LoadAccounting {
   }
 
   #startCountingLoadForThisSecond(): LoadTables {
-    const nowMs = this.#dependencies.timeOfDay();
+    const nowMs = this.#dependencies.nowEpochMs();
     const number = Math.floor(nowMs / 1000);
     const past = this.#perSecondBuckets.filter(
       (each) => each.epochSecond >= number - TOP_COMMAND_MAX_SAMPLING_SECONDS && each.epochSecond <= number,

@@ -36,7 +36,8 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSu
   }
   if (kind === "events") load.events = 1;
   else load.calls = 1;
-  const isLongLived = row?.stream === "bidi" || row?.endless === true || row?.untimed === true;
+  const isLongLived =
+    row?.stream === "bidi" || row?.mayBlockIndefinitely === true || row?.isOmittedFromLatencyMetrics === true;
   if (!isLongLived) load.timeUs = 1000 * finished.elapsedMs;
   // Cancellation is the normal end of a stream, so it does not count as an error.
   if (hasFailed && !(isLongLived && status === STATUS.cancelled)) load.errors = 1;

@@ -20,7 +20,8 @@ import type { CallRecord } from "../../net/grpc/server/call-record.ts";
  * waits for members that are down.
  */
 const METHOD_PATHS_EXPECTED_TO_BE_SLOW = methodPathsWhere(
-  ({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path,
+  ({ isOmittedFromLatencyMetrics }, path) =>
+    isOmittedFromLatencyMetrics === true || path === RPC.FrontEnd.Status.path,
 );
 /** Normally only unary calls are logged as slow. RangeStream is the exception, because this stream should finish quickly. */
 const RANGE_STREAM_PATH = RPC.KV.RangeStream.path;

@@ -74,8 +74,12 @@ interface MethodCounters {
 const exportsLatency = ({ isOmittedFromLatencyMetrics }: MethodCounters): boolean =>
   !isOmittedFromLatencyMetrics;
 
-function isExcludedFromClientCallCounts({ uncounted, isNative, rights }: MethodDeclaration): boolean {
-  return uncounted === true || (isNative && rights === "open");
+function isExcludedFromClientCallCounts({
+  isOmittedFromClientLoad,
+  isNative,
+  requiredPrivilege,
+}: MethodDeclaration): boolean {
+  return isOmittedFromClientLoad === true || (isNative && requiredPrivilege === "open");
 }
 
 function isWrite({ frontend, name }: MethodDeclaration): boolean {
@@ -90,7 +94,7 @@ function isWrite({ frontend, name }: MethodDeclaration): boolean {
 function classifyAsReadWriteOrOther(path: string): (typeof CALL_KINDS)[number] | null {
   const method = METHODS.get(path);
   if (method === undefined || isPeerOnlyMethod(path) || isExcludedFromClientCallCounts(method)) return null;
-  if (method.stream !== undefined || method.untimed === true) return null;
+  if (method.stream !== undefined || method.isOmittedFromLatencyMetrics === true) return null;
   if (method.format.keys === undefined) return "other";
   return isWrite(method) ? "write" : "read";
 }
@@ -101,7 +105,7 @@ export class CallMetrics {
    * The number of failed calls that frontends have reported to this member. `totals` includes them. /metrics does not,
    * because each frontend already exports its failures.
    */
-  frontendErrors = 0;
+  failuresReportedByFrontends = 0;
   /** The listener for finished client calls. */
   finishedCallListener: Pick<FinishedCallPublisher, "reportCallEnded"> | null = null;
   readonly #peerTrafficOf: ((method: string) => TrafficCounters) | undefined;
@@ -142,7 +146,12 @@ export class CallMetrics {
   }
 
   totals(): CallTotals {
-    const totals = { calls: this.frontendErrors, reads: 0, writes: 0, errors: this.frontendErrors };
+    const totals = {
+      calls: this.failuresReportedByFrontends,
+      reads: 0,
+      writes: 0,
+      errors: this.failuresReportedByFrontends,
+    };
     const timed: Histogram[] = [];
     for (const [
       path,
@@ -151,7 +160,7 @@ export class CallMetrics {
       const method = METHODS.get(path);
       if (method === undefined || nameIfPeerMethod !== null || isExcludedFromClientCallCounts(method))
         continue;
-      const isLongLived = method.stream !== undefined || method.untimed === true;
+      const isLongLived = method.stream !== undefined || method.isOmittedFromLatencyMetrics === true;
       totals.calls += successLatency.count + failureLatency.count;
       // Cancellation is the normal end of a stream, so it does not count as an error.
       totals.errors +=
@@ -288,7 +297,7 @@ export class CallMetrics {
     let calls = this.#countersByPath.get(path);
     if (calls === undefined) {
       const [, service = "", method = ""] = path.split("/");
-      const { stream, untimed = false } = METHODS.get(path) ?? {};
+      const { stream, isOmittedFromLatencyMetrics = false } = METHODS.get(path) ?? {};
       const type = stream === undefined ? "unary" : `${stream}_stream`;
       const labels = { grpc_type: type, grpc_service: service, grpc_method: method };
       // Export a counter of 0 for every gRPC status from the start. If a series first appeared with the value 1,
@@ -296,7 +305,7 @@ export class CallMetrics {
       const ended = new Map(GRPC_CODE_NAMES.keys().map((status) => [status, 0]));
       calls = {
         labels,
-        isOmittedFromLatencyMetrics: untimed,
+        isOmittedFromLatencyMetrics,
         startedCount: 0,
         errorReplyCount: 0,
         serverFailureCount: 0,

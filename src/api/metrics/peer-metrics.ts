@@ -122,8 +122,8 @@ export class PeerMetrics {
       close: () => transport.close(),
       flush: () => transport.flush?.(),
       connectToDetectPeerExit: (to, onEnd) => transport.connectToDetectPeerExit(to, onEnd),
-      reachPeers: () => transport.reachPeers?.() ?? 0,
-      sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
+      connectAndCountReachablePeers: () => transport.connectAndCountReachablePeers?.() ?? 0,
+      msSinceUploadProgress: (to) => transport.msSinceUploadProgress?.(to) ?? null,
       send: (to, request, settle) => {
         const peer = this.#getOrCreatePeerStats(to);
         const startMs = this.#nowMs();

@@ -119,7 +119,7 @@ export class ServerMetrics {
       gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.keyCount),
       gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
       gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", compactedRevision),
-      gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", usage.pins),
+      gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", usage.pinCount),
       gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.health.stallCause === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
       gauge(
@@ -146,9 +146,9 @@ export class ServerMetrics {
 
 function resourceMetrics({ resources }: StoreCapacity): readonly Metric[] {
   if (resources === null) return [];
-  const { memoryBytes, freeDiskBytes } = resources;
+  const { memoryLimitBytes, freeDiskBytes } = resources;
   return [
-    gauge("raftkv_memory_limit_bytes", "The memory of the machine or container.", memoryBytes),
+    gauge("raftkv_memory_limit_bytes", "The memory of the machine or container.", memoryLimitBytes),
     ...(freeDiskBytes === null
       ? []
       : [gauge("raftkv_disk_free_bytes", "The free disk space.", freeDiskBytes)]),
@@ -262,21 +262,29 @@ function metricsOfStandbyLoadOnSource({
 }
 
 function metricsOfStoreActivity(
-  { store: { counts }, auth }: StateReader,
+  { store: { operationCounts }, auth }: StateReader,
   { watchHub, leaseExpiryManager }: MetricSources,
 ): readonly Metric[] {
   const { streams, watches, inStep, events, pendingEvents } = watchHub.metricCounts;
   return [
-    counter("etcd_mvcc_put_total", "Puts.", counts.puts),
-    counter("etcd_mvcc_delete_total", "Deletes.", counts.deletes),
-    counter("etcd_mvcc_range_total", "Ranges.", counts.rangeReads),
-    counter("etcd_mvcc_txn_total", "Transactions with several operations.", counts.multiOperationTxnCount),
+    counter("etcd_mvcc_put_total", "Puts.", operationCounts.puts),
+    counter("etcd_mvcc_delete_total", "Deletes.", operationCounts.deletes),
+    counter("etcd_mvcc_range_total", "Ranges.", operationCounts.rangeReads),
+    counter(
+      "etcd_mvcc_txn_total",
+      "Transactions with several operations.",
+      operationCounts.multiOperationTxnCount,
+    ),
     gauge(
       "etcd_debugging_mvcc_total_put_size_in_bytes",
       "The keys and values of all puts.",
-      counts.totalBytesPut,
+      operationCounts.totalBytesPut,
     ),
-    counter("etcd_debugging_mvcc_db_compaction_keys_total", "Compacted changes.", counts.compactedChanges),
+    counter(
+      "etcd_debugging_mvcc_db_compaction_keys_total",
+      "Compacted changes.",
+      operationCounts.compactedChanges,
+    ),
     gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches.", streams),
     gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watches),
     gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that read the history.", watches - inStep),

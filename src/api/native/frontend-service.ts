@@ -26,7 +26,7 @@ const SERVER_START_TIMEOUT_MS = 30_000;
 export interface ServerProcessManager {
   startRaft(servers: number): Promise<void>;
   /** Resolves to the directory that the files of the previous cluster were moved to; null if there were none. */
-  newCluster(servers: number): Promise<string | null>;
+  replaceWithNewCluster(servers: number): Promise<string | null>;
   /** Resolves to whether a process was started; false if the server was running. */
   startServer(id: MemberId, deadline: Deadline): Promise<boolean>;
   stopServer(id: MemberId, kill: boolean): Promise<void>;
@@ -47,7 +47,7 @@ export function createProcessManagerThatRefuses(who: "frontend" | "member"): Ser
   );
   return {
     startRaft: refuseToStart,
-    newCluster: refuseToStart,
+    replaceWithNewCluster: refuseToStart,
     startServer: refuseToStart,
     stopServer: refuse("stops no servers"),
     supervises: () => false,
@@ -98,7 +98,9 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
   return {
     StartRaft: ({ arg }, call) => start(call, () => serverManager.startRaft(arg)),
     NewCluster: ({ arg }, call) =>
-      start(call, async () => ({ value: encodeWtf8((await serverManager.newCluster(arg)) ?? "") })),
+      start(call, async () => ({
+        value: encodeWtf8((await serverManager.replaceWithNewCluster(arg)) ?? ""),
+      })),
     StartServer: ({ arg }, call) => start(call, () => startServer(options, arg, call)),
     StopServer: ({ id, kill }, call) => start(call, () => serverManager.stopServer(id, kill)),
     ReplaceServer: ({ arg }, call) =>

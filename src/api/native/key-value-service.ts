@@ -43,10 +43,10 @@ export interface NativeKeyValueServiceContext extends WriteContext, PeerContext 
   readonly authorizer: Authorizer;
   readonly journal: Journal;
   readonly audit: ClientActionAuditor;
-  readonly calls: Pick<CallMetrics, "frontendErrors">;
+  readonly callMetrics: Pick<CallMetrics, "failuresReportedByFrontends">;
   readonly snapshots: OpenSnapshotCache;
   /** Whether the peer port accepts only TLS connections. */
-  readonly isEncrypted: boolean;
+  readonly peerPortRequiresTls: boolean;
   readonly limits: WriteLimits;
   readonly clock: Clock;
   readonly version: string;
@@ -95,7 +95,7 @@ export function keyValueService(context: NativeKeyValueServiceContext): Handlers
     ...peerHandlers(context),
 
     CountErrors: async ({ arg }) => {
-      context.calls.frontendErrors += Math.max(0, arg);
+      context.callMetrics.failuresReportedByFrontends += Math.max(0, arg);
       return {};
     },
 
@@ -161,12 +161,12 @@ export function serverStatus({
 export async function getValue(
   context: Pick<
     NativeKeyValueServiceContext,
-    "node" | "authorizer" | "limits" | "getValueLength" | "isEncrypted" | "clock"
+    "node" | "authorizer" | "limits" | "getValueLength" | "peerPortRequiresTls" | "clock"
   >,
   request: StringArg,
   call: CallContext,
 ): Promise<MessageToSend<KeyValue>> {
-  const { node, authorizer, limits, getValueLength, isEncrypted } = context;
+  const { node, authorizer, limits, getValueLength, peerPortRequiresTls } = context;
   // `parseKey` returns a copy of the key. The response must use `key`, because `request.arg` points into the request's
   // buffer, and would keep that buffer in memory until the client has read the response.
   const key = parseKey(request.arg, limits);
@@ -174,7 +174,7 @@ export async function getValue(
   //
   // Plaintext ports are exempt, for compatibility: a read index needs a leader, and their raft.proto clients expect
   // LOCAL reads to work without one.
-  if (request.consistency === "LINEARIZABLE" || (authorizer.isMemberCatchingUp && isEncrypted)) {
+  if (request.consistency === "LINEARIZABLE" || (authorizer.isMemberCatchingUp && peerPortRequiresTls)) {
     call.record.raftWaitBeganAtMs = context.clock.nowMs();
     let readiness = await node.awaitLinearizableRead();
     while (readiness.kind === "unavailable" && readiness.resume !== undefined && hasTimeToRetryRead(call)) {

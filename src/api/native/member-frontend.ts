@@ -24,8 +24,8 @@ interface MemberContext extends NativeKeyValueServiceContext {
   readonly peerAddressOverrides: readonly PeerAddress[];
   readonly loadAccounting: LocalLoadStatsSource["loadAccounting"];
   readonly timeSeriesRecorder: LocalLoadStatsSource["timeSeriesRecorder"];
-  readonly timeOfDay: () => number;
-  readonly usesPeerPorts?: (call: CallContext) => boolean;
+  readonly nowEpochMs: () => number;
+  readonly callerNeedsPeerUrls?: (call: CallContext) => boolean;
 }
 
 export class FrontEndServicesOnMember {

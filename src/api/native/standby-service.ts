@@ -25,12 +25,12 @@ interface StandbyContext extends AuthContext {
   readonly node: Pick<Node, "status">;
   readonly capacity: StoreCapacity;
   readonly clusterId: string;
-  readonly timeOfDay?: () => number;
+  readonly nowEpochMs?: () => number;
 }
 
 export function standbyService(context: StandbyContext): readonly ServedMethod[] {
   const { machine, access, queue, clusterId } = context;
-  const reply = (): object => ({ clusterId, state: standbyState(machine, context.timeOfDay?.() ?? 0) });
+  const reply = (): object => ({ clusterId, state: standbyState(machine, context.nowEpochMs?.() ?? 0) });
   return [
     serveUnary(context, RPC.Standby.ReadStandby, async ({ withLeases }, call) => ({
       ...reply(),
@@ -112,7 +112,7 @@ async function validateStandbyUpdate(
     const why = `the keys need ${memoryBytes} bytes of memory, and the index may take ${capacity.maxIndexBytes}`;
     throw new RaftKvError("failedPrecondition", `${why}: add memory`);
   }
-  const diskBytes = step.parts > 0 ? store.staged.byteLength : 0;
+  const diskBytes = step.parts > 0 ? store.stagedStandbyChunks.byteLength : 0;
   if (diskBytes > (capacity.resources?.freeDiskBytes ?? Infinity))
     throw new RaftKvError(
       "failedPrecondition",

@@ -32,7 +32,7 @@ export interface CallAndResourceCounters
 }
 
 export interface TimeSeriesRecorderDependencies extends PerMinuteStatsStoreDependencies {
-  readonly timeOfDay: () => number;
+  readonly nowEpochMs: () => number;
   readonly readCounters: () => CallAndResourceCounters;
   /** The member's load accounting, or null if it is disabled. */
   readonly loadAccounting: Pick<LoadAccounting, "collectNewLoadInto" | "addOpenWatchLoad"> | null;
@@ -73,7 +73,7 @@ export class TimeSeriesRecorder {
 
   /** Returns the points of the last `rangeMs`, the oldest first. */
   read(rangeMs: number): { readonly nowMs: number; readonly points: readonly SeriesPoint[] } {
-    const [nowMs, stepMs] = [Math.floor(this.#dependencies.timeOfDay()), chartResolutionMs(rangeMs)];
+    const [nowMs, stepMs] = [Math.floor(this.#dependencies.nowEpochMs()), chartResolutionMs(rangeMs)];
     const sinceMs = intervalStartMs(nowMs - rangeMs, stepMs);
     const minutes = this.perMinuteStatsStore
       .points()
@@ -97,8 +97,8 @@ export class TimeSeriesRecorder {
   }
 
   #takeSample(): TimestampedCounters {
-    const { readCounters, timeOfDay, clock } = this.#dependencies;
-    return { ...readCounters(), timeMs: Math.floor(timeOfDay()), monotonicMs: clock.nowMs() };
+    const { readCounters, nowEpochMs, clock } = this.#dependencies;
+    return { ...readCounters(), timeMs: Math.floor(nowEpochMs()), monotonicMs: clock.nowMs() };
   }
 
   #beginInterval(start: TimestampedCounters): void {

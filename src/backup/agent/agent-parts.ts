@@ -10,7 +10,7 @@ export interface BackupAgentDependencies extends RestoreTesterDependencies, Arch
    * The command-line arguments that identify this archive, for messages that suggest a command to run. Defaults to the
    * archive's location.
    */
-  readonly archiveArguments?: readonly string[];
+  readonly archiveCliArguments?: readonly string[];
   readonly sourceMembers: SourceMembers;
   readonly clock: Clock;
   /** A random id that distinguishes this agent from other agents. */
@@ -22,5 +22,5 @@ export interface BackupAgentDependencies extends RestoreTesterDependencies, Arch
   readonly uploadIntervalMs: number;
   readonly listingIntervalMs: number;
   /** Overrides MIN_LOG_BYTES_FOR_NEW_BASE, for tests. */
-  readonly minLogBytes?: number;
+  readonly minLogBytesForNewBase?: number;
 }

@@ -98,11 +98,11 @@ export class BaseUploader {
     neededIndex: LogIndex,
     uploadedBytes: number,
   ): void {
-    const { log, retentionMs, minLogBytes = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#agentDependencies;
+    const { log, retentionMs, minLogBytesForNewBase = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#agentDependencies;
     const span = spans.at(-1);
     const { baseBytes, logBytes } =
       span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesOfNewestBaseAndLaterLog(span);
-    const dueBytes = Math.max(baseBytes, minLogBytes);
+    const dueBytes = Math.max(baseBytes, minLogBytesForNewBase);
     // List the folder again when enough log may have been uploaded for a new base. `uploadedBytes` counts uncompressed
     // bytes, so the estimate may be early.
     this.listArchiveAtUploadedLogBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);

@@ -324,7 +324,7 @@ export class ClusterBackupTask {
   async #findResumePoint(): Promise<void> {
     const { store, sourceMembers, log, wallMs } = this.#dependencies;
     const { clusterId } = this.#historyName;
-    store.acceptVolume?.();
+    store.acknowledgeVolumeChange?.();
     const histories = await listArchivedHistories(store);
     const member = await readUpToDateLogPosition(await this.#waitForSource(), clusterId);
     const continuation = await chooseHistoryToAppendTo(
@@ -336,7 +336,8 @@ export class ClusterBackupTask {
     const { history, originMarkers, followsLoad } = continuation;
     const span = history.spans.at(-1);
     const base = (span ?? lastSpanOfSameClusterOrLineage(histories, clusterId, member))?.bases.at(-1);
-    const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
+    const hasOtherKeys =
+      base !== undefined && (await store.isObjectEncryptedDifferently?.(base.name)) === true;
     const stamp = {
       ...markerFormatVersionField(member.waypoints.length > 0),
       timeMs: Math.floor(wallMs()),

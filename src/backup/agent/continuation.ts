@@ -77,7 +77,14 @@ export async function chooseHistoryToAppendTo(
     const index = divergedFolders.has(parent)
       ? (waypoints.findLast((each) => each.index < shared)?.index ?? 0)
       : shared;
-    return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownCommittedIndex(other) };
+    return {
+      kind: "origin",
+      clusterId,
+      branch,
+      index,
+      parent,
+      parentLastIndex: lastKnownCommittedIndex(other),
+    };
   });
   const followsLoad = own.every(
     (each) =>
@@ -85,7 +92,7 @@ export async function chooseHistoryToAppendTo(
       NEVER_MATCHING_LINEAGE_CHECKSUM,
   );
   return {
-    history: buildArchivedHistory(clusterId, [], { branch, notes: [] }),
+    history: buildArchivedHistory(clusterId, [], { branch, markers: [] }),
     originMarkers: origins,
     followsLoad,
   };
@@ -102,9 +109,9 @@ export async function recordClusterWasNotReplaced(
   isRunning: () => Promise<boolean>,
 ): Promise<readonly ArchivedHistory[]> {
   const all = await listArchivedHistories(store);
-  const later = all.filter((each) => (findOriginMarker(each, own)?.parentIndex ?? 0) > 0);
+  const later = all.filter((each) => (findOriginMarker(each, own)?.parentLastIndex ?? 0) > 0);
   const { clusterId, branch } = own;
-  for (const other of later.filter((each) => findOriginMarker(own, each)?.parentIndex !== 0))
+  for (const other of later.filter((each) => findOriginMarker(own, each)?.parentLastIndex !== 0))
     if (await isRunning())
       await writeMarker(store, {
         kind: "origin",
@@ -114,7 +121,7 @@ export async function recordClusterWasNotReplaced(
         branch,
         index: 0,
         parent: historyFolder(other),
-        parentIndex: 0,
+        parentLastIndex: 0,
         timeMs: Math.floor(wallMs()),
       });
   return all;

@@ -66,7 +66,7 @@ export class ArchiveFolderMonitor {
       objects.some(({ name }) => name === base),
     );
     if (found === undefined || hasDivergedObjects(found, lineage)) return null;
-    this.#store.acceptVolume?.();
+    this.#store.acknowledgeVolumeChange?.();
     this.#hasUncheckedRemount = true;
     return found;
   }
@@ -104,12 +104,12 @@ export class ArchiveFolderMonitor {
     own: ArchivedHistory,
     isRunning: () => Promise<boolean>,
   ): Promise<void> {
-    const { log, archiveArguments = [this.#store.location] } = parts;
+    const { log, archiveCliArguments = [this.#store.location] } = parts;
     const all = await recordClusterWasNotReplaced(parts, own, isRunning);
-    const lost = own.notes.some(({ kind }) => kind === "origin")
+    const lost = own.markers.some(({ kind }) => kind === "origin")
       ? findHistoryReplacedByEmptyCluster(all, own)
       : null;
-    const choice = adviceOnChoosingHistory(own, all, archiveArguments);
+    const choice = adviceOnChoosingHistory(own, all, archiveCliArguments);
     this.warningsAboutOtherHistories = {
       ...(lost !== null && { lostHistory: historyIdWithBranch(lost) }),
       ...(choice !== null && { choice }),

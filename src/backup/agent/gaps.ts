@@ -72,7 +72,9 @@ export function excludeGapsStillUploading(
   sharedIndex: LogIndex,
 ): readonly ArchiveGap[] {
   return gaps.filter(
-    ({ missing }) => missing === null || (sharedIndex < missing[0] && missing[0] < (neededIndex || Infinity)),
+    ({ missingIndexRange }) =>
+      missingIndexRange === null ||
+      (sharedIndex < missingIndexRange[0] && missingIndexRange[0] < (neededIndex || Infinity)),
   );
 }
 
@@ -101,14 +103,16 @@ function gapsText(all: readonly ArchiveGap[], nowMs: number, keepMs: number): st
  * Returns the time at which a gap ends. If the clock jumped back during the gap, the gap can seem to end before it
  * starts. The start time is then returned instead.
  */
-function gapEndTimeMs({ after, before }: ArchiveGap): number {
-  return before === null ? Infinity : Math.max(before.timeMs, after?.timeMs ?? 0);
+function gapEndTimeMs({ lastRestorableBefore, firstRestorableAfter }: ArchiveGap): number {
+  return firstRestorableAfter === null
+    ? Infinity
+    : Math.max(firstRestorableAfter.timeMs, lastRestorableBefore?.timeMs ?? 0);
 }
 
-function gapRangeText({ after, before }: ArchiveGap): string {
+function gapRangeText({ lastRestorableBefore, firstRestorableAfter }: ArchiveGap): string {
   const ends = [
-    ...(after === null ? [] : [`after ${archivePositionText(after)}`]),
-    ...(before === null ? [] : [`before ${archivePositionText(before)}`]),
+    ...(lastRestorableBefore === null ? [] : [`after ${archivePositionText(lastRestorableBefore)}`]),
+    ...(firstRestorableAfter === null ? [] : [`before ${archivePositionText(firstRestorableAfter)}`]),
   ];
   return ends.length === 0 ? "any state" : `the states ${ends.join(" and ")}`;
 }

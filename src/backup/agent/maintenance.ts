@@ -32,7 +32,7 @@ export async function runArchiveMaintenance(
     store,
     retentionMs,
     log,
-    isForeign: (object) => checkObjectAncestry(object, reader.lineage) === "foreign",
+    mayBeFromDivergedLog: (object) => checkObjectAncestry(object, reader.lineage) === "foreign",
     clock: { wallMs, monotonicMs: () => condition.clock.nowMs() },
   });
   const failures = new FailureLog(condition.clock, log, "remove or merge old objects");

@@ -47,14 +47,14 @@ export class IdleMarkerWriter {
    * Stores an idle marker (an object of kind "quiet") if a member confirms that no write follows the last archived
    * entry. If the marker cannot be stored, the error is only logged.
    */
-  async writeIfIdle(history: HistoryName, { spans, notes }: ArchivedHistory): Promise<void> {
+  async writeIfIdle(history: HistoryName, { spans, markers }: ArchivedHistory): Promise<void> {
     const end = spans.at(-1)?.last;
     if (end === undefined || this.#isWritingMarker) return;
     const { clock, wallMs, listingIntervalMs, log } = this.#dependencies;
-    const hasMany = notes.length >= THROTTLE_AT_MARKER_COUNT;
+    const hasMany = markers.length >= THROTTLE_AT_MARKER_COUNT;
     if (hasMany && !this.#wasThrottled)
       log.warn("old notes are not being deleted, so an idle cluster is recorded only once an hour", {
-        notes: notes.length,
+        notes: markers.length,
       });
     this.#wasThrottled = hasMany;
     if (hasMany && clock.nowMs() < this.#lastMarkerAtMs + MARKER_INTERVAL_WHEN_TOO_MANY_MS) return;

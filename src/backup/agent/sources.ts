@@ -292,7 +292,7 @@ export class RemoteSourceMembers implements SourceMembers {
     const metadata = this.#loginOptions === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,
-      silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
+      keepaliveIntervalMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata,
     });
     return new SingleAttemptTransport(client, {

@@ -28,16 +28,16 @@ export function checkObjectAncestry(
   const waypoint = checksumOfSampleAtOrBefore(waypoints, object.index);
   if (waypoint === NEVER_MATCHING_LINEAGE_CHECKSUM) return "foreign";
   if (object.kind === "hash" || object.trace === undefined || waypoint === 0) return "unknown";
-  return object.trace.waypoint === waypoint ? "own" : "foreign";
+  return object.trace.lastSampleChecksum === waypoint ? "own" : "foreign";
 }
 
 /**
  * Returns whether an archive folder has objects from a log that diverges from the member's. Read the lineage from an
  * up-to-date member after listing the folder, or a recent object would seem to diverge.
  */
-export function hasDivergedObjects({ objects, notes }: ArchivedHistory, member: AppliedLineage): boolean {
+export function hasDivergedObjects({ objects, markers }: ArchivedHistory, member: AppliedLineage): boolean {
   return (
-    lastIdleMarkerIndex(notes) > member.appliedIndex ||
+    lastIdleMarkerIndex(markers) > member.appliedIndex ||
     objects.some((each) => checkObjectAncestry(each, member) === "foreign")
   );
 }
@@ -60,7 +60,7 @@ export function lastCommonIndex(
   );
   return objects.slice(0, foreign + 1 || undefined).reduce((shared, each) => {
     if (checksumOfSampleAtOrBefore(waypoints, each.index) === NEVER_MATCHING_LINEAGE_CHECKSUM) return shared;
-    const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
+    const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.lastSampleChecksum ?? 0) ?? 0);
     return Math.max(shared, Math.min(each.index, end));
   }, 0);
 }

@@ -123,10 +123,10 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
     revision: asked,
     limit = Infinity,
     keysOnly,
-    onRevision,
+    onNewestRevisionResolved,
   }: KeysQuery): AsyncGenerator<readonly StoredKeyValue[]> {
     const revision = asked ?? (await this.#newestRevision());
-    if (asked === null) onRevision?.(revision);
+    if (asked === null) onNewestRevisionResolved?.(revision);
     const replay = await this.#openReplayContainingRevision(revision);
     await using _ = this.#keepOpen(replay);
     let [page, bytes, left] = [[] as StoredKeyValue[], 0, limit];
@@ -214,7 +214,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
     const marks = this.#archivedHistory.objects.filter((each) => each.kind !== "hash");
     const named = marks.reduce((most, { revision }) => Math.max(most, revision), 0);
     const last = marks.at(-1);
-    const gap = this.#archivedHistory.gaps.find(({ before }) => before === null);
+    const gap = this.#archivedHistory.gaps.find(({ firstRestorableAfter }) => firstRestorableAfter === null);
     if (gap !== undefined)
       this.#warnOnce(
         `the end of the archive cannot be read: ${missingObjectsText(this.#archivedHistory.clusterId, gap, this.#archivedHistory.branch)}`,

@@ -64,7 +64,7 @@ export async function readArchivedHistory(
   branch: number = 1,
 ): Promise<ArchivedHistory> {
   const [found] = buildArchiveCatalogue(await store.list(`${historyFolder({ clusterId, branch })}/`));
-  return found ?? buildArchivedHistory(clusterId, [], { branch, notes: [] });
+  return found ?? buildArchivedHistory(clusterId, [], { branch, markers: [] });
 }
 
 export function writeMarker(store: ObjectStore, note: ParsedMarkerName): Promise<void> {

@@ -250,7 +250,7 @@ function unrestorableError(
 ): RaftKvError {
   const intact = withoutDamagedObjects(all, damaged);
   const what = `${point === null ? "the latest state" : restorePointText(point)} cannot be restored from ${location}`;
-  const gap = all.gaps.find(({ after }) => after?.index === span?.last.index);
+  const gap = all.gaps.find(({ lastRestorableBefore }) => lastRestorableBefore?.index === span?.last.index);
   const causes =
     damaged.size > 0
       ? [...new Set(damaged.values())]

@@ -42,13 +42,13 @@ export interface RestorableSpan {
 /** A range of the log that cannot be restored, because objects are missing from the archive. */
 export interface ArchiveGap {
   /** The gap begins after this state, which is still restorable. null if the gap is at the start of the archive. */
-  readonly after: ArchivePosition | null;
+  readonly lastRestorableBefore: ArchivePosition | null;
   /** The gap ends before this state, which is restorable again. null if the gap extends to the end of the archive. */
-  readonly before: ArchivePosition | null;
+  readonly firstRestorableAfter: ArchivePosition | null;
   /** The log entries that the archive lacks. null for a gap at the start of the archive, which lacks a base snapshot instead. */
-  readonly missing: readonly [first: LogIndex, last: LogIndex] | null;
+  readonly missingIndexRange: readonly [first: LogIndex, last: LogIndex] | null;
   /** The log objects in the gap. They cannot be replayed, because no unbroken log connects them to a base snapshot. */
-  readonly stranded: readonly LogObject[];
+  readonly unreplayableLogObjects: readonly LogObject[];
 }
 
 /**
@@ -59,7 +59,7 @@ export interface ArchiveGap {
 export interface ArchivedHistory {
   readonly clusterId: string;
   readonly branch: number;
-  readonly notes: readonly (ParsedMarkerName & ListedObject)[];
+  readonly markers: readonly (ParsedMarkerName & ListedObject)[];
   /** The restorable spans, oldest first. An agent resumes at the end of the last span. */
   readonly spans: readonly RestorableSpan[];
   readonly gaps: readonly ArchiveGap[];
@@ -84,7 +84,7 @@ export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonl
       const notes = own.filter((each) => each.kind === "origin" || each.kind === "quiet");
       const objects = own.filter((each) => each.kind !== "origin" && each.kind !== "quiet");
       const { clusterId = "", branch = 1 } = own[0] ?? {};
-      return [buildArchivedHistory(clusterId, objects, { branch, notes })];
+      return [buildArchivedHistory(clusterId, objects, { branch, markers: notes })];
     });
   return [...histories].toSorted((a, b) => endOf(a) - endOf(b));
 }
@@ -93,7 +93,7 @@ export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonl
 export function buildArchivedHistory(
   clusterId: string,
   unsorted: readonly ArchiveObject[],
-  { branch, notes }: Pick<ArchivedHistory, "branch" | "notes"> = { branch: 1, notes: [] },
+  { branch, markers }: Pick<ArchivedHistory, "branch" | "markers"> = { branch: 1, markers: [] },
 ): ArchivedHistory {
   const objects = unsorted.toSorted(
     (a, b) => a.index - b.index || (a.modifiedMs ?? 0) - (b.modifiedMs ?? 0) || (a.name < b.name ? -1 : 1),
@@ -112,14 +112,19 @@ export function buildArchivedHistory(
   // snapshot shows that an earlier snapshot was lost.
   const hadBase = ({ index }: ArchivePosition): boolean =>
     objects.some((each) => each.kind === "hash" && each.index < index);
-  const gaps = findGaps(spans, logs, Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes))).filter(
-    ({ after, before }) => after !== null || before === null || hadBase(before),
+  const gaps = findGaps(
+    spans,
+    logs,
+    Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(markers)),
+  ).filter(
+    ({ lastRestorableBefore, firstRestorableAfter }) =>
+      lastRestorableBefore !== null || firstRestorableAfter === null || hadBase(firstRestorableAfter),
   );
-  return { clusterId, branch, notes, spans, gaps, objects, bytes };
+  return { clusterId, branch, markers, spans, gaps, objects, bytes };
 }
 
 /** Returns the highest log index that an idle marker names; 0 if there is no marker. */
-export function lastIdleMarkerIndex(notes: ArchivedHistory["notes"]): LogIndex {
+export function lastIdleMarkerIndex(notes: ArchivedHistory["markers"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
 
@@ -163,10 +168,29 @@ function findGaps(
     const stranded = logs.filter(
       ({ index }) => index > (after?.index ?? 0) && index <= (before?.index ?? Infinity),
     );
-    if (after === null) return stranded.length === 0 ? [] : [{ after, before, missing: null, stranded }];
+    if (after === null)
+      return stranded.length === 0
+        ? []
+        : [
+            {
+              lastRestorableBefore: after,
+              firstRestorableAfter: before,
+              missingIndexRange: null,
+              unreplayableLogObjects: stranded,
+            },
+          ];
     const later = logs.find(({ firstIndex }) => firstIndex > after.index);
     const end = Math.min((later?.firstIndex ?? Infinity) - 1, before?.index ?? lastIndex);
-    return end <= after.index ? [] : [{ after, before, missing: [after.index + 1, end], stranded }];
+    return end <= after.index
+      ? []
+      : [
+          {
+            lastRestorableBefore: after,
+            firstRestorableAfter: before,
+            missingIndexRange: [after.index + 1, end],
+            unreplayableLogObjects: stranded,
+          },
+        ];
   });
 }
 
@@ -186,5 +210,5 @@ export function sizesOfNewestBaseAndLaterLog({ bases, logs }: RestorableSpan): {
 /** Returns the running checksum of the log at the span's last entry, or 0 if no object records it. */
 export function runningChecksumAtEnd({ bases, logs, last }: RestorableSpan): number {
   const end = [...bases, ...logs].find(({ index, trace }) => index === last.index && trace !== undefined);
-  return end?.trace?.checksum ?? 0;
+  return end?.trace?.runningLogChecksum ?? 0;
 }

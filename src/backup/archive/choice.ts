@@ -30,8 +30,8 @@ export function restorePointText(point: RestoreTargetPoint): string {
 }
 
 /** Returns the highest log index among the history's objects and idle markers. */
-export function lastKnownCommittedIndex({ objects, notes }: ArchivedHistory): LogIndex {
-  return Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes));
+export function lastKnownCommittedIndex({ objects, markers }: ArchivedHistory): LogIndex {
+  return Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(markers));
 }
 
 /**
@@ -101,7 +101,7 @@ export function findOriginMarker(
   child: ArchivedHistory,
   parent: ArchivedHistory,
 ): (ParsedOriginMarkerName & ListedObject) | undefined {
-  const origins = child.notes
+  const origins = child.markers
     .filter((each) => each.kind === "origin")
     .filter((each) => each.parent === historyFolder(parent));
   return origins.toSorted((a, b) => a.index - b.index)[0];
@@ -122,20 +122,22 @@ function supersedesHistory(
   all: readonly ArchivedHistory[],
 ): boolean {
   const origin = findOriginMarker(child, other);
-  if (origin === undefined || findOriginMarker(other, child)?.parentIndex === 0) return false;
+  if (origin === undefined || findOriginMarker(other, child)?.parentLastIndex === 0) return false;
   const parents = all.filter(
     (each) => each.clusterId !== child.clusterId && (findOriginMarker(child, each)?.index ?? 0) > 0,
   );
   const isEmpty = lastKeyCount(other) === 0 && !hasRevisionMatching(other, (each) => each > 1);
   const isSuccessor = parents.length > 0 || child.clusterId === other.clusterId;
   const isGivenUp = parents.includes(other) || (isSuccessor && isEmpty);
-  return lastKnownCommittedIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
+  return lastKnownCommittedIndex(other) <= (isGivenUp ? origin.parentLastIndex : origin.index);
 }
 
 /** Returns whether the cluster archived in `history` is known to have kept running after `later` began. */
 function clusterKeptRunningAfterStartOf(history: ArchivedHistory, later: ArchivedHistory): boolean {
-  const endIndex = findOriginMarker(later, history)?.parentIndex || Infinity;
-  return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownCommittedIndex(history) > endIndex;
+  const endIndex = findOriginMarker(later, history)?.parentLastIndex || Infinity;
+  return (
+    findOriginMarker(history, later)?.parentLastIndex === 0 || lastKnownCommittedIndex(history) > endIndex
+  );
 }
 
 /**
@@ -241,13 +243,13 @@ function checkTimeIsUnambiguous(
   const earlier = (
     clusterActivityAroundTime(history, timeMs).hasEntriesUpToTargetTime || all.some(isShared)
       ? []
-      : history.notes
+      : history.markers
   )
     .filter((each) => each.kind === "origin")
-    .filter((origin) => origin.parentIndex > 0 && historyStartTimeMs(origin) > timeMs);
+    .filter((origin) => origin.parentLastIndex > 0 && historyStartTimeMs(origin) > timeMs);
   const successors = all.filter((each) => {
     const origin = findOriginMarker(each, history);
-    return origin !== undefined && origin.parentIndex > 0 && historyStartTimeMs(origin) <= timeMs;
+    return origin !== undefined && origin.parentLastIndex > 0 && historyStartTimeMs(origin) <= timeMs;
   });
   const others = new Set([
     ...[...running, ...successors].map(historyFolder),
@@ -287,7 +289,7 @@ function historiesActiveAt(
         Number(b.hasEntriesUpToTargetTime) - Number(a.hasEntriesUpToTargetTime),
     );
   if (latest === undefined) return [];
-  const hasBegun = latest.history.notes.every(
+  const hasBegun = latest.history.markers.every(
     (note) => note.kind !== "origin" || historyStartTimeMs(note) <= timeMs,
   );
   if (!latest.hasEntriesUpToTargetTime && !hasBegun) return clusters;
@@ -313,10 +315,10 @@ interface ClusterActivityAroundTime {
 }
 
 function clusterActivityAroundTime(history: ArchivedHistory, timeMs: number): ClusterActivityAroundTime {
-  const { objects, notes } = history;
+  const { objects, markers } = history;
   const times = [
     ...entryTimestampsFromObjectNames(objects),
-    ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : [])),
+    ...markers.flatMap((each) => (each.kind === "quiet" ? each.timeMs : [])),
   ];
   return {
     history,

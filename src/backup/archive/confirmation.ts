@@ -53,7 +53,7 @@ export async function verifyLegacyLog(context: HashCheckContext, replay: Archive
   const hashes = usableHashObjects(context).filter(({ index }) => index >= to);
   if (!isUntraced || hashes.length === 0) return;
   await using ahead = await ArchiveReplay.open(
-    { ...readContext, movesSegments: false },
+    { ...readContext, writesMovableSegmentFiles: false },
     replay.base,
     damagedObjects,
   );
@@ -81,7 +81,11 @@ export async function verifyLineageAcrossGaps(
   const isAfter = replay.base.index >= base.index;
   await using later = isAfter
     ? null
-    : await ArchiveReplay.open({ ...readContext, movesSegments: false }, base, new Map(damagedObjects));
+    : await ArchiveReplay.open(
+        { ...readContext, writesMovableSegmentFiles: false },
+        base,
+        new Map(damagedObjects),
+      );
   const { appliedIndex, lineage } = (later ?? replay).stateMachine;
   const witness = { appliedIndex, waypoints: lineage.samples };
   const before = history.objects.filter(({ index }) => index < base.index && index <= appliedIndex);

@@ -30,15 +30,15 @@ export function historyId({ clusterId, branch = 1 }: HistoryName): string {
 /** Returns the latest key count recorded in an object name; null in an archive of release 0.3. */
 export function lastKeyCount({ objects }: ArchivedHistory): number | null {
   return (
-    objects.filter((each) => each.kind !== "hash").findLast(({ revision }) => revision > 0)?.trace?.keys ??
-    null
+    objects.filter((each) => each.kind !== "hash").findLast(({ revision }) => revision > 0)?.trace
+      ?.keyCount ?? null
   );
 }
 
 export function describeRestorableSpans(history: ArchivedHistory): string {
   const end = history.spans.at(-1)?.last.index ?? Infinity;
   const keys = lastKeyCount({ ...history, objects: history.objects.filter(({ index }) => index <= end) });
-  const rest = history.gaps.at(-1)?.before === null ? ", and a gap after that" : "";
+  const rest = history.gaps.at(-1)?.firstRestorableAfter === null ? ", and a gap after that" : "";
   const spans = history.spans.map(restorableSpanText).join(", and ") || "no base";
   return `cluster ${historyId(history)} has ${spans}${keys === null ? "" : `, with ${keys} keys at its end`}${rest}`;
 }
@@ -46,11 +46,12 @@ export function describeRestorableSpans(history: ArchivedHistory): string {
 /** Returns a message that names the objects whose absence causes a gap. */
 export function missingObjectsText(
   clusterId: string,
-  { missing, stranded }: ArchiveGap,
+  { missingIndexRange, unreplayableLogObjects }: ArchiveGap,
   branch: number = 1,
 ): string {
   const folder = historyFolder({ clusterId, branch });
-  if (missing === null) return `no base in ${folder}/base/ comes before ${stranded[0]?.name}`;
-  const [first, last] = missing;
+  if (missingIndexRange === null)
+    return `no base in ${folder}/base/ comes before ${unreplayableLogObjects[0]?.name}`;
+  const [first, last] = missingIndexRange;
   return `${folder}/log/${paddedIndex(first)}-* is missing: no object has the entries ${first} to ${last}`;
 }

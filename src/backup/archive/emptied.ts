@@ -21,7 +21,7 @@ export function findHistoryReplacedByEmptyCluster(
   const lost = others.filter(
     (other) =>
       isSuccessorHistory(own, other) &&
-      (lastKeyCount(other) ?? 0) > (base.trace?.keys ?? 0) &&
+      (lastKeyCount(other) ?? 0) > (base.trace?.keyCount ?? 0) &&
       other.objects.some((each) => each.kind !== "hash" && each.revision > base.revision),
   );
   return lost.find((other) => !lost.some((later) => isSuccessorHistory(later, other))) ?? null;
@@ -30,7 +30,7 @@ export function findHistoryReplacedByEmptyCluster(
 /** Returns whether `later` began after `earlier`, and no agent has recorded that the cluster of `earlier` kept running. */
 function isSuccessorHistory(later: ArchivedHistory, earlier: ArchivedHistory): boolean {
   return (
-    (findOriginMarker(later, earlier)?.parentIndex ?? 0) > 0 &&
-    findOriginMarker(earlier, later)?.parentIndex !== 0
+    (findOriginMarker(later, earlier)?.parentLastIndex ?? 0) > 0 &&
+    findOriginMarker(earlier, later)?.parentLastIndex !== 0
   );
 }

@@ -31,15 +31,18 @@ export async function markObjectsPastForkAsDamaged(
     if (log.kind !== "log" || log.firstIndex >= forkIndex) continue;
     let first = at;
     while ((traced[first - 1]?.index ?? 0) >= log.firstIndex) first -= 1;
-    const within = new Map(traced.slice(first, at).map((each) => [each.trace?.waypoint, each]));
-    within.delete(log.trace?.waypoint);
+    const within = new Map(traced.slice(first, at).map((each) => [each.trace?.lastSampleChecksum, each]));
+    within.delete(log.trace?.lastSampleChecksum);
     if (within.size === 0) continue;
     const entries = await readLogObject(store, log).catch(nullIfRaftKvError);
     hasReadAll &&= entries !== null;
     if (entries === null) continue;
     const other = within
       .values()
-      .find(({ index, trace }) => !isLogObjectConsistentWithLineage(log, entries, index, trace?.checksum));
+      .find(
+        ({ index, trace }) =>
+          !isLogObjectConsistentWithLineage(log, entries, index, trace?.runningLogChecksum),
+      );
     if (other === undefined) continue;
     forkIndex = log.firstIndex;
     const why = mixedHistoriesText(log, other);

@@ -31,11 +31,11 @@ export interface HistoryName {
 /** The lineage (kv/state/lineage.ts) after the last entry of an object. */
 export interface LineageAndKeyCount {
   /** The number of keys in the store as of the object's last entry. Valid only if the object's revision is known (not 0). */
-  readonly keys: number;
+  readonly keyCount: number;
   /** The log's running checksum, up to and including the object's last entry. */
-  readonly checksum: number;
+  readonly runningLogChecksum: number;
   /** The checksum of the last lineage sample taken at or before the object's last entry. */
-  readonly waypoint: number;
+  readonly lastSampleChecksum: number;
 }
 
 /** Builds the optional `trace` field of a parsed object name. Returns `{}` if the cluster records no lineage yet. */
@@ -44,7 +44,9 @@ export function lineageFieldForObjectName(
   checksum: number,
   waypoint: number,
 ): { readonly trace?: LineageAndKeyCount } {
-  return checksum === 0 || waypoint === 0 ? {} : { trace: { keys, checksum, waypoint } };
+  return checksum === 0 || waypoint === 0
+    ? {}
+    : { trace: { keyCount: keys, runningLogChecksum: checksum, lastSampleChecksum: waypoint } };
 }
 
 /** A log index, with the revision and the timestamp as of that entry. `revision` and `timeMs` are 0 if they are unknown. */
@@ -95,15 +97,15 @@ export function markerFormatVersionField(hasLineage: boolean): MarkerFormat {
  * The name of an empty object that relates its own folder to the folder `parent`. It records one of two facts:
  *
  * - Normally, this folder's log branched off the parent's log. The two share the entries up to `index`. The parent's
- *   log had reached `parentIndex` when the branch began.
- * - If `parentIndex` is 0, `parent` merely names another cluster that ran at the same time, as in a restore drill. That
+ *   log had reached `parentLastIndex` when the branch began.
+ * - If `parentLastIndex` is 0, `parent` merely names another cluster that ran at the same time, as in a restore drill. That
  *   cluster must not be mistaken for a replacement of this folder's cluster.
  */
 export interface ParsedOriginMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "origin";
   readonly index: LogIndex;
   readonly parent: string;
-  readonly parentIndex: LogIndex;
+  readonly parentLastIndex: LogIndex;
   /** When the agent wrote the marker. Kept in the name, because copying an archive changes modification times. */
   readonly timeMs: number;
 }
@@ -148,7 +150,7 @@ export function formatObjectName(object: ParsedObjectName): string {
   const trace = "trace" in object ? object.trace : undefined;
   const fields = [
     ...objectNameFields(object),
-    ...(trace === undefined ? [] : [trace.keys, trace.checksum, trace.waypoint]),
+    ...(trace === undefined ? [] : [trace.keyCount, trace.runningLogChecksum, trace.lastSampleChecksum]),
   ];
   return `${historyFolder(object)}/${object.kind}/${fields.join("-")}.v${objectFormatVersion(object)}`;
 }
@@ -161,7 +163,7 @@ function objectFormatVersion(object: ParsedObjectName): number {
 function objectNameFields(object: ParsedObjectName): readonly (string | number)[] {
   const index = paddedIndex(object.index);
   if (object.kind === "hash") return [index];
-  if (object.kind === "origin") return [index, object.parentIndex, object.timeMs, object.parent];
+  if (object.kind === "origin") return [index, object.parentLastIndex, object.timeMs, object.parent];
   if (object.kind === "quiet") return [index, object.timeMs];
   if (object.kind === "base") return [index, object.revision, object.timeMs, object.checksum];
   return [paddedIndex(object.firstIndex), index, object.revision, object.firstTimeMs, object.timeMs];
@@ -186,7 +188,7 @@ export function parseObjectName(name: string): ParsedObjectName | null {
   if (kind === "hash") return { kind, ...history, index: a };
   const note = { ...history, ...markerFormatVersionField(format !== "1"), index: a };
   if (kind === "origin")
-    return { kind, ...note, parentIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
+    return { kind, ...note, parentLastIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
   if (kind === "quiet") return { kind, ...note, timeMs: b };
   const [keys = 0, checksum = 0, waypoint = 0] = format === "1" ? [] : fields.slice(-3).map(Number);
   if (checksum >= 2 ** 32) return null;

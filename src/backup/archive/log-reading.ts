@@ -58,7 +58,7 @@ export async function* archivedEntriesAfter(
       continue;
     }
     yield entries.slice(reached + 1 - next.log.firstIndex);
-    [reached, checksum] = [next.log.index, next.log.trace?.checksum ?? 0];
+    [reached, checksum] = [next.log.index, next.log.trace?.runningLogChecksum ?? 0];
   }
 }
 
@@ -74,7 +74,8 @@ export function isLogObjectConsistentWithLineage(
 ): boolean {
   if (checksum === 0 || log.trace === undefined) return true;
   return (
-    entries.slice(index + 1 - log.firstIndex).reduce(lineageChecksumAfter, checksum) === log.trace.checksum
+    entries.slice(index + 1 - log.firstIndex).reduce(lineageChecksumAfter, checksum) ===
+    log.trace.runningLogChecksum
   );
 }
 

@@ -23,7 +23,7 @@ export function knownIdleUntilMs(history: ArchivedHistory, nowMs: number): numbe
   const lastIndex = lastKnownCommittedIndex(history);
   // An agent whose clock is ahead would make the idle period look too long. So ignore markers dated in the future, and
   // cap each marker's time at the modification time that the storage reports for it.
-  return history.notes
+  return history.markers
     .filter(({ kind, index, timeMs }) => kind === "quiet" && index === lastIndex && timeMs <= nowMs)
     .reduce((most, { timeMs, modifiedMs = Infinity }) => Math.max(most, Math.min(timeMs, modifiedMs)), 0);
 }
@@ -51,7 +51,7 @@ export async function waitUntilArchiveCoversTime(
   const isAwaited = (history: ArchivedHistory): boolean => {
     const nowMs = wallMs();
     const endMs = Math.max(history.spans.at(-1)?.last.timeMs ?? 0, knownIdleUntilMs(history, nowMs));
-    const uploads = [...history.objects, ...history.notes];
+    const uploads = [...history.objects, ...history.markers];
     return endMs < timeMs && uploads.some(({ modifiedMs = 0 }) => Math.abs(nowMs - modifiedMs) < silenceMs);
   };
   const firstAgeMs = wallMs() - timeMs;

@@ -30,9 +30,9 @@ export interface ArchiveReadContext {
    * Whether to write the base snapshot's values to named files, which a new member can move into place instead of
    * copying. If the process is killed, these files remain in `scratchDirectory`.
    */
-  readonly movesSegments?: boolean;
+  readonly writesMovableSegmentFiles?: boolean;
   /** Creates the temporary files for restored values. Defaults to ScratchFile.create. */
-  readonly createScratch?: typeof ScratchFile.create;
+  readonly createScratchFile?: typeof ScratchFile.create;
   /** Returns the wall-clock time. Defaults to this machine's clock. */
   readonly wallMs?: () => number;
   /** Receives progress text. It may throw to abort the read. */
@@ -97,11 +97,12 @@ export class ArchiveReplay implements AsyncDisposable {
     await using files = new AsyncDisposableStack();
     const create = async (keepsName: boolean): Promise<ScratchFile> =>
       files.adopt(
-        await (readContext.createScratch ?? ScratchFile.create)(readContext.scratchDirectory, keepsName),
+        await (readContext.createScratchFile ?? ScratchFile.create)(readContext.scratchDirectory, keepsName),
         (file) => file.close(),
       );
     const shared = await create(false);
-    const createOwn = readContext.movesSegments === true ? (): Promise<ScratchFile> => create(true) : null;
+    const createOwn =
+      readContext.writesMovableSegmentFiles === true ? (): Promise<ScratchFile> => create(true) : null;
     try {
       const content = await loadBase(
         path,

@@ -30,10 +30,10 @@ export function dropStandbyChangesAfterRevision(
     return null;
   // Drop nothing from a command that the archived cluster refused. The shortened command might be valid, and the replay
   // would apply changes that the cluster never applied.
-  const hasParts = step.parts === 0 || step.parts === store.staged.count;
+  const hasParts = step.parts === 0 || step.parts === store.stagedStandbyChunks.count;
   if (!hasParts || !runAllSteps(wouldReproduceSourceRevisions(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) =>
-    requireDefined(store.staged.read(at), "it is staged"),
+    requireDefined(store.stagedStandbyChunks.read(at), "it is staged"),
   );
   const items = changesUpToRevision(revision, Buffer.concat([...parts, step.items]));
   return { ...command, step: { ...step, items, parts: 0, users: "" } };

@@ -142,7 +142,7 @@ export async function findIndexRangeAtTime(
   if (isUnambiguous && first === 0) return { first, last, isUnambiguous, endMs: reachedMs };
   const isCutShort =
     last === reached &&
-    reached < Math.max(cluster.objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(cluster.notes));
+    reached < Math.max(cluster.objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(cluster.markers));
   const gap = gaps.findLast(({ after, base }) => after <= last && first < base);
   return {
     first: Math.max(first, gaps[0]?.base ?? 0),

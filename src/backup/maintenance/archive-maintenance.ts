@@ -36,7 +36,7 @@ export interface ArchiveMaintenanceOptions {
    * Returns whether an object in the agent's folder may come from a log that has diverged from the cluster's.
    * Maintenance ignores foreign objects, so they never count as a replacement for objects with the same indexes.
    */
-  readonly isForeign?: (object: ArchiveObject) => boolean;
+  readonly mayBeFromDivergedLog?: (object: ArchiveObject) => boolean;
   /** If this is omitted, maintenance uses the clocks of this machine. */
   readonly clock?: AgentClocks;
 }
@@ -50,7 +50,7 @@ export class ArchiveMaintenance {
   constructor(options: ArchiveMaintenanceOptions) {
     this.#options = {
       clock: { wallMs: () => Date.now(), monotonicMs: () => performance.now() },
-      isForeign: () => false,
+      mayBeFromDivergedLog: () => false,
       ...options,
     };
     const { store, log, clock, retentionMs } = this.#options;
@@ -77,7 +77,7 @@ export class ArchiveMaintenance {
     const listing = await store.list("");
     const clusters = buildArchiveCatalogue(listing);
     const folder = clusters.find((each) => each.clusterId === clusterId && each.branch === branch);
-    const objects = folder?.objects.filter((each) => !this.#options.isForeign(each)) ?? [];
+    const objects = folder?.objects.filter((each) => !this.#options.mayBeFromDivergedLog(each)) ?? [];
     const own = buildArchivedHistory(clusterId, objects, folder);
     const others = clusters.filter((each) => each !== folder);
 

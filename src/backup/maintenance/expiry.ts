@@ -41,8 +41,8 @@ export async function expiredObjects(
  * Returns the idle markers that can be deleted, normally all but the newest. If a wrong clock has dated the newest
  * marker after `nowMs`, the newest marker dated up to `nowMs` is kept too.
  */
-export function supersededIdleMarkers({ notes }: ArchivedHistory, nowMs: number): readonly ListedObject[] {
-  const quiet = notes
+export function supersededIdleMarkers({ markers }: ArchivedHistory, nowMs: number): readonly ListedObject[] {
+  const quiet = markers
     .filter(({ kind }) => kind === "quiet")
     .toSorted((a, b) => a.index - b.index || a.timeMs - b.timeMs);
   const usable = quiet.findLast(({ timeMs }) => timeMs <= nowMs);

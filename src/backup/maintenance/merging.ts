@@ -75,7 +75,7 @@ class MergedLog {
     if (last === undefined) return true;
     return (
       (last.trace === undefined) === (log.trace === undefined) &&
-      isLogObjectConsistentWithLineage(log, entries, last.index, last.trace?.checksum)
+      isLogObjectConsistentWithLineage(log, entries, last.index, last.trace?.runningLogChecksum)
     );
   }
 
@@ -192,7 +192,7 @@ function logsConsistentWithReplacement(
         { ...later, firstIndex: log.index + 1 },
         between,
         log.index,
-        log.trace.checksum,
+        log.trace.runningLogChecksum,
       );
       if (isSame) later = log;
       return isSame;

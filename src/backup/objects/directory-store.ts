@@ -83,7 +83,7 @@ export class DirectoryStore implements ObjectStore {
     return this.#runAndTranslateErrors("open", "", () => this.#unmountDetector.requireStillMounted());
   }
 
-  acceptVolume(): void {
+  acknowledgeVolumeChange(): void {
     this.#acknowledgedVolumeChangeCount = this.#unmountDetector.volumeChangeCount;
   }
 

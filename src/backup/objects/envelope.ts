@@ -86,8 +86,8 @@ export class EnvelopeStore implements ObjectStore {
     );
   }
 
-  acceptVolume(): void {
-    this.#store.acceptVolume?.();
+  acknowledgeVolumeChange(): void {
+    this.#store.acknowledgeVolumeChange?.();
   }
 
   uploadedSize(name: string): number | undefined {
@@ -103,7 +103,7 @@ export class EnvelopeStore implements ObjectStore {
     yield* unpackEnvelope(frames ?? stored, name, path, this.#maxBytesToCompressSynchronously);
   }
 
-  async hasOtherKeys(name: string): Promise<boolean> {
+  async isObjectEncryptedDifferently(name: string): Promise<boolean> {
     try {
       await using stored = new ChunkReader(this.#store.get(name));
       return await objectEncryptionDiffersFrom(this.#encryptionKey, stored, `${this.location}/${name}`);

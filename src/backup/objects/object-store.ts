@@ -40,13 +40,13 @@ export interface ObjectStore {
    * Resolves to whether an object was written with other encryption keys than this store has, or to false if the
    * object cannot be read. Rejects with MissingArchiveKeyError if the object is encrypted and the store has no key.
    */
-  hasOtherKeys?(name: string): Promise<boolean>;
+  isObjectEncryptedDifferently?(name: string): Promise<boolean>;
   /**
    * After another volume is mounted over the archive's directory, calls fail with ArchiveVolumeChangedError. This
    * method switches to the new volume, so that calls work again.
    */
-  acceptVolume?(): void;
-  /** Returns another handle to the same archive. Calling `acceptVolume` on one handle does not affect the others. */
+  acknowledgeVolumeChange?(): void;
+  /** Returns another handle to the same archive. Calling `acknowledgeVolumeChange` on one handle does not affect the others. */
   newHandle?(): ObjectStore;
   /** Returns the stored size of an object that this process uploaded recently, so that a listing can be checked against it. */
   uploadedSize?(name: string): number | undefined;
@@ -63,7 +63,7 @@ export class MissingObjectError extends RaftKvError {
 }
 
 /**
- * Another volume was mounted over the archive, so earlier listings are out of date. Until `acceptVolume` is called,
+ * Another volume was mounted over the archive, so earlier listings are out of date. Until `acknowledgeVolumeChange` is called,
  * every call except `list("")` fails with this error.
  */
 export class ArchiveVolumeChangedError extends RaftKvError {

@@ -103,7 +103,7 @@ export class ClusterHistorySource implements RevisionHistorySource {
       }
       if (revision === 0) {
         revision = Number(response.header.revision);
-        query.onRevision?.(revision);
+        query.onNewestRevisionResolved?.(revision);
       }
       const keys = response.kvs.map(toStoredKeyValue);
       yield keys;

@@ -31,7 +31,7 @@ export interface KeysQuery {
   /** Whether a member may answer from its local state, which may be stale. */
   readonly serializable?: boolean;
   /** If `revision` is null, the source reads at its newest revision, and reports that revision to this callback. */
-  readonly onRevision?: (revision: Revision) => void;
+  readonly onNewestRevisionResolved?: (revision: Revision) => void;
 }
 
 export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
@@ -54,7 +54,7 @@ export interface ResolvedRevision {
   /** When the revision was committed. null: unknown. */
   readonly timeMs: number | null;
   /** The requested time; null if a revision was requested. */
-  readonly askedMs: number | null;
+  readonly requestedTimeMs: number | null;
   readonly zone: string;
 }
 
@@ -141,7 +141,7 @@ export async function resolvePastPoint(
     ? requireUniqueRevisionAtTime(past, point, point.timeMs, callerMs)
     : past.lookUpRevisionTime({ revision: point.revision }));
   const nowMs = callerMs ?? Date.now();
-  const found = { revision: moment.revision, timeMs: moment.timeMs || null, askedMs, zone };
+  const found = { revision: moment.revision, timeMs: moment.timeMs || null, requestedTimeMs: askedMs, zone };
   const asked = point.kind === "time" ? formatZonedTime(point.timeMs, zone) : `revision ${point.revision}`;
   const nearest = revisionText(found);
   const isCluster = past.kind === "cluster";
@@ -176,7 +176,7 @@ export async function resolvePastPoint(
 }
 
 /** Returns "revision 7 of 2026-03-01T14:04:58.120+01:00", without the time if it is unknown. */
-export function revisionText({ revision, timeMs, zone }: Omit<ResolvedRevision, "askedMs">): string {
+export function revisionText({ revision, timeMs, zone }: Omit<ResolvedRevision, "requestedTimeMs">): string {
   return `revision ${revision}${timeMs === null ? "" : ` of ${formatZonedTime(timeMs, zone)}`}`;
 }
 

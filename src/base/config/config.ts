@@ -38,7 +38,7 @@ export interface Config {
   };
   readonly tls: TlsConfig;
   /** How often the members compare their states to detect corruption. 0 disables the check. */
-  readonly corruptCheckMs: number;
+  readonly corruptionCheckIntervalMs: number;
   readonly tokenLifetimeMs: number;
   readonly logLevel: LogLevel;
   /** Whether a member keeps usage statistics for each client and each key prefix. */
@@ -88,7 +88,7 @@ export interface SnapshotSettings {
    * Whether an idle server still retains `keepEntries` log entries. If false, it may discard its whole log. True if
    * `keep_entries` is above its default, which shows that the operator wants a long log.
    */
-  readonly keepsWhenQuiet: boolean;
+  readonly keepsEntriesWhenIdle: boolean;
   /** The limit for sending snapshots, to all followers together. */
   readonly transferBytesPerSecond: number;
 }
@@ -210,7 +210,7 @@ function configFromSettings(values: SettingValues, path: string): Config {
       entries: Snapshot.entries,
       bytes: Snapshot.bytes,
       keepEntries: Snapshot.keep_entries,
-      keepsWhenQuiet: Snapshot.keep_entries > Number(CONFIG_INI_SCHEMA.Snapshot.keep_entries.default),
+      keepsEntriesWhenIdle: Snapshot.keep_entries > Number(CONFIG_INI_SCHEMA.Snapshot.keep_entries.default),
       transferBytesPerSecond: Snapshot.transfer_bytes_per_second,
     },
     history: { revisions: History.revisions, bytes: History.bytes },
@@ -218,7 +218,7 @@ function configFromSettings(values: SettingValues, path: string): Config {
     space: { quotaBytes: Limits.quota_backend_bytes || null, maxIndexBytes: Limits.max_index_bytes || null },
     frontEnd: { port: FrontEnd.port, requestTimeoutMs: FrontEnd.request_timeout_ms },
     tls: tlsConfigOf(values, path),
-    corruptCheckMs: Raft.corrupt_check_ms,
+    corruptionCheckIntervalMs: Raft.corrupt_check_ms,
     tokenLifetimeMs: Auth.token_lifetime_ms,
     logLevel: Log.level,
     tracksUsageStatistics: Log.accounting,

@@ -28,7 +28,7 @@ export interface LogEvent {
 }
 
 /** Formats a log event as one line of JSON, including the newline. */
-export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): string {
+export function formatJsonLogLine({ timeMs, level, logger, message, fields }: LogEvent): string {
   const head = { time: new Date(timeMs).toISOString(), level, logger, message };
   if (Object.keys(fields).length === 0) return `${escapeUnprintable(JSON.stringify(head))}\n`;
   try {
@@ -39,7 +39,7 @@ export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): 
 }
 
 /** Returns the line for a terminal, with its newline. Its time is UTC, as in the JSON form. */
-export function humanLine({ timeMs, level, logger, message, fields }: LogEvent): string {
+export function formatConsoleLogLine({ timeMs, level, logger, message, fields }: LogEvent): string {
   const time = new Date(timeMs).toISOString().slice(11, 23);
   const parts = [
     `${time} ${level.toUpperCase().padEnd(5)} ${logger}`,

@@ -1,6 +1,12 @@
 import { isatty } from "node:tty";
 import type { EventKind } from "./event-kinds.ts";
-import { humanLine, jsonLine, LOG_LEVELS, type LogFields, type LogLevel } from "./log-line.ts";
+import {
+  formatConsoleLogLine,
+  formatJsonLogLine,
+  LOG_LEVELS,
+  type LogFields,
+  type LogLevel,
+} from "./log-line.ts";
 import { LogOutput } from "./log-output.ts";
 import type { RotatingLogWriter } from "./rotated-log.ts";
 
@@ -31,7 +37,7 @@ let indexOfLowestLoggedLevel: number = LOG_LEVELS.length;
 export interface LogOutputs {
   readonly fileDescriptors: readonly number[];
   /** An additional log file with rotation. */
-  readonly rotated?: Pick<RotatingLogWriter, "write"> | undefined;
+  readonly rotatingFileWriter?: Pick<RotatingLogWriter, "write"> | undefined;
   /** The line format. Null selects "console" at a terminal, and "json" otherwise. */
   readonly format: "json" | "console" | null;
 }
@@ -61,9 +67,11 @@ export function createLogger(...name: readonly string[]): Logger {
       const line = { timeMs: Date.now(), level, logger, message, fields };
       for (const descriptor of outputs.fileDescriptors) {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
-        outputForDescriptor(descriptor).write(isShort ? humanLine(line) : jsonLine(line));
+        outputForDescriptor(descriptor).write(isShort ? formatConsoleLogLine(line) : formatJsonLogLine(line));
       }
-      outputs.rotated?.write(outputs.format === "console" ? humanLine(line) : jsonLine(line));
+      outputs.rotatingFileWriter?.write(
+        outputs.format === "console" ? formatConsoleLogLine(line) : formatJsonLogLine(line),
+      );
     };
   return { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
 }

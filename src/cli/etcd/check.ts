@@ -112,7 +112,7 @@ async function checkDataDirectory(
       walDirectory: flags["wal-dir"],
       forcesNewCluster: flags["force-new-cluster"],
     };
-    return checkConversion({ ...directory, provesMembers: authenticatesPeers }, findings);
+    return checkConversion({ ...directory, authenticatesPeers }, findings);
   }
   if ((await findServerIdInDirectory(new OsFileSystem(), path)) !== null) {
     findings.warnings.push(

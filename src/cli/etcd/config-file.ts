@@ -12,7 +12,7 @@ export interface RawSetting {
   /** Where the setting came from, for error messages. */
   readonly originDescription: string;
   /** If true, an invalid value is logged instead of preventing the start (see legacy/tolerance.ts). */
-  readonly isTolerated?: boolean;
+  readonly isIgnoredIfInvalid?: boolean;
 }
 
 const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
@@ -80,10 +80,10 @@ function yamlValueToSetting(name: string, value: unknown, source: string): RawSe
     return { name, valueText: JSON.stringify(value), originDescription: source };
   }
   const text = items.join(",").trim();
-  if (parameter?.placeholder === "DURATION" && /^\d+$/.test(text))
+  if (parameter?.valueNameInHelp === "DURATION" && /^\d+$/.test(text))
     return { name, valueText: `${text}ns`, originDescription: source };
   // etcd parses YAML 1.1, in which yes, no, on, off, y and n are also booleans.
-  if (parameter?.placeholder === null && /^(?:y|yes|on|n|no|off)$/i.test(text)) {
+  if (parameter?.valueNameInHelp === null && /^(?:y|yes|on|n|no|off)$/i.test(text)) {
     return { name, valueText: String(/^(?:y|on)/i.test(text)), originDescription: source };
   }
   return { name, valueText: text, originDescription: source };

@@ -4,13 +4,13 @@ import { REFUSED_FLAGS, IGNORED_FLAGS, type RefusedFlagGroup, type IgnoredFlagGr
 /** Returns the flags, feature gates and subcommands of an ignored or refused group, as a user would type them. */
 export function flagSpellingsInGroup(row: IgnoredFlagGroup | RefusedFlagGroup): readonly string[] {
   const {
-    options = [],
+    valueFlags = [],
     booleanFlags = [],
     featureGates = [],
     subcommands = [],
   }: Partial<IgnoredFlagGroup & RefusedFlagGroup> = row;
   return [
-    ...[...options, ...booleanFlags].toSorted().map((name) => `--${name}`),
+    ...[...valueFlags, ...booleanFlags].toSorted().map((name) => `--${name}`),
     ...featureGates.map((gate) => `--feature-gates=${gate}`),
     ...subcommands.map((name) => `etcd ${name}`),
   ];

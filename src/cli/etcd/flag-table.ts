@@ -338,7 +338,7 @@ export const SUPPORTED_FLAGS = {
 export interface IgnoredFlagGroup {
   readonly reason: string;
   /** Flags with a value. */
-  readonly options?: readonly string[];
+  readonly valueFlags?: readonly string[];
   /** Flags that are true or false. */
   readonly booleanFlags?: readonly string[];
   /** Names in --feature-gates. */
@@ -349,7 +349,7 @@ export interface IgnoredFlagGroup {
 export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
   {
     reason: "RaftKV has no bbolt database, and frees space by itself",
-    options: [
+    valueFlags: [
       "backend-batch-interval",
       "backend-batch-limit",
       "backend-bbolt-freelist-type",
@@ -362,12 +362,12 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
   },
   {
     reason: "RaftKV decides how much of its log and how many snapshots it keeps",
-    options: ["max-snapshots", "max-wals", "snapshot-catch-up-entries", "snapshot-catchup-entries"],
+    valueFlags: ["max-snapshots", "max-wals", "snapshot-catch-up-entries", "snapshot-catchup-entries"],
   },
   { reason: "every write is synced before it is acknowledged", booleanFlags: ["unsafe-no-fsync"] },
   {
     reason: "files are always checked, and members compare their data every --corrupt-check-time",
-    options: ["compact-hash-check-time"],
+    valueFlags: ["compact-hash-check-time"],
     booleanFlags: ["compact-hash-check-enabled", "initial-corrupt-check"],
     featureGates: ["CompactHashCheck", "InitialCorruptCheck"],
   },
@@ -383,7 +383,7 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
   { reason: "changes of members are always checked", booleanFlags: ["strict-reconfig-check"] },
   {
     reason: "RaftKV manages its connections and queues by itself",
-    options: [
+    valueFlags: [
       "grpc-keepalive-interval",
       "grpc-keepalive-min-time",
       "grpc-keepalive-timeout",
@@ -394,15 +394,15 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
     booleanFlags: ["socket-reuse-address", "socket-reuse-port"],
     featureGates: ["FastLeaseKeepAlive", "PriorityRequest", "SetMemberLocalAddr"],
   },
-  { reason: "certificates of --auto-tls last ten years", options: ["self-signed-cert-validity"] },
+  { reason: "certificates of --auto-tls last ten years", valueFlags: ["self-signed-cert-validity"] },
   {
     reason: "there is one logger, and one set of metrics",
-    options: ["log-package-levels", "logger", "metrics"],
+    valueFlags: ["log-package-levels", "logger", "metrics"],
     booleanFlags: ["debug"],
   },
   {
     reason: "RaftKV has neither Go's profiler nor tracing",
-    options: [
+    valueFlags: [
       "distributed-tracing-address",
       "distributed-tracing-instance-id",
       "distributed-tracing-sampling-rate",
@@ -412,17 +412,17 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
   },
   {
     reason: "the way back to etcd is a snapshot, not a downgrade",
-    options: ["downgrade-check-time"],
+    valueFlags: ["downgrade-check-time"],
     booleanFlags: ["next-cluster-version-compatible"],
   },
   {
     reason: "as in etcd 3.6, the API v2 is not served: clients must use v3",
-    options: ["enable-v2v3", "v2-deprecation"],
+    valueFlags: ["enable-v2v3", "v2-deprecation"],
     booleanFlags: ["enable-v2"],
   },
   {
     reason: "they only tune discovery or the proxy, which are refused",
-    options: [
+    valueFlags: [
       ...[
         "cacert",
         "cert",
@@ -467,11 +467,11 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
 
 export interface RefusedFlagGroup {
   readonly whatToDoInstead: string;
-  readonly options?: readonly string[];
+  readonly valueFlags?: readonly string[];
   /** Values that disable the unsupported feature. A flag with such a value is not refused. */
-  readonly disablingValues?: readonly string[];
+  readonly valuesThatDisableFeature?: readonly string[];
   /** If set, only a member without data refuses the flags. A member that has data ignores them, and logs this reason. */
-  readonly ignoreReasonIfDataExists?: string;
+  readonly whyIgnoredIfDataExists?: string;
   readonly subcommands?: readonly string[];
 }
 
@@ -480,15 +480,15 @@ export const REFUSED_FLAGS: readonly RefusedFlagGroup[] = [
   {
     whatToDoInstead:
       "list the members in --initial-cluster, or use --discovery-srv. A member that has data only warns",
-    ignoreReasonIfDataExists: "discovery is not supported, and a member that has data does not need it",
-    options: ["discovery", "discovery-endpoints", "discovery-token"],
+    whyIgnoredIfDataExists: "discovery is not supported, and a member that has data does not need it",
+    valueFlags: ["discovery", "discovery-endpoints", "discovery-token"],
   },
   {
     whatToDoInstead:
       "give clients the URLs of the members, each of which serves every call, or keep etcd's own program for this",
-    options: ["proxy"],
+    valueFlags: ["proxy"],
     // A YAML parser may read `proxy: off` as false.
-    disablingValues: ["off", "false"],
+    valuesThatDisableFeature: ["off", "false"],
     subcommands: ["gateway", "grpc-proxy"],
   },
 ];

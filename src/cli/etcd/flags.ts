@@ -29,20 +29,20 @@ const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
 const FEATURE_GATES_FLAG = "feature-gates";
 
 const BOOLEAN_FLAGS: ReadonlySet<string> = new Set([
-  ...Object.keys(FLAG_DEFINITIONS).filter((name) => FLAG_DEFINITIONS[name]?.placeholder === null),
+  ...Object.keys(FLAG_DEFINITIONS).filter((name) => FLAG_DEFINITIONS[name]?.valueNameInHelp === null),
   ...IGNORED_FLAGS.flatMap(({ booleanFlags = [] }) => booleanFlags),
 ]);
 
 const IGNORE_REASON_BY_FLAG: ReadonlyMap<string, string> = new Map(
-  IGNORED_FLAGS.flatMap(({ reason, options = [], booleanFlags = [] }) =>
-    [...options, ...booleanFlags].map((name) => [name, reason] as const),
+  IGNORED_FLAGS.flatMap(({ reason, valueFlags = [], booleanFlags = [] }) =>
+    [...valueFlags, ...booleanFlags].map((name) => [name, reason] as const),
   ),
 );
 
 const KNOWN_FLAGS: ReadonlySet<string> = new Set([
   ...Object.keys(FLAG_DEFINITIONS),
   ...IGNORE_REASON_BY_FLAG.keys(),
-  ...REFUSED_FLAGS.flatMap(({ options = [] }) => options),
+  ...REFUSED_FLAGS.flatMap(({ valueFlags = [] }) => valueFlags),
   FEATURE_GATES_FLAG,
 ]);
 
@@ -93,10 +93,12 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
   ];
   const ignored = new Map<string, readonly string[]>();
   for (const [name, reason] of unused) ignored.set(reason, [...(ignored.get(reason) ?? []), name]);
-  const tolerated = new Set(given.values().flatMap(({ name, isTolerated }) => (isTolerated ? [name] : [])));
+  const tolerated = new Set(
+    given.values().flatMap(({ name, isIgnoredIfInvalid }) => (isIgnoredIfInvalid ? [name] : [])),
+  );
   const refusals = given
     .values()
-    .filter(({ isTolerated }) => !isTolerated)
+    .filter(({ isIgnoredIfInvalid }) => !isIgnoredIfInvalid)
     .map(unsupportedFlagMessage);
   return {
     flags,
@@ -140,7 +142,7 @@ function dropInvalidLegacySettings(
       parseFlagValues(new Map([[setting.name, setting]]));
       return [];
     } catch (error) {
-      if (!(setting.isTolerated && error instanceof UsageError)) throw error;
+      if (!(setting.isIgnoredIfInvalid && error instanceof UsageError)) throw error;
       given.delete(setting.name);
       return [[setting.name, error.message] as const];
     }
@@ -187,7 +189,7 @@ function* settingsFromEnvironment(environment: EnvVariables): Generator<RawSetti
       name,
       valueText: text,
       originDescription: variable,
-      isTolerated: isFormerlyIgnoredVariable(withoutExperimentalPrefix(name)),
+      isIgnoredIfInvalid: isFormerlyIgnoredVariable(withoutExperimentalPrefix(name)),
     };
   }
 }
@@ -215,7 +217,7 @@ function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> 
       FORMERLY_IGNORED_BOOLEAN_FLAGS.test(withoutExperimentalPrefix(name));
     const text = value ?? (isSwitch ? "true" : rest.next().value);
     if (text === undefined) throw new UsageError(`--${name} needs a value`);
-    yield { name, valueText: text, originDescription: `--${name}`, isTolerated };
+    yield { name, valueText: text, originDescription: `--${name}`, isIgnoredIfInvalid: isTolerated };
   }
 }
 
@@ -229,18 +231,19 @@ function ignoredSettingsWithReasons(
   const { name, valueText, originDescription } = setting;
   if (valueText === "" || Object.hasOwn(FLAG_DEFINITIONS, name)) return [];
   if (name === FEATURE_GATES_FLAG) return parseIgnoredFeatureGates(valueText, originDescription);
-  const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
+  const refused = REFUSED_FLAGS.find(({ valueFlags }) => valueFlags?.includes(name));
   if (refused === undefined)
     return [[name, IGNORE_REASON_BY_FLAG.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
-  if (refused.ignoreReasonIfDataExists !== undefined) return [[name, refused.ignoreReasonIfDataExists]];
+  if (refused.whyIgnoredIfDataExists !== undefined) return [[name, refused.whyIgnoredIfDataExists]];
   const refusal = unsupportedFlagMessage(setting);
   if (refusal === null) return [];
   throw new UsageError(refusal);
 }
 
 function unsupportedFlagMessage({ name, valueText, originDescription }: RawSetting): string | null {
-  const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
-  if (refused === undefined || valueText === "" || refused.disablingValues?.includes(valueText)) return null;
+  const refused = REFUSED_FLAGS.find(({ valueFlags }) => valueFlags?.includes(name));
+  if (refused === undefined || valueText === "" || refused.valuesThatDisableFeature?.includes(valueText))
+    return null;
   return `${originDescription} is not supported: ${refused.whatToDoInstead}`;
 }
 

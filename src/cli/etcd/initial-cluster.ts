@@ -59,7 +59,7 @@ export async function intentFromFlagsWithoutAutoJoin(
     kind: "manual",
     id: null,
     ownAddresses: [...new Set([...listed, ...advertised].map(formatAddress))],
-    creationMethod: await memberCreationMethodIfNoData(flagsThatApplyToRestore(flags), directory, stop),
+    howToCreateFiles: await memberCreationMethodIfNoData(flagsThatApplyToRestore(flags), directory, stop),
     rejoinsIfListedByCluster: flags["auto-rejoin"],
     forceNewCluster: flags["force-new-cluster"] ? { revisionBump } : null,
   };

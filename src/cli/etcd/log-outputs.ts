@@ -48,7 +48,7 @@ export function openLogOutputs(flags: EtcdFlags): LogOutputs {
   const [rotated] = files.map((file) =>
     openLogFileWith(file, (path) => new RotatingLogWriter(path, rotation)),
   );
-  return { fileDescriptors: stdioFds, rotated, format };
+  return { fileDescriptors: stdioFds, rotatingFileWriter: rotated, format };
 }
 
 /** Checks that the log targets are writable, without opening them. Throws like `openLogOutputs`. */

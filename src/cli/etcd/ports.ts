@@ -83,7 +83,7 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
       port,
       tls: isTls ? tls : null,
       isAddressFromConfigFile: false,
-      further,
+      additionalPorts: further,
     },
     dialer: new Dialer(peer?.clientSide ?? null, chosen),
     ownCertificate: peer?.ownCertificate ?? null,

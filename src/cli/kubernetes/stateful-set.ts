@@ -52,8 +52,8 @@ export function statefulSetPlatform(
       desiredMemberCount: wantedSize,
       clusterRecord: record && clusterRecordFromConfigMap(record),
       recoveryOrderText: annotations["raftkv/recover"] ?? "",
-      outdated,
-      ...(archive !== undefined && { archive: archive.split("\n").filter(Boolean) }),
+      outdatedPodNames: outdated,
+      ...(archive !== undefined && { archiveCliArguments: archive.split("\n").filter(Boolean) }),
     };
   }
 

@@ -4,27 +4,27 @@ import { latencyJson, successfulCallsPerSecond } from "../commands/bench/report.
 import type { BenchResult } from "../commands/bench/run.ts";
 
 export function legacyBenchJsonFields(result: BenchResult, askedPerSecond: number | null): object {
-  const { answered, puts, gets, errors, cpuShare, longestLagMs, unsent } = result;
+  const { answered, putLatenciesUs, getLatenciesUs, errors, cpuShare, longestLagMs, unsent } = result;
   return {
     operations: {
-      answered: result.all.count,
+      answered: result.allLatenciesUs.count,
       failed: [...errors.values()].reduce((sum, { count }) => sum + count, 0),
-      puts: puts.count,
-      gets: gets.count,
+      puts: putLatenciesUs.count,
+      gets: getLatenciesUs.count,
     },
     answeredMeanwhile: answered,
     generatorCpuShare: cpuShare,
     latency: {
-      all: legacyLatencyJson(result.all),
-      puts: legacyLatencyJson(puts),
-      gets: legacyLatencyJson(gets),
+      all: legacyLatencyJson(result.allLatenciesUs),
+      puts: legacyLatencyJson(putLatenciesUs),
+      gets: legacyLatencyJson(getLatenciesUs),
     },
     rate:
       askedPerSecond === null
         ? null
         : { askedPerSecond, achievedPerSecond: successfulCallsPerSecond(result), longestLagMs, unsent },
-    found: gets.count === 0 ? null : result.found / gets.count,
-    unanswered: result.unanswered,
+    found: getLatenciesUs.count === 0 ? null : result.readHitCount / getLatenciesUs.count,
+    unanswered: result.inFlightAtInterruption,
   };
 }
 

@@ -82,9 +82,9 @@ export function connectionOptions(timeoutSeconds: number) {
 
 /** The connection options. Unlike other options, they may also appear before the command's name. */
 export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolean }> = new Map(
-  Object.entries(connectionOptions(0)).map(([name, { placeholder }]) => [
+  Object.entries(connectionOptions(0)).map(([name, { valueNameInHelp }]) => [
     `--${name}`,
-    { hasValue: placeholder !== null },
+    { hasValue: valueNameInHelp !== null },
   ]),
 );
 

@@ -14,7 +14,7 @@ export interface Parameter<T> {
   /** Whether the value is an address, which may be written as a URL. */
   readonly isAddress?: boolean;
   /** What --help calls the value, such as "SECONDS"; null for an option without a value. */
-  readonly placeholder: string | null;
+  readonly valueNameInHelp: string | null;
   /** The default value, as it would be typed on the command line; null if there is no default. */
   readonly default: string | null;
   /**
@@ -38,7 +38,7 @@ interface CommandHelp {
   /** Paragraphs that --help prints after the summary. */
   readonly details?: string;
   /** The placeholder in --help for the arguments after "--", if the command takes any. They are passed on unparsed. */
-  readonly rest?: string;
+  readonly trailingArgsNameInHelp?: string;
   /** Example command lines, each with the leading word "raftkv" left out. */
   readonly examples?: readonly string[];
 }
@@ -137,7 +137,7 @@ export function option<T>(
 ): Parameter<T | null> {
   return {
     help,
-    placeholder,
+    valueNameInHelp: placeholder,
     default: defaultText,
     isAddress: "isAddress" in reader,
     read(text, name) {
@@ -151,7 +151,7 @@ export function option<T>(
 
 /** Declares a boolean option. It is false if it is absent, or written as --NAME=false or --no-NAME. */
 export function booleanFlag(help: string): Parameter<boolean> {
-  return { help, placeholder: null, default: null, read: (text) => text !== null && text !== "false" };
+  return { help, valueNameInHelp: null, default: null, read: (text) => text !== null && text !== "false" };
 }
 
 /** Throws UsageError if an https:// URL would be used without encryption. */
@@ -169,11 +169,20 @@ export function hidden<T>(parameter: Parameter<T>): Parameter<T> {
 }
 
 /** Returns a synopsis such as "raftkv put [OPTIONS] KEY VALUE". `options` is the placeholder text for the options. */
-export function usageLine({ name, arguments: all, rest }: Omit<CliCommand, "run">, options = ""): string {
+export function usageLine(
+  { name, arguments: all, trailingArgsNameInHelp }: Omit<CliCommand, "run">,
+  options = "",
+): string {
   const names = Object.entries(all).map(([key, each]) =>
     (each.default === null ? `[${key}]` : key).toUpperCase(),
   );
-  const words = ["raftkv", name, options, ...names, ...(rest === undefined ? [] : ["--", rest])];
+  const words = [
+    "raftkv",
+    name,
+    options,
+    ...names,
+    ...(trailingArgsNameInHelp === undefined ? [] : ["--", trailingArgsNameInHelp]),
+  ];
   return words.filter((word) => word !== "").join(" ");
 }
 
@@ -182,7 +191,8 @@ function parseCommandArgs(
   args: readonly string[],
 ): Readonly<Record<string, unknown>> {
   const program = command.name === "" ? "raftkv --mode frontend" : `raftkv ${command.name}`;
-  const end = command.rest === undefined || !args.includes("--") ? args.length : args.indexOf("--");
+  const end =
+    command.trailingArgsNameInHelp === undefined || !args.includes("--") ? args.length : args.indexOf("--");
   const rest = args.slice(end + 1);
   const { values, positionals } = splitOptionsAndPositionals(program, command.options, args.slice(0, end));
   const names = Object.keys(command.arguments).map((name) => name.toUpperCase());
@@ -193,8 +203,8 @@ function parseCommandArgs(
   if (positionals.length > names.length) {
     throw new UsageError(`unexpected argument ${JSON.stringify(positionals[names.length])}: ${synopsis}`);
   }
-  if (command.rest !== undefined && rest.length === 0) {
-    throw new UsageError(`${command.rest} is missing: ${synopsis}`);
+  if (command.trailingArgsNameInHelp !== undefined && rest.length === 0) {
+    throw new UsageError(`${command.trailingArgsNameInHelp} is missing: ${synopsis}`);
   }
   const isHttps = (name: string): boolean =>
     command.options[name]?.isAddress === true && /https:\/\//i.test(String(values[name]));
@@ -220,7 +230,7 @@ function parseCommandArgs(
  */
 function checkBooleanFlagValue(parameters: Parameters, arg: string): void {
   const [, name = "", value = ""] = /^--([^=]+)=(.*)$/s.exec(arg) ?? [];
-  if (parameters[name]?.placeholder !== null || /^(?:false|true|True|TRUE|yes|on|1)$/.test(value)) return;
+  if (parameters[name]?.valueNameInHelp !== null || /^(?:false|true|True|TRUE|yes|on|1)$/.test(value)) return;
   throw new UsageError(`--${name} must be true or false, or have no value, not ${JSON.stringify(value)}`);
 }
 
@@ -230,7 +240,8 @@ function checkBooleanFlagValue(parameters: Parameters, arg: string): void {
  */
 function splitOptionsAndPositionals(program: string, parameters: Parameters, args: readonly string[]) {
   const definitions = Object.entries(parameters).map(
-    ([name, { placeholder }]) => [name, { type: placeholder === null ? "boolean" : "string" }] as const,
+    ([name, { valueNameInHelp }]) =>
+      [name, { type: valueNameInHelp === null ? "boolean" : "string" }] as const,
   );
   for (const arg of args.slice(0, args.includes("--") ? args.indexOf("--") : args.length))
     checkBooleanFlagValue(parameters, arg);

@@ -94,12 +94,12 @@ export function optionHelpLines({ options }: Pick<CliCommand, "options">): reado
   return formatTwoColumns(Object.entries(options).map(describeOption));
 }
 
-function describeOption([name, { placeholder, help, default: defaultText }]: [
+function describeOption([name, { valueNameInHelp, help, default: defaultText }]: [
   string,
   Parameter<unknown>,
 ]): Row {
   const suffix = defaultText === null ? "" : ` (default ${defaultText})`;
-  return [`--${name}${placeholder === null ? "" : ` ${placeholder}`}`, `${help}${suffix}`];
+  return [`--${name}${valueNameInHelp === null ? "" : ` ${valueNameInHelp}`}`, `${help}${suffix}`];
 }
 
 function joinParagraphs(all: readonly (readonly string[])[]): string {

@@ -29,7 +29,7 @@ export async function* keyTableLines(past: RevisionHistorySource, query: KeysQue
   let { revision } = query;
   if (!keysOnly) {
     const onRevision = (read: number): void => void (revision = read);
-    for await (const page of past.keys({ ...query, keysOnly: true, onRevision }))
+    for await (const page of past.keys({ ...query, keysOnly: true, onNewestRevisionResolved: onRevision }))
       for (const pair of page) layout.widenToFit(keyRowCells(pair, true));
   }
   // Delay the headings until the first page, so that an immediate failure prints none.
@@ -57,10 +57,15 @@ async function* jsonLines(
   fields: object,
 ): AsyncGenerator<string> {
   const { keysOnly = false } = query;
-  for await (const page of past.keys(query)) for (const pair of page) yield jsonLine(pair, keysOnly, fields);
+  for await (const page of past.keys(query))
+    for (const pair of page) yield formatKeyValueAsJsonLine(pair, keysOnly, fields);
 }
 
-function jsonLine({ key, value, modRevision }: StoredKeyValue, keysOnly: boolean, fields: object): string {
+function formatKeyValueAsJsonLine(
+  { key, value, modRevision }: StoredKeyValue,
+  keysOnly: boolean,
+  fields: object,
+): string {
   const pair = keysOnly ? { key: bytesToJson(key) } : { key: bytesToJson(key), value: bytesToJson(value) };
   return `${JSON.stringify({ ...pair, revision: modRevision, ...fields })}\n`;
 }

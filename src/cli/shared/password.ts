@@ -25,7 +25,7 @@ export interface LoginOptions {
    * Whether the name is from ETCDCTL_USER. Errors must then not suggest --password-file, because that option can make
    * the command ignore the ETCDCTL_* variables.
    */
-  readonly isFromVariable?: boolean;
+  readonly isUserNameFromEnvironment?: boolean;
 }
 
 /**
@@ -33,14 +33,14 @@ export interface LoginOptions {
  * read in several ways (see `readPasswordsToTry`). Rejects with RaftKvError.
  */
 export async function logInWithGivenCredentials<T>(
-  { userName: user, passwordFile: file, etcdctlPassword: ofEtcdctl, isFromVariable }: LoginOptions,
+  { userName: user, passwordFile: file, etcdctlPassword: ofEtcdctl, isUserNameFromEnvironment }: LoginOptions,
   logIn: (accounts: readonly Account[]) => Promise<T>,
 ): Promise<T> {
   if (file !== null) return logIn(await readAccountsToTry(file, user));
   const given = process.env["RAFTKV_PASSWORD"] || ofEtcdctl;
   const [, name, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   if (given || name === undefined || password === undefined) {
-    const source = isFromVariable ? "ETCDCTL_PASSWORD" : "--password-file";
+    const source = isUserNameFromEnvironment ? "ETCDCTL_PASSWORD" : "--password-file";
     return logIn([{ name: user, password: given || askPassword(`Password of ${user}: `, source) }]);
   }
   return logIn([{ name, password }]).catch((error: unknown) => {

@@ -31,7 +31,7 @@ export interface FinishedCommand {
 export interface InterruptibleJob {
   readonly kind: "job";
   /** If set, the process exits with the result's code even after a signal, instead of 128 plus the signal's number. */
-  readonly ownsExitCode?: true;
+  readonly keepsExitCodeAfterSignal?: true;
   /** Runs the job. After `signal` aborts, it resolves soon with a partial result. Rejects with RaftKvError. */
   run(signal: AbortSignal): Promise<FinishedCommand>;
 }

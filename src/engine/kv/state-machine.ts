@@ -107,7 +107,7 @@ export class KvStateMachine {
 
   /** The cluster time according to the applied entries, in Unix milliseconds. 0 until an entry carries a timestamp. */
   get clusterTimeMs(): number {
-    return this.#store.stamps.timeMs;
+    return this.#store.stamps.clusterTimeMs;
   }
 
   /** The users and roles. */
@@ -304,7 +304,7 @@ export class KvStateMachine {
       `state ${appliedIndex} restored over entry ${this.#appliedIndex}`,
     );
     store.segments.tuning = this.#tuning;
-    store.counts = this.#store.counts;
+    store.operationCounts = this.#store.operationCounts;
     this.#damagedValueBlockingApply = null;
     this.#entryInProgress = null;
     this.#store = store;
@@ -328,7 +328,8 @@ export class KvStateMachine {
   /** Runs a command unless it is a duplicate, or an alarm or standby mode blocks it. Returns null if it needs more steps. */
   #runUnlessDuplicate(index: number, command: Command): ApplyResult | null {
     if (this.#clusterInfo.isStandby && isClientWrite(command)) return { kind: "refused", why: "standby" };
-    const isCorrupt = this.#clusterInfo.isBlockedByCorruptAlarm && declarationOf(command).changes === "store";
+    const isCorrupt =
+      this.#clusterInfo.isBlockedByCorruptAlarm && declarationOf(command).modifiedPartOfState === "store";
     if (isCorrupt || (this.#clusterInfo.hasOutOfSpaceAlarm && mayAddData(command))) {
       // Do not record the request id, so that a retry can take effect after the alarm is cleared.
       return this.#retryWindow.isDuplicateRequest(command)
@@ -376,7 +377,7 @@ export class KvStateMachine {
     const newStore = (): RevisionStore => {
       this.#storeBeingCopiedFromSource = new RevisionStore();
       this.#storeBeingCopiedFromSource.segments.tuning = this.#tuning;
-      this.#storeBeingCopiedFromSource.counts = this.#store.counts;
+      this.#storeBeingCopiedFromSource.operationCounts = this.#store.operationCounts;
       return this.#storeBeingCopiedFromSource;
     };
     const before = { store: this.#store, auth: this.#auth, standby: this.#clusterInfo.standby };
@@ -442,7 +443,7 @@ export class KvStateMachine {
  */
 function isClientWrite(command: Command): boolean {
   if (command.kind === "compact") return command.routed !== null;
-  return command.kind !== "standby" && declarationOf(command).changes !== "metadata";
+  return command.kind !== "standby" && declarationOf(command).modifiedPartOfState !== "metadata";
 }
 
 function* yieldThenReturn(outcome: StoreCommandOutcome): Steps<StoreCommandOutcome> {

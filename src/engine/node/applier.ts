@@ -33,7 +33,7 @@ const SLOW_COMMAND_KINDS: ReadonlySet<Command["kind"]> = new Set([
 
 /** Applies committed entries in order. An entry that touches many keys is spread over several turns, while later entries wait. */
 export class Applier {
-  readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">;
+  readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "metrics">;
   readonly #onApplied: OnApplied;
   /** The queue of committed entries to apply. `#appliedCountInBatch` counts the applied entries of the first batch. */
   readonly #queuedBatches: (readonly Entry[])[] = [];
@@ -43,7 +43,7 @@ export class Applier {
   /** The command of the entry that is partly applied, if any. */
   #commandInProgress: Command | null = null;
 
-  constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">, onApplied: OnApplied) {
+  constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "metrics">, onApplied: OnApplied) {
     this.#node = node;
     this.#onApplied = onApplied;
   }
@@ -115,7 +115,7 @@ export class Applier {
   }
 
   #applyEntryStep({ index, payload }: Entry): AppliedCommand | null | "running" {
-    const { machine, onApplied, meter } = this.#node;
+    const { machine, onApplied, metrics } = this.#node;
     if (payload.kind !== "command") {
       machine.skipNonCommandEntry(index);
       return null;
@@ -123,11 +123,11 @@ export class Applier {
     const command = this.#commandInProgress ?? decodeForApplying(payload.command);
     // Deliver pending changes to watches before the compaction discards them.
     if (command.kind === "compact") onApplied?.();
-    if (this.#commandInProgress === null) meter?.recordApplyStart();
+    if (this.#commandInProgress === null) metrics?.recordApplyStart();
     const result =
       this.#commandInProgress === null ? machine.beginApply(index, command) : machine.resumeApply();
     this.#commandInProgress = result === null ? command : null;
-    if (result !== null) meter?.recordApplyEnd(command, result);
+    if (result !== null) metrics?.recordApplyEnd(command, result);
     return result === null ? "running" : { command, result };
   }
 }

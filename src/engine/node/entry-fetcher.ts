@@ -19,7 +19,7 @@ const RATE_LIMIT_BURST_SECONDS = 1 / 16;
 export class DiskEntryFetcher {
   readonly #node: NodeContext;
   readonly #rateLimiter: CatchUpBandwidthLimiter;
-  readonly #waits = new CancellableWaits();
+  readonly #retryWaits = new CancellableWaits();
   readonly #fetchesInFlight = new Set<Promise<unknown>>();
   readonly #onDiskReadFailed: () => void;
 
@@ -38,7 +38,7 @@ export class DiskEntryFetcher {
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
-    this.#waits.cancel();
+    this.#retryWaits.cancel();
     await Promise.all(this.#fetchesInFlight);
   }
 
@@ -46,7 +46,7 @@ export class DiskEntryFetcher {
     const { raft, requestTurn } = this.#node;
     const isDiscarded = wanted.from < raft.status().firstLogIndex;
     const fetched = isDiscarded ? await this.#readCompactedEntries(wanted) : await this.#read(wanted);
-    if (this.#waits.isCancelled) return;
+    if (this.#retryWaits.isCancelled) return;
     if (fetched === null && wanted.from >= raft.status().firstLogIndex) this.#onDiskReadFailed();
     if (!raft.handleFetchedEntries(wanted, fetched))
       throw new RaftKvError(
@@ -72,7 +72,7 @@ export class DiskEntryFetcher {
   }
 
   async #read(wanted: LogFetchFromDisk): Promise<EntriesFromDisk | null> {
-    while (!this.#waits.isCancelled) {
+    while (!this.#retryWaits.isCancelled) {
       try {
         return await this.#node.storage.readLog(wanted.from, wanted);
       } catch (error) {
@@ -85,6 +85,8 @@ export class DiskEntryFetcher {
 
   async #pause(delayMs: number): Promise<void> {
     if (delayMs > 0)
-      await this.#waits.waitForCallback<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
+      await this.#retryWaits.waitForCallback<void>((done) =>
+        this.#node.clock.setTimer(delayMs, () => done()),
+      );
   }
 }

@@ -86,7 +86,7 @@ export interface LinearizableReadsDependencies {
   readonly maxPendingReads: number;
   /** Requests a turn of the driver loop. */
   readonly wake: () => void;
-  readonly meter?: NodeMetricsRecorder;
+  readonly metrics?: NodeMetricsRecorder;
 }
 
 /** Answers another server's ReadIndexRequest request. `readIndex` is null if this server could not confirm its leadership. */
@@ -290,7 +290,7 @@ export class LinearizableReads {
     this.#lowestReadIndexSinceStartup = Math.min(this.#lowestReadIndexSinceStartup, readIndex);
     this.#answerReadIndexRequests(group.readIndexCallbacks, readIndex);
     const confirmedMs = this.#dependencies.clock.nowMs();
-    this.#dependencies.meter?.recordConfirmedRead(confirmedMs - group.requestedAtMs);
+    this.#dependencies.metrics?.recordConfirmedRead(confirmedMs - group.requestedAtMs);
     this.#groupsAwaitingApply.push({ ...group, readIndex, confirmedAtMs: confirmedMs });
   }
 
@@ -369,7 +369,7 @@ export class LinearizableReads {
   }
 
   #fail(group: ReadGroup, readiness: ReadReadiness): void {
-    if (group.localReadCount > 0) this.#dependencies.meter?.recordFailedRead();
+    if (group.localReadCount > 0) this.#dependencies.metrics?.recordFailedRead();
     this.#answerReadIndexRequests(group.readIndexCallbacks, null);
     this.#answer(group, readiness);
   }

@@ -52,7 +52,7 @@ export interface SnapshotOptions {
    * By default, an idle server may discard its whole log to save disk space. If this is set, it retains `keepEntries`
    * entries.
    */
-  readonly keepsWhenQuiet?: boolean;
+  readonly keepsEntriesWhenIdle?: boolean;
   /** The rate limit for catching followers up. It covers snapshots and entries from retained log files together. */
   readonly transferBytesPerSecond: number;
   /** The size of a snapshot chunk, at most MAX_LEGACY_OR_BACKUP_CHUNK_BYTES. */
@@ -67,7 +67,7 @@ export interface SnapshotOptions {
 /** The limits for files that a checkpoint has replaced (storage/retention/retention-rule.ts). */
 export interface FileRetentionOptions {
   /** The disk space that held files may use. A large store gets a larger budget, in proportion to its size. */
-  readonly budgetBytes: number;
+  readonly heldFileBudgetBytes: number;
   /**
    * How long replaced files are kept so that an external tool can finish copying the data directory. More time is added
    * in proportion to the store's size. 0 disables this.
@@ -100,14 +100,14 @@ export interface NodeDependencies {
   readonly snapshots: SnapshotOptions;
   readonly history: HistoryLimits;
   /** The limits for held files. Defaults to DEFAULT_FILE_RETENTION. */
-  readonly holds?: FileRetentionOptions;
+  readonly fileRetentionOptions?: FileRetentionOptions;
   /** How often a leader compares the states of the members. 0 or absent: never. */
-  readonly corruptCheckMs?: number;
+  readonly corruptionCheckIntervalMs?: number;
   /** Lets a simulated node act as another release. Defaults to MAX_SUPPORTED_CLUSTER_VERSION. */
-  readonly supportedVersion?: () => number;
+  readonly maxSupportedClusterVersion?: () => number;
   readonly clock: Clock;
   /** Returns the wall-clock time in ms, used only to stamp revisions. Without it, revisions get no timestamps. */
-  readonly timeOfDay?: () => number;
+  readonly nowEpochMs?: () => number;
   readonly transport: Transport;
   readonly storage: Storage;
   /** Tracks free disk space. The storage's `whenFull` handler must call `waitToRetryWrite` on this same object. */
@@ -119,7 +119,7 @@ export interface NodeDependencies {
   /** The state that was recovered from disk when the storage was opened. */
   readonly recovered: RecoveredStorage;
   readonly onEvent: (event: NodeEvent) => void;
-  readonly meter?: NodeMetricsRecorder;
+  readonly metrics?: NodeMetricsRecorder;
   /** Called when the state machine has changed. */
   readonly onApplied?: () => void;
   /** Called after a disk failure or an internal error. The process must exit, because the state on disk is unknown. */
@@ -130,14 +130,14 @@ export interface NodeDependencies {
 export interface NodeObserver {
   /** Called before each turn. Commands proposed here are included in that turn's batch. */
   beforeTurn?(): void;
-  applied?(ids: RetryIds, result: ApplyResult): void;
+  onApply?(ids: RetryIds, result: ApplyResult): void;
   /** Called when an entry has changed users, roles or cluster metadata, or has compacted the store. */
-  changed?(
+  onAdminCommandApplied?(
     entry: Entry,
     command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
   ): void;
   /** Called when a membership change has been applied. */
-  reconfigured?(entry: Entry, before: Configuration, after: Configuration): void;
+  onMembershipChanged?(entry: Entry, before: Configuration, after: Configuration): void;
   /**
    * Called after each turn that runs housekeeping. That includes every turn that applies an entry, or in which the term
    * or leader changes.
@@ -147,9 +147,9 @@ export interface NodeObserver {
    * Returns whether clients are waiting for watch events. If so, the leader sends this member each new commit index at
    * once. Only one observer may define this hook.
    */
-  readonly isWatched?: () => boolean;
+  readonly hasWatchingClients?: () => boolean;
   /** Called when the node has stopped or failed. */
-  halted?(): void;
+  onHalted?(): void;
 }
 
 /** The settings and dependencies that all components of a Node share. */

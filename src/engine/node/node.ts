@@ -303,7 +303,8 @@ export class Node {
 
   addObserver(observer: NodeObserver): void {
     this.#observers.push(observer);
-    if (observer.isWatched !== undefined) this.#messenger.hasWatchingClients = observer.isWatched;
+    if (observer.hasWatchingClients !== undefined)
+      this.#messenger.hasWatchingClients = observer.hasWatchingClients;
   }
 
   /** Resolves when the change is committed, or when its outcome cannot be known any more. */
@@ -407,7 +408,7 @@ export class Node {
       if (payload.kind === "configuration") notifyReconfigured(this.#observers, entry, this.#raft);
     } else {
       const { command, result } = applied;
-      if (command.routed !== null) for (const each of this.#observers) each.applied?.(command.routed, result);
+      if (command.routed !== null) for (const each of this.#observers) each.onApply?.(command.routed, result);
       this.#proposer.settleApplied(index, term, result);
       if (result.kind === "applied") notifyIfAdminCommand(this.#observers, entry, command);
       if (command.kind === "standby") this.maintenance.valueRepair.attachToStore();
@@ -469,7 +470,7 @@ export class Node {
     this.#reads.stop();
     this.#leaderTransfers.cancel();
     this.#readBarrier.handleNodeHalted();
-    for (const observer of this.#observers) observer.halted?.();
+    for (const observer of this.#observers) observer.onHalted?.();
   }
 
   async #stop(

@@ -6,7 +6,11 @@ import type { NodeObserver } from "./node-parts.ts";
 
 export function notifyReconfigured(observers: readonly NodeObserver[], entry: Entry, raft: Raft): void {
   for (const observer of observers)
-    observer.reconfigured?.(entry, raft.configurationAt(entry.index - 1), raft.configurationAt(entry.index));
+    observer.onMembershipChanged?.(
+      entry,
+      raft.configurationAt(entry.index - 1),
+      raft.configurationAt(entry.index),
+    );
 }
 
 /** Reports changes of users, changes of cluster settings, and compactions. Other commands are ignored. */
@@ -16,5 +20,5 @@ export function notifyIfAdminCommand(
   command: Command,
 ): void {
   if (command.kind !== "auth" && command.kind !== "clusterInfo" && command.kind !== "compact") return;
-  for (const observer of observers) observer.changed?.(entry, command);
+  for (const observer of observers) observer.onAdminCommandApplied?.(entry, command);
 }

@@ -124,9 +124,9 @@ interface ClusterVersionRequest {
 export interface ClusterVersionReply {
   readonly kind: "versionsReply";
   /** The cluster version at `appliedIndex`. */
-  readonly cluster: number;
+  readonly clusterVersion: number;
   /** The highest cluster version that the member's binary supports. */
-  readonly supported: number;
+  readonly maxSupportedClusterVersion: number;
   readonly appliedIndex: LogIndex;
 }
 

@@ -175,7 +175,7 @@ export function createRaftFromStorage(options: RaftOptions, recovered: Recovered
     log,
     snapshot: snapshot?.info.position ?? LOG_ORIGIN,
     configuration: snapshot?.configuration ?? identity.members,
-    configurationFrom: identity.membersFrom ?? 0,
+    configurationAppliesFromIndex: identity.membersFrom ?? 0,
     commitIndex: recovered.committed?.index ?? 0,
   });
 }

@@ -28,8 +28,8 @@ export interface Transport {
    */
   connectToDetectPeerExit(to: MemberId, onEnd: (end: DisconnectReason) => void): () => void;
   /** Returns how long ago the upload of a large request to member `to` last made progress, or null if none ever has. */
-  sinceProgressMs?(to: MemberId): number | null;
+  msSinceUploadProgress?(to: MemberId): number | null;
   /** Connects to the other members, skipping the reconnect backoff. Returns how many are reachable now. */
-  reachPeers?(): number;
+  connectAndCountReachablePeers?(): number;
   close(): void;
 }

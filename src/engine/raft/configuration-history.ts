@@ -23,10 +23,10 @@ export class ConfigurationHistory {
    * covers. If that entry has been compacted, its index is unknown, so the last compacted index (`log.base`) stands in
    * for it.
    */
-  constructor({ log, snapshot, configuration, configurationFrom = 0 }: PersistentState) {
+  constructor({ log, snapshot, configuration, configurationAppliesFromIndex = 0 }: PersistentState) {
     const entries = configurationEntriesOf(log);
     const entry = entries.findLast(({ index }) => index <= snapshot.index);
-    const latestPossible = snapshot.index === 0 ? configurationFrom : log.base.index;
+    const latestPossible = snapshot.index === 0 ? configurationAppliesFromIndex : log.base.index;
     this.#configurations = [indexedConfiguration(entry?.index ?? latestPossible, configuration)];
     this.append(entries.filter(({ index }) => index > snapshot.index));
   }

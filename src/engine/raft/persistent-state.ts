@@ -27,7 +27,7 @@ export interface PersistentState {
    * different: it is given the current members, but receives the log from its beginning. This field is the log index
    * from which those members apply.
    */
-  readonly configurationFrom?: LogIndex;
+  readonly configurationAppliesFromIndex?: LogIndex;
   /** The index up to which the log is known to be committed. */
   readonly commitIndex?: LogIndex;
 }

@@ -218,9 +218,9 @@ export async function openServerStorage(
     };
     const retryingFs = retryingFileSystem(plainFs, drawOrWait, reserve);
     const { directory } = files;
-    const { names, replaced = [], collected = [] } = leftOvers;
+    const { names, obsoleteLogAndCheckpointNames = [], namesToAlwaysSetAside = [] } = leftOvers;
     const held = await replacedFiles.trackOldLogFilesAtStartup(
-      replaced.filter((name) => !collected.includes(name)),
+      obsoleteLogAndCheckpointNames.filter((name) => !namesToAlwaysSetAside.includes(name)),
       found.base,
     );
     await clearLeftoverFiles(fs, files, {
@@ -238,7 +238,7 @@ export async function openServerStorage(
     const log = await DiskLog.open(
       {
         fs: retryingFs,
-        readingFs: fs,
+        nonRetryingFs: fs,
         directory,
         owner: identity,
         replacedFiles,

@@ -141,7 +141,7 @@ export class RangeWatch implements WatchSubscriber {
   *#sendHistoryBatch(): Steps<void> {
     const { store } = this.#hub;
     const { revision, history } = store;
-    const pace = new WorkBudget(store.stepKeys);
+    const pace = new WorkBudget(store.maxKeysPerStep);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
     let [bytes, last, end] = [0, 0, revision];
     for (const change of store.findChangesInKeyRange(this.range, this.#nextRevision, pace)) {

@@ -156,7 +156,7 @@ export class WatchHub {
   }
 
   *#deliverNewEvents(store: StoreReader): Steps<void> {
-    const pace = new WorkBudget(store.stepKeys);
+    const pace = new WorkBudget(store.maxKeysPerStep);
     // After a snapshot from the leader, the next undelivered changes may already be compacted.
     const hasGap = this.#deliveredRevision + 1 < store.compactedRevision;
     let unpin = store.pin(this.#deliveredRevision);

@@ -56,7 +56,7 @@ export interface SupervisorOptions extends Omit<LocalServersOptions, "portReleas
    * Whether another cluster may be running on this machine, on the same ports. If so, the supervisor adopts a running
    * server only if that server was started with the supervisor's state directory.
    */
-  readonly sharesMachine?: boolean | undefined;
+  readonly mayShareHostWithOtherCluster?: boolean | undefined;
 }
 
 /**
@@ -105,7 +105,11 @@ export class Supervisor {
       }
 
       const seeds = (): ReturnType<typeof seedsToProbeForRunningCluster> =>
-        seedsToProbeForRunningCluster(this.#localServers, config.seedServerIds, this.#options.sharesMachine);
+        seedsToProbeForRunningCluster(
+          this.#localServers,
+          config.seedServerIds,
+          this.#options.mayShareHostWithOtherCluster,
+        );
       const found =
         record ??
         (await findClusterWithoutClusterJson(
@@ -133,7 +137,7 @@ export class Supervisor {
   }
 
   /** Works like `startRaft`, but moves the old files aside. Resolves to their new directory, or to null if there were none. */
-  newCluster(servers: number): Promise<string | null> {
+  replaceWithNewCluster(servers: number): Promise<string | null> {
     return this.#replaceCluster(servers, true);
   }
 

@@ -7,7 +7,7 @@ type ClientAddressAndCertificate = Pick<ByteStream, "remoteAddress" | "remotePor
 
 class MemorySocket extends EventEmitter implements ByteStream {
   destroyed = false;
-  readonly isInternal = true;
+  readonly isInProcess = true;
   readonly remoteAddress: string | undefined;
   readonly remotePort: number | undefined;
   readonly certificate: X509Certificate | null;

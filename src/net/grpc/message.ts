@@ -60,12 +60,12 @@ export interface MessageReceiver {
   /** Receives a complete message, which the receiver may keep. */
   onMessage(message: Buffer): void;
   /** Receives a compressed message. If this method is absent, compressed messages fail the call. */
-  compressed?(message: Buffer): void;
+  onCompressedMessage?(message: Buffer): void;
   /**
    * Returns whether the receiver is ready for a message of this size. If it returns false, flow control holds back the
    * rest of the message until the receiver calls `openWindowForMessage`.
    */
-  admits?(byteLength: number): boolean;
+  isReadyForMessage?(byteLength: number): boolean;
 }
 
 /**
@@ -109,7 +109,7 @@ export class MessageReader extends LengthPrefixedRecordReader {
     const { recordBytesYetToArrive } = this;
     if (
       recordBytesYetToArrive === 0 ||
-      this.#receiver.admits?.(this.partialRecordBytes + recordBytesYetToArrive) !== false
+      this.#receiver.isReadyForMessage?.(this.partialRecordBytes + recordBytesYetToArrive) !== false
     )
       this.#stream.openWindowForMessage(recordBytesYetToArrive);
   }
@@ -150,7 +150,8 @@ export class MessageReader extends LengthPrefixedRecordReader {
     if (this.#stream.messageCounts !== null) this.#stream.messageCounts.received += 1;
     const message = this.#sliceOrCopyMessage(bytes, at + LENGTH_PREFIX_BYTES, end);
     if (bytes[at] === 0) this.#receiver.onMessage(message);
-    else if (bytes[at] === 1 && this.#receiver.compressed !== undefined) this.#receiver.compressed(message);
+    else if (bytes[at] === 1 && this.#receiver.onCompressedMessage !== undefined)
+      this.#receiver.onCompressedMessage(message);
     else throw new GrpcError(STATUS.internal, "compressed message without grpc-encoding");
   }
 

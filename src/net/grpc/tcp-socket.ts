@@ -22,11 +22,11 @@ export interface ByteStream extends EventEmitter {
   /** The client's verified certificate, if it presented one. */
   readonly certificate?: X509Certificate | null;
   /** Whether both ends are in this process (memory-socket.ts). */
-  readonly isInternal?: boolean;
+  readonly isInProcess?: boolean;
   /** Writes the bytes. Returns false if some had to be buffered, in which case "drain" is emitted once they are sent. */
   write(bytes: Uint8Array): boolean;
   /** Writes the first `byteLength` bytes. Bytes that cannot be sent at once are copied, so the caller may reuse the buffer. */
-  writeCopy?(bytes: Uint8Array, byteLength: number): boolean;
+  writeFromReusableBuffer?(bytes: Uint8Array, byteLength: number): boolean;
   /** Applies backpressure to the peer by stopping "data" events until `resume` is called. */
   pause?(): void;
   resume?(): void;
@@ -92,10 +92,10 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   write(bytes: Uint8Array): boolean {
-    return this.writeCopy(bytes, bytes.length);
+    return this.writeFromReusableBuffer(bytes, bytes.length);
   }
 
-  writeCopy(bytes: Uint8Array, byteLength: number): boolean {
+  writeFromReusableBuffer(bytes: Uint8Array, byteLength: number): boolean {
     if (this.#unsent !== null || !this.#isConnected) {
       const added = bytes.subarray(0, byteLength);
       this.#unsent = Buffer.concat(this.#unsent === null ? [added] : [this.#unsent, added]);

@@ -28,7 +28,7 @@ export const PUT_MANY_REQUEST_SPEC: RequestSpec<PutManyArgs> = {
 
 export const HISTORY_CHANGES_REQUEST_SPEC: RequestSpec<ChangesQuery> = {
   ...requestSpecFromCodec(HISTORY_CHANGES_RPC),
-  keys: ({ range }) => ({ operation: rangeOperationWithDefaults(range), isFiltered: true }),
+  keys: ({ range }) => ({ operation: rangeOperationWithDefaults(range), omitsUnreadableKeys: true }),
 };
 
 /** Returns the spec of a method that accesses no keys and has a custom codec. */

@@ -20,7 +20,7 @@ export interface AccessedKeys {
   /** A name, such as a lock's name, that logs show in place of the key. */
   readonly name?: ByteString;
   /** If set, the caller needs no permission for the whole range. The response contains only the keys that the caller may read. */
-  readonly isFiltered?: true;
+  readonly omitsUnreadableKeys?: true;
   /**
    * Set if the handler chooses the key itself, and then reads and writes it. The chosen key will lie in this range. The
    * key in `operation` is only a placeholder.

@@ -12,49 +12,49 @@ interface ErrorWireMapping {
    * The `Code` that represents the error in a raft.proto reply. If several errors share a `Code`, the receiver assumes
    * the first one in `ERROR_WIRE_MAPPINGS`.
    */
-  readonly wire: Exclude<WireCode, "OK">;
+  readonly replyCode: Exclude<WireCode, "OK">;
   readonly status: GrpcStatusName;
   /**
    * The gRPC statuses that a client maps to this error code. gRPC itself can produce some of them, even after the call
    * has taken effect.
    */
-  readonly readFrom?: readonly GrpcStatusName[];
+  readonly inferredFromStatuses?: readonly GrpcStatusName[];
   /** The reason trailer that distinguishes this error code from others with the same gRPC status. */
   readonly reason?: ErrorReason;
 }
 
 export const ERROR_WIRE_MAPPINGS: Readonly<Record<ErrorCode, ErrorWireMapping>> = {
   invalidArgument: {
-    wire: "INVALID_ARGUMENT",
+    replyCode: "INVALID_ARGUMENT",
     status: "invalidArgument",
-    readFrom: ["invalidArgument", "outOfRange", "resourceExhausted"],
+    inferredFromStatuses: ["invalidArgument", "outOfRange", "resourceExhausted"],
   },
-  notLeader: { wire: "NOT_LEADER", status: "failedPrecondition" },
-  overloaded: { wire: "OVERLOADED", status: "resourceExhausted", reason: "overloaded" },
+  notLeader: { replyCode: "NOT_LEADER", status: "failedPrecondition" },
+  overloaded: { replyCode: "OVERLOADED", status: "resourceExhausted", reason: "overloaded" },
   unknownOutcome: {
-    wire: "UNKNOWN_OUTCOME",
+    replyCode: "UNKNOWN_OUTCOME",
     status: "deadlineExceeded",
-    readFrom: ["deadlineExceeded", "unavailable", "cancelled"],
+    inferredFromStatuses: ["deadlineExceeded", "unavailable", "cancelled"],
   },
   // A server answers every call with UNAUTHENTICATED if it has refused the connection, for example for a bad
   // certificate. The call was not processed, so a client reads that status as "unavailable".
-  unavailable: { wire: "UNAVAILABLE", status: "unavailable", readFrom: ["unauthenticated"] },
-  diskFull: { wire: "UNAVAILABLE", status: "unavailable", reason: "noSpace" },
-  noCluster: { wire: "NO_CLUSTER", status: "failedPrecondition" },
+  unavailable: { replyCode: "UNAVAILABLE", status: "unavailable", inferredFromStatuses: ["unauthenticated"] },
+  diskFull: { replyCode: "UNAVAILABLE", status: "unavailable", reason: "noSpace" },
+  noCluster: { replyCode: "NO_CLUSTER", status: "failedPrecondition" },
   permissionDenied: {
-    wire: "PERMISSION_DENIED",
+    replyCode: "PERMISSION_DENIED",
     status: "permissionDenied",
-    readFrom: ["permissionDenied"],
+    inferredFromStatuses: ["permissionDenied"],
     reason: "invalidToken",
   },
   failedPrecondition: {
-    wire: "FAILED_PRECONDITION",
+    replyCode: "FAILED_PRECONDITION",
     status: "failedPrecondition",
-    readFrom: ["failedPrecondition", "notFound", "unimplemented"],
+    inferredFromStatuses: ["failedPrecondition", "notFound", "unimplemented"],
   },
-  internal: { wire: "INTERNAL", status: "internal" },
-  corruption: { wire: "INTERNAL", status: "internal" },
-  io: { wire: "INTERNAL", status: "internal" },
+  internal: { replyCode: "INTERNAL", status: "internal" },
+  corruption: { replyCode: "INTERNAL", status: "internal" },
+  io: { replyCode: "INTERNAL", status: "internal" },
 };
 
 function findErrorCode(has: (row: ErrorWireMapping) => boolean): ErrorCode | undefined {
@@ -62,14 +62,16 @@ function findErrorCode(has: (row: ErrorWireMapping) => boolean): ErrorCode | und
 }
 
 export function errorCodeFromWire(code: WireCode): ErrorCode {
-  return findErrorCode(({ wire }) => wire === code) ?? "internal";
+  return findErrorCode(({ replyCode }) => replyCode === code) ?? "internal";
 }
 
 export function errorCodeOfStatus(status: number, reason: string | null): ErrorCode {
   if (reason === "diskFull") return reason;
   return (
     findErrorCode((row) => row.reason === reason) ??
-    findErrorCode(({ readFrom = [] }) => readFrom.some((name) => STATUS[name] === status)) ??
+    findErrorCode(({ inferredFromStatuses = [] }) =>
+      inferredFromStatuses.some((name) => STATUS[name] === status),
+    ) ??
     "internal"
   );
 }

@@ -3523,7 +3523,7 @@ var MAX_LOGINS_PER_CALL = 3;
 async function callWithRetries(steps) {
   const { loginManager } = steps;
   for (let logins = 0;; ) {
-    const preparing = steps.prepare?.() ?? null;
+    const preparing = steps.waitBeforeAttempt?.() ?? null;
     if (preparing !== null)
       await preparing;
     const token = loginManager?.token ?? null;
@@ -3535,13 +3535,13 @@ async function callWithRetries(steps) {
     if (mayLogIn) {
       logins += 1;
       const renewal = loginManager?.renew(error, token, steps.authenticate);
-      const isRenewed = renewal !== undefined && await (steps.limitLoginWait?.(renewal) ?? renewal) !== false;
+      const isRenewed = renewal !== undefined && await (steps.awaitLoginUntilDeadline?.(renewal) ?? renewal) !== false;
       if (!isRenewed && !hasErrorName(error, "oldToken"))
         throw error;
-    } else if (remedy === null || remedy === "login" || steps.retry === undefined)
+    } else if (remedy === null || remedy === "login" || steps.prepareRetry === undefined)
       throw error;
     else
-      steps.retry(outcome);
+      steps.prepareRetry(outcome);
   }
 }
 
@@ -4216,7 +4216,7 @@ class FailoverConnection {
       return await callWithRetries({
         loginManager: login,
         authenticate: this.#authenticate,
-        prepare: () => {
+        waitBeforeAttempt: () => {
           const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pendingLogin;
           return isReady ? null : this.#awaitEndpoint(call);
         },
@@ -4229,8 +4229,8 @@ class FailoverConnection {
             call.lastError = outcome.error;
           return outcome;
         },
-        limitLoginWait: (renewal) => raceAgainstDeadline(renewal, budget),
-        retry: (failure) => this.#prepareRetry(call, failure, write)
+        awaitLoginUntilDeadline: (renewal) => raceAgainstDeadline(renewal, budget),
+        prepareRetry: (failure) => this.#prepareRetry(call, failure, write)
       });
     } catch (error) {
       if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsClusterIdCheck(call.endpoint))

@@ -164,7 +164,7 @@ function remedyText(advice: RecoveryAdvice, facts: StartupFacts): string {
     case undefined:
       return unreachableMembersText(advice);
     case "awaitMember":
-      if (view?.archive?.length && parseRecoveryOrder(recoveryOrderText)?.kind === "restore")
+      if (view?.archiveCliArguments?.length && parseRecoveryOrder(recoveryOrderText)?.kind === "restore")
         return `The order ${recoveryOrderText} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${instructionsForSendingBackup(intent, view, recoveryOrderText)}.`;
       return `The order ${recoveryOrderText} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
     case "removeOrder":
@@ -200,7 +200,7 @@ function remedyText(advice: RecoveryAdvice, facts: StartupFacts): string {
 function stuckRolloutAdvice({ intent, survey }: StartupFacts): string {
   const { self } = asAutoJoinIntent(intent);
   const { platformState, desiredMembers, peers } = survey ?? EMPTY_SURVEY;
-  const outdated = platformState?.outdated ?? [];
+  const outdated = platformState?.outdatedPodNames ?? [];
   const silent = new Set(peers.filter(({ kind }) => kind === "silent").map(({ address }) => address));
   const stuck = desiredMembers.filter(({ name, address }) => outdated.includes(name) && silent.has(address));
   if (stuck.length === 0 || outdated.includes(self.name)) return "";
@@ -259,7 +259,7 @@ function adviceToForceNewClusterOrRestore(
     "the survivor has files",
   );
   const reports = replicas.flatMap(({ archives = [] }) => archives);
-  const unreported = view?.archive?.slice(0, 1).map((name) => ({ name })) ?? [];
+  const unreported = view?.archiveCliArguments?.slice(0, 1).map((name) => ({ name })) ?? [];
   const stepsFor = (location: string): ArchiveRestoreInstructions => {
     if (view === null) {
       const flags = quotedCommand(
@@ -271,7 +271,7 @@ function adviceToForceNewClusterOrRestore(
       const restore = `start all members with ${flags} (add the agent's options for keys and S3)`;
       return { ...manualRestoreInstructions(location, null), howToRestoreText: restore };
     }
-    const archive = view.archive?.[0] === location ? view.archive : [location];
+    const archive = view.archiveCliArguments?.[0] === location ? view.archiveCliArguments : [location];
     const save = kubectlCommand(
       intent.self,
       `exec ${survivor.name}`,
@@ -319,23 +319,25 @@ function restoreInstructions(
   const how = recoveryOrderInstructions(intent, view, order);
   const empty = "With :empty in place of :restore, the cluster begins without any data.";
   if (view === null) return `If you have a backup, ${how} and --restore FILE. ${empty}`;
-  if (view.archive?.length === 0)
+  if (view.archiveCliArguments?.length === 0)
     return (
       `This installation has no backup. To begin without any data, ${recoveryOrderInstructions(intent, view, { ...target, kind: "empty" })}. ` +
       'For a snapshot of your own, see "A lost majority, or all volumes" in the manual.'
     );
-  const condition = view.archive ? "To restore the backup" : "If a backup agent has written an ARCHIVE";
+  const condition = view.archiveCliArguments
+    ? "To restore the backup"
+    : "If a backup agent has written an ARCHIVE";
   return `${condition}, ${how}. Then ${instructionsForSendingBackup(intent, view, formatRecoveryOrder(order))}. That loses the history, and the writes after the backup. ${empty}`;
 }
 
 function instructionsForSendingBackup(
   intent: AutoJoinIntent,
-  { archive = ["ARCHIVE"] }: PlatformState,
+  { archiveCliArguments = ["ARCHIVE"] }: PlatformState,
   order: string,
 ): string {
   const { address } = intent.peers.at(0) ?? intent.self;
   const flags = [`--to=${address}`, `--order=${order}`, "--tls=/run/raftkv-tls"];
-  return `keep ${backupAgentCommand(intent, "exec -it", "snapshot", "restore", ...archive, ...flags)} running until the pods are ready`;
+  return `keep ${backupAgentCommand(intent, "exec -it", "snapshot", "restore", ...archiveCliArguments, ...flags)} running until the pods are ready`;
 }
 
 /**

@@ -39,7 +39,7 @@ import { checkFlagsAgainstFiles } from "./steps/refusing.ts";
 
 const STEP_RETRY_DELAY_MS = 1000;
 /** The poll interval when the member waits for something that takes only seconds and needs no operator. */
-const SHORT_WAIT_POLL_INTERVAL_MS = 200;
+const FAST_POLL_INTERVAL_MS = 200;
 /**
  * How often `decide` is called again while a startup action waits for other members. The action is aborted if the
  * decision has changed.
@@ -165,7 +165,7 @@ class MemberLifecycleLoop {
     this.#member.servesFilesToPeers = step.waitReason === "namedAsLost";
     await this.#startAnsweringPeerSurveys(stateToReportWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
-    await pause(this.#options.system.clock, isShort ? SHORT_WAIT_POLL_INTERVAL_MS : STEP_RETRY_DELAY_MS);
+    await pause(this.#options.system.clock, isShort ? FAST_POLL_INTERVAL_MS : STEP_RETRY_DELAY_MS);
   }
 
   async #startAnsweringPeerSurveys(peerState: PeerState, why?: string): Promise<void> {

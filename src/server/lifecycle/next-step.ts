@@ -44,7 +44,7 @@ export async function surveyRunningCluster(
   contacts: readonly string[],
   id: MemberId,
 ): Promise<AdviceContext | null> {
-  const query = { contacts, clusterId: "", ownId: null, timeoutMs: STATUS_TIMEOUT_MS };
+  const query = { extraAddressesToAsk: contacts, clusterId: "", ownId: null, timeoutMs: STATUS_TIMEOUT_MS };
   const answers = await surveyPeers(surveyor, { ...query, detailLevel: "status" });
   const created = answers.flatMap(({ status }) => (status?.clusterId ? status : []));
   const [latest] = (keepStatusesOfIntendedCluster(created, contacts) ?? created)
@@ -138,7 +138,7 @@ async function operatorAdviceFor(
 function mayBeFirstStart({ options: { intent, stateDirectory }, system }: MemberComponents): boolean {
   return (
     intent.kind === "manual" &&
-    intent.creationMethod === null &&
+    intent.howToCreateFiles === null &&
     intent.forceNewCluster === null &&
     !system.createFileSystem().exists(`${stateDirectory}/cluster.json`)
   );

@@ -49,7 +49,7 @@ const PLATFORM_STATE_TTL_ON_FOLLOWER_MS = 60_000;
 export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
   readonly #memberComponents: MemberComponents;
   readonly #node: Node;
-  readonly #stateLocation: StateLocation;
+  readonly #stateDirectoryLocation: StateLocation;
   readonly #factCollector: StartupFactCollector;
   /** Adapts the membership to the desired size; null without --auto-join. */
   readonly #resizer: ClusterResizer | null;
@@ -68,7 +68,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
     this.#memberComponents = server;
     this.#node = node;
-    this.#stateLocation = { fs: files.fs, stateDirectory };
+    this.#stateDirectoryLocation = { fs: files.fs, stateDirectory };
     this.#ownFiles = {
       ...local,
       clusterId,
@@ -82,7 +82,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     this.#resizer =
       intent.kind === "manual"
         ? null
-        : new ClusterResizer(server, intent, this.#stateLocation, this.#ownFiles, node, members);
+        : new ClusterResizer(server, intent, this.#stateDirectoryLocation, this.#ownFiles, node, members);
     this.#log = new RepeatSuppressingLog(server.log, server.system.clock);
     incidents.invalidatedRecoveryOrderText = local.refusedOrder;
     if (intent.kind === "automatic") incidents.recoveryAdvice = "";
@@ -168,7 +168,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     const further =
       intent.kind === "manual" ? peerAddressesFromFlags : wanted.desiredMembers.map(({ address }) => address);
     return this.#factCollector.survey(this.#ownFilesWithFreshLogSummary(), wanted, {
-      contacts: looksFurther ? further : [],
+      extraAddressesToAsk: looksFurther ? further : [],
       detailLevel: "status",
       timeoutMs: STATUS_TIMEOUT_MS,
       onAnswer,
@@ -213,8 +213,9 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
       case "refuseOrder":
         if (step.needsRead && (await this.#node.awaitLinearizableRead()).kind !== "ready") return null;
         if (
-          (await persistLifecycleDecision(this.#stateLocation, step, facts).catch(nullIfRaftKvError)) ===
-            null ||
+          (await persistLifecycleDecision(this.#stateDirectoryLocation, step, facts).catch(
+            nullIfRaftKvError,
+          )) === null ||
           facts.survey?.platformState?.clusterRecord
         )
           return null;
@@ -225,14 +226,15 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
         const why = abandonedFilesText(step.standing, this.#ownFiles.clusterId);
         clientGate.closeUntilReopened(why);
         this.#ownFiles = { ...this.#ownFiles, standing: step.standing };
-        await persistLifecycleDecision(this.#stateLocation, step, facts);
+        await persistLifecycleDecision(this.#stateDirectoryLocation, step, facts);
         return why;
       }
       case "fence": {
         clientGate.closeUntilReopened("this member gives way to another cluster");
         const error = requireDefined(
-          (await persistLifecycleDecision(this.#stateLocation, step, facts).catch(raftKvErrorOrRethrow)) ??
-            null,
+          (await persistLifecycleDecision(this.#stateDirectoryLocation, step, facts).catch(
+            raftKvErrorOrRethrow,
+          )) ?? null,
           "a fence has a reason",
         );
         if (options.intent.kind === "manual") throw error;

@@ -174,5 +174,5 @@ export class StartingMember {
 /** Returns the id that the member gets if it bootstraps a cluster. */
 export function bootstrapMemberId(intent: StartupIntent): MemberId {
   if (intent.kind === "automatic") return intent.peers.ordinalOf(intent.self.address) ?? 0;
-  return intent.id ?? (intent.creationMethod?.kind === "bootstrap" ? intent.creationMethod.id : 0);
+  return intent.id ?? (intent.howToCreateFiles?.kind === "bootstrap" ? intent.howToCreateFiles.id : 0);
 }

@@ -53,7 +53,7 @@ export class ClusterResizer {
   readonly #memberComponents: MemberComponents;
   readonly #autoJoinSettings: AutoJoinSettings;
   readonly #clock: Clock;
-  readonly #stateLocation: StateLocation;
+  readonly #stateDirectoryLocation: StateLocation;
   readonly #node: Node;
   readonly #members: Members;
   readonly #formerClusterIds: readonly string[];
@@ -81,7 +81,7 @@ export class ClusterResizer {
     this.#memberComponents = server;
     this.#autoJoinSettings = autoJoin;
     this.#clock = server.system.clock;
-    this.#stateLocation = place;
+    this.#stateDirectoryLocation = place;
     this.#node = node;
     this.#members = members;
     this.#formerClusterIds = own.formerClusters;
@@ -232,7 +232,9 @@ export class ClusterResizer {
     if (this.#membershipRecord.standing !== "new" || abstains || configurationIndex > commitIndex) return;
     if (!mayServeClients(self.voter, votersOf(configuration).length, size)) return this.#warnOfTooFewVoters();
     this.#membershipRecord = { ...this.#membershipRecord, standing: "member" };
-    await writeMembershipRecord(this.#stateLocation, this.#membershipRecord).catch(nullIfRaftKvError);
+    await writeMembershipRecord(this.#stateDirectoryLocation, this.#membershipRecord).catch(
+      nullIfRaftKvError,
+    );
     this.#admitClientsAfterJoin?.();
   }
 

@@ -88,8 +88,9 @@ export async function setUpRootAuth(
   if (rootPassword === null) return;
   const changeOf = async (kind: NonNullable<ReturnType<typeof nextRootSetupStep>>): Promise<AuthChange> => {
     if (kind === "grantRole") return { kind, user: ROOT_NAME, role: ROOT_NAME };
-    if (kind === "enable") return checkPeers().then(() => ({ kind, tokenKey: system.newSecret() }));
-    const passwords = new PasswordService(system.clock, system.newSecret(), bcryptCost);
+    if (kind === "enable")
+      return checkPeers().then(() => ({ kind, tokenKey: system.generateSecureRandomString() }));
+    const passwords = new PasswordService(system.clock, system.generateSecureRandomString(), bcryptCost);
     return { kind, user: ROOT_NAME, passwordHash: await passwords.hash(rootPassword) };
   };
   for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, ROOT_USER_SETUP_POLL_MS)) {

@@ -166,7 +166,7 @@ export class AuthStatePoller {
   #authStateThatDeniesEveryone(): AuthState {
     this.#cachedDenyAllAuthState ??= new AuthState({
       revision: 1,
-      tokenKey: this.#memberComponents.system.newSecret(),
+      tokenKey: this.#memberComponents.system.generateSecureRandomString(),
       users: new Map(),
       roles: new Map(),
     });

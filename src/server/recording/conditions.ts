@@ -28,7 +28,7 @@ export class HealthChangeRecorder {
 
   constructor(parts: LeadershipRecorderDependencies) {
     this.#dependencies = parts;
-    [this.#lastPollMonotonicMs, this.#lastPollWallClockMs] = [parts.clock.nowMs(), parts.timeOfDay()];
+    [this.#lastPollMonotonicMs, this.#lastPollWallClockMs] = [parts.clock.nowMs(), parts.nowEpochMs()];
   }
 
   onNodeEvent(event: NodeEvent): void {
@@ -81,8 +81,8 @@ export class HealthChangeRecorder {
   }
 
   #detectClockJump(): void {
-    const { journal, clock, timeOfDay } = this.#dependencies;
-    const [nowMs, timeOfDayMs] = [clock.nowMs(), timeOfDay()];
+    const { journal, clock, nowEpochMs } = this.#dependencies;
+    const [nowMs, timeOfDayMs] = [clock.nowMs(), nowEpochMs()];
     const elapsedMs = nowMs - this.#lastPollMonotonicMs;
     const jumpMs = timeOfDayMs - this.#lastPollWallClockMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_CLOCK_JUMP_MS) {

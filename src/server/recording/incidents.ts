@@ -50,7 +50,7 @@ export class IncidentTracker {
   invalidatedRecoveryOrderText = "";
   forceNewClusterMarkerPath = "";
   readonly #journal: Journal;
-  readonly #system: Pick<OperatingSystem, "clock" | "timeOfDay">;
+  readonly #system: Pick<OperatingSystem, "clock" | "nowEpochMs">;
   /** The wall-clock times of the crashes since the last clean stop. */
   #crashTimesMs: readonly number[] = [];
   #lastRestoreWithoutEffect: { readonly cause: WhyRestoreHadNoEffect; readonly atMs: number } | null = null;
@@ -58,7 +58,7 @@ export class IncidentTracker {
     (Pick<Vitals, "claimedBy" | "claimedAt" | "hasRival"> & { readonly atMs: number }) | null = null;
   #lastStartupThatMayHaveLostData: JournalEvent | undefined;
 
-  constructor(journal: Journal, system: Pick<OperatingSystem, "clock" | "timeOfDay">) {
+  constructor(journal: Journal, system: Pick<OperatingSystem, "clock" | "nowEpochMs">) {
     this.#journal = journal;
     this.#system = system;
   }
@@ -113,8 +113,8 @@ export class IncidentTracker {
   }
 
   get vitals(): Partial<Vitals> {
-    const { clock, timeOfDay } = this.#system;
-    const isRecent = (timeMs: number): boolean => Math.abs(timeOfDay() - timeMs) < DAY_MS;
+    const { clock, nowEpochMs } = this.#system;
+    const isRecent = (timeMs: number): boolean => Math.abs(nowEpochMs() - timeMs) < DAY_MS;
     const crashes = this.#crashTimesMs.filter(isRecent).length;
     const { writes, lostEnd } = Object.groupBy(this.setAsideDirsForOperatorReview(), ({ kind }) => kind);
     const { cause, atMs: undoneMs = 0 } = this.#lastRestoreWithoutEffect ?? {};

@@ -37,7 +37,7 @@ export interface LeadershipRecorderDependencies {
   readonly journal: Journal;
   readonly audit: ClientActionAuditor;
   readonly clock: Clock;
-  readonly timeOfDay: () => number;
+  readonly nowEpochMs: () => number;
   /** How long a member must be unreachable, or leaderless, before that counts as an outage. */
   readonly outageThresholdMs: number;
   /** Resolves to the other voters that do not answer now. */
@@ -51,7 +51,7 @@ interface LeaderLoss {
   readonly lastContactAtMs: number;
   /** When to write a "noLeader" event to the journal; Infinity after the event is written. */
   journalEntryDueAtMs: number;
-  event?: JournalEvent;
+  noLeaderEvent?: JournalEvent;
 }
 
 export class LeadershipRecorder {
@@ -121,14 +121,14 @@ export class LeadershipRecorder {
     this.#recordLeaderPortClosed();
     this.#ongoingLeaderLoss.journalEntryDueAtMs = Infinity;
     const text = "had no leader: it reached no majority that could elect one";
-    this.#ongoingLeaderLoss.event = journal.record({
+    this.#ongoingLeaderLoss.noLeaderEvent = journal.record({
       kind: "noLeader",
       cause: this.#ongoingLeaderLoss.cause === "start" ? "start" : "",
       atMs: this.#ongoingLeaderLoss.lastContactAtMs + 1,
       text,
     });
     if (this.#ongoingLeaderLoss.cause !== "start")
-      void this.#recordUnreachableVoters(this.#ongoingLeaderLoss.event);
+      void this.#recordUnreachableVoters(this.#ongoingLeaderLoss.noLeaderEvent);
   }
 
   /**
@@ -176,8 +176,8 @@ export class LeadershipRecorder {
       const text = `has a leader again, after ${formatEventDuration(clock.nowMs() - this.#ongoingLeaderLoss.lastContactAtMs)}`;
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
-      if (this.#ongoingLeaderLoss.event !== undefined)
-        journal.sendEventToPeers(this.#ongoingLeaderLoss.event);
+      if (this.#ongoingLeaderLoss.noLeaderEvent !== undefined)
+        journal.sendEventToPeers(this.#ongoingLeaderLoss.noLeaderEvent);
     } else if (term !== this.#lastKnownLeader?.term) this.#recordLeaderPortClosed();
     [this.#lastKnownLeader, this.#ongoingLeaderLoss] = [{ id, term }, null];
   }

@@ -49,15 +49,15 @@ export class JournalRecorder {
     [this.#memberComponents, this.#files, this.#node] = [server, files, node];
     server.journal.sendEventToPeers = (event) => this.#broadcastEvent(event);
     node.addObserver({
-      changed: (entry, command) =>
+      onAdminCommandApplied: (entry, command) =>
         this.#recordCommandEvent(entry, command, journalEventForCommand(command, members)),
-      reconfigured: (entry, before, after) => this.#recordMembershipChange(entry, before, after),
+      onMembershipChanged: (entry, before, after) => this.#recordMembershipChange(entry, before, after),
     });
   }
 
   start(machine: StateReader): void {
     const { options, journal, audit, system } = this.#memberComponents;
-    const { clock, timeOfDay } = system;
+    const { clock, nowEpochMs } = system;
     const { unmeteredFs, recovered } = this.#files;
     const atMs = clock.nowMs() - 2;
     const isFirst = recovered.hardState.currentTerm === 0;
@@ -93,7 +93,7 @@ export class JournalRecorder {
       journal,
       audit,
       clock,
-      timeOfDay,
+      nowEpochMs,
       outageThresholdMs,
       findUnreachableVoters: () => this.#findUnreachableVoters(),
     };

@@ -210,7 +210,8 @@ export class RestoreAuditor {
       const restored = await this.#restoreAndVerify(archiveReader, id, null);
       if (restored === null) continue;
       if (statesBetween(present, restored) !== null) return true;
-      if (statesBetween(restored, present)?.every(({ appliedMs }) => appliedMs >= untilMs)) return true;
+      if (statesBetween(restored, present)?.every(({ lastReachedAtMs }) => lastReachedAtMs >= untilMs))
+        return true;
       if (id === null) return false;
     }
     return false;

@@ -46,7 +46,7 @@ export class BackupRounds {
     this.#archives = [this.#newArchive()];
     for (const machine of site.machines) {
       machine.serverDependencyOverrides = {
-        timeOfDay: () => this.#wallClockMsAt(machine.host),
+        nowEpochMs: () => this.#wallClockMsAt(machine.host),
         createEngine: (parts) =>
           createEngine({
             ...parts,

@@ -46,15 +46,19 @@ async function findMisreportedArchiveGap(
   const members = await memberStatuses(site);
   const sinceMs =
     wallTimeWithoutDriftMs(site.environment.timeline) - Math.max(...archive.retentionMsOfRunningAgents);
-  const isKept = ({ after, before }: ArchiveGap): boolean =>
-    before === null || before.timeMs > sinceMs || (after?.timeMs ?? 0) > sinceMs;
+  const isKept = ({ lastRestorableBefore, firstRestorableAfter }: ArchiveGap): boolean =>
+    firstRestorableAfter === null ||
+    firstRestorableAfter.timeMs > sinceMs ||
+    (lastRestorableBefore?.timeMs ?? 0) > sinceMs;
   const gap = history.gaps.findLast(isKept);
   const note = informationalClusterNotices(members).find((text) =>
     text.startsWith(`The archive ${archive.name} `),
   );
   if (gap === undefined)
     return note === undefined ? null : `the kept period has no gap, but check says: ${note}`;
-  const ends = [gap.after, gap.before].flatMap((mark) => (mark === null ? [] : archivePositionText(mark)));
+  const ends = [gap.lastRestorableBefore, gap.firstRestorableAfter].flatMap((mark) =>
+    mark === null ? [] : archivePositionText(mark),
+  );
   const lines = mergeArchiveStatuses(members)
     .filter(({ name }) => name === archive.name)
     .map(archiveSummaryLine);

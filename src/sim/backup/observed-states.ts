@@ -13,12 +13,12 @@ export interface ObservedStoreState {
   readonly revision: number;
   readonly parent: ObservedStoreState | undefined;
   /** The last virtual time at which a member's store reached this state. */
-  appliedMs: number;
+  lastReachedAtMs: number;
 }
 
 export class ObservedStoreStates {
   readonly #statesByContent = new Map<string, ObservedStoreState>([
-    ["1 ", { revision: 1, parent: undefined, appliedMs: 0 }],
+    ["1 ", { revision: 1, parent: undefined, lastReachedAtMs: 0 }],
   ]);
   /** Detects two different states with the same log index and lineage sample, which rule K5 forbids. */
   readonly #statesByLineage = new Map<string, ObservedStoreState>();
@@ -37,9 +37,9 @@ export class ObservedStoreStates {
       const state = this.#statesByContent.get(text) ?? {
         revision,
         parent: this.#statesByContent.get(serializeStoreAt(store, revision - 1)),
-        appliedMs: 0,
+        lastReachedAtMs: 0,
       };
-      state.appliedMs = timeline.nowUs / 1000;
+      state.lastReachedAtMs = timeline.nowUs / 1000;
       this.#statesByContent.set(text, state);
       const trace = `entry ${entry.index} after waypoint ${checksumOfSampleAtOrBefore(machine.lineage.samples, entry.index)}`;
       if (this.#statesByLineage.getOrInsert(trace, state) !== state)

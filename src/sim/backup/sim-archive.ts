@@ -85,7 +85,7 @@ export class SimArchive {
       wallMs: this.#wallClockMs,
       agentId,
       retentionMs: keepMs,
-      minLogBytes: random.pick([4000, 1_000_000, 1_000_000]),
+      minLogBytesForNewBase: random.pick([4000, 1_000_000, 1_000_000]),
       uploadIntervalMs: 400,
       listingIntervalMs: ARCHIVE_LIST_INTERVAL_MS,
       testRestoreIntervalMs: 6000,
@@ -184,10 +184,10 @@ export class SimArchive {
         if (isLocked(name)) throw new MissingArchiveKeyError(`${name} was encrypted with another key`);
         yield* onVolume().get(name);
       },
-      hasOtherKeys: async (name) => isLocked(name),
+      isObjectEncryptedDifferently: async (name) => isLocked(name),
       uploadedSize: (name) => store.uploadedSize(name),
       newHandle: () => this.#openObjectStoreForAgent(objects, key, latency),
-      acceptVolume: () => void (volume = objects.objects),
+      acknowledgeVolumeChange: () => void (volume = objects.objects),
       list: async (prefix) => (prefix === "" ? store : onVolume()).list(prefix).finally(latency),
       delete: async (name) => onVolume().delete(name).finally(latency),
     };
@@ -195,7 +195,7 @@ export class SimArchive {
 }
 
 function createReadContext(store: ObjectStore, wallMs: () => number): ArchiveReadContext {
-  return { store, wallMs, scratchDirectory: "memory", createScratch: createMemoryScratchFile };
+  return { store, wallMs, scratchDirectory: "memory", createScratchFile: createMemoryScratchFile };
 }
 
 export async function createMemoryScratchFile(directory: string): Promise<ScratchFile> {

@@ -17,7 +17,7 @@ export interface FailedRun {
 
 export interface MinimisedFailure extends FailedRun {
   /** How many simulations it took to find this smaller run. */
-  readonly attempts: number;
+  readonly shrinkAttemptCount: number;
 }
 
 /** Returns null if the run violates no property. */
@@ -44,7 +44,7 @@ export async function findSmallerRun(
   const found = await minimiseFailingRun({ seed, settings, violatedProperty: violation.property }, attempt);
   if (signal.aborted || found.settings === settings) return null;
   const smaller = asFailedRun(recordRun(found.seed, found.settings));
-  return smaller === null ? null : { ...smaller, attempts: found.shrinkAttemptCount };
+  return smaller === null ? null : { ...smaller, shrinkAttemptCount: found.shrinkAttemptCount };
 }
 
 /** Returns a human-readable report of the failure. */
@@ -56,7 +56,7 @@ export function describeFailure(failure: FailedRun, smaller: MinimisedFailure | 
     ...describeViolation(failure),
     `  ${commandLineForReplay(result)}`,
     "",
-    `A smaller run violates the same property after ${events} events instead of ${result.events} (found in ${smaller.attempts} attempts):`,
+    `A smaller run violates the same property after ${events} events instead of ${result.events} (found in ${smaller.shrinkAttemptCount} attempts):`,
     ...describeSettings(settings).map((line) => `  ${line}`),
     "",
     ...describeViolation(smaller),

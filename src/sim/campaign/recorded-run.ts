@@ -7,8 +7,8 @@ import { describeEvent, isRoutineMessageEvent } from "../trace-text.ts";
 import { PHASE_EVENT_SUBJECT, type TraceEvent } from "../trace.ts";
 
 interface RunPhase {
-  readonly beginsUs: number;
-  readonly what: string;
+  readonly startedAtUs: number;
+  readonly description: string;
 }
 
 /** A run together with its trace as text. */
@@ -30,7 +30,8 @@ export function recordRun(seed: number, settings: SimulationSettings, withTrace 
   const onTrace = (event: TraceEvent): void => {
     if (withTrace) trace.push(describeEvent(event));
     if (!isRoutineMessageEvent(event)) lastEvents.add(event);
-    if (event.subject === PHASE_EVENT_SUBJECT) phases.push({ beginsUs: event.atUs, what: event.what });
+    if (event.subject === PHASE_EVENT_SUBJECT)
+      phases.push({ startedAtUs: event.atUs, description: event.what });
   };
   const result = simulate({ seed, settings, onTrace });
   return { result, phases, lastEvents: lastEvents.describe(), trace };

@@ -52,15 +52,18 @@ function describeSecondRun(hash: string, secondHash: string): string {
 }
 
 function describeRun({ result, phases }: RecordedRun): readonly string[] {
-  const { seed, settings, events, virtualUs, elections, operations, enabled, faults, hash } = result;
+  const { seed, settings, events, virtualUs, elections, operations, enabledFaultKinds, faultCounter, hash } =
+    result;
   const { done, unknown, failed } = operations;
-  const injected = enabled.map((kind) => `${kind} ${faults.countOf(kind)}`).join(", ");
+  const injected = enabledFaultKinds.map((kind) => `${kind} ${faultCounter.countOf(kind)}`).join(", ");
   return [
     `seed ${seed}`,
     ...describeSettings(settings).map((line) => `  ${line}`),
     "",
     "phases",
-    ...phases.map(({ beginsUs, what }) => `  from ${formatMicrosecondsAsSeconds(beginsUs)}  ${what}`),
+    ...phases.map(
+      ({ startedAtUs, description }) => `  from ${formatMicrosecondsAsSeconds(startedAtUs)}  ${description}`,
+    ),
     `  end  ${formatMicrosecondsAsSeconds(virtualUs)}`,
     "",
     `${events} events, ${elections} elections; operations: ${done} done, ${unknown} unknown, ${failed} failed`,

@@ -25,7 +25,8 @@ export interface SeedReport {
 
 /** Summarises a run. `replay` is the result of running the same seed again, or null if it ran only once. */
 export function seedReport(result: SimulationResult, replay: SimulationResult | null): SeedReport {
-  const { seed, events, virtualUs, elections, operations, enabled, faults, violation } = result;
+  const { seed, events, virtualUs, elections, operations, enabledFaultKinds, faultCounter, violation } =
+    result;
   return {
     seed,
     hash: result.hash,
@@ -33,8 +34,8 @@ export function seedReport(result: SimulationResult, replay: SimulationResult | 
     virtualUs,
     elections,
     operations,
-    faults: Object.fromEntries(enabled.map((kind) => [kind, faults.countOf(kind)])),
-    pairs: faults.overlappingPairs,
+    faults: Object.fromEntries(enabledFaultKinds.map((kind) => [kind, faultCounter.countOf(kind)])),
+    pairs: faultCounter.overlappingPairs,
     violation: violation === null ? null : { property: violation.property, message: violation.message },
     replayHash: replay?.hash ?? null,
   };

@@ -27,7 +27,7 @@ export async function* readStreamLines(stream: ReadableStream<Uint8Array>): Asyn
 
 export interface WorkerPoolOptions {
   /** The command that starts a worker's executable. The default is this program. */
-  readonly program?: readonly string[];
+  readonly executableCommandLine?: readonly string[];
   /** The number of worker processes, at least 1. */
   readonly workerCount: number;
   /** Whether to run every seed twice. */
@@ -77,8 +77,12 @@ class SeedWorker {
     this.#remainingSeeds = queue;
     this.#options = options;
     const { BUN_BE_BUN: _, ...env } = process.env;
-    const { program = selfCommand(), runsEachSeedTwice } = options;
-    const command = [...program, SIMULATE_WORKER_COMMAND, ...(runsEachSeedTwice ? ["--replay"] : [])];
+    const { executableCommandLine = selfCommand(), runsEachSeedTwice } = options;
+    const command = [
+      ...executableCommandLine,
+      SIMULATE_WORKER_COMMAND,
+      ...(runsEachSeedTwice ? ["--replay"] : []),
+    ];
     const streams = { stdin: "pipe", stdout: "pipe", stderr: "inherit" } as const;
     // Detach the worker, so that Ctrl-C reaches only this process, which reports partial results and kills the workers.
     this.#process = Bun.spawn(command, {

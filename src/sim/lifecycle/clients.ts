@@ -19,7 +19,7 @@ const MAX_THINK_TIME_MS = 400;
  * - Admit and Restore, because a member without --auto-join refuses them for every caller, so a refusal proves nothing.
  */
 const PEER_ONLY_PATHS = methodPathsWhere(
-  ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),
+  ({ requiredPrivilege }, path) => requiredPrivilege === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),
 );
 
 export interface OutcomeCounts {

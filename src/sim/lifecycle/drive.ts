@@ -82,16 +82,16 @@ export class Drive {
         );
       });
     let own: Volume | null = null;
-    const files = this.disk.mount(({ name, path, target = path }) => {
+    const files = this.disk.mount(({ name, path, renameDestination = path }) => {
       this.#throwIfErrorInjected(name, path);
       this.onOperation(name);
-      const what = `${subject} calls ${name} for ${target}`;
+      const what = `${subject} calls ${name} for ${renameDestination}`;
       if (PATH_BASED_WRITE_OPS_PATTERN.test(name) && (own ??= this.#volume) !== this.#volume)
         fail(new Violation("Foreign files are untouched", `${what} on a volume that was mounted later`));
       if (DESTRUCTIVE_OPERATIONS.test(name))
         this.#ledgerOfWrites.scheduleDataLossCheck(
           this.#volume,
-          target.slice(DATA_DIRECTORY.length + 1),
+          renameDestination.slice(DATA_DIRECTORY.length + 1),
           what,
         );
       return null;

@@ -115,8 +115,8 @@ export class LifecycleRun {
       virtualUs: timeline.nowUs,
       elections: this.#electionCount,
       operations: this.#outcomeCounts,
-      enabled: enabledFaults(settings),
-      faults: faultCounter,
+      enabledFaultKinds: enabledFaults(settings),
+      faultCounter,
       violation: this.#failure,
     };
   }

@@ -39,7 +39,7 @@ export interface MachineFlags {
   /** The value of --restore: the path of a backup. */
   restore?: string;
   /** Returns the --auto-join settings for a newly started process, given that process's clock. */
-  autoJoin?: (clock: SimProcess) => AutoJoinSettings;
+  createAutoJoinSettings?: (clock: SimProcess) => AutoJoinSettings;
 }
 
 interface MemberProcess {
@@ -246,7 +246,8 @@ export class SimMachine {
 /** Translates flags as cli/commands/serve/etcd.ts does. */
 function startupIntentFromFlags(flags: MachineFlags, address: string, clock: SimProcess): StartupIntent {
   const origin = { token: null, backupPath: flags.restore ?? null, revisionBump: 0 };
-  if (flags.autoJoin !== undefined) return { kind: "automatic", ...flags.autoJoin(clock), origin };
+  if (flags.createAutoJoinSettings !== undefined)
+    return { kind: "automatic", ...flags.createAutoJoinSettings(clock), origin };
   const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
   const id = Math.max(0, flags.initialCluster.indexOf(address));
   const creations: Readonly<Record<MachineFlags["initialClusterState"], MemberCreationMethod>> = {
@@ -258,7 +259,7 @@ function startupIntentFromFlags(flags: MachineFlags, address: string, clock: Sim
     kind: "manual",
     id: null,
     ownAddresses: [address],
-    creationMethod: creations[flags.initialClusterState],
+    howToCreateFiles: creations[flags.initialClusterState],
     rejoinsIfListedByCluster: flags.autoRejoin,
     forceNewCluster: flags.forceNewCluster ? { revisionBump: 0 } : null,
   };

@@ -31,7 +31,7 @@ export function recordSimulation(seed: number, settings: SimulationSettings): Si
     seed,
     settings,
     onTrace: (event) => addTraceEvent(recorder, event),
-    onStep: (cluster) => recordClusterState(recorder, cluster),
+    afterEachActionOrFault: (cluster) => recordClusterState(recorder, cluster),
   });
   return {
     seed,

@@ -54,7 +54,7 @@ export class StatefulSet {
     this.platform = new SimPlatform(site.environment);
     for (const [ordinal, pod] of site.machines.entries()) {
       pod.flags.autoRejoin = true;
-      pod.flags.autoJoin = (clock) => ({
+      pod.flags.createAutoJoinSettings = (clock) => ({
         self: peerAt(ordinal),
         peers: PEERS,
         platform: hasPlatform ? this.platform.createClient(clock) : null,

@@ -44,7 +44,7 @@ interface ClusterSpec {
   readonly seed?: number;
   readonly options?: Partial<RaftOptions>;
   /** The initial log, term and vote of each server, indexed by server id. */
-  readonly servers?: readonly Pick<ServerSpec, "base" | "log" | "term" | "votedFor">[];
+  readonly initialServerStates?: readonly Pick<ServerSpec, "base" | "log" | "term" | "votedFor">[];
 }
 
 export class ManualCluster {
@@ -59,13 +59,13 @@ export class ManualCluster {
   readonly #unansweredCalls: Map<RpcId, RaftRpc>[];
   readonly #options: Partial<RaftOptions>;
 
-  constructor({ size, seed = 1, options = {}, servers = [] }: ClusterSpec) {
+  constructor({ size, seed = 1, options = {}, initialServerStates = [] }: ClusterSpec) {
     this.random = new Random(seed);
     const voters = Array.from({ length: size }, (_, id) => id);
     const randomInt = (min: number, max: number) => this.random.int(min, max);
     this.#options = { randomInt, ...options };
     this.servers = voters.map(
-      (id) => new ManualServer({ id, voters, ...servers[id], options: this.#options }),
+      (id) => new ManualServer({ id, voters, ...initialServerStates[id], options: this.#options }),
     );
     this.#unansweredCalls = voters.map(() => new Map());
   }

@@ -130,7 +130,7 @@ export class ScenarioCluster extends ManualCluster {
     super({
       size: serverCount,
       options: { ...options, ...timing },
-      servers: Array.from({ length: serverCount }, (_, id) => initialServerStates[id] ?? {}),
+      initialServerStates: Array.from({ length: serverCount }, (_, id) => initialServerStates[id] ?? {}),
     });
     this.initialConfiguration = initialConfiguration(this.servers.map(({ id }) => id));
     this.#electionTimers = clocks;

@@ -85,7 +85,7 @@ export const SCENARIO_OUTPUT_INDENT = "    ";
 export interface Scenario {
   readonly title: string;
   /** The rules and the sections of the Raft literature that the "# Covers:" line lists, such as "E1; Raft §5.2". */
-  readonly covers: string;
+  readonly coveredRulesAndSections: string;
   /** The full text of the scenario file. */
   readonly text: string;
 }
@@ -96,7 +96,7 @@ export function parseScenario(text: string): Scenario {
   if (title === undefined || !title.startsWith("# ") || covers === undefined) {
     throw new Error('a scenario begins with "# TITLE" and "# Covers: RULES"');
   }
-  return { title: title.slice(2).replace(/\.$/, ""), covers, text };
+  return { title: title.slice(2).replace(/\.$/, ""), coveredRulesAndSections: covers, text };
 }
 
 /** Runs the script line by line, and yields each line with its output. The output is null for comments and empty lines. */

@@ -156,7 +156,7 @@ export class StandbyFaultRounds {
   }
 
   #hasPartialSnapshotLoad(machine: SimMachine): boolean {
-    return (this.#clusters.checker.stateMachines.get(machine)?.store.staged.count ?? 0) > 0;
+    return (this.#clusters.checker.stateMachines.get(machine)?.store.stagedStandbyChunks.count ?? 0) > 0;
   }
 
   /**
@@ -164,7 +164,9 @@ export class StandbyFaultRounds {
    * Returns false if the chunk is not on disk yet.
    */
   #tryDamageFirstStagedChunk(machine: SimMachine): boolean {
-    const part = machine.isServing && this.#clusters.checker.stateMachines.get(machine)?.store.staged.read(0);
+    const part =
+      machine.isServing &&
+      this.#clusters.checker.stateMachines.get(machine)?.store.stagedStandbyChunks.read(0);
     if (!part) return false;
     for (const { name, file } of machine.drive.volume.dataFiles().toReversed()) {
       const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(part) : -1;

@@ -33,7 +33,7 @@ export interface FileOperation {
   readonly name: keyof FileSystem | `append.${keyof AppendableFile}` | `read.${keyof ReadableFile}`;
   readonly path: string;
   /** The destination path of a rename. */
-  readonly target?: string;
+  readonly renameDestination?: string;
 }
 
 type FileOperationFault =
@@ -190,7 +190,7 @@ export class MemoryFileSystem implements FileSystem {
       target.directory.set(target.name, file);
       source.directory.remove(source.name);
     };
-    this.#runOperation("rename", from, move, undefined, { target: to });
+    this.#runOperation("rename", from, move, undefined, { renameDestination: to });
   }
 
   async removeFile(path: string): Promise<void> {
@@ -351,7 +351,7 @@ export class MemoryFileSystem implements FileSystem {
     path: string,
     effect: () => T,
     short?: (bytes: number) => void,
-    more?: Pick<FileOperation, "target">,
+    more?: Pick<FileOperation, "renameDestination">,
   ): T {
     if (!this.#isProcessAlive) throw ioError(path, "the process has died");
     const fault = this.#chooseFault({ sequenceNumber: this.#operationCount++, name, path, ...more });

@@ -13,7 +13,12 @@ export function createNativeGetHandler(
   parts: Pick<NativeKeyValueServiceContext, "node" | "authorizer" | "clock">,
   queue: FairScheduler,
 ): ServedMethod {
-  const context = { ...parts, limits: defaultConfig().limits, isEncrypted: false, getValueLength: () => 0 };
+  const context = {
+    ...parts,
+    limits: defaultConfig().limits,
+    peerPortRequiresTls: false,
+    getValueLength: () => 0,
+  };
   return serveUnary({ queue }, RPC.KeyValueStore.Get, async (request, call) => {
     const reply = await getValue(context, request, call);
     if (!reply.error) return reply;

@@ -153,7 +153,7 @@ export class SimNetwork {
         if (transferUs === 0) this.#call(from, process, to, request, settle);
         else process.scheduleIoCallback(transferUs, () => this.#call(from, process, to, request, settle));
       },
-      sinceProgressMs: (to) => {
+      msSinceUploadProgress: (to) => {
         const untilUs = this.#busyUntilUsByLink.get(`${from}>${to}`);
         return untilUs === undefined ? null : Math.max(0, this.#environment.timeline.nowUs - untilUs) / 1000;
       },

@@ -44,11 +44,11 @@ export function nodeOptions(
   | "tickMs"
   | "limits"
   | "snapshots"
-  | "holds"
+  | "fileRetentionOptions"
   | "config"
   | "routerId"
-  | "corruptCheckMs"
-  | "supportedVersion"
+  | "corruptionCheckIntervalMs"
+  | "maxSupportedClusterVersion"
 > {
   const { maxBatchEntries, maxInflight, snapshot, upgradeAtUs } = settings;
   // If the run changes membership, upgrade all servers at once. A rolling upgrade would let the simulated operator add
@@ -80,11 +80,11 @@ export function nodeOptions(
       randomInt: (min, max) => random.int(min, max),
     },
     limits: SIM_QUEUE_LIMITS,
-    holds: { budgetBytes: settings.heldBytes, keepForExternalDirCopyMs: 0 },
+    fileRetentionOptions: { heldFileBudgetBytes: settings.heldBytes, keepForExternalDirCopyMs: 0 },
     config,
     routerId: MIN_MEMBER_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
-    corruptCheckMs: 2000,
-    supportedVersion: () => {
+    corruptionCheckIntervalMs: 2000,
+    maxSupportedClusterVersion: () => {
       if (timeline.nowUs >= upgradedUs) return MAX_SUPPORTED_CLUSTER_VERSION;
       return timeline.nowUs < secondUs ? FIRST_CLUSTER_VERSION : MIN_VERSION_FOR_SEGMENTS;
     },

@@ -267,7 +267,7 @@ export class SimServer implements PeerEndpoint {
     const engine: Engine = createEngine({
       ...nodeOptions(this.id, this.#dependencies),
       clock: process,
-      timeOfDay: () => {
+      nowEpochMs: () => {
         const voters = votersOf(engine.node.status().configuration).length;
         return serverTimeOfDayMs(this.id, process, settings.clockDrift > 0, voters);
       },

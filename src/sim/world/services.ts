@@ -133,7 +133,7 @@ export function startServices(
   const authorizer = new Authorizer(guard, node, machine, machine);
   const queue = new FairScheduler(settings.rangeClients > 0 ? busyClock : clock);
   const log = createLogger("server", String(id));
-  const journal = new Journal({ memberId: id, processId: "", clock, timeOfDay: () => clock.nowMs(), log });
+  const journal = new Journal({ memberId: id, processId: "", clock, nowEpochMs: () => clock.nowMs(), log });
   const etcd = new EtcdServices({
     ...engine,
     tokens,
@@ -149,10 +149,10 @@ export function startServices(
     queue,
     watchSliceBytes: random.pick(WATCH_RESPONSE_BYTES_CHOICES),
     leaseTimeSource: acceleratedClock(clock, settings.leaseSpeed),
-    progressMs: WATCH_PROGRESS_INTERVAL_MS,
+    watchProgressIntervalMs: WATCH_PROGRESS_INTERVAL_MS,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     maxLearners: Infinity,
-    newSecret: () => `${random.int(0, 2 ** 30)}`,
+    generateSecureRandomString: () => `${random.int(0, 2 ** 30)}`,
   });
   if (settings.leaseholders + settings.contenders + settings.tenants > 0) etcd.start();
   // Simulated members do not exchange their usage of rate limits, so each admits the full configured rate by itself.

@@ -19,11 +19,11 @@ import type { ClusterLink } from "./link.ts";
 /** All changes of one revision, in their order. */
 export interface RevisionChanges {
   readonly revision: Revision;
-  readonly items: Buffer[];
+  readonly encodedKeyVersions: Buffer[];
 }
 
-export function byteLengthOfChanges({ items }: RevisionChanges): number {
-  return items.reduce((sum, { length }) => sum + length, 0);
+export function byteLengthOfChanges({ encodedKeyVersions }: RevisionChanges): number {
+  return encodedKeyVersions.reduce((sum, { length }) => sum + length, 0);
 }
 
 export class WatchCompactedError extends RaftKvError {
@@ -60,8 +60,8 @@ export async function* changesAfter(
       if (open === null && isLossy && (revision === last + 1 || revision < latest))
         await requireUncompacted(link, revision);
       if (open !== null && open.revision !== revision) yield open;
-      if (open?.revision !== revision) open = { revision, items: [] };
-      open.items.push(encodeCopiedKeyVersion(version));
+      if (open?.revision !== revision) open = { revision, encodedKeyVersions: [] };
+      open.encodedKeyVersions.push(encodeCopiedKeyVersion(version));
     }
     if (open === null || protoIntegerField(response, WATCH_RESPONSE_FIELDS.fragment) !== 0) continue;
     yield open;

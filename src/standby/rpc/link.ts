@@ -64,12 +64,12 @@ export interface ClusterLinkOptions {
   /** The common name of the client certificate. The server uses it as the user name for calls that carry no token. */
   readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
-  readonly metrics?: (address: string) => Promise<string>;
+  readonly fetchMetricsText?: (address: string) => Promise<string>;
   /**
    * The source's cluster id and last known member addresses. They are a fallback for when no configured address works.
    * A member at a remembered address is used only if it reports this cluster id.
    */
-  readonly remembered?: { readonly clusterId: string; readonly addresses: readonly string[] };
+  readonly lastKnownSourceCluster?: { readonly clusterId: string; readonly addresses: readonly string[] };
 }
 
 type KeyValue = ReturnType<typeof RPCS.range.responseDeserialize>["kvs"][number];
@@ -120,7 +120,7 @@ export class ClusterLink implements Disposable {
   readonly #connectionOptions: ClusterLinkOptions;
   readonly #throttleConditionVariable: ConditionVariable;
   readonly #transport: SingleAttemptTransport;
-  readonly #login: LoginManager;
+  readonly #loginManager: LoginManager;
   #connectionsOpenedSoFar = 0;
 
   constructor(cluster: ClusterLinkOptions, address: string) {
@@ -128,11 +128,11 @@ export class ClusterLink implements Disposable {
     this.address = address;
     this.rateLimiter = cluster.budget ?? null;
     this.#throttleConditionVariable = new ConditionVariable(cluster.dialer.network.clock);
-    this.#login = new LoginManager(cluster.loadAccounts, cluster.dialer.network.clock);
+    this.#loginManager = new LoginManager(cluster.loadAccounts, cluster.dialer.network.clock);
     const client = cluster.dialer.newClient(address, {
       maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
       streamWindowBytes: STREAM_WINDOW_BYTES,
-      silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
+      keepaliveIntervalMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata: () => {
         this.#connectionsOpenedSoFar += 1;
         return [];
@@ -146,7 +146,7 @@ export class ClusterLink implements Disposable {
 
   /** Whether this connection has neither a login token nor a client certificate with a user name. */
   get isAnonymous(): boolean {
-    return this.#login.token === null && !this.#connectionOptions.certificateName;
+    return this.#loginManager.token === null && !this.#connectionOptions.certificateName;
   }
 
   call<Request, Response extends object>(
@@ -156,7 +156,7 @@ export class ClusterLink implements Disposable {
   ): Promise<Response> {
     return callWithLoginRetry(
       () => this.callWithoutLoginRetry(rpc, request, timeoutMs),
-      this.#login,
+      this.#loginManager,
       (account) => this.callWithoutLoginRetry(RPCS.authenticate, account, 2 * DEFAULT_MEMBER_CALL_TIMEOUT_MS),
     );
   }
@@ -184,7 +184,7 @@ export class ClusterLink implements Disposable {
   /** Resolves to a value from the server's /metrics, or to null if the server does not expose it. */
   async fetchMetric(name: string): Promise<number | null> {
     await this.#waitForRateLimit(this.rateLimiter?.chargeCallAndGetWaitMs(false));
-    const text = (await this.#connectionOptions.metrics?.(this.address)) ?? "";
+    const text = (await this.#connectionOptions.fetchMetricsText?.(this.address)) ?? "";
     this.rateLimiter?.recordReceivedBytes(text.length);
     const line = text.split("\n").find((each) => each.startsWith(`${name} `));
     const value = Number.parseFloat(line?.slice(name.length) ?? "");
@@ -260,7 +260,7 @@ export class ClusterLink implements Disposable {
 
   #authMetadataFor(path: string): Metadata {
     // Send no token with a login, because etcd refuses the login if the token is invalid.
-    const token = path === RPCS.authenticate.path ? null : this.#login.token;
+    const token = path === RPCS.authenticate.path ? null : this.#loginManager.token;
     return token === null ? this.#connectionOptions.dialer.credentials(this.address) : [["token", token]];
   }
 }

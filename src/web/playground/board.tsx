@@ -13,7 +13,7 @@ interface PlaygroundLayoutProps {
   readonly playbackPositionLabel: string;
   readonly actions?: DiagramActions;
   /** The card above the logs. */
-  readonly panel?: ComponentChildren;
+  readonly cardAboveLogs?: ComponentChildren;
   /** The card below the logs. */
   readonly children: ComponentChildren;
 }
@@ -23,7 +23,7 @@ export function PlaygroundLayout({
   playback,
   playbackPositionLabel,
   actions,
-  panel,
+  cardAboveLogs,
   children,
 }: PlaygroundLayoutProps) {
   const { frame, player } = playback;
@@ -51,7 +51,7 @@ export function PlaygroundLayout({
         <MessageList messages={frame.messages} />
       </div>
       <div class="column">
-        {panel}
+        {cardAboveLogs}
         {logs}
         {children}
       </div>

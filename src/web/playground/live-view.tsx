@@ -72,7 +72,7 @@ export function InteractiveClusterView() {
       playback={playback}
       playbackPositionLabel={playbackTimeText(frame.atMs)}
       actions={{ selectedServerId: selected, onSelect, onLinkToggle: onLink }}
-      panel={panel}
+      cardAboveLogs={panel}
     >
       <Events events={live.recording.events} player={player} />
     </PlaygroundLayout>

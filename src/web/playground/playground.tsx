@@ -30,7 +30,7 @@ export function Playground() {
   const scenario = SCENARIOS.get(view);
   return (
     <>
-      <Header currentPage="Playground" isStandalonePage={IS_SERVED_BY_SIMULATOR} />
+      <Header currentPage="Playground" isServedWithoutCluster={IS_SERVED_BY_SIMULATOR} />
       <main>
         <div class="row spread">
           <div>

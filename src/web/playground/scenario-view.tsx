@@ -31,7 +31,7 @@ export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
     <section class="card stack fills">
       <div>
         <h2>{scenario.title}</h2>
-        <p class="muted">Covers {scenario.covers}</p>
+        <p class="muted">Covers {scenario.coveredRulesAndSections}</p>
       </div>
       <ol class="scroll script" ref={list} aria-label="Script">
         {Array.from(sections, ([first, lines]) => (

@@ -103,7 +103,7 @@ function RecordedRunView({ seed, violation, recording }: SimulationRecording) {
     <PlaygroundLayout
       playback={playback}
       playbackPositionLabel={playbackTimeText(player.playheadMs)}
-      panel={panel}
+      cardAboveLogs={panel}
     >
       <Events events={events} player={player} />
     </PlaygroundLayout>

@@ -5,14 +5,14 @@ const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Load: "/#load", Playground
 interface HeaderProps {
   readonly currentPage: keyof typeof LINKS;
   /** Whether the page is served on its own, without a cluster. If so, the header omits the links to the other pages. */
-  readonly isStandalonePage?: boolean;
+  readonly isServedWithoutCluster?: boolean;
   /** Content for the right end of the header. */
   readonly children?: ComponentChildren;
 }
 
 /** The top of every page. */
-export function Header({ currentPage, isStandalonePage = false, children }: HeaderProps) {
-  const links = Object.entries(LINKS).filter(([name]) => !isStandalonePage || name === currentPage);
+export function Header({ currentPage, isServedWithoutCluster = false, children }: HeaderProps) {
+  const links = Object.entries(LINKS).filter(([name]) => !isServedWithoutCluster || name === currentPage);
   return (
     <header class="site-header">
       <span class="brand">RaftKV</span>

@@ -39,8 +39,9 @@ function transactionOf(...results: readonly OperationResult[]): OperationResult 
 /** A put, a delete, a range or a transaction with a few versions. */
 function shortResult(n: number): OperationResult {
   const range = resultOf(n % 5, n % 50 === 49 ? 9000 : n);
-  if (n % 4 === 0) return { kind: "put", revision: 2 ** (n % 40), former: range.versions.slice(0, 1) };
-  if (n % 4 === 1) return { kind: "delete", revision: 3, count: n - 1, former: range.versions };
+  if (n % 4 === 0)
+    return { kind: "put", revision: 2 ** (n % 40), previousVersions: range.versions.slice(0, 1) };
+  if (n % 4 === 1) return { kind: "delete", revision: 3, count: n - 1, previousVersions: range.versions };
   return n % 4 === 2 ? range : transactionOf(...Array.from({ length: n % 3 }, () => range));
 }
 

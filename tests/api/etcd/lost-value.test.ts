@@ -136,7 +136,7 @@ async function callAsGo(path: string, request: Buffer): Promise<string> {
     path,
     { timeoutMs: 60_000, metadata: [["user-agent", "grpc-go/1.76.0"]] },
     {
-      bytes(bytes) {
+      onRawBytes(bytes) {
         chunks.push(bytes);
         call.replenishWindow();
       },

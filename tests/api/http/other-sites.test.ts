@@ -47,8 +47,8 @@ test.each([
     const handle = httpService({
       version: "",
       listenHosts: ["127.0.0.1"],
-      isEncrypted: false,
-      sites: { origins, hosts },
+      portRequiresTls: false,
+      siteAllowlist: { origins, hosts },
       problems: () => [],
       metrics: () => [],
       serveGrpc() {},

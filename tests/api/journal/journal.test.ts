@@ -28,7 +28,7 @@ async function run(act: (journal: Journal) => void = () => {}) {
     memberId: 0,
     processId: crypto.randomUUID(),
     clock,
-    timeOfDay: () => 1000,
+    nowEpochMs: () => 1000,
     log,
   });
   journal.open(new OsFileSystem(), path, () => {});
@@ -92,7 +92,7 @@ test("only root reads authors, addresses and names", async () => {
   const own = {
     journal: await add('user "eve" was added'),
     identity: { clusterId: "", serverId: 0 },
-    timeOfDay: () => 0,
+    nowEpochMs: () => 0,
     memberNames: () => [],
   };
   const read = async (method: "Events" | "Timeline", isRoot: boolean) =>

@@ -211,7 +211,7 @@ test("every member counts the bytes that were there before the limit, and those 
   await cluster.until(() =>
     members.every(({ usage }) => usage.usageUnderPrefix("a/", "bytes") === 40_000 - 10 + 2),
   );
-  expect(members.map(({ machine }) => machine.store.usage.pins)).toEqual([0, 0, 0]);
+  expect(members.map(({ machine }) => machine.store.usage.pinCount)).toEqual([0, 0, 0]);
 });
 
 test("a refusal says how much the write adds, and names any prefix in printable text", async () => {

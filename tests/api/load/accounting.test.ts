@@ -12,7 +12,7 @@ function member() {
   const accounting = new LoadAccounting({
     finishedCallPublisher: calls,
     clock: { setTimer: (_, action) => ((time.endSecond = action), { cancel: () => {} }) },
-    timeOfDay: () => time.nowMs,
+    nowEpochMs: () => time.nowMs,
     randomInt: (min, max) => min + (Number(Bun.hash.crc32(String(draws++))) % (max - min + 1)),
   });
   const call = (method: string, port: number, key: string, sentBytes: number, elapsedMs: number): void => {

@@ -2,7 +2,11 @@ import { expect, test } from "bun:test";
 import { createCallLogger } from "../../../src/api/load/call-log.ts";
 import type { FinishedCall } from "../../../src/api/load/finished-calls.ts";
 import { trackSendCompletion } from "../../../src/api/load/long-answers.ts";
-import { humanLine, jsonLine, type LogFields } from "../../../src/base/observability/log-line.ts";
+import {
+  formatConsoleLogLine,
+  formatJsonLogLine,
+  type LogFields,
+} from "../../../src/base/observability/log-line.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 
@@ -77,8 +81,11 @@ test("the time to send a long answer counts", () => {
   expect(lines).toMatchObject([["slow call", { tookMs: 505, sendMs: 500 }]]);
 });
 
-test.each([jsonLine, humanLine])("a key cannot control the terminal that shows the log", (format) => {
-  const fields = { key: "a\n\u001B\u009B\u202E" };
-  const line = format({ timeMs: 0, level: "warn", logger: "server", message: "slow call", fields });
-  expect(line).toContain(String.raw`"a\n\u001b\u009b\u202e"`);
-});
+test.each([formatJsonLogLine, formatConsoleLogLine])(
+  "a key cannot control the terminal that shows the log",
+  (format) => {
+    const fields = { key: "a\n\u001B\u009B\u202E" };
+    const line = format({ timeMs: 0, level: "warn", logger: "server", message: "slow call", fields });
+    expect(line).toContain(String.raw`"a\n\u001b\u009b\u202e"`);
+  },
+);

@@ -44,7 +44,7 @@ test("I4: a large value is read from the store only when its client has room", a
       "/raft.KeyValueStore/Get",
       { timeoutMs: Infinity },
       {
-        bytes: () => (isReading ? call.replenishWindow() : undefined),
+        onRawBytes: () => (isReading ? call.replenishWindow() : undefined),
         onCallEnded: ({ error }) => void (answered += Number(error === null)),
         onMessage() {},
         onDrained() {},

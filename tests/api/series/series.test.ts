@@ -38,12 +38,12 @@ async function member(disk: MemoryDisk, startMs = START_MS) {
     fs: disk.mount(),
     path: PATH,
     clock,
-    timeOfDay,
+    nowEpochMs: timeOfDay,
     log: { warn: (what) => void warnings.push(what) },
     loadAccounting: new LoadAccounting({
       finishedCallPublisher: calls,
       clock,
-      timeOfDay,
+      nowEpochMs: timeOfDay,
       randomInt: (min) => min,
     }),
     readCounters: () => ({

@@ -216,7 +216,7 @@ test("an agent that lacks the key of the archive ends, and adds nothing", async 
   const [cluster, first] = await archived();
   first.kill();
   const refusal = new MissingArchiveKeyError("the base is encrypted");
-  const store = Object.assign(cluster.store, { hasOtherKeys: () => Promise.reject(refusal) });
+  const store = Object.assign(cluster.store, { isObjectEncryptedDifferently: () => Promise.reject(refusal) });
   await cluster.write(200);
   const names = [...cluster.store.objects.keys()];
   expect(await cluster.finish(cluster.startAgent(1e9, 1e9, { store }).ended)).toBe(refusal);

@@ -148,7 +148,7 @@ export class BackedCluster {
       },
       history: { revisions: 1e6, bytes: 1e9 },
       clock,
-      timeOfDay: () => 1e12 + clock.nowMs(),
+      nowEpochMs: () => 1e12 + clock.nowMs(),
       transport: this.#transportOf(id, clock),
       storage,
       diskSpace,
@@ -191,7 +191,7 @@ export class BackedCluster {
       clock,
       log,
       agentId,
-      minLogBytes,
+      minLogBytesForNewBase: minLogBytes,
       retentionMs: keepMs,
       archiveName: "archive",
       wallMs: () => 1e12 + clock.nowMs(),
@@ -282,7 +282,7 @@ export class BackedCluster {
   #transportOf(from: number, clock: Clock): Transport {
     return {
       connectToDetectPeerExit: () => () => {},
-      sinceProgressMs: () => null,
+      msSinceUploadProgress: () => null,
       setPeers: () => {},
       close: () => {},
       send: (to, request, settle) => {

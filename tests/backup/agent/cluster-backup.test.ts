@@ -108,7 +108,10 @@ test("a member without a leader is not asked for a hash", async () => {
 test.each(["ReadHash", "TakeBase"])(
   "K5: nothing is stored of an answer to %s from another history",
   async (asked) => {
-    const { backup, store, member } = await runningBackup({ testRestoreIntervalMs: 2000, minLogBytes: 1000 });
+    const { backup, store, member } = await runningBackup({
+      testRestoreIntervalMs: 2000,
+      minLogBytesForNewBase: 1000,
+    });
     const other = new ScriptedMember(backup.clock, []);
     other.write(..."uvwxyz");
     const { call } = member;
@@ -123,7 +126,10 @@ test.each(["ReadHash", "TakeBase"])(
 );
 
 test("a base is stored as soon as the log is large enough, after the entries that lead to it", async () => {
-  const { backup, store, member } = await runningBackup({ minLogBytes: 1000, listingIntervalMs: 1e6 });
+  const { backup, store, member } = await runningBackup({
+    minLogBytesForNewBase: 1000,
+    listingIntervalMs: 1e6,
+  });
   member.before = (method) => method === "TakeBase" && member.elect();
   for (const bases of ["base 3, base 8", "base 3, base 8, base 11"]) {
     await backup.write("x".repeat(550));
@@ -162,7 +168,7 @@ test.each([
 );
 
 test("K6: after the loss of the newest base, an older one is proven in its place", async () => {
-  const { backup, store, member } = await runningBackup({ minLogBytes: 1000 });
+  const { backup, store, member } = await runningBackup({ minLogBytesForNewBase: 1000 });
   await backup.write("x".repeat(1000));
   member.fail("TakeBase");
   store.lose(/base\/0+6|hash/);
@@ -256,7 +262,7 @@ test.each([
   const { backup, store, agent } = await runningBackup();
   agent.abort();
   store.lose(lost);
-  Object.assign(store, { hasOtherKeys: async () => hasOtherKeys });
+  Object.assign(store, { isObjectEncryptedDifferently: async () => hasOtherKeys });
   backup.start();
   await backup.pass(1000);
   expect(store.summary()).toBe(stored);
@@ -274,7 +280,9 @@ test.each([
   agent.abort();
   member.entries = [writeAt(1, firstValue)];
   member.reply = { clusterId };
-  Object.assign(store, { hasOtherKeys: () => Promise.reject(new MissingArchiveKeyError("no key")) });
+  Object.assign(store, {
+    isObjectEncryptedDifferently: () => Promise.reject(new MissingArchiveKeyError("no key")),
+  });
   expect(await backup.outcomeOf(backup.start().running, 500)).toBe(outcome);
 });
 

@@ -79,11 +79,11 @@ test("K5: a new history records what it shares with each other one", async () =>
   const { member, find } = setUp();
   const names = [ownBase(2), { ...ownBase(3), index: 9 }, baseName(20, { clusterId: "c" })];
   const origins = [
-    { branch: 2, parent: "a", index: 3, parentIndex: 9 },
-    { branch: 2, parent: "c", index: 0, parentIndex: 20 },
+    { branch: 2, parent: "a", index: 3, parentLastIndex: 9 },
+    { branch: 2, parent: "c", index: 0, parentLastIndex: 20 },
   ];
   expect(await find(names)).toMatchObject({ originMarkers: origins, followsLoad: false });
-  expect(await find([ownBase(5)], "a")).toMatchObject({ originMarkers: [{ index: 4, parentIndex: 5 }] });
+  expect(await find([ownBase(5)], "a")).toMatchObject({ originMarkers: [{ index: 4, parentLastIndex: 5 }] });
   member.reply = { waypoints: lineageSinceStandbyFullCopy(waypoints, 5) };
   expect(await find([ownBase(3)])).toMatchObject({ originMarkers: [{ index: 0 }], followsLoad: true });
   expect(await find([ownBase(9)])).toMatchObject({ followsLoad: false });
@@ -108,7 +108,7 @@ test("K3: a cluster that runs beside a later one notes that once", async () => {
       await readArchivedHistory(store, "a"),
       async () => isRunning,
     );
-  expect((await readArchivedHistory(store, "a")).notes).toMatchObject([
-    { parent: "b", parentIndex: 0, timeMs: 1 },
+  expect((await readArchivedHistory(store, "a")).markers).toMatchObject([
+    { parent: "b", parentLastIndex: 0, timeMs: 1 },
   ]);
 });

@@ -83,7 +83,7 @@ test("K2: a listing that misses the uploads beside it shows no gap", async () =>
   };
   // The other agents store bases, whose log the listing lacks.
   for (let round = 0; round < 4; round++) {
-    const { agent } = backup.start({ agentId: `other${round}`, minLogBytes: 1 });
+    const { agent } = backup.start({ agentId: `other${round}`, minLogBytesForNewBase: 1 });
     for (let writes = 0; writes < 10; writes++) await backup.write("v");
     agent.abort();
   }

@@ -171,7 +171,7 @@ test("K3: a restored copy does not replace a quiet cluster that still runs", asy
     clusterId: "drill",
     index,
     parent: "c",
-    parentIndex: index,
+    parentLastIndex: index,
     timeMs: 1,
   });
   await writeStateHash(cluster.store, "drill", index + 1, "");
@@ -348,9 +348,13 @@ test("an object tells whether the keys have changed since it was written", async
   const storeOf = async (keys: string) => new EnvelopeStore(raw, await ArchiveKeyring.parse("key", keys));
   await (await storeOf(a)).put("x", Buffer.from("x"));
   expect(
-    await Promise.all([a, b, `${a}\n${b}`].map(async (keys) => (await storeOf(keys)).hasOtherKeys("x"))),
+    await Promise.all(
+      [a, b, `${a}\n${b}`].map(async (keys) => (await storeOf(keys)).isObjectEncryptedDifferently("x")),
+    ),
   ).toEqual([false, true, true]);
-  await expect(new EnvelopeStore(raw).hasOtherKeys("x")).rejects.toBeInstanceOf(MissingArchiveKeyError);
+  await expect(new EnvelopeStore(raw).isObjectEncryptedDifferently("x")).rejects.toBeInstanceOf(
+    MissingArchiveKeyError,
+  );
 });
 
 longTest.each([

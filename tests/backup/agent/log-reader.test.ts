@@ -201,6 +201,9 @@ test("K5: a batch has the checksum and the waypoint of its last entry, also if t
   await time.pass(200);
   const traces = [2, 3, 4]
     .map((index) => first.lineageAt(index))
-    .map(({ checksum, samples }) => ({ checksum, waypoint: samples.at(-1)?.checksum }));
+    .map(({ checksum, samples }) => ({
+      runningLogChecksum: checksum,
+      lastSampleChecksum: samples.at(-1)?.checksum,
+    }));
   expect(add.mock.calls.map(([batch]) => batch.trace)).toMatchObject(traces);
 });

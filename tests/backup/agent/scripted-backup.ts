@@ -20,7 +20,7 @@ export class MountedStore extends FaultyObjectStore {
     return former;
   }
 
-  acceptVolume(): void {
+  acknowledgeVolumeChange(): void {
     this.#isAccepted = true;
   }
 

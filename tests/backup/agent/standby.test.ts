@@ -190,12 +190,12 @@ test("a standby with staged parts is restored as an ordinary cluster", async () 
   await using archived = await open(cluster, null);
   const { snapshotHeader } = archived.replay;
   const { state } = archived.replay.stateMachine;
-  expect(state.store.staged.count).toBe(1);
+  expect(state.store.stagedStandbyChunks.count).toBe(1);
   const { store, clusterInfo } = restoredInitialState(
     { info: snapshotHeader, state },
     { clusterId: "d", members: [] },
   ).snapshot.state;
-  expect([store.revision, store.staged.count, clusterInfo.standby]).toEqual([5, 0, null]);
+  expect([store.revision, store.stagedStandbyChunks.count, clusterInfo.standby]).toEqual([5, 0, null]);
 });
 
 test("a snapshot from before the first load is not restored", async () => {

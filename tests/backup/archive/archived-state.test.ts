@@ -192,7 +192,7 @@ test("K3: a time finds its cluster, and a point that several clusters have is re
     clusterId: "two/2",
     index: 2,
     parent: "one",
-    parentIndex: 10,
+    parentLastIndex: 10,
     timeMs: START_MS + 20_000,
   });
   expect(await Promise.all(points.map(clusterOf))).toEqual(["one", "one", "one", "two/2", "two/2", "two/2"]);

@@ -74,7 +74,10 @@ test.each<[string, ParsedObjectName]>([
 
 test("names with impossible numbers are ignored, and half a lineage is none", () => {
   expect(
-    historiesOf(logName(4, 3), baseName(3, { trace: { keys: 1, checksum: 2 ** 32, waypoint: 1 } })),
+    historiesOf(
+      logName(4, 3),
+      baseName(3, { trace: { keyCount: 1, runningLogChecksum: 2 ** 32, lastSampleChecksum: 1 } }),
+    ),
   ).toEqual([]);
   expect([lineageFieldForObjectName(1, 0, 1), lineageFieldForObjectName(1, 1, 0)]).toEqual([{}, {}]);
 });
@@ -112,7 +115,7 @@ test.each<[string, ParsedObjectName[], number[][], (number[] | null)[]]>([
 ])("K2: the spans and the gaps of a folder with %s", (_, names, spans, gaps) => {
   const history = historyOf(...names);
   expect(history.spans.map(({ first, last }) => [first.index, last.index])).toEqual(spans);
-  expect(history.gaps).toMatchObject(gaps.map((missing) => ({ missing })));
+  expect(history.gaps).toMatchObject(gaps.map((missing) => ({ missingIndexRange: missing })));
 });
 
 test("a span has only later logs, and ends with the last known revision and time", () => {
@@ -176,7 +179,7 @@ test("messages name points, spans, keys and what is missing", () => {
   expect(describeRestorableSpans(history)).toBe(
     "cluster a has revision 2 to 2026-03-01T14:00:04.000Z (revision 4), with 7 keys at its end, and a gap after that",
   );
-  expect(history.gaps).toMatchObject([{ stranded: [{ index: 6 }] }]);
+  expect(history.gaps).toMatchObject([{ unreplayableLogObjects: [{ index: 6 }] }]);
   expect(describeRestorableSpans(historyOf(originName(1, 1, { branch: 2 })))).toBe("cluster b.2 has no base");
   expect(historyOf(logName(3, 4)).gaps.map((gap) => missingObjectsText("a", gap))[0]).toStartWith(
     "no base in a/base/ comes before a/log/",

@@ -20,12 +20,12 @@ const base = (clusterId: string, index: number, second: number, revision = index
     revision,
     timeMs: ms(second),
     checksum: "a",
-    trace: { keys: revision - 1, checksum: 1, waypoint: 1 },
+    trace: { keyCount: revision - 1, runningLogChecksum: 1, lastSampleChecksum: 1 },
   }) as const;
 const log = (clusterId: string, firstIndex: number, index: number, from: number, to: number) =>
   ({ ...base(clusterId, index, to), kind: "log", firstIndex, firstTimeMs: ms(from) }) as const;
 const origin = (parent: string, index: number, parentIndex: number) =>
-  ({ kind: "origin", clusterId: "b", index, parent, parentIndex, timeMs: ms(30) }) as const;
+  ({ kind: "origin", clusterId: "b", index, parent, parentLastIndex: parentIndex, timeMs: ms(30) }) as const;
 const time = (second: number) => ({ kind: "time", timeMs: ms(second) }) as const;
 
 /** "a" has an entry in each of 20 seconds, and "b" was restored from its fifth. */

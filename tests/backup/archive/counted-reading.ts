@@ -33,7 +33,7 @@ export function countedReading(store: ObjectStore): CountedReading {
   return {
     store,
     scratchDirectory: "memory",
-    createScratch,
+    createScratchFile: createScratch,
     states,
     mostOpen: () => mostOpen,
     [Symbol.dispose]: () => expect(states.open).toBe(0),

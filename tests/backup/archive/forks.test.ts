@@ -7,8 +7,8 @@ import { markObjectsPastForkAsDamaged } from "../../../src/backup/archive/forks.
 import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { memoryArchive, puts, tracedCluster } from "./sample-archive.ts";
 
-function log(index: number, waypoint: number) {
-  const trace = { keys: 1, checksum: 1, waypoint };
+function log(index: number, lastSampleChecksum: number) {
+  const trace = { keyCount: 1, runningLogChecksum: 1, lastSampleChecksum };
   return {
     name: formatObjectName({
       kind: "log",
@@ -71,6 +71,6 @@ test("K5: a base before a later waypoint of the same log is no fork", async () =
   await cluster.write(...puts(3)).log(1);
   const history = await readArchivedHistory(store, "one");
   for (const each of history.objects)
-    if (each.kind === "log") Object.assign(each.trace ?? {}, { waypoint: 7 });
+    if (each.kind === "log") Object.assign(each.trace ?? {}, { lastSampleChecksum: 7 });
   expect(await markObjectsPastForkAsDamaged(store, history, new Map())).toBe(true);
 });

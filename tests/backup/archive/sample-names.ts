@@ -23,7 +23,7 @@ export function atSecond(second: number): RestoreTargetPoint {
 }
 
 export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace: LineageAndKeyCount } {
-  return { trace: { keys, checksum: 1, waypoint } };
+  return { trace: { keyCount: keys, runningLogChecksum: 1, lastSampleChecksum: waypoint } };
 }
 
 export function baseName(index: number, rest: Partial<ParsedBaseSnapshotName> = {}): ParsedBaseSnapshotName {
@@ -61,7 +61,15 @@ export function originName(
   parentIndex: number,
   rest: Partial<ParsedOriginMarkerName> = {},
 ): ParsedOriginMarkerName {
-  return { kind: "origin", clusterId: "b", index, parent: "a", parentIndex, timeMs: secondMs(30), ...rest };
+  return {
+    kind: "origin",
+    clusterId: "b",
+    index,
+    parent: "a",
+    parentLastIndex: parentIndex,
+    timeMs: secondMs(30),
+    ...rest,
+  };
 }
 
 /** All objects have 10 bytes, and were stored at the second 90. */

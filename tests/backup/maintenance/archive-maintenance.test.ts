@@ -357,8 +357,12 @@ test.each([
     await world.base();
     const mark = { clusterId: "one", revision: 2, timeMs: world.nowMs };
     const entries = [world.entry(2), world.entry(3)];
-    const atTwo = { keys: 1, checksum: 7 + difference, waypoint: 1 };
-    const atThree = { keys: 1, checksum: lineageChecksumAfter(7, world.entry(3)), waypoint: 2 };
+    const atTwo = { keyCount: 1, runningLogChecksum: 7 + difference, lastSampleChecksum: 1 };
+    const atThree = {
+      keyCount: 1,
+      runningLogChecksum: lineageChecksumAfter(7, world.entry(3)),
+      lastSampleChecksum: 2,
+    };
     await writeLogObject(world.store, { ...mark, entries, firstTimeMs: world.nowMs, trace: atThree });
     for (const [index, trace] of [
       [2, atTwo],

@@ -71,7 +71,7 @@ test("only the last note of a stop stays, and a round ends after 64 refused dele
   expect(refuse).toHaveBeenCalledTimes(64);
   refuse.mockRestore();
   await upkeep.runRound("one", false);
-  expect((await listArchivedHistories(store))[0]?.notes).toMatchObject([{ timeMs: 199 }]);
+  expect((await listArchivedHistories(store))[0]?.markers).toMatchObject([{ timeMs: 199 }]);
 });
 
 test.each([

@@ -74,7 +74,7 @@ test.each(["", "/archive"])(
     expect(await store.list("")).toEqual([]);
     await toggleMount();
     await expect(store.put("a/1", VALUE)).rejects.toThrow("a volume was mounted");
-    store.acceptVolume();
+    store.acknowledgeVolumeChange();
     await store.put("a/1", VALUE);
     async function* unmounting(): AsyncGenerator<Uint8Array> {
       yield VALUE;
@@ -89,7 +89,7 @@ test.each(["", "/archive"])(
     expect(await readdir(point)).toEqual([]);
     await toggleMount();
     expect(await store.list("")).toMatchObject([{ name: "a/1" }]);
-    store.acceptVolume();
+    store.acknowledgeVolumeChange();
     await rm(point + below, { recursive: true });
     await store.put("a/3", VALUE);
     expect(await store.list("")).toMatchObject([{ name: "a/3" }]);
@@ -108,7 +108,7 @@ test("nothing is written to another directory that a link leads to, before that 
   await symlink("loop", `${link}/loop`);
   expect(await store.list("")).toEqual([]);
   const handle = store.newHandle();
-  handle.acceptVolume();
+  handle.acknowledgeVolumeChange();
   await handle.put("b/1", VALUE);
   await expect(store.put("a/2", VALUE)).rejects.toThrow("a volume was mounted");
   await symlink("unmounted", `${link}/5d0c6f0e-8a41-4c57-9a53-0b1f6f3c2a77`);

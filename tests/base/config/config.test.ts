@@ -130,13 +130,13 @@ describe("a valid file", () => {
         entries: 500,
         bytes: 65_536,
         keepEntries: 0,
-        keepsWhenQuiet: false,
+        keepsEntriesWhenIdle: false,
         transferBytesPerSecond: 65_536,
       },
       history: { revisions: 5, bytes: 6 },
       retention: { mode: "revision", revisions: 7 },
       space: { quotaBytes: 8, maxIndexBytes: 9 },
-      corruptCheckMs: 300_000,
+      corruptionCheckIntervalMs: 300_000,
       tracksUsageStatistics: true,
       slowCallThresholds: { callMs: 300, applyMs: 100 },
       tokenLifetimeMs: 7000,
@@ -380,5 +380,5 @@ describe("ports that collide", () => {
 
 test("a quiet server keeps its log if keep_entries is raised", () => {
   const { snapshot } = parseConfig(file({}, "[Snapshot]\nkeep_entries = 4097"), "config.ini");
-  expect(snapshot.keepsWhenQuiet).toBeTrue();
+  expect(snapshot.keepsEntriesWhenIdle).toBeTrue();
 });

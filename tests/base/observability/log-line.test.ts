@@ -1,6 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { humanLine, jsonLine, type LogFields } from "../../../src/base/observability/log-line.ts";
+import {
+  formatConsoleLogLine,
+  formatJsonLogLine,
+  type LogFields,
+} from "../../../src/base/observability/log-line.ts";
 
 function event(fields: LogFields, message = "it happened") {
   return {
@@ -14,21 +18,21 @@ function event(fields: LogFields, message = "it happened") {
 
 /** Returns the fields of the JSON line. */
 function fieldsOf(fields: LogFields): Record<string, unknown> {
-  const line = jsonLine(event(fields));
+  const line = formatJsonLogLine(event(fields));
   expect(line.indexOf("\n")).toBe(line.length - 1);
   return JSON.parse(line).fields;
 }
 
 describe("a JSON line", () => {
   test("has time, level, logger, message and fields", () => {
-    expect(jsonLine(event({ file: "log-1.bin", bytes: 17 }))).toBe(
+    expect(formatJsonLogLine(event({ file: "log-1.bin", bytes: 17 }))).toBe(
       '{"time":"2025-01-31T12:00:00.000Z","level":"warn","logger":"server.storage","message":"it happened",' +
         '"fields":{"file":"log-1.bin","bytes":17}}\n',
     );
   });
 
   test("leaves out empty fields", () => {
-    expect(JSON.parse(jsonLine(event({})))).not.toHaveProperty("fields");
+    expect(JSON.parse(formatJsonLogLine(event({})))).not.toHaveProperty("fields");
   });
 
   test("I1: stays one valid line with line breaks, quotes and lone surrogates", () => {
@@ -64,29 +68,33 @@ describe("a JSON line", () => {
   test("shows an error that causes itself five times", () => {
     const error = new Error("x");
     error.cause = error;
-    expect(jsonLine(event({ error })).split('"message":"x"').length).toBe(6);
+    expect(formatJsonLogLine(event({ error })).split('"message":"x"').length).toBe(6);
   });
 });
 
 describe("a line at a terminal", () => {
   test("is short", () => {
-    expect(humanLine(event({ file: "log-1.bin", bytes: 17, why: "torn write", list: [1, 2] }))).toBe(
+    expect(
+      formatConsoleLogLine(event({ file: "log-1.bin", bytes: 17, why: "torn write", list: [1, 2] })),
+    ).toBe(
       '12:00:00.000 WARN  server.storage  it happened  file=log-1.bin bytes=17 why="torn write" list=[1,2]\n',
     );
-    expect(humanLine(event({}))).toBe("12:00:00.000 WARN  server.storage  it happened\n");
+    expect(formatConsoleLogLine(event({}))).toBe("12:00:00.000 WARN  server.storage  it happened\n");
   });
 
   test("shows an error as its message and code", () => {
-    expect(humanLine(event({ error: new RaftKvError("io", "disk full") }))).toEndWith(
+    expect(formatConsoleLogLine(event({ error: new RaftKvError("io", "disk full") }))).toEndWith(
       "  error=disk full (io)\n",
     );
   });
 
   test("I1: contains no line breaks and no control characters", () => {
-    const line = humanLine(event({ a: "x\ny", error: new Error("p\n\u001b[2Jq") }, "one\ntwo\u001b[31m"));
+    const line = formatConsoleLogLine(
+      event({ a: "x\ny", error: new Error("p\n\u001b[2Jq") }, "one\ntwo\u001b[31m"),
+    );
     expect(line).toEndWith('one\\ntwo\\u001b[31m  a="x\\ny" error=p\\n\\u001b[2Jq\n');
     const circle: Record<string, unknown> = {};
     circle["self"] = circle;
-    expect(humanLine(event({ circle, gone: undefined }))).toContain("circle=unprintable: ");
+    expect(formatConsoleLogLine(event({ circle, gone: undefined }))).toContain("circle=unprintable: ");
   });
 });

@@ -62,8 +62,8 @@ function outputsOf(targets: string, json: string) {
 test("etcd's flags give the size in MiB, and name one file", async () => {
   await using directory = await temporaryDirectory();
   const path = `${directory.path}/etcd.log`;
-  const { fileDescriptors, rotated } = outputsOf(`stderr,${path}`, '{"MaxSize": 1, "unknown": 2}');
-  for (const bytes of [1024 * 1024 - 1, 1, 1]) rotated?.write("x".repeat(bytes));
+  const { fileDescriptors, rotatingFileWriter } = outputsOf(`stderr,${path}`, '{"MaxSize": 1, "unknown": 2}');
+  for (const bytes of [1024 * 1024 - 1, 1, 1]) rotatingFileWriter?.write("x".repeat(bytes));
   expect([fileDescriptors, contents(directory.path).map(({ length }) => length)]).toEqual([
     [2],
     [1024 * 1024, 1],

@@ -29,7 +29,7 @@ test("each read has the present size and order", async () => {
   expect(await platform.read()).toMatchObject({
     desiredMemberCount: 0,
     recoveryOrderText: "a:empty",
-    archive: ["s3://b/p", "--s3-region=r"],
+    archiveCliArguments: ["s3://b/p", "--s3-region=r"],
   });
   api.objects.clear();
   await expect(platform.read()).rejects.toMatchObject(unavailable("no StatefulSet kv"));

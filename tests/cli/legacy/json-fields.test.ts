@@ -58,13 +58,13 @@ test("bench has the buckets and the rate of d319305", () => {
   const all = createHistogram();
   for (const us of [7, 7, 7, 7, 7, 255, 256, 257, 7039, 7040]) all.record(us);
   const latencies = {
-    all,
-    puts: all,
-    gets: createHistogram(),
-    found: 0,
+    allLatenciesUs: all,
+    putLatenciesUs: all,
+    getLatenciesUs: createHistogram(),
+    readHitCount: 0,
     longestLagMs: 3,
     unsent: 2,
-    unanswered: { calls: 0, longestMs: 0 },
+    inFlightAtInterruption: { calls: 0, longestMs: 0 },
   };
   const result = { ...latencies, seconds: 2, answered: 10, errors: new Map(), elections: 0, cpuShare: 0 };
   const buckets = [

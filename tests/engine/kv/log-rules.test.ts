@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { brotliDecompressSync } from "node:zlib";
-import { MAX_RESULT_KEYS, withResultLimit } from "../../../src/engine/kv/commands/admission.ts";
+import { MAX_RESULT_KEYS, withMaxResultKeys } from "../../../src/engine/kv/commands/admission.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { EtcdWriteCommand } from "../../../src/engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../src/engine/kv/key-range.ts";
@@ -40,8 +40,8 @@ test("D1: reads of single keys do not count against the result limit", () => {
 
 test("D1: entries carry their result limit from cluster version 2 on", () => {
   const command = transaction([ALL_KEYS]);
-  expect(withResultLimit(command, 1)).toEqual(command);
-  expect(withResultLimit(command, 2)).toEqual({ ...command, maxResultKeys: MAX_RESULT_KEYS });
+  expect(withMaxResultKeys(command, 1)).toEqual(command);
+  expect(withMaxResultKeys(command, 2)).toEqual({ ...command, maxResultKeys: MAX_RESULT_KEYS });
 });
 
 test("a transaction that is nested deeper than any server proposes is no entry", () => {

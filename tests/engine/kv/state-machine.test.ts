@@ -163,7 +163,7 @@ test("the counts for metrics go on when a snapshot replaces the state", () => {
   const machine = machineAfter([put("a", "1"), put("a", "2")]);
   machine.restore(loaded(sectionsOf(machine), 2));
   applyAll(machine, [put("b", "3")]);
-  expect(machine.store.counts).toMatchObject({ puts: 3, totalBytesPut: 6 });
+  expect(machine.store.operationCounts).toMatchObject({ puts: 3, totalBytesPut: 6 });
 });
 
 test("I4: a transaction of many puts takes many steps", () => {
@@ -174,6 +174,6 @@ test("I4: a transaction of many puts takes many steps", () => {
   machine.beginApply(1, { kind: "operation", operation, request: null, routed: null });
   let steps = 1;
   for (; machine.isApplying; steps++) machine.resumeApply();
-  expect(steps).toBeGreaterThan(success.length / machine.store.stepKeys);
+  expect(steps).toBeGreaterThan(success.length / machine.store.maxKeysPerStep);
   expect(machine.keyCount).toBe(100);
 });

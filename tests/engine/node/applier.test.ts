@@ -44,7 +44,7 @@ test.each([
 
 test("the meter times a long entry once, from its first step to its last", () => {
   const meter = { recordApplyStart: mock(), recordApplyEnd: mock() };
-  const node = Object.assign(new FakeContext(), { meter });
+  const node = Object.assign(new FakeContext(), { metrics: meter });
   const command = put("a", "1");
   const result = machineAfter([]).apply(1, command);
   spyOn(node.machine, "beginApply").mockReturnValue(null);

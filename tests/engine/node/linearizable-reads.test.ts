@@ -40,7 +40,7 @@ class Server extends FakeContext {
     appliedIndex: () => 0,
     maxPendingReads: 2,
     wake: this.wake,
-    meter: this.meter as NodeMetricsRecorder,
+    metrics: this.meter as NodeMetricsRecorder,
   });
 
   turn(changes: Partial<RaftStatus> = {}, ...outcomes: ReadIndexOutcome[]): void {

@@ -114,8 +114,8 @@ export class NodeCluster {
       limits: LIMITS,
       snapshots: this.#snapshots,
       history: this.history,
-      corruptCheckMs: this.corruptCheckMs,
-      supportedVersion: () => this.versions.get(id) ?? FIRST_CLUSTER_VERSION,
+      corruptionCheckIntervalMs: this.corruptCheckMs,
+      maxSupportedClusterVersion: () => this.versions.get(id) ?? FIRST_CLUSTER_VERSION,
       clock: this.ownClocks.get(id) ?? this.clock,
       transport: this.#transportOf(id, process),
       storage,
@@ -225,7 +225,7 @@ export class NodeCluster {
     let peers: Configuration = [];
     return {
       connectToDetectPeerExit: () => () => {},
-      sinceProgressMs: () => this.sinceProgressMs,
+      msSinceUploadProgress: () => this.sinceProgressMs,
       setPeers: (latest) => {
         peers = latest;
       },

@@ -25,7 +25,7 @@ describe("the configuration history", () => {
       log: { base: LOG_ORIGIN, entries: [configurationEntry(1, 1, members([0, 1], [2]))] },
       snapshot: LOG_ORIGIN,
       configuration: today,
-      configurationFrom: 4,
+      configurationAppliesFromIndex: 4,
     });
     history.append([
       ...entriesOf(1, 1),

@@ -49,7 +49,10 @@ describe("elections in a cluster", () => {
   });
 
   test("R2, Raft §8: a new leader commits the entries of earlier terms with its no-op, on all servers", () => {
-    const cluster = new TestCluster({ size: 3, servers: [0, 1, 2].map(() => ({ log: logOf(1, 1, 2) })) });
+    const cluster = new TestCluster({
+      size: 3,
+      initialServerStates: [0, 1, 2].map(() => ({ log: logOf(1, 1, 2) })),
+    });
     cluster.elect();
     for (const { status } of cluster.servers) expect(status.commitIndex).toBe(4);
   });
@@ -165,7 +168,7 @@ function figure8c(): { readonly cluster: TestCluster; readonly held: () => reado
   const cluster = new TestCluster({
     size: 5,
     options: { maxBatchEntries: 1, randomInt: (_, max) => max },
-    servers: [
+    initialServerStates: [
       { log: logOf(1, 2), term: 3 },
       { log: logOf(1), term: 3 },
       { log: logOf(1), term: 3, votedFor: 4 },

@@ -60,7 +60,7 @@ active = 0,1,2
       "config.ini",
     );
     this.#current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR, {
-      onMembers: (cluster) => this.#supervisor?.recordMembers(cluster),
+      onMembersChanged: (cluster) => this.#supervisor?.recordMembers(cluster),
     });
     this.membership = new MembershipProxy(this.#current);
   }

@@ -12,7 +12,7 @@ const ADVICE = "forward TCP or HTTP/2";
 test("both members name a proxy between them that forwards calls as HTTP/1.1", async () => {
   await using stack = new AsyncDisposableStack();
   const logged: string[] = [];
-  const member = new RpcServer({ onRefused: (_, reason) => logged.push(reason) });
+  const member = new RpcServer({ onClientRefused: (_, reason) => logged.push(reason) });
   const port = await member.listen(["127.0.0.1"], 0);
   stack.defer(() => member.close());
   const proxy = createServer((incoming, outgoing) => {

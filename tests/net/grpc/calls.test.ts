@@ -301,7 +301,10 @@ longTest(
       each.send(() => text("done"));
       each.end();
     }, new FairScheduler());
-    const { port, server } = await startServer({ "/test.Service/Slow": slow }, { maxHeldBytes: 32_000_000 });
+    const { port, server } = await startServer(
+      { "/test.Service/Slow": slow },
+      { memoryBudgetBytes: 32_000_000 },
+    );
     const client = await connectedClient(port);
     const request = Buffer.alloc(1_000_000);
     const answers = await Promise.all(
@@ -321,7 +324,7 @@ const lazy = createUnaryMethod((_, each) => {
 });
 
 longTest("an answer does not wait for large requests that are still arriving", async () => {
-  const { port, server } = await startServer({ [LAZY]: lazy }, { maxHeldBytes: 8_000_000 });
+  const { port, server } = await startServer({ [LAZY]: lazy }, { memoryBudgetBytes: 8_000_000 });
   const client = await connectedClient(port);
   const handler: ResponseHandler = { onMessage: () => {}, onCallEnded: () => {}, onDrained: () => {} };
   // All of the first one arrives, and the beginning of the others.
@@ -334,7 +337,7 @@ longTest("an answer does not wait for large requests that are still arriving", a
 });
 
 longTest("a client can send more large requests together than the server may hold", async () => {
-  const { port, server } = await startServer({ [LAZY]: lazy }, { maxHeldBytes: 40_000_000 });
+  const { port, server } = await startServer({ [LAZY]: lazy }, { memoryBudgetBytes: 40_000_000 });
   const client = await connectedClient(port);
   const request = Buffer.alloc(1_000_000);
   const answers = await Promise.all(Array.from({ length: 100 }, () => call(client, LAZY, request)));

@@ -91,7 +91,7 @@ test("the windows of the stream are renewed, and the server holds no memory for 
 });
 
 test("R12: a request that needs pacing, or would overtake one, is left to an ordinary call", async () => {
-  const { client } = await connected({ pace: { slow: () => {} } });
+  const { client } = await connected({ pace: { onSlowLink: () => {} } });
   expect(send(client, "x".repeat(10_000))).toBeNull();
   const large = call(client, ECHO, "x".repeat(100_000));
   expect(send(client, "small")).toBeNull();

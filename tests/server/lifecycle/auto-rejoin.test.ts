@@ -5,7 +5,7 @@ import { BOOTSTRAP, CONTACTS, IDENTITY, JOINED, REJOINED, startsWithoutServing }
 import { ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
 const start = startsWithoutServing();
-const AUTO_REJOIN = { creationMethod: BOOTSTRAP, rejoinsIfListedByCluster: true };
+const AUTO_REJOIN = { howToCreateFiles: BOOTSTRAP, rejoinsIfListedByCluster: true };
 const WAITING = { clusterId: "", members: [], peers: formatPeers(BOOTSTRAP.members) };
 
 test.each<[string, (peers: ScriptedPeers) => unknown, object]>([

@@ -27,7 +27,7 @@ function bootstrapping(intent: Partial<ManualMembershipIntent> = {}) {
   const peers = new ScriptedPeers();
   return {
     peers,
-    created: start(peers, { creationMethod: ALONE, rejoinsIfListedByCluster: true, ...intent }),
+    created: start(peers, { howToCreateFiles: ALONE, rejoinsIfListedByCluster: true, ...intent }),
   };
 }
 
@@ -71,7 +71,7 @@ test("P19: a valid claim ends the bootstrap", async () => {
 test.each(["added", "lost"] as const)(
   "P19: a member that was %s and reaches no peer can be claimed",
   async (kind) => {
-    const { peers, created } = bootstrapping({ creationMethod: { kind } });
+    const { peers, created } = bootstrapping({ howToCreateFiles: { kind } });
     await peers.pass(5000);
     // A cluster claims only a server that answers Status.
     expect(await call(peers, "Status", {})).toMatchObject({ clusterId: "" });
@@ -82,7 +82,7 @@ test.each(["added", "lost"] as const)(
 
 test("an added member that no cluster claims exits, and does not take its own answer for a peer's", async () => {
   const { peers, created } = bootstrapping({
-    creationMethod: { kind: "added" },
+    howToCreateFiles: { kind: "added" },
     ownAddresses: ["m0:1", "m0:2380"],
   });
   expect(await peers.outcomeOf(created, 11_000)).toContain("no other member responds");
@@ -108,7 +108,7 @@ test("P19: a single member restores no backup after a call, because it would not
   const backup = await openArchiveSource(source, 0, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const { peers, created } = bootstrapping({
-    creationMethod: { ...ALONE, origin: { ...NO_CLUSTER_TOKEN_OR_BACKUP, backupPath: "archive" } },
+    howToCreateFiles: { ...ALONE, origin: { ...NO_CLUSTER_TOKEN_OR_BACKUP, backupPath: "archive" } },
   });
   await call(peers, "RequestVote", { clusterId: "c" });
   expect([await peers.outcomeOf(created, 20_000), peers.linesWith(CALLED).length]).toEqual(["pending", 1]);

@@ -7,7 +7,7 @@ import { IncidentTracker } from "../../../src/server/recording/incidents.ts";
 import { systemClock } from "../../../src/server/system.ts";
 
 function member(timeOfDay: () => number) {
-  const system = { clock: { ...systemClock, nowMs: () => 0 }, timeOfDay };
+  const system = { clock: { ...systemClock, nowMs: () => 0 }, nowEpochMs: timeOfDay };
   const journal = new Journal({ ...system, memberId: 0, processId: "p", log: { info() {}, warn() {} } });
   const incidents = new IncidentTracker(journal, system);
   return { journal, incidents, status: () => ({ clusterId: "a", vitals: incidents.vitals }) as ServerStatus };

@@ -118,7 +118,7 @@ longTest("a clean stop is known while the member is down, and without a majority
 test("a change of members through a follower has its author, and a jump of a clock is recorded", () =>
   atSite(2, async (site) => {
     let aheadMs = 0;
-    site.machines[0].serverDependencyOverrides = { timeOfDay: () => nowOf(site) + aheadMs };
+    site.machines[0].serverDependencyOverrides = { nowEpochMs: () => nowOf(site) + aheadMs };
     const sinceMs = await begin(site);
     const [id] = await leaderOf(site);
     await site.callEtcdApi(

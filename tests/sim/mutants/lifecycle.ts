@@ -10,7 +10,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     violates: "Ports stay open",
     what: "A new member closes its ports when it has its files, and opens them again.",
     file: "src/server/lifecycle/steps/new-server.ts",
-    find: "newServer.openPorts ?? new ListeningPorts(newServer.system)",
+    find: "newServer.listeningPorts ?? new ListeningPorts(newServer.system)",
     replace: "new ListeningPorts(newServer.system)",
     caughtBy: "opens it again",
     focus: among(1, "EIO"),

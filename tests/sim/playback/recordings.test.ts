@@ -60,7 +60,7 @@ longTest(
     simulate({
       seed,
       settings,
-      onStep: ({ timeline, servers }) => {
+      afterEachActionOrFault: ({ timeline, servers }) => {
         const states = servers.flatMap(({ id, node }) => {
           if (node === null) return [];
           const { role, firstLogIndex, lastLogIndex } = node.status();

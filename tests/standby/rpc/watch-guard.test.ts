@@ -14,7 +14,7 @@ async function guarded() {
   return {
     clock,
     source,
-    deliver: (revision: number) => guard.recordRevisionAndGetStopReason({ revision, items: [] }),
+    deliver: (revision: number) => guard.recordRevisionAndGetStopReason({ revision, encodedKeyVersions: [] }),
   };
 }
 

@@ -48,7 +48,7 @@ async function reportsOf(compiler: Compiler): Promise<ReadonlyMap<number, SeedRe
   };
   const { signal } = new AbortController();
   await runSeeds(seeds, {
-    program: [builtWith(compiler)],
+    executableCommandLine: [builtWith(compiler)],
     workerCount: jobs,
     runsEachSeedTwice: false,
     onReport,

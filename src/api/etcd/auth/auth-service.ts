@@ -78,7 +78,7 @@ function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
   return [
     serveAuthChange(context, Auth.AuthEnable, async () => {
       if (!context.machine.auth.isEnabled) await context.checkPeersCanAuthenticate();
-      return { kind: "enable", tokenKey: context.newSecret() };
+      return { kind: "enable", tokenKey: context.generateSecureRandomString() };
     }),
     serveAuthChange(context, Auth.AuthDisable, () => ({ kind: "disable" })),
     serveAuthChange(context, Auth.UserAdd, async ({ name, password, options, hashedPassword }) => {

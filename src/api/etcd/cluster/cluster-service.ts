@@ -74,7 +74,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_WAIT_MS;
     for (
       let before = -1;
-      (machine.store.usage.isFreeing || before !== deadBytes()) && clock.nowMs() < endMs;
+      (machine.store.usage.hasVersionsToFree || before !== deadBytes()) && clock.nowMs() < endMs;
     ) {
       before = deadBytes();
       await pause(clock, DEFRAGMENT_POLL_MS);

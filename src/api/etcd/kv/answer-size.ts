@@ -30,9 +30,9 @@ const LARGE_RESPONSE_ESTIMATOR: ResponseSizeEstimator = () => BYTES_RESERVED_PER
  */
 export function responseSizeEstimator({
   path,
-  largeAnswer,
+  mayHaveLargeResponse,
 }: MethodDeclaration): ResponseSizeEstimator | null {
-  if (largeAnswer) return LARGE_RESPONSE_ESTIMATOR;
+  if (mayHaveLargeResponse) return LARGE_RESPONSE_ESTIMATOR;
   const field = PREV_KV_FIELD_BY_PATH[path];
   if (field === undefined) return null;
   const hasField = (cursor: MessageCursor): boolean => cursor.seekToTag(integerTag(field));

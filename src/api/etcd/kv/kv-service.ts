@@ -167,7 +167,11 @@ async function buildPinnedResponse(
   try {
     const response = await runStepsWithMemoryBudget(queue, call, steps, pin);
     if ("chunks" in response)
-      return { ...failChunksOncePinExpires(response, pin), isRepeatable, release: () => pin.release() };
+      return {
+        ...failChunksOncePinExpires(response, pin),
+        isSafeToRetry: isRepeatable,
+        release: () => pin.release(),
+      };
     pin.release();
     return response;
   } catch (error) {
@@ -356,7 +360,7 @@ function answerRange(
     if (error instanceof DamagedValueError) return executeRead(context, call, operation);
     throw error;
   }
-  machine.store.counts.rangeReads += 1;
+  machine.store.operationCounts.rangeReads += 1;
   return null;
 }
 

@@ -11,12 +11,12 @@ const MAX_LEASE_ID = 2n ** 63n - 1n;
  * id from the first attempt.
  */
 export function grantLease(
-  { access, newSecret }: EtcdContext,
+  { access, generateSecureRandomString }: EtcdContext,
   caller: StoreCaller,
   ttlSeconds: number,
   chosen: LeaseId = NO_LEASE,
 ): Promise<Buffer> {
-  const lease = chosen === NO_LEASE ? deriveLeaseId(newSecret()) : chosen;
+  const lease = chosen === NO_LEASE ? deriveLeaseId(generateSecureRandomString()) : chosen;
   return access.write(caller, { kind: "grantLease", lease, ttlSeconds });
 }
 

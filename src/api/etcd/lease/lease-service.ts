@@ -228,7 +228,13 @@ function createKeepAliveMethod(context: EtcdContext): GrpcMethodImplementation {
         const response = headerEncoder.encodeResponseWithWriter(machine.revision, (out) =>
           writeKeepAliveResponseFields(out, id, seconds),
         );
-        context.finished?.reportStreamActivity("request", call, request.length, response.length, null);
+        context.streamActivityReporter?.reportStreamActivity(
+          "request",
+          call,
+          request.length,
+          response.length,
+          null,
+        );
         return response;
       });
     };

@@ -215,7 +215,7 @@ class ElectionObserver implements WatchReceiver {
    */
   *#sendLeaderChanges(changes: ChangeList): Steps<void> {
     const { store } = changes;
-    const pace = new WorkBudget(store.stepKeys);
+    const pace = new WorkBudget(store.maxKeysPerStep);
     let told = 0;
     for (const { key, modRevision } of changes) {
       if (this.#isClosed) return;

@@ -198,7 +198,7 @@ export function* findKeyWithLowestScore<R>(
   const unpin = store.pin(revision);
   try {
     let [first, lowest] = [0, Infinity];
-    yield* store.visitKeysAt(range, revision, false, new WorkBudget(store.stepKeys), (id) => {
+    yield* store.visitKeysAt(range, revision, false, new WorkBudget(store.maxKeysPerStep), (id) => {
       const rank = rankOf(store.numericField(id, "createRevision"));
       if (rank < lowest) [first, lowest] = [id, rank];
       return true;

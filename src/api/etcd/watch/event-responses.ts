@@ -84,7 +84,7 @@ export class FilteredEvents {
     creation: CreateWatchRequest,
     newNumber: () => number,
   ): Steps<void> {
-    const pace = new WorkBudget(changes.store.stepKeys);
+    const pace = new WorkBudget(changes.store.maxKeysPerStep);
     let chunk: EventChunk | null = null;
     const view = changes.store.newKeyVersionView();
     for (const id of changes.versionIds()) {

@@ -32,7 +32,7 @@ export interface ParentWatchStream {
   readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
-  readonly finished?: StreamActivityReporter | undefined;
+  readonly streamActivityReporter?: StreamActivityReporter | undefined;
   /** Called when a watch has ended because the changes that it needs next were compacted. */
   onWatchCompacted(watchId: WatchId, compactRevision: Revision): void;
   /** Called when queued events were dropped, which invalidates the progress notifications queued after them. */
@@ -117,7 +117,7 @@ export class WatchOnStream implements WatchReceiver {
     const selection = responseEncoder.filterEvents(this.#creationRequest, changes);
     watchHub.metricCounts.events += changes.length;
     const first = changes.firstRevision;
-    const isShort = changes.length < changes.store.stepKeys;
+    const isShort = changes.length < changes.store.maxKeysPerStep;
     if (outbox.isEmpty && call.isDrained && isShort && selection.runFilterStep()) {
       return this.#sendEvents(
         selection,
@@ -189,7 +189,7 @@ export class WatchOnStream implements WatchReceiver {
     this.#hasSentEventsThisInterval ||= messages.length > 0;
     const byteLength = messages[0]?.byteLength ?? 0;
     if (messages.length > 0)
-      this.#parentStream.finished?.reportStreamActivity(
+      this.#parentStream.streamActivityReporter?.reportStreamActivity(
         "events",
         this.#parentStream.call,
         0,

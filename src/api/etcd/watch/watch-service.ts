@@ -37,13 +37,13 @@ export interface WatchContext extends LeaderRequirementContext {
     | "onPermissionsChanged"
     | "isMemberCatchingUp"
   >;
-  readonly finished?: StreamActivityReporter | undefined;
+  readonly streamActivityReporter?: StreamActivityReporter | undefined;
   readonly watchHub: WatchHub;
   readonly headerEncoder: ResponseHeaderEncoder;
   /** The queue that spreads the work of lagging watches over event loop turns, so that it does not delay heartbeats. */
   readonly queue: FairScheduler;
   /** How often idle watches get a progress notification. Default: ten minutes. */
-  readonly progressMs?: number | undefined;
+  readonly watchProgressIntervalMs?: number | undefined;
 }
 
 /** etcd's default interval between progress notifications. */
@@ -74,7 +74,7 @@ class WatchStream implements ParentWatchStream {
   readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
-  readonly finished: StreamActivityReporter | undefined;
+  readonly streamActivityReporter: StreamActivityReporter | undefined;
   readonly #watchesForLoadReport: OpenWatchesOfStream;
   readonly deferredFailure = Promise.withResolvers<never>();
   readonly #context: WatchContext;
@@ -96,9 +96,9 @@ class WatchStream implements ParentWatchStream {
     this.call = stream.call;
     this.outbox = new WatchOutbox(stream, context.queue);
     this.#stream = stream;
-    this.finished = context.finished;
+    this.streamActivityReporter = context.streamActivityReporter;
     this.#watchesForLoadReport = { call: stream.call, watches: this.#watches };
-    this.finished?.watchStreams.add(this.#watchesForLoadReport);
+    this.streamActivityReporter?.watchStreams.add(this.#watchesForLoadReport);
     this.#stopWatchingPermissions = context.authorizer.onPermissionsChanged(() =>
       this.#cancelUnauthorizedWatches(),
     );
@@ -124,7 +124,7 @@ class WatchStream implements ParentWatchStream {
   close(): void {
     this.#stopWatchingPermissions();
     this.watchHub.standbyStoreReplacedListeners.delete(this.#cancelAllAsCompacted);
-    this.finished?.watchStreams.delete(this.#watchesForLoadReport);
+    this.streamActivityReporter?.watchStreams.delete(this.#watchesForLoadReport);
     this.outbox.close();
     this.#progressTimer?.cancel();
     for (const watch of this.#watches.values()) watch.close();
@@ -149,7 +149,7 @@ class WatchStream implements ParentWatchStream {
   /** Throws GrpcError if the message is malformed. */
   #handleWatchRequest(message: Buffer): Promise<void> | void {
     const request = decodeRequest(message);
-    this.finished?.reportStreamActivity(
+    this.streamActivityReporter?.reportStreamActivity(
       "request",
       this.call,
       message.length,
@@ -264,7 +264,7 @@ class WatchStream implements ParentWatchStream {
 
   #scheduleProgressNotify(): void {
     this.#progressTimer = this.#context.clock.setTimer(
-      this.#context.progressMs ?? PROGRESS_INTERVAL_MS,
+      this.#context.watchProgressIntervalMs ?? PROGRESS_INTERVAL_MS,
       () => {
         const { deliveredRevision } = this.#context.watchHub;
         for (const [watchId, watch] of this.#watches) {

@@ -35,7 +35,7 @@ export const backupTestRestoreCommand = defineCommand({
     const keyFile = values["archive-key"];
     const key = keyFile === null ? null : await ArchiveKeyring.parse(keyFile, await Bun.stdin.text());
     const store = await openArchiveObjectStore(archive, values, "read", key);
-    if (await store.hasOtherKeys(base))
+    if (await store.isObjectEncryptedDifferently(base))
       return successResult(ENCRYPTION_KEY_MISMATCH_TEXT, { damage: ENCRYPTION_KEY_MISMATCH_TEXT });
     const damage = await findDamageByTestRestore(
       { store, scratchDirectory: spoolDirectory(), onProgress },

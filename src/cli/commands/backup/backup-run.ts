@@ -100,7 +100,7 @@ export const backupRunCommand = defineCommand({
         const agent = new BackupAgent({
           archiveName:
             values.name || (isBucket ? archive + (server ? ` at ${server}` : "") : resolve(archive)),
-          archiveArguments: archiveCliArguments(archive, values),
+          archiveCliArguments: archiveCliArguments(archive, values),
           wallMs: Date.now,
           uploadIntervalMs: values.interval,
           listingIntervalMs: listingIntervalMs(archive),

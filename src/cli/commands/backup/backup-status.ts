@@ -33,7 +33,9 @@ export const backupStatusCommand = defineCommand({
     const store = await openArchiveObjectStore(archive, values, "read");
     const clusters = await readSelectedHistories(store, values["from-cluster"]);
     const nowMs = Date.now();
-    const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
+    const ok = clusters.every(
+      ({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.firstRestorableAfter !== null,
+    );
     const texts = clusters.map((cluster) =>
       formatClusterSection(historyId(cluster), historyStatusRows(cluster, nowMs)),
     );
@@ -75,8 +77,8 @@ function multipleHistoriesWarning(
  * Returns when the archived cluster was last active. Markers count as activity too, because a newly restored cluster
  * has no archived writes yet, only a marker that names its origin.
  */
-function lastActiveAtMs({ spans, notes }: ArchivedHistory): number {
-  return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));
+function lastActiveAtMs({ spans, markers }: ArchivedHistory): number {
+  return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...markers.map(({ timeMs }) => timeMs));
 }
 
 function historyStatusRows(cluster: ArchivedHistory, nowMs: number): readonly LabeledRow[] {
@@ -105,7 +107,7 @@ function historyStatusJson(cluster: ArchivedHistory, nowMs: number): object {
 
 function formatWhenClusterLastSeenIdle(cluster: ArchivedHistory, nowMs: number): string | null {
   const timeMs = knownIdleUntilMs(cluster, nowMs);
-  return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : isoTimeText(timeMs);
+  return timeMs === 0 || cluster.gaps.at(-1)?.firstRestorableAfter === null ? null : isoTimeText(timeMs);
 }
 
 function lastWriteAgeMs({ spans }: ArchivedHistory, nowMs: number): number | null {

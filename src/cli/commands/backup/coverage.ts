@@ -44,25 +44,27 @@ export function restorableSpansAndGapsAsRows(history: ArchivedHistory): readonly
       return [-1, ["origin", text]] as const;
     }),
     ...spans.map((span) => [span.first.index, ["restorable", restorableSpanText(span)]] as const),
-    ...gaps.map((gap) => [(gap.after?.index ?? -1) + 0.5, ["GAP", gapText(history, gap)]] as const),
+    ...gaps.map(
+      (gap) => [(gap.lastRestorableBefore?.index ?? -1) + 0.5, ["GAP", gapText(history, gap)]] as const,
+    ),
   ];
   const sorted = rows.toSorted((a, b) => a[0] - b[0]).map(([, row]) => row);
   return spans.length === 0 ? [["restorable", "nothing"], ...sorted] : sorted;
 }
 
 function parentHistories({
-  notes,
+  markers,
 }: ArchivedHistory): readonly { readonly parent: string; readonly index: number }[] {
-  return notes
+  return markers
     .filter((each) => each.kind === "origin")
-    .filter(({ parentIndex }) => parentIndex > 0)
+    .filter(({ parentLastIndex }) => parentLastIndex > 0)
     .map(({ parent, index }) => ({ parent, index }));
 }
 
 function gapText({ clusterId, branch }: ArchivedHistory, gap: ArchiveGap): string {
   const ends = [
-    ...(gap.after === null ? [] : [`after ${archivePositionText(gap.after)}`]),
-    ...(gap.before === null ? [] : [`before ${archivePositionText(gap.before)}`]),
+    ...(gap.lastRestorableBefore === null ? [] : [`after ${archivePositionText(gap.lastRestorableBefore)}`]),
+    ...(gap.firstRestorableAfter === null ? [] : [`before ${archivePositionText(gap.firstRestorableAfter)}`]),
   ];
   return `${ends.join(", ") || "everything"}: ${missingObjectsText(clusterId, gap, branch)}`;
 }
@@ -79,8 +81,8 @@ export function restorableSpansAndGapsAsJson(history: ArchivedHistory): object {
       to: archivePositionJson(last),
     })),
     gaps: gaps.map((gap) => ({
-      after: archivePositionJson(gap.after),
-      before: archivePositionJson(gap.before),
+      after: archivePositionJson(gap.lastRestorableBefore),
+      before: archivePositionJson(gap.firstRestorableAfter),
       why: missingObjectsText(clusterId, gap, branch),
     })),
   };

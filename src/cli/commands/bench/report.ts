@@ -8,7 +8,7 @@ const OWN_CPU_SHARE_WARNING_THRESHOLD = 0.9;
 const PERCENTILES = [50, 90, 99, 99.9] as const;
 
 export function benchText(result: BenchResult): string {
-  const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
+  const { seconds, answered, putLatenciesUs, getLatenciesUs, errors, elections, cpuShare } = result;
   const busy =
     cpuShare > OWN_CPU_SHARE_WARNING_THRESHOLD ? ": it may be the limit, run several benchmarks at once" : "";
   return [
@@ -20,13 +20,13 @@ export function benchText(result: BenchResult): string {
     `this client ${Math.round(cpuShare * 100)} % of a core${busy}`,
     "",
     latencyRow("latency", ["calls", "mean", ...PERCENTILES.map((percentile) => `p${percentile}`), "max"]),
-    ...latencyRows("puts", puts),
-    ...latencyRows("gets", gets),
+    ...latencyRows("puts", putLatenciesUs),
+    ...latencyRows("gets", getLatenciesUs),
   ].join("\n");
 }
 
 export function benchJson(result: BenchResult): object {
-  const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
+  const { seconds, answered, putLatenciesUs, getLatenciesUs, errors, elections, cpuShare } = result;
   return {
     seconds,
     answered,
@@ -34,8 +34,8 @@ export function benchJson(result: BenchResult): object {
     errors: Object.fromEntries(errors),
     elections,
     cpuShare,
-    puts: latencyJson(puts),
-    gets: latencyJson(gets),
+    puts: latencyJson(putLatenciesUs),
+    gets: latencyJson(getLatenciesUs),
   };
 }
 

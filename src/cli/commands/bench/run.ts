@@ -33,11 +33,11 @@ export interface BenchResult {
   /** The number of calls that succeeded during the measurement. */
   readonly answered: number;
   /** Latencies, in microseconds, of the successful calls that were scheduled to start during the measurement. */
-  readonly puts: RecordableHistogram;
-  readonly gets: RecordableHistogram;
-  readonly all: RecordableHistogram;
+  readonly putLatenciesUs: RecordableHistogram;
+  readonly getLatenciesUs: RecordableHistogram;
+  readonly allLatenciesUs: RecordableHistogram;
   /** The number of measured gets that found their key. */
-  readonly found: number;
+  readonly readHitCount: number;
   /**
    * With a target rate, the longest delay between a call's scheduled time and its start. `unsent` counts scheduled
    * calls that never started.
@@ -45,7 +45,7 @@ export interface BenchResult {
   readonly longestLagMs: number;
   readonly unsent: number;
   /** How many calls were still in flight when the benchmark was interrupted, and how long the oldest had waited. */
-  readonly unanswered: { readonly calls: number; readonly longestMs: number };
+  readonly inFlightAtInterruption: { readonly calls: number; readonly longestMs: number };
   /** The failures among the calls that were scheduled to start during the measurement, by error code. */
   readonly errors: ReadonlyMap<string, ErrorCount>;
   /** The number of elections during the benchmark, measured by the growth of the term; null if no server answers at the end. */
@@ -168,14 +168,14 @@ class LoadGenerator {
     );
     return {
       seconds,
-      found: this.#readHitCount,
+      readHitCount: this.#readHitCount,
       longestLagMs: this.#longestObservedSendDelayMs,
       unsent: Math.max(0, due - this.#measuredCallCount),
-      unanswered: { calls: waiting.length, longestMs },
+      inFlightAtInterruption: { calls: waiting.length, longestMs },
       answered: this.#succeededCallCount,
-      puts: this.#latencies.put,
-      gets: this.#latencies.get,
-      all: this.#latencies.all,
+      putLatenciesUs: this.#latencies.put,
+      getLatenciesUs: this.#latencies.get,
+      allLatenciesUs: this.#latencies.all,
       errors: this.#errorCountsByCode,
     };
   }

@@ -111,7 +111,7 @@ export async function sourceLinkOptionsFromFlags(values: SourceFlagValues): Prom
       addresses: dialAddressesReader.read(source) ?? [],
       dialer,
       loadAccounts: logins,
-      metrics,
+      fetchMetricsText: metrics,
       certificateName,
     };
   } catch (error) {

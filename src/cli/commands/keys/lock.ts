@@ -20,7 +20,7 @@ export const lockCommand = defineClientCommand({
     "The command can still run while another process has the lock: if raftkv is killed with SIGKILL, if raftkv or its " +
     "machine is paused, or until raftkv learns of a deleted key.",
   arguments: { name: argument(utf8TextReader, "The name of the lock") },
-  rest: "COMMAND",
+  trailingArgsNameInHelp: "COMMAND",
   options: {
     ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
   },
@@ -28,7 +28,7 @@ export const lockCommand = defineClientCommand({
   examples: ["lock backup -- ./backup.sh --full", "lock deploy --ttl 2m -- sh -c 'git pull && make install'"],
   run: async ({ name, rest, ttl, addresses, login, timeout, dialer }) => ({
     kind: "job",
-    ownsExitCode: true,
+    keepsExitCodeAfterSignal: true,
     async run(signal) {
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();

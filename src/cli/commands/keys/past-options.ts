@@ -155,13 +155,13 @@ export async function openPointInTimeSource(
 
 /** Describes the revision that was read, and its time, for the user. */
 export function describeRevisionAndTime(point: ResolvedRevision): string {
-  const { askedMs, zone } = point;
-  if (askedMs !== null)
-    return `${formatZonedTime(askedMs, zone)} (time zone ${zone}) is ${revisionText(point)}`;
+  const { requestedTimeMs, zone } = point;
+  if (requestedTimeMs !== null)
+    return `${formatZonedTime(requestedTimeMs, zone)} (time zone ${zone}) is ${revisionText(point)}`;
   return `at ${revisionText(point)}${point.timeMs === null ? "" : ` (time zone ${zone})`}`;
 }
 
-export function revisionAndTimeToJson({ revision, timeMs, askedMs, zone }: ResolvedRevision): object {
+export function revisionAndTimeToJson({ revision, timeMs, requestedTimeMs, zone }: ResolvedRevision): object {
   const text = (ms: number | null): string | null => (ms === null ? null : formatZonedTime(ms, zone));
-  return { revision, time: text(timeMs), asked: text(askedMs), zone };
+  return { revision, time: text(timeMs), asked: text(requestedTimeMs), zone };
 }

@@ -28,7 +28,7 @@ function disambiguateUserFlag({ options }: CliCommand, args: readonly string[]):
         argIndex: at,
         flagValue: value === undefined ? (args[at + 1] ?? "") : (args[at] ?? "").slice("--user=".length),
       });
-    if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
+    if (value === undefined && typeof options[name]?.valueNameInHelp === "string") at += 1;
   }
   // --user may appear twice: once to log in, and once to name the user to limit. Find the latter. "root:PASSWORD" is
   // always the login, and so is a plain "root" if there is another candidate.

@@ -180,7 +180,7 @@ function configFromEtcdFlags(flags: EtcdFlags): Config {
   }
   return {
     ...config,
-    corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
+    corruptionCheckIntervalMs: flags["corrupt-check-time"] ?? config.corruptionCheckIntervalMs,
     tracksUsageStatistics: !flags["no-accounting"],
     slowCallThresholds: {
       callMs: flags["warning-unary-request-duration"] || config.slowCallThresholds.callMs,

@@ -135,7 +135,11 @@ export const frontendCommand = defineCommand({
     const base = {
       config,
       tls: listenerTls,
-      authenticator: new Authenticator({ dialer, clusterSecretPath: secretPath, distrustsClients }),
+      authenticator: new Authenticator({
+        dialer,
+        clusterSecretPath: secretPath,
+        marksAnonymousCallsUntrusted: distrustsClients,
+      }),
     };
     const agentCommand = await backupAgentCommandLine(values, config, secretPath);
     if (servers !== null) return routingFrontendService(base, servers);
@@ -150,7 +154,7 @@ export const frontendCommand = defineCommand({
     ];
     const sharesMachine = values.port !== null || values["state-dir"] !== null;
     return supervisingFrontendService(
-      { ...base, agentCommand, sharesMachine },
+      { ...base, backupAgentCommand: agentCommand, mayShareHostWithOtherCluster: sharesMachine },
       [...selfCommand(), ...args],
       start,
       forced,
@@ -160,7 +164,7 @@ export const frontendCommand = defineCommand({
 
 /** Returns a frontend that starts and supervises the servers of this machine. */
 function supervisingFrontendService(
-  base: CommonFrontendOptions & Pick<FrontendOptions, "agentCommand" | "sharesMachine">,
+  base: CommonFrontendOptions & Pick<FrontendOptions, "backupAgentCommand" | "mayShareHostWithOtherCluster">,
   command: readonly string[],
   initialServers: number | null,
   forced: ForceNewClusterIntent | null,
@@ -173,11 +177,11 @@ function supervisingFrontendService(
       const frontend = await startFrontend({
         ...base,
         initialServerCount: initialServers,
-        forced,
+        forceNewCluster: forced,
         version: RAFTKV_VERSION,
-        pages: pageResponse,
-        stop,
-        command,
+        webPageHandler: pageResponse,
+        startupAbortSignal: stop,
+        raftkvCommand: command,
       });
       return {
         startupMessage: startupBanner(config, {
@@ -228,7 +232,7 @@ function routingFrontendService(
         ...base,
         seeds,
         version: RAFTKV_VERSION,
-        pages: pageResponse,
+        webPageHandler: pageResponse,
       });
       return {
         startupMessage: startupBanner(base.config, {

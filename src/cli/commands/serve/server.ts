@@ -187,7 +187,7 @@ export const serverCommand = defineCommand({
             kind: "manual",
             id,
             ownAddresses: [own],
-            creationMethod: creation,
+            howToCreateFiles: creation,
             rejoinsIfListedByCluster: values["auto-rejoin"],
             forceNewCluster: forced,
           },

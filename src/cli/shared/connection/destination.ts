@@ -84,5 +84,5 @@ function resolveLoginOptions(
   }
   if (password !== undefined) return { userName: user, passwordFile, etcdctlPassword: password };
   const [name = "", ...rest] = user.split(":");
-  return { userName: name, passwordFile, etcdctlPassword: rest.join(":"), isFromVariable: true };
+  return { userName: name, passwordFile, etcdctlPassword: rest.join(":"), isUserNameFromEnvironment: true };
 }

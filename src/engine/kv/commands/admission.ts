@@ -21,7 +21,7 @@ export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
  * Adds `maxResultKeys` to a command that returns keys, so that all members enforce the same limit. Adds nothing at
  * cluster version 1, whose members would ignore the field.
  */
-export function withResultLimit(command: Command, clusterVersion: number): Command {
+export function withMaxResultKeys(command: Command, clusterVersion: number): Command {
   if (command.kind !== "operation" || clusterVersion < 2) return command;
   const { operation, maxResultKeys = MAX_RESULT_KEYS, request, routed } = command;
   const returnsKeys = operation.kind === "transaction" || operation.wantsFormer;

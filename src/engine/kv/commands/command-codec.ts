@@ -59,10 +59,10 @@ const ENCODED_TIMESTAMP_TAG = [(TIMESTAMP_TAG & 0x7f) | 0x80, TIMESTAMP_TAG >> 7
 const TIMESTAMP_FIELD_BYTES = 10;
 
 /** The values of the `kind` field in an encoded command. */
-const PUT_KIND_NUMBER = COMMAND_DECLARATIONS.put.number;
-const OPERATION_KIND_NUMBER = COMMAND_DECLARATIONS.operation.number;
+const PUT_KIND_NUMBER = COMMAND_DECLARATIONS.put.kindNumberInLog;
+const OPERATION_KIND_NUMBER = COMMAND_DECLARATIONS.operation.kindNumberInLog;
 const CODEC_BY_KIND_NUMBER = new Map(
-  Object.values(COMMAND_DECLARATIONS).map(({ number, codec }) => [number, codec]),
+  Object.values(COMMAND_DECLARATIONS).map(({ kindNumberInLog, codec }) => [kindNumberInLog, codec]),
 );
 assert(
   CODEC_BY_KIND_NUMBER.size === Object.keys(COMMAND_DECLARATIONS).length,
@@ -107,7 +107,7 @@ export function encodeCommand(
     writer.writeField(KIND_FIELD, OPERATION_KIND_NUMBER);
   } else {
     writer.writeBytes(encodeMessage(commandCodecOf(command.kind).encode(command)));
-    writer.writeField(KIND_FIELD, declarationOf(command).number);
+    writer.writeField(KIND_FIELD, declarationOf(command).kindNumberInLog);
   }
   if (author === undefined && command.timeMs === undefined) return writer.toBuffer(0);
   return writeTimestampField(writer.toBuffer(TIMESTAMP_FIELD_BYTES), command.timeMs ?? 0);
@@ -240,7 +240,7 @@ export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
   const cursor = new MessageCursor(bytes);
   if (
     !cursor.seekToTag(integerTag(KIND_FIELD)) ||
-    cursor.readInteger() !== COMMAND_DECLARATIONS.revokeLease.number
+    cursor.readInteger() !== COMMAND_DECLARATIONS.revokeLease.kindNumberInLog
   )
     return null;
   const command = decodeCommand(bytes);

@@ -35,7 +35,7 @@ interface CommandDeclaration<C extends CommandContent> {
    * The number that identifies this kind of command in a log entry's `kind` field. The numbers 1 and 2 are reserved for
    * entries that carry no command.
    */
-  readonly number: number;
+  readonly kindNumberInLog: number;
   /**
    * The command's encoder and decoder. "inline" means that command-codec.ts has a hand-written fast path for this
    * frequent command.
@@ -56,7 +56,7 @@ interface CommandDeclaration<C extends CommandContent> {
    * - "rights": users and roles.
    * - "metadata": anything else.
    */
-  readonly changes: "store" | "rights" | "metadata";
+  readonly modifiedPartOfState: "store" | "rights" | "metadata";
   /**
    * Returns whether the command may add data. Such a command is refused if the disk is full, the store's quota is
    * exceeded, or the NOSPACE alarm is active.
@@ -112,19 +112,19 @@ const alwaysEmpty = (): readonly never[] => [];
 
 export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]: CommandDeclaration<C> } = {
   put: {
-    number: 0,
+    kindNumberInLog: 0,
     codec: "inline",
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: (put) => [permissionNeededForPut(put)],
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "store",
+    modifiedPartOfState: "store",
     mayAddData: alwaysTrue,
     possiblePuts: (put) => [put],
     changesUserData: alwaysTrue,
     metricLabel: () => "Put",
   },
   putMany: {
-    number: 3,
+    kindNumberInLog: 3,
     codec: {
       encode: ({ writes }) => [[BATCH_FIELD, encodeWriteList(writes)]],
       decode: (entry) => {
@@ -136,27 +136,27 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ writes }) => writes.map(permissionNeededForPut),
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "store",
+    modifiedPartOfState: "store",
     mayAddData: alwaysTrue,
     possiblePuts: ({ writes }) => writes,
     changesUserData: alwaysTrue,
     metricLabel: () => "Txn",
   },
   operation: {
-    number: 4,
+    kindNumberInLog: 4,
     codec: "inline",
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ operation }, store) => permissionsNeededForOperation(operation, store),
     authDependsOnLeaseKeys: ({ operation }) =>
       putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
-    changes: "store",
+    modifiedPartOfState: "store",
     mayAddData: ({ operation }) => putsOf(operation).length > 0,
     possiblePuts: ({ operation }) => putsOf(operation),
     changesUserData: alwaysTrue,
     metricLabel: ({ operation }) => METRIC_LABEL_BY_OPERATION[operation.kind],
   },
   grantLease: {
-    number: 5,
+    kindNumberInLog: 5,
     codec: {
       encode: ({ lease, ttlSeconds }) => [
         [LEASE_FIELD, lease],
@@ -171,14 +171,14 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: alwaysEmpty,
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "store",
+    modifiedPartOfState: "store",
     mayAddData: alwaysTrue,
     possiblePuts: alwaysEmpty,
     changesUserData: alwaysTrue,
     metricLabel: () => "LeaseGrant",
   },
   revokeLease: {
-    number: 6,
+    kindNumberInLog: 6,
     codec: {
       encode: ({ lease }) => [[LEASE_FIELD, lease]],
       decode: (entry) => ({ kind: "revokeLease", lease: decodeLeaseId(entry) }),
@@ -186,14 +186,14 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ lease }, store) => permissionsNeededForLease(lease, store),
     authDependsOnLeaseKeys: ({ lease }) => lease !== NO_LEASE,
-    changes: "store",
+    modifiedPartOfState: "store",
     mayAddData: alwaysFalse,
     possiblePuts: alwaysEmpty,
     changesUserData: alwaysTrue,
     metricLabel: () => "LeaseRevoke",
   },
   compact: {
-    number: 7,
+    kindNumberInLog: 7,
     codec: {
       encode: ({ revision }) => [[REVISION_FIELD, revision]],
       decode: (entry) => ({
@@ -204,14 +204,14 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: alwaysEmpty,
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "store",
+    modifiedPartOfState: "store",
     mayAddData: alwaysFalse,
     possiblePuts: alwaysEmpty,
     changesUserData: alwaysFalse,
     metricLabel: () => "Compaction",
   },
   auth: {
-    number: 8,
+    kindNumberInLog: 8,
     codec: {
       encode: ({ change }) => [[AUTH_CHANGE_FIELD, encodeAuthChange(change)]],
       decode: (entry) => {
@@ -223,14 +223,14 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: alwaysEmpty,
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "rights",
+    modifiedPartOfState: "rights",
     mayAddData: alwaysFalse,
     possiblePuts: alwaysEmpty,
     changesUserData: alwaysTrue,
     metricLabel: () => "Auth",
   },
   clusterInfo: {
-    number: 9,
+    kindNumberInLog: 9,
     codec: {
       encode: ({ change }) => [[CLUSTER_INFO_CHANGE_FIELD, JSON.stringify(change)]],
       decode: (entry) => {
@@ -244,14 +244,14 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: ({ change }) => MIN_VERSION_BY_CHANGE_KIND[change.kind],
     requiredPermissions: () => ["root"],
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "metadata",
+    modifiedPartOfState: "metadata",
     mayAddData: alwaysFalse,
     possiblePuts: alwaysEmpty,
     changesUserData: ({ change }) => change.kind !== "archive",
     metricLabel: () => "ClusterInfo",
   },
   leaseTimes: {
-    number: 10,
+    kindNumberInLog: 10,
     codec: {
       encode: ({ savedTtls }) => savedTtls.map(encodeSavedLeaseTtl),
       decode: (entry) => ({
@@ -264,14 +264,14 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => MIN_VERSION_FOR_SAVED_TTLS,
     requiredPermissions: () => ["root"],
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "metadata",
+    modifiedPartOfState: "metadata",
     mayAddData: alwaysFalse,
     possiblePuts: alwaysEmpty,
     changesUserData: alwaysFalse,
     metricLabel: () => "leaseTimes",
   },
   standby: {
-    number: 11,
+    kindNumberInLog: 11,
     codec: {
       encode: ({ step }) => [[STANDBY_UPDATE_FIELD, encodeStandbyUpdate(step)]],
       decode: (entry) => {
@@ -283,14 +283,14 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => MIN_VERSION_FOR_STANDBY,
     requiredPermissions: () => ["root"],
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "store",
+    modifiedPartOfState: "store",
     mayAddData: ({ step }) => addsData(step),
     possiblePuts: alwaysEmpty,
     changesUserData: ({ step }) => addsData(step) || step.users !== "" || step.revision > 0,
     metricLabel: () => "Standby",
   },
   baseWrites: {
-    number: 15,
+    kindNumberInLog: 15,
     codec: {
       encode: ({ writes, fingerprint }) => [
         [BATCH_FIELD, encodeWriteList(writes)],
@@ -306,7 +306,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ writes }) => writes.map(permissionNeededForPut),
     authDependsOnLeaseKeys: alwaysFalse,
-    changes: "store",
+    modifiedPartOfState: "store",
     // These writes come from the log of an earlier release, which has already acknowledged them to clients. They must
     // be applied even if space is short.
     mayAddData: alwaysFalse,

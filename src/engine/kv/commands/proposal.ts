@@ -1,6 +1,6 @@
 /** Checks and encodes a command for the log. Every command that a member proposes or routes goes through this module. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { withResultLimit } from "./admission.ts";
+import { withMaxResultKeys } from "./admission.ts";
 import { validateEncodedCommand, encodeCommand } from "./command-codec.ts";
 import type { Command, RetryIds } from "./command.ts";
 import { COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
@@ -32,11 +32,14 @@ export function encodeProposal(
     const error = `the request needs cluster version ${version}, and this cluster has ${clusterVersion}: upgrade all members`;
     return { kind: "unsupported", error };
   }
-  const bytes = encodeCommand(withResultLimit(command, clusterVersion), routed, author);
-  return { bytes, changesAuth: declaration.changes === "rights" };
+  const bytes = encodeCommand(withMaxResultKeys(command, clusterVersion), routed, author);
+  return { bytes, changesAuth: declaration.modifiedPartOfState === "rights" };
 }
 
 /** Validates a command that another member has encoded. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function forwardedProposal(bytes: Buffer): Proposal {
-  return { bytes, changesAuth: COMMAND_DECLARATIONS[validateEncodedCommand(bytes)].changes === "rights" };
+  return {
+    bytes,
+    changesAuth: COMMAND_DECLARATIONS[validateEncodedCommand(bytes)].modifiedPartOfState === "rights",
+  };
 }

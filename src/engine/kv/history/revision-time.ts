@@ -32,8 +32,8 @@ export function* convertBetweenRevisionAndTime(
   }
   /** Returns the first revision at or after `from` that has a timestamp, or the current revision plus 1 if none has. */
   function* nextKnown(from: Revision): Steps<Revision> {
-    if (stamps.firstRevision === 0) return present + 1;
-    let revision = Math.max(from, stamps.firstRevision);
+    if (stamps.firstStampedRevision === 0) return present + 1;
+    let revision = Math.max(from, stamps.firstStampedRevision);
     while (revision <= present && (yield* timeOf(revision)) === 0) revision += 1;
     return revision;
   }
@@ -45,7 +45,7 @@ export function* convertBetweenRevisionAndTime(
         ? answer("compacted", compacted)
         : answer("found", query.revision);
     }
-    if (query.timeMs > Math.max(nowMs, stamps.timeMs)) return yield* answer("future", present);
+    if (query.timeMs > Math.max(nowMs, stamps.clusterTimeMs)) return yield* answer("future", present);
     // Binary search invariant: revisions below `low` were committed at or before the query time. Revisions from `high`
     // on were committed after it.
     const oldest = Math.max(1, compacted);

@@ -21,7 +21,7 @@ export function* visitKeySizes(
 ): Steps<void> {
   const { revision, compactedRevision } = store;
   const pace = store.newWorkBudget();
-  const batch = Math.min(VERSIONS_PER_BATCH, store.stepKeys);
+  const batch = Math.min(VERSIONS_PER_BATCH, store.maxKeysPerStep);
   let key = "";
   let bytes = 0;
   let historyBytes = 0;

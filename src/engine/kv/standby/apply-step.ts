@@ -73,7 +73,7 @@ function findRefusalReason(
       ? step.formerAgent === standby.agent
       : step.agent === standby.agent && step.sequence === standby.sequence + 1;
   if (standby.isOpen || !isNext) return "superseded";
-  return step.parts === 0 || step.parts === store.staged.count ? null : "misfit";
+  return step.parts === 0 || step.parts === store.stagedStandbyChunks.count ? null : "misfit";
 }
 
 /**
@@ -84,7 +84,7 @@ function* applyToStore(context: StandbyCommandContext, step: StandbyUpdate): Ste
   const { store } = context;
   switch (step.action) {
     case "stage":
-      store.staged.add(step.items);
+      store.stagedStandbyChunks.add(step.items);
       return store;
     case "load":
       return yield* buildStoreFromCopyOfSource(context, step);
@@ -99,7 +99,7 @@ function* applyToStore(context: StandbyCommandContext, step: StandbyUpdate): Ste
       break;
     case "claim":
   }
-  store.staged.clear();
+  store.stagedStandbyChunks.clear();
   return store;
 }
 
@@ -109,14 +109,15 @@ function* applyToStore(context: StandbyCommandContext, step: StandbyUpdate): Ste
  * returns false or an item is malformed.
  */
 export function* visitCopiedVersionsAndLeases(
-  store: Pick<StoreReader, "staged" | "newWorkBudget">,
+  store: Pick<StoreReader, "stagedStandbyChunks" | "newWorkBudget">,
   { parts, items }: StandbyUpdate,
   visit: (item: CopiedKeyVersion | CopiedLease) => boolean,
 ): Steps<boolean> {
   const pace = store.newWorkBudget();
   try {
     for (let part = 0; part <= parts; part++) {
-      const bytes = part === parts ? items : yield* retryAfterRepair(() => store.staged.read(part));
+      const bytes =
+        part === parts ? items : yield* retryAfterRepair(() => store.stagedStandbyChunks.read(part));
       if (bytes === null) return false;
       for (const item of decodeCopiedVersionsAndLeases(bytes)) {
         if (!visit(item)) return false;
@@ -205,6 +206,6 @@ function* buildStoreFromCopyOfSource(
   if (!isOrdered || revision !== Math.max(reached, compactedRevision)) return null;
   for (const id of placeholders) applyCopiedLease(store, { id, ttlSeconds: 0 }, logIndex);
   store.setRevisionsAfterLoad(revision, compactedRevision);
-  store.stamps.updateClusterTime(old.stamps.timeMs);
+  store.stamps.updateClusterTime(old.stamps.clusterTimeMs);
   return store;
 }

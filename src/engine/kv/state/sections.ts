@@ -46,17 +46,17 @@ export function* packSections<T>(
 }
 
 export function encodeStampStateFields({
-  firstRevision,
+  firstStampedRevision,
   clusterTimeMs,
   sealedBlocksChecksum,
-  newestBlock,
+  encodedNewestStampBlock,
   lastBackwardJump,
 }: CheckpointedStamps): readonly Scalar[] {
   return [
-    firstRevision,
+    firstStampedRevision,
     clusterTimeMs,
     sealedBlocksChecksum,
-    newestBlock.toString("base64"),
+    encodedNewestStampBlock.toString("base64"),
     ...(lastBackwardJump ?? []),
   ];
 }
@@ -76,10 +76,10 @@ export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boole
   const lastBackwardJump = stepped === 0 ? null : ([stepped, fromMs] as const);
   try {
     stamps.restore({
-      firstRevision,
+      firstStampedRevision: firstRevision,
       clusterTimeMs: timeMs,
       sealedBlocksChecksum: checksum,
-      newestBlock: Buffer.from(newest, "base64"),
+      encodedNewestStampBlock: Buffer.from(newest, "base64"),
       lastBackwardJump,
     });
     return true;

@@ -123,7 +123,9 @@ export class FrozenStore {
     const { stamps } = this.#store;
     const found: Revision[] = [];
     const newest =
-      this.stamps.newestBlock.length === 0 ? 0 : StampBlock.decode(this.stamps.newestBlock).firstRevision;
+      this.stamps.encodedNewestStampBlock.length === 0
+        ? 0
+        : StampBlock.decode(this.stamps.encodedNewestStampBlock).firstRevision;
     const note = (revision: Revision): void => {
       const start = blockStartOf(revision);
       if (start < newest && start !== found.at(-1) && stamps.storedStampBlockFor(start) !== null)

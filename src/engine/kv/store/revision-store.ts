@@ -62,13 +62,13 @@ export class RevisionStore implements StoreReader, QueryableStore {
   readonly keyIndex = new KeyIndex(this.keys, this.versions);
   readonly history = new ChangeHistory(this);
   readonly stamps = new Stamps(this);
-  readonly staged = new StagedStandbyChunks(this);
+  readonly stagedStandbyChunks = new StagedStandbyChunks(this);
   readonly keyDeleter = new KeyDeleter(this);
   readonly spaceReclaimer: SpaceReclaimer = new SpaceReclaimer(this, this.keyDeleter);
   readonly writer: StoreWriter = new StoreWriter(this, this.keyDeleter, this.spaceReclaimer);
   readonly #versionChainSkipPointers = new VersionChainSkipPointers(this.versions);
-  counts = new StoreOperationCounts();
-  onResize: StoreReader["onResize"] = null;
+  operationCounts = new StoreOperationCounts();
+  onKeyValueSizeChange: StoreReader["onKeyValueSizeChange"] = null;
   #compactedRevision: Revision = 0;
 
   get revision(): Revision {
@@ -91,7 +91,7 @@ export class RevisionStore implements StoreReader, QueryableStore {
 
   /** The disk space used by the live keys and the history. */
   get liveAndHistoryBytes(): number {
-    return this.segments.liveBytes - this.staged.byteLength;
+    return this.segments.liveBytes - this.stagedStandbyChunks.byteLength;
   }
 
   /** The approximate memory use of the index. */
@@ -106,17 +106,17 @@ export class RevisionStore implements StoreReader, QueryableStore {
       liveBytes: segments.liveBytes,
       fileBytes: segments.totalBytes,
       memoryBytes,
-      pins: segments.pins.size,
-      isFreeing: this.spaceReclaimer.hasVersionsToFree,
+      pinCount: segments.pins.size,
+      hasVersionsToFree: this.spaceReclaimer.hasVersionsToFree,
     };
   }
 
-  get stepKeys(): number {
+  get maxKeysPerStep(): number {
     return this.segments.tuning.stepKeys;
   }
 
   newWorkBudget(): WorkBudget {
-    return new WorkBudget(this.stepKeys, this.segments.tuning.nowMs);
+    return new WorkBudget(this.maxKeysPerStep, this.segments.tuning.nowMs);
   }
 
   get(key: ByteString): KeyVersionWithValue | null {

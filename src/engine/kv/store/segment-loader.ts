@@ -117,7 +117,7 @@ export class SegmentLoader {
     if (head.keyLength === 0 && (holdsRevisionStampBlock(head) || isStagedStandbyChunk(head))) {
       const id = holdsRevisionStampBlock(head)
         ? store.stamps.allocateIdForLoadedBlock(modRevision)
-        : store.staged.allocateIdForLoadedChunk(version);
+        : store.stagedStandbyChunks.allocateIdForLoadedChunk(version);
       if (id !== null) this.#setValueLocation(id, head);
       return id !== null;
     }

@@ -20,13 +20,13 @@ type BackwardClockJump = readonly [revision: Revision, fromMs: number];
 /** The state of the stamps, as saved in a checkpoint. */
 export interface CheckpointedStamps {
   /** The first revision that was ever given a stamp, even if it is now compacted. 0 if there is none. */
-  readonly firstRevision: Revision;
+  readonly firstStampedRevision: Revision;
   /** The cluster's clock, which follows the timestamps of the applied log entries. 0 if no entry has had a timestamp. */
   readonly clusterTimeMs: number;
   /** The running CRC-32 of all stamp blocks before the newest one, including blocks that have since been freed. */
   readonly sealedBlocksChecksum: number;
   /** The newest block in encoded form, or an empty buffer if there is no block. */
-  readonly newestBlock: Buffer;
+  readonly encodedNewestStampBlock: Buffer;
   /** The most recent backward clock jump, or null if there was none. */
   readonly lastBackwardJump: BackwardClockJump | null;
 }
@@ -56,7 +56,7 @@ export class Stamps {
    * revisions.
    */
   readonly #stampBlocksByFirstRevision = new Map<Revision, RefCountedStampBlock>();
-  #firstRevision: Revision = 0;
+  #firstStampedRevision: Revision = 0;
   #clusterTimeMs = 0;
   #sealedBlocksChecksum = 0;
   #lastBackwardJump: BackwardClockJump | null = null;
@@ -70,12 +70,12 @@ export class Stamps {
   }
 
   /** The first revision that has a stamp, or 0 if none has. */
-  get firstRevision(): Revision {
-    return this.#firstRevision;
+  get firstStampedRevision(): Revision {
+    return this.#firstStampedRevision;
   }
 
   /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
-  get timeMs(): number {
+  get clusterTimeMs(): number {
     return this.#clusterTimeMs;
   }
 
@@ -90,12 +90,12 @@ export class Stamps {
 
   get state(): CheckpointedStamps {
     const newest = this.#newestBlock?.encode() ?? Buffer.alloc(0);
-    const { firstRevision, timeMs, lastBackwardJump } = this;
+    const { firstStampedRevision, clusterTimeMs, lastBackwardJump } = this;
     return {
-      firstRevision,
-      clusterTimeMs: timeMs,
+      firstStampedRevision,
+      clusterTimeMs,
       sealedBlocksChecksum: this.#sealedBlocksChecksum,
-      newestBlock: newest,
+      encodedNewestStampBlock: newest,
       lastBackwardJump,
     };
   }
@@ -154,7 +154,7 @@ export class Stamps {
    */
   add(revision: Revision, versions: number, author: ByteString | null): void {
     if (author !== null) {
-      this.#firstRevision ||= revision;
+      this.#firstStampedRevision ||= revision;
       const fromMs = this.#newestBlock?.lastTimeMs ?? 0;
       if (this.#clusterTimeMs < fromMs) this.#lastBackwardJump = [revision, fromMs];
       if (this.#newestBlock === null || revision >= this.#newestBlock.firstRevision + REVISIONS_PER_BLOCK) {
@@ -171,7 +171,7 @@ export class Stamps {
    * they are freed. Frees the revision's stamp block once no key version needs it.
    */
   adjustStampBlockRefCount(revision: Revision, versions: number): void {
-    if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
+    if (this.#firstStampedRevision === 0 || revision < this.#firstStampedRevision) return;
     const start = blockStartOf(revision);
     const held = this.#getOrCreateRefCountedBlock(start);
     held.referenceCount += versions;
@@ -201,14 +201,15 @@ export class Stamps {
    * malformed.
    */
   restore({
-    firstRevision,
+    firstStampedRevision,
     clusterTimeMs,
     sealedBlocksChecksum,
-    newestBlock,
+    encodedNewestStampBlock,
     lastBackwardJump,
   }: CheckpointedStamps): void {
-    this.#newestBlock = newestBlock.length === 0 ? null : StampBlock.decode(newestBlock);
-    this.#firstRevision = firstRevision;
+    this.#newestBlock =
+      encodedNewestStampBlock.length === 0 ? null : StampBlock.decode(encodedNewestStampBlock);
+    this.#firstStampedRevision = firstStampedRevision;
     this.#clusterTimeMs = clusterTimeMs;
     this.#sealedBlocksChecksum = sealedBlocksChecksum;
     this.#lastBackwardJump = lastBackwardJump;

@@ -33,22 +33,22 @@ export interface StoreReader {
   readonly revision: Revision;
   /** The oldest readable revision, or 0 if the store was never compacted. */
   readonly compactedRevision: Revision;
-  readonly staged: Pick<StagedStandbyChunks, "read" | "byteLength">;
+  readonly stagedStandbyChunks: Pick<StagedStandbyChunks, "read" | "byteLength">;
   readonly leases: LeaseReader;
   readonly history: Pick<
     ChangeHistory,
     "end" | "firstChangeSince" | "revisionOf" | "versionIdOf" | "changeNumberOf" | "previousVersionOf"
   >;
-  readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs" | "lastBackwardJump">;
-  readonly counts: StoreOperationCounts;
+  readonly stamps: Pick<Stamps, "at" | "firstStampedRevision" | "clusterTimeMs" | "lastBackwardJump">;
+  readonly operationCounts: StoreOperationCounts;
   readonly usage: StoreUsage;
   /**
    * Called for each put or deletion, with the number of bytes by which the live data grows or shrinks. api/limits/ uses
    * it to track quotas.
    */
-  onResize: ((key: ByteString, bytes: number) => void) | null;
+  onKeyValueSizeChange: ((key: ByteString, bytes: number) => void) | null;
   /** How many keys a long operation may process before it yields to the event loop. */
-  readonly stepKeys: number;
+  readonly maxKeysPerStep: number;
   /** Returns a new `WorkBudget`, which tells one long computation when to yield to the event loop. */
   newWorkBudget(): WorkBudget;
 
@@ -127,6 +127,6 @@ export interface StoreUsage {
   readonly fileBytes: number;
   /** The approximate memory use of the index. */
   readonly memoryBytes: number;
-  readonly pins: number;
-  readonly isFreeing: boolean;
+  readonly pinCount: number;
+  readonly hasVersionsToFree: boolean;
 }

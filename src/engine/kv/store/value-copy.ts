@@ -20,7 +20,8 @@ export function readValueForRepair(
 ): Buffer | DamagedValueError | null {
   const keyless =
     key === ""
-      ? (store.staged.findByChecksum(valueChecksum) ?? store.stamps.storedStampBlockFor(modRevision))
+      ? (store.stagedStandbyChunks.findByChecksum(valueChecksum) ??
+        store.stamps.storedStampBlockFor(modRevision))
       : null;
   const version =
     keyless?.valueChecksum === valueChecksum

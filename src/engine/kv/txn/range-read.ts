@@ -108,7 +108,7 @@ export function shouldDeferReadingRange(store: StoreReader, operation: RangeOper
   // A sort needs a lot of memory, so it is never deferred. Deferred reads run while responses are sent, so many sorts
   // could run at once. A read that is not deferred runs while its log entry is applied, one entry at a time.
   if (countOnly || sortBy !== "key" || hasRevisionFilters(operation)) return false;
-  return (limit <= 0 || limit > store.stepKeys) && store.count(range) > store.stepKeys;
+  return (limit <= 0 || limit > store.maxKeysPerStep) && store.count(range) > store.maxKeysPerStep;
 }
 
 /**

@@ -40,9 +40,9 @@ export function encodeResult(result: OperationResult): Buffer {
 export function writeResponseFields(out: MessageWriter, result: OperationResult, isAlone = true): void {
   switch (result.kind) {
     case "put":
-      return writeVersions(out, PUT_RESPONSE_FIELDS.prev_kv, result.former, isAlone);
+      return writeVersions(out, PUT_RESPONSE_FIELDS.prev_kv, result.previousVersions, isAlone);
     case "delete":
-      writeVersions(out, DELETE_RANGE_RESPONSE_FIELDS.prev_kvs, result.former, isAlone);
+      writeVersions(out, DELETE_RANGE_RESPONSE_FIELDS.prev_kvs, result.previousVersions, isAlone);
       return out.writeField(DELETE_RANGE_RESPONSE_FIELDS.deleted, result.count);
     case "range":
       out.writeField(RANGE_RESPONSE_FIELDS.count, result.count);
@@ -91,7 +91,7 @@ export function encodedResultSize(result: OperationResult, maxBytes: number): nu
   }
   let bytes = result.kind === "put" ? 0 : varintFieldSize(result.count);
   if (result.kind === "range") bytes += varintFieldSize(Number(result.more));
-  const list = result.kind === "range" ? result.versions : result.former;
+  const list = result.kind === "range" ? result.versions : result.previousVersions;
   // Each version takes at least one byte, so a list this long cannot fit. Returning early avoids evaluating a lazy
   // list.
   if (list.length > maxBytes) return list.length;
@@ -111,7 +111,7 @@ export function encodedResponseOpSize(result: OperationResult, maxBytes: number)
 /** Returns every list of key versions in a result, including those of nested transactions. */
 export function keyVersionListsIn(result: OperationResult): readonly VersionList[] {
   if (result.kind === "transaction") return result.results.flatMap(keyVersionListsIn);
-  return [result.kind === "range" ? result.versions : result.former];
+  return [result.kind === "range" ? result.versions : result.previousVersions];
 }
 
 /** Writes versions as a repeated KeyValue field. Starts with the last one, because MessageWriter writes backwards. */

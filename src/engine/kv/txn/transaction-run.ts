@@ -86,8 +86,8 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
         operations.some(mayReturnManyKeys) &&
         (yield* countResultKeys(run, operations)) > maxResultKeys;
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
-  if (operations.length > 1) store.counts.multiOperationTxnCount += 1;
-  for (const { kind } of operations) if (kind === "range") store.counts.rangeReads += 1;
+  if (operations.length > 1) store.operationCounts.multiOperationTxnCount += 1;
+  for (const { kind } of operations) if (kind === "range") store.operationCounts.rangeReads += 1;
   return { kind: "done", result: yield* executeBranch(run, decided, operations) };
 }
 
@@ -309,7 +309,7 @@ function* executeBranch(
         kind: "delete",
         revision: changed.revisionIfCommitted,
         count,
-        former: new VersionList(store, former),
+        previousVersions: new VersionList(store, former),
       });
     } else if (operation.sortBy === "value" && writer !== undefined)
       results.push(yield* readSortedByValue(run, operation));
@@ -375,7 +375,7 @@ function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<Byt
     const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
     try {
       version?.readValue(bytes, 0, true);
-      store.counts.bytesCopiedByIgnoreValuePuts += bytes.length;
+      store.operationCounts.bytesCopiedByIgnoreValuePuts += bytes.length;
       return { bytes, start: 0, length: bytes.length };
     } catch (error) {
       if (!(error instanceof DamagedValueError) || error.intactCopySearchState === "abandoned") throw error;
@@ -398,6 +398,6 @@ function put(
   return {
     kind: "put",
     revision: writer.revisionIfCommitted,
-    former: new VersionList(store, ids),
+    previousVersions: new VersionList(store, ids),
   };
 }

@@ -84,14 +84,14 @@ export type OperationResult = PutResult | DeleteResult | RangeResult | TxnOperat
 export interface PutResult extends ResultWithRevision {
   readonly kind: "put";
   /** The previous version, if there was one and it was requested. */
-  readonly former: VersionList;
+  readonly previousVersions: VersionList;
 }
 
 export interface DeleteResult extends ResultWithRevision {
   readonly kind: "delete";
   readonly count: number;
   /** The deleted versions, if they were requested. */
-  readonly former: VersionList;
+  readonly previousVersions: VersionList;
 }
 
 export interface RangeResult extends ResultWithRevision {

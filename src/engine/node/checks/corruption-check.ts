@@ -60,7 +60,7 @@ export class CorruptionCheck {
     this.#propose = propose;
     // Infinity turns off only the periodic checks. history-guard.ts can still raise a CORRUPT alarm, and
     // `#probeAlarmedMembers` then triggers a check to clear it.
-    this.#intervalMs = node.corruptCheckMs || Infinity;
+    this.#intervalMs = node.corruptionCheckIntervalMs || Infinity;
     this.#nextCheckAtMs = node.clock.nowMs() + this.#intervalMs;
   }
 

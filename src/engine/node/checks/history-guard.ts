@@ -70,8 +70,8 @@ export class LogDivergenceGuard {
       flush: () => transport.flush?.(),
       setPeers: (peers) => transport.setPeers(peers),
       connectToDetectPeerExit: (to, onEnd) => transport.connectToDetectPeerExit(to, onEnd),
-      reachPeers: () => transport.reachPeers?.() ?? 0,
-      sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
+      connectAndCountReachablePeers: () => transport.connectAndCountReachablePeers?.() ?? 0,
+      msSinceUploadProgress: (to) => transport.msSinceUploadProgress?.(to) ?? null,
       close: () => transport.close(),
     };
   }

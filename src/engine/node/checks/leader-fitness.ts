@@ -32,7 +32,7 @@ const REPLICATION_STALL_TIMEOUT_MS = 2500;
  * How long a leader must run without a fault to count as healthy, as a multiple of `#replicationStallTimeoutMs`. Once
  * the cluster has a healthy leader, this member's resign cooldown ends early.
  */
-const TIME_UNTIL_HEALTHY_MULTIPLIER = 2;
+const STALL_TIMEOUTS_UNTIL_LEADER_HEALTHY = 2;
 /**
  * The minimum time between two resignations of this member, as a multiple of `#replicationStallTimeoutMs`. By default,
  * that is 24 × 2.5 s = 1 minute.
@@ -121,7 +121,7 @@ export class LeaderFitnessCheck {
     this.#leaderHealthyForMs =
       why === null && status.leaderId !== null ? this.#leaderHealthyForMs + elapsedMs : 0;
     this.#remainingResignCooldownMs =
-      this.#leaderHealthyForMs >= TIME_UNTIL_HEALTHY_MULTIPLIER * this.#replicationStallTimeoutMs
+      this.#leaderHealthyForMs >= STALL_TIMEOUTS_UNTIL_LEADER_HEALTHY * this.#replicationStallTimeoutMs
         ? 0
         : this.#remainingResignCooldownMs - elapsedMs;
     if (why === null || this.#remainingResignCooldownMs > 0) return;
@@ -163,7 +163,7 @@ export class LeaderFitnessCheck {
       if (matchIndex === lastLogIndex || reply.isWritingSlowly === true) continue;
       const before = this.#stallsByFollower.get(id);
       const waitedMs = before?.matchIndex === matchIndex ? before.stalledForMs + elapsedMs : 0;
-      const ms = Math.min(waitedMs, this.#dependencies.transport.sinceProgressMs?.(id) ?? Infinity);
+      const ms = Math.min(waitedMs, this.#dependencies.transport.msSinceUploadProgress?.(id) ?? Infinity);
       waits.set(id, { matchIndex, stalledForMs: ms });
       if (ms >= this.#replicationStallTimeoutMs) starved += 1;
     }

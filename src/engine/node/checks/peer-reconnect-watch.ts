@@ -17,13 +17,13 @@ const STARTUP_CAMPAIGN_DELAY_MS = 150;
 
 interface ReconnectDetectorDependencies extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "electionTimeoutMinTicks" | "heartbeatTicks">;
-  readonly transport: Pick<Transport, "reachPeers">;
+  readonly transport: Pick<Transport, "connectAndCountReachablePeers">;
 }
 
 export class PeerReconnectDetector {
   readonly #dependencies: ReconnectDetectorDependencies;
   #lastSeenTerm: Term;
-  #hasVoted: boolean;
+  #hasVotedInLastSeenTerm: boolean;
   /**
    * The number of reachable peers at the last poll. An increase triggers an early election. It is set to Infinity,
    * which no count can exceed, if there is a leader or an election that must not be interrupted.
@@ -39,7 +39,7 @@ export class PeerReconnectDetector {
   constructor(parts: ReconnectDetectorDependencies) {
     this.#dependencies = parts;
     this.#lastSeenTerm = parts.raft.status().currentTerm;
-    this.#hasVoted = parts.raft.status().votedFor !== null;
+    this.#hasVotedInLastSeenTerm = parts.raft.status().votedFor !== null;
     this.#campaignDelayTicks = Math.floor(STARTUP_CAMPAIGN_DELAY_MS / parts.tickMs);
   }
 
@@ -47,12 +47,12 @@ export class PeerReconnectDetector {
     const { raft, raftOptions, transport, wake } = this.#dependencies;
     const { leaderId, currentTerm, votedFor, configuration } = raft.status();
     if (currentTerm !== this.#lastSeenTerm) this.#giveOtherCandidateTimeToWin(currentTerm);
-    if (votedFor !== null && !this.#hasVoted) {
+    if (votedFor !== null && !this.#hasVotedInLastSeenTerm) {
       // After voting, give the candidate a full election timeout, because disks may be slow.
       this.#campaignDelayTicks = raftOptions.electionTimeoutMinTicks;
       this.#reachablePeerCount = Infinity;
     }
-    this.#hasVoted = votedFor !== null;
+    this.#hasVotedInLastSeenTerm = votedFor !== null;
     this.#campaignDelayTicks = Math.max(0, this.#campaignDelayTicks - 1);
     if (leaderId !== null) {
       this.#reachablePeerCount = Infinity;
@@ -60,7 +60,7 @@ export class PeerReconnectDetector {
     }
     if (leaderId !== null || this.#campaignDelayTicks > 0) return;
     const before = this.#reachablePeerCount;
-    this.#reachablePeerCount = transport.reachPeers?.() ?? 0;
+    this.#reachablePeerCount = transport.connectAndCountReachablePeers?.() ?? 0;
     // Campaign only if a majority is reachable. While this member campaigns, it denies its pre-vote to rivals that it
     // outranks (`outranksCandidate`). So a hopeless campaign could block a member that can win.
     if (
@@ -79,7 +79,7 @@ export class PeerReconnectDetector {
    */
   #giveOtherCandidateTimeToWin(term: Term): void {
     this.#lastSeenTerm = term;
-    this.#hasVoted = false;
+    this.#hasVotedInLastSeenTerm = false;
     this.#campaignDelayTicks = 3 * this.#dependencies.raftOptions.heartbeatTicks;
     this.#reachablePeerCount = this.#mayInterruptOngoingElection ? 0 : Infinity;
     this.#mayInterruptOngoingElection = false;

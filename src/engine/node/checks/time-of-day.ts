@@ -19,7 +19,7 @@ const MAX_CLOCK_SKEW_MS = 2000;
 /** Changes of a peer's clock offset below this are ignored as noise. */
 const CLOCK_JITTER_TOLERANCE_MS = 10;
 
-type WallClockDependencies = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
+type WallClockDependencies = Pick<NodeContext, "nowEpochMs" | "onEvent"> & {
   readonly clock: Pick<Clock, "nowMs">;
   readonly raft: { status(): Pick<RaftStatus, "configuration"> };
 };
@@ -47,11 +47,11 @@ export class ClusterWallClock {
    * member has no wall clock.
    */
   nowEpochMs(): number | null {
-    const { timeOfDay, clock, onEvent } = this.#dependencies;
-    if (timeOfDay === undefined) return null;
+    const { nowEpochMs, clock, onEvent } = this.#dependencies;
+    if (nowEpochMs === undefined) return null;
     // Recompute the median, so that the clock of a removed member stops counting.
     if (this.#usesMedianOfMemberClocks) this.#updateMedianOffsets();
-    const ownMs = timeOfDay();
+    const ownMs = nowEpochMs();
     const steadyMs = clock.nowMs();
     const medianMs = Math.min(
       Math.max(ownMs, steadyMs + this.#lowerMedianPeerClockOffsetMs),
@@ -66,8 +66,8 @@ export class ClusterWallClock {
 
   /** This machine's uncorrected wall-clock time, for replies and statuses. */
   get localWallClockMs(): number | undefined {
-    const { timeOfDay } = this.#dependencies;
-    return timeOfDay === undefined ? undefined : Math.floor(timeOfDay());
+    const { nowEpochMs } = this.#dependencies;
+    return nowEpochMs === undefined ? undefined : Math.floor(nowEpochMs());
   }
 
   /** Records a peer's wall-clock time. Peers of earlier releases send none. */

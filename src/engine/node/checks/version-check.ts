@@ -38,23 +38,23 @@ export class ClusterVersionMonitor {
     this.#lastSeenClusterVersion = node.machine.clusterInfo.version;
   }
 
-  get #supportedVersion(): number {
-    return this.#node.supportedVersion?.() ?? MAX_SUPPORTED_CLUSTER_VERSION;
+  get #maxSupportedClusterVersion(): number {
+    return this.#node.maxSupportedClusterVersion?.() ?? MAX_SUPPORTED_CLUSTER_VERSION;
   }
 
   buildClusterVersionReply(): ClusterVersionReply {
     const { clusterInfo, appliedIndex } = this.#node.machine;
     return {
       kind: "versionsReply",
-      cluster: clusterInfo.version,
-      supported: this.#supportedVersion,
+      clusterVersion: clusterInfo.version,
+      maxSupportedClusterVersion: this.#maxSupportedClusterVersion,
       appliedIndex,
     };
   }
 
   /** Stops the node, and returns true, if this program does not support the cluster version. */
   stopIfUnsupported(version: number): boolean {
-    const error = programTooOldError(version, this.#supportedVersion);
+    const error = programTooOldError(version, this.#maxSupportedClusterVersion);
     if (error !== null) this.#node.fail(error);
     return error !== null;
   }
@@ -72,7 +72,11 @@ export class ClusterVersionMonitor {
     if (role !== "leader") {
       if (!this.#hasCheckedVersionWithLeader && leaderId !== null)
         this.#runPollIfDue(() => this.#fetchVersionAndStopIfUnsupported(leaderId));
-    } else if (version < this.#supportedVersion && noopIndex !== null && machine.appliedIndex >= noopIndex) {
+    } else if (
+      version < this.#maxSupportedClusterVersion &&
+      noopIndex !== null &&
+      machine.appliedIndex >= noopIndex
+    ) {
       this.#runPollIfDue(() => this.#tryRaiseVersion(status, noopIndex));
     }
   }
@@ -87,7 +91,7 @@ export class ClusterVersionMonitor {
 
   async #fetchVersionAndStopIfUnsupported(leaderId: MemberId): Promise<void> {
     const reply = await this.#requestClusterVersionInfo(leaderId);
-    this.#hasCheckedVersionWithLeader = reply !== null && !this.stopIfUnsupported(reply.cluster);
+    this.#hasCheckedVersionWithLeader = reply !== null && !this.stopIfUnsupported(reply.clusterVersion);
   }
 
   async #tryRaiseVersion(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
@@ -104,8 +108,10 @@ export class ClusterVersionMonitor {
     const sinceMs = clock.nowMs();
     const replies = await Promise.all(configuration.map(({ id }) => this.#requestClusterVersionInfo(id)));
     const version = Math.min(
-      this.#supportedVersion,
-      ...replies.map((reply) => (reply !== null && reply.appliedIndex >= needed ? reply.supported : 0)),
+      this.#maxSupportedClusterVersion,
+      ...replies.map((reply) =>
+        reply !== null && reply.appliedIndex >= needed ? reply.maxSupportedClusterVersion : 0,
+      ),
     );
     const now = raft.status();
     if (now.currentTerm !== currentTerm || now.configurationIndex !== configurationIndex) return;

@@ -14,7 +14,7 @@ import { mayAddData, possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** The machine's memory and free disk space, in bytes. */
 export interface HostResources {
-  readonly memoryBytes: number;
+  readonly memoryLimitBytes: number;
   /** The free disk space, or null if it is unknown. */
   readonly freeDiskBytes: number | null;
 }
@@ -76,7 +76,7 @@ export class StoreCapacity {
 
   /** The memory limit of the key index. By default it is about half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
   get maxIndexBytes(): number {
-    const memory = this.#resources?.memoryBytes ?? Infinity;
+    const memory = this.#resources?.memoryLimitBytes ?? Infinity;
     const fitting = Math.floor(Math.max(memory / 8, (memory - MEMORY_FOR_RUNTIME_AND_BUFFERS_BYTES) / 2));
     return Math.min(this.#config.space.maxIndexBytes ?? fitting, KEY_INDEX_HARD_LIMIT_BYTES);
   }

@@ -107,7 +107,7 @@ export class Compactor implements HistoryLimits {
   start(node: NodeUsedByCompactor, clock: Clock): void {
     node.addObserver({
       afterTurn: () => this.#enforceHistoryLimits(node),
-      halted: () => this.#retentionTimer?.cancel(),
+      onHalted: () => this.#retentionTimer?.cancel(),
     });
     const { retention } = this.#config;
     if (retention !== null) this.#enforceRetention(node, clock, retention);

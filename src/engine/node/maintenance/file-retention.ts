@@ -30,7 +30,7 @@ import type { FileRetentionOptions, NodeContext } from "../node-parts.ts";
 const MIB = 1024 * 1024;
 
 const DEFAULT_FILE_RETENTION: FileRetentionOptions = {
-  budgetBytes: 512 * MIB,
+  heldFileBudgetBytes: 512 * MIB,
   keepForExternalDirCopyMs: 10_000,
 };
 /**
@@ -88,7 +88,7 @@ export class FileRetention implements RetentionPolicy {
 
   constructor(node: NodeContext, files: ReplacedFiles, archives: ArchiveProgress) {
     this.#node = node;
-    this.#options = node.holds ?? DEFAULT_FILE_RETENTION;
+    this.#options = node.fileRetentionOptions ?? DEFAULT_FILE_RETENTION;
     this.#files = files;
     this.#archiveProgress = archives;
     files.retentionPolicy = this;
@@ -156,7 +156,7 @@ export class FileRetention implements RetentionPolicy {
     if (lacksSpaceForWritesOrSnapshot) return 0;
     return Math.min(
       availableBytes,
-      Math.max(this.#options.budgetBytes, HELD_FILE_BUDGET_AS_SHARE_OF_STORE * this.#snapshotBytes),
+      Math.max(this.#options.heldFileBudgetBytes, HELD_FILE_BUDGET_AS_SHARE_OF_STORE * this.#snapshotBytes),
     );
   }
 

@@ -56,7 +56,7 @@ export class StoreMaintenance {
    * is low, garbage collection waits for that checkpoint.
    */
   runStep(owesCheckpoint: boolean = false): void {
-    const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
+    const { machine, clock, wake, diskSpace, fail, metrics } = this.#node;
     const { store } = machine;
     const isWriting = this.#segmentWriteInProgress !== null || this.#writeRetryTimer !== null;
     try {
@@ -64,9 +64,9 @@ export class StoreMaintenance {
       const lacksSpace = diskSpace.isFull || (diskSpace.isLowOnSpace && owesCheckpoint);
       const done = store.spaceReclaimer.reclaimStep(!isWriting && this.#gcPauseTimer === null && !lacksSpace);
       if (done === "freed") {
-        meter?.recordCompactionStep(clock.nowMs() - startMs);
+        metrics?.recordCompactionStep(clock.nowMs() - startMs);
         wake();
-      } else meter?.recordCompactionEnd();
+      } else metrics?.recordCompactionEnd();
       if (done === "recorded") wake();
       if (done === "collected") {
         this.#gcPauseTimer = clock.setTimer(DELAY_BETWEEN_SEGMENT_GC_STEPS_MS, () => {
@@ -109,9 +109,9 @@ export class StoreMaintenance {
    */
   get #hasBufferedTooManyOldValues(): boolean {
     if (this.#segmentWriteInProgress === null) return false;
-    const { counts, segments } = this.#node.machine.store;
+    const { operationCounts, segments } = this.#node.machine.store;
     return (
-      counts.bytesCopiedByIgnoreValuePuts - this.#oldValueBytesCopiedBeforeWrite >
+      operationCounts.bytesCopiedByIgnoreValuePuts - this.#oldValueBytesCopiedBeforeWrite >
       MAX_BUFFERS_FOR_COPIED_OLD_VALUES * segments.tuning.chunkBytes
     );
   }
@@ -156,7 +156,7 @@ export class StoreMaintenance {
 
   async #writeSegmentsToDisk(segments: SegmentSet): Promise<void> {
     const { storage, clock, wake, machine } = this.#node;
-    this.#oldValueBytesCopiedBeforeWrite = machine.store.counts.bytesCopiedByIgnoreValuePuts;
+    this.#oldValueBytesCopiedBeforeWrite = machine.store.operationCounts.bytesCopiedByIgnoreValuePuts;
     try {
       await storage.writeBufferedSegmentData(segments);
       if (!this.#isStopped) this.#dirtyPageFlushInProgress ??= this.#flushDirtyPages(segments);

@@ -47,7 +47,7 @@ const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 /**
  * A server is quiet if its log grew by under SEGMENT_SHARE_THAT_ENDS_QUIET of a segment in LOG_DROP_DELAY_MS. A quiet
  * server discards its whole log once the log exceeds this fraction of max(store size, segment size), unless
- * `SnapshotOptions.keepsWhenQuiet` is set.
+ * `SnapshotOptions.keepsEntriesWhenIdle` is set.
  */
 const MAX_LOG_TO_STORE_RATIO_IF_QUIET = 1 / 8;
 const SEGMENT_SHARE_THAT_ENDS_QUIET = 1 / 256;
@@ -334,7 +334,7 @@ export class SnapshotTaker {
    */
   #shouldDropLogIfQuiet({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
-    if (snapshots.keepsWhenQuiet === true) return false;
+    if (snapshots.keepsEntriesWhenIdle === true) return false;
     if (
       !this.#takesCheckpoints ||
       nowMs < Math.max(this.#fewWritesSinceMs, this.#lastSnapshotAtMs) + LOG_DROP_DELAY_MS
@@ -373,7 +373,7 @@ export class SnapshotTaker {
       if (machine.store.segments === segments) this.#collectedBytesAtLastSnapshot = garbageCollectedBytes;
       this.#segmentRepairsAtSnapshot = repairs;
       this.#resolveWaiters(info);
-      this.#node.meter?.recordSnapshotSave(clock.nowMs() - this.#lastSnapshotAtMs);
+      this.#node.metrics?.recordSnapshotSave(clock.nowMs() - this.#lastSnapshotAtMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
       if (!isRetryableError(error)) {

@@ -116,7 +116,7 @@ export interface AppendableFile {
    */
   overwrite(data: Uint8Array): void;
   /** Resolves to the content of a file that was deleted while it was open; to null if it still has a name. */
-  readIfDeleted?(): Promise<Uint8Array | null>;
+  recoverContentIfUnlinked?(): Promise<Uint8Array | null>;
   /**
    * Makes everything durable that was appended before the call. Rejects if the fsync fails, or if the file was deleted,
    * moved or replaced, because a restart would not find the data. A deletion, move or replacement within the last 5 ms

@@ -270,7 +270,7 @@ class OsAppendableFile implements AppendableFile {
     this.#lastUnlinkCheckAtMs = endMs;
   }
 
-  readIfDeleted(): Promise<Uint8Array | null> {
+  recoverContentIfUnlinked(): Promise<Uint8Array | null> {
     return withErrorContext(`cannot read ${this.#path}`, async () =>
       (await this.#handle.stat()).nlink === 0 ? this.#handle.readFile() : null,
     );

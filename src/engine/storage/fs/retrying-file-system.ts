@@ -63,7 +63,7 @@ function retryingFile(file: AppendableFile, repeat: RunWithRetries): AppendableF
     },
     pad: (byteLength) => file.pad(byteLength),
     overwrite: (data) => file.overwrite(data),
-    readIfDeleted: async () => (await file.readIfDeleted?.()) ?? null,
+    recoverContentIfUnlinked: async () => (await file.recoverContentIfUnlinked?.()) ?? null,
     sync: () => file.sync(),
     truncate,
     close: () => file.close(),

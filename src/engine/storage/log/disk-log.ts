@@ -73,7 +73,7 @@ export interface DiskLogDependencies {
    * The file system for reading entries. It fails at once when file descriptors run out. `fs` would handle that
    * shortage like a full disk, and wait for it to end.
    */
-  readonly readingFs?: FileSystem;
+  readonly nonRetryingFs?: FileSystem;
   readonly directory: string;
   readonly owner: LogOwner;
   readonly replacedFiles: ReplacedFiles;
@@ -197,14 +197,14 @@ export class DiskLog {
 
   /** Implements Storage.readLog. */
   async read(from: LogIndex, limits: LogReadLimits): Promise<EntriesFromDisk | null> {
-    const { fs, readingFs = fs, replacedFiles } = this.#dependencies;
+    const { fs, nonRetryingFs = fs, replacedFiles } = this.#dependencies;
     const logFile = this.#logFiles.find(
       ({ firstIndex, terms }) => firstIndex <= from && from <= terms.lastIndex,
     );
     if (logFile === undefined) return replacedFiles.readLogEntries(from, limits);
     const truncations = this.#truncationCount;
     const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.lastReadableIndex;
-    const read = await readEntries(readingFs, pathOf(this.#dependencies, logFile), logFile, from, limits);
+    const read = await readEntries(nonRetryingFs, pathOf(this.#dependencies, logFile), logFile, from, limits);
     if (read === null && isWritten && truncations === this.#truncationCount) await this.markDamaged(logFile);
     return read;
   }
@@ -300,10 +300,13 @@ export class DiskLog {
    * read its entries.
    */
   async #restoreDeletedFile(): Promise<void> {
-    const [last, bytes] = [this.logFiles.at(-1), await this.#handleOfLastLogFile?.readIfDeleted?.()];
+    const [last, bytes] = [
+      this.logFiles.at(-1),
+      await this.#handleOfLastLogFile?.recoverContentIfUnlinked?.(),
+    ];
     if (last === undefined || !bytes) return;
     const [fs, path] = [
-      this.#dependencies.readingFs ?? this.#dependencies.fs,
+      this.#dependencies.nonRetryingFs ?? this.#dependencies.fs,
       pathOf(this.#dependencies, last),
     ];
     await replaceFile(

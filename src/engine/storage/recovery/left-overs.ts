@@ -36,12 +36,12 @@ export interface LeftoverFiles {
    * The files of garbage-collected segments. Their live values were moved to the checkpoint's segments, but may be
    * damaged there. Startup has no time to verify every value, so these files are set aside, not deleted.
    */
-  readonly collected?: readonly string[];
+  readonly namesToAlwaysSetAside?: readonly string[];
   /**
    * Log files and checkpoints older than those in use. The member may have kept them on purpose, for a follower, a
    * backup or a repair (retention/retention-rule.ts).
    */
-  readonly replaced?: readonly string[];
+  readonly obsoleteLogAndCheckpointNames?: readonly string[];
 }
 
 /** Resolves to the data files in the directory that `state` does not list. */
@@ -91,7 +91,12 @@ export async function findLeftoverFiles(
   const replaced = names.filter((name) =>
     isLogFile(name) ? name <= logFileName(base.index) : (snapshotIndexOf(name) ?? Infinity) <= snapshotIndex,
   );
-  return { names, areSafeToDelete: areCovered || names.length === 0, collected, replaced };
+  return {
+    names,
+    areSafeToDelete: areCovered || names.length === 0,
+    namesToAlwaysSetAside: collected,
+    obsoleteLogAndCheckpointNames: replaced,
+  };
 }
 
 /**
@@ -99,8 +104,11 @@ export async function findLeftoverFiles(
  * damaged, because those files may have the last intact copies of its values.
  */
 export function withOldLogFilesSetAside(leftOvers: LeftoverFiles): LeftoverFiles {
-  const { collected = [], replaced = [] } = leftOvers;
-  return { ...leftOvers, collected: [...collected, ...replaced.filter(isLogFile)] };
+  const { namesToAlwaysSetAside = [], obsoleteLogAndCheckpointNames = [] } = leftOvers;
+  return {
+    ...leftOvers,
+    namesToAlwaysSetAside: [...namesToAlwaysSetAside, ...obsoleteLogAndCheckpointNames.filter(isLogFile)],
+  };
 }
 
 /**
@@ -109,12 +117,12 @@ export function withOldLogFilesSetAside(leftOvers: LeftoverFiles): LeftoverFiles
  */
 export function describeLeftoverFiles(
   { directory }: ServerPaths,
-  { names, areSafeToDelete, collected = [], replaced = [] }: LeftoverFiles,
+  { names, areSafeToDelete, namesToAlwaysSetAside = [], obsoleteLogAndCheckpointNames = [] }: LeftoverFiles,
 ): string[] {
-  const isKept = (name: string): boolean => !areSafeToDelete || collected.includes(name);
+  const isKept = (name: string): boolean => !areSafeToDelete || namesToAlwaysSetAside.includes(name);
   return names
-    .filter((name) => !isSegmentFile(name) || collected.includes(name))
-    .filter((name) => isKept(name) || !replaced.includes(name))
+    .filter((name) => !isSegmentFile(name) || namesToAlwaysSetAside.includes(name))
+    .filter((name) => isKept(name) || !obsoleteLogAndCheckpointNames.includes(name))
     .map(
       (name) => `${directory}/${name}: ${isKept(name) ? "set aside" : "removed"} a file that was left over`,
     );
@@ -124,14 +132,14 @@ export function describeLeftoverFiles(
 export async function clearLeftoverFiles(
   fs: FileSystem,
   files: ServerPaths,
-  { names, areSafeToDelete, collected = [] }: LeftoverFiles,
+  { names, areSafeToDelete, namesToAlwaysSetAside = [] }: LeftoverFiles,
 ): Promise<void> {
   // Make the state file durable before removing the files that it does not list. The previous process may have been
   // killed after it replaced the state file, but before it synced the directory.
   await fs.syncDirectory(files.stateDir);
   if (!areSafeToDelete) return setAside(fs, files, names);
-  if (collected.length > 0) await setAsideGarbageCollectedFiles(fs, files, collected);
-  for (const name of names.filter((each) => !collected.includes(each)))
+  if (namesToAlwaysSetAside.length > 0) await setAsideGarbageCollectedFiles(fs, files, namesToAlwaysSetAside);
+  for (const name of names.filter((each) => !namesToAlwaysSetAside.includes(each)))
     await removeFile(fs, `${files.directory}/${name}`, "covered");
 }
 

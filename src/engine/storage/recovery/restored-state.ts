@@ -36,11 +36,11 @@ export function restoredInitialState(
   const auth = withDerivedTokenKey(state.auth, clusterId);
   // A standby's backup may contain a partly received copy of its source. Drop that, because the restored cluster is not
   // a standby.
-  state.store.staged.clear();
+  state.store.stagedStandbyChunks.clear();
   // Choose a cluster version that is high enough for every feature that the state uses, so that releases without those
   // features are refused.
   const { limits } = state.clusterInfo;
-  const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;
+  const isNew = longIds || state.store.stamps.clusterTimeMs > 0 || limits.length > 0;
   const version = Math.max(
     firstVersion,
     isNew ? MIN_VERSION_FOR_64_BIT_MEMBER_IDS : MIN_VERSION_FOR_SEGMENTS,

@@ -34,7 +34,7 @@ interface OldLogFile extends ReplacedFile {
    * The offsets and terms of the file's entries, loaded lazily because most files are never read. Resolves to null if
    * the file is damaged or from another cluster.
    */
-  scanned?: Promise<LogFile | null> | undefined;
+  cachedScanResult?: Promise<LogFile | null> | undefined;
 }
 
 export class ReplacedFiles {
@@ -133,8 +133,8 @@ export class ReplacedFiles {
   async readLogEntries(from: LogIndex, limits: LogReadLimits): Promise<EntriesFromDisk | null> {
     const file = this.#files.find(({ lastLogIndex }) => lastLogIndex >= from);
     if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;
-    file.scanned ??= this.#scanAndReportDamage(file);
-    const logFile = await file.scanned;
+    file.cachedScanResult ??= this.#scanAndReportDamage(file);
+    const logFile = await file.cachedScanResult;
     if (logFile === null) return null;
     const through = Math.min(limits.through, file.lastLogIndex);
     return readEntries(this.#fs, file.path, logFile, from, { ...limits, through });
@@ -142,7 +142,7 @@ export class ReplacedFiles {
 
   async #scanAndReportDamage(file: OldLogFile): Promise<LogFile | null> {
     const logFile = await this.#scanLogFile(file.name).catch((error: unknown) => {
-      file.scanned = undefined;
+      file.cachedScanResult = undefined;
       throw error;
     });
     if (logFile === null && this.#files.includes(file)) this.onDamage(file.path);

@@ -48,12 +48,12 @@ export interface ResponseHandler extends MessageReceiver {
   /** Called when the call's send queue has become empty. */
   onDrained(): void;
   /** Called when the response headers arrive. */
-  began?(headers: readonly HeaderField[]): void;
+  onResponseHeaders?(headers: readonly HeaderField[]): void;
   /**
    * If defined, is called instead of `onMessage` with the raw bytes as they arrive, including length prefixes. The
    * handler may keep the buffer.
    */
-  bytes?(bytes: Buffer): void;
+  onRawBytes?(bytes: Buffer): void;
 }
 
 export class ClientCall implements StreamListener {
@@ -209,15 +209,15 @@ export class ClientCall implements StreamListener {
     if (httpStatus !== "200" || !isGrpc) return this.fail(errorFromHttpStatus(httpStatus));
     this.#responseHeaders = fields;
     this.#reader = new MessageReader(this.#stream, this.#maxMessageBytes, this.#handler);
-    this.#handler.began?.(fields);
+    this.#handler.onResponseHeaders?.(fields);
   }
 
   onData(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
     try {
       if (this.#reader === null) throw new GrpcError(STATUS.internal, "data before headers");
-      if (this.#handler.bytes === undefined) this.#reader.read(bytes, start, end);
-      else this.#handler.bytes(bytes.subarray(start, end));
+      if (this.#handler.onRawBytes === undefined) this.#reader.read(bytes, start, end);
+      else this.#handler.onRawBytes(bytes.subarray(start, end));
       if (isLast) throw new GrpcError(STATUS.internal, "the answer ended without a status");
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;

@@ -37,7 +37,7 @@ export function monitorIdleConnection(
     streamWindowBytes: STREAM_WINDOW_BYTES,
     maxStreams: 0,
     handshakeTimeoutMs: HANDSHAKE_TIMEOUT_MS,
-    silenceMs: KEEPALIVE_INTERVAL_MS,
+    keepaliveIntervalMs: KEEPALIVE_INTERVAL_MS,
     onReady: () => (end = "closed"),
     onClose: () => {
       if (!isCancelled) onEnd(end ?? "failed");

@@ -98,7 +98,7 @@ export class UnaryCallMultiplexer implements ResponseHandler {
     if (this.#pending.size === 0) this.#stream.cancel();
   }
 
-  began(): void {
+  onResponseHeaders(): void {
     this.#hasServerAcceptedStream = true;
     if (this.#state === "offered") this.#state = "open";
   }

@@ -24,7 +24,7 @@ export interface GrpcConnectionSettings {
    * The keepalive interval. A server that sends nothing for this long gets a PING, and has the same time again to
    * answer. The default is one minute.
    */
-  readonly silenceMs?: number;
+  readonly keepaliveIntervalMs?: number;
   /** The initial flow-control window for each response. Default: 1 MiB. */
   readonly streamWindowBytes?: number;
   /**
@@ -75,7 +75,7 @@ export class SocketConnection implements ClientConnection {
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
       maxStreams: 0,
       handshakeTimeoutMs: timeoutMs,
-      silenceMs: settings.silenceMs ?? 60_000,
+      keepaliveIntervalMs: settings.keepaliveIntervalMs ?? 60_000,
       onReady: () => {
         state = "ready";
         done(null);

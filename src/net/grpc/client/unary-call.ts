@@ -10,7 +10,7 @@ export function sendUnaryRequest(
   request: OutgoingContent,
   options: GrpcCallOptions,
   done: UnaryCallback,
-  began?: ResponseHandler["began"],
+  began?: ResponseHandler["onResponseHeaders"],
 ): ClientCall {
   const call = client.call(path, options, new UnaryResponseHandler(done, began));
   call.send(request, true);
@@ -18,12 +18,12 @@ export function sendUnaryRequest(
 }
 
 export class UnaryResponseHandler implements ResponseHandler {
-  readonly began: NonNullable<ResponseHandler["began"]>;
+  readonly onResponseHeaders: NonNullable<ResponseHandler["onResponseHeaders"]>;
   readonly #onDone: UnaryCallback;
   #answer: Buffer | null = null;
 
-  constructor(done: UnaryCallback, began: ResponseHandler["began"] = ignoreHeaders) {
-    this.began = began;
+  constructor(done: UnaryCallback, began: ResponseHandler["onResponseHeaders"] = ignoreHeaders) {
+    this.onResponseHeaders = began;
     this.#onDone = done;
   }
 

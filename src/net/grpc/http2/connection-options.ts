@@ -9,15 +9,15 @@ export interface Http2ConnectionOptions extends LivenessOptions {
   readonly role: "server" | "client";
   readonly memory: MemoryBudget;
   /** Shares the event loop among connections. If absent, large reads and writes never yield. */
-  readonly turns?: FairScheduler;
+  readonly scheduler?: FairScheduler;
   /** Called when the connection is closed because the peer misbehaved or holds too much memory. */
-  readonly onDropped?: (reason: string) => void;
+  readonly onConnectionDropped?: (reason: string) => void;
   /** The initial receive window of each stream. */
   readonly streamWindowBytes: number;
   /** The limit on concurrent streams that the peer opens. */
   readonly maxStreams: number;
   /** Called on a server with the headers of a new request. Must set `stream.listener`. */
-  readonly accept?: (stream: Stream, fields: readonly HeaderField[], isLast: boolean) => void;
+  readonly onIncomingStream?: (stream: Stream, fields: readonly HeaderField[], isLast: boolean) => void;
   /** Called when the peer's first frame has arrived, which shows that it speaks HTTP/2. */
   readonly onReady?: () => void;
   /** Called when a stream has closed, so that another one can be opened. */

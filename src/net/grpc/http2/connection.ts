@@ -84,7 +84,7 @@ export class Http2Connection implements StreamOwner {
     // A connection that uses too much memory is closed with NO_ERROR. Clients would read ENHANCE_YOUR_CALM as a refusal
     // of their calls, although some of the calls may have been processed.
     this.memory = options.memory.openAccount((reason) => this.#drop(ERROR_CODE.none, reason));
-    this.outbox = new Outbox(socket, this.#peerSettings, this.memory, options.turns ?? null, {
+    this.outbox = new Outbox(socket, this.#peerSettings, this.memory, options.scheduler ?? null, {
       onStreamEndSent: (stream) => this.#onLocalEnd(stream),
       onSendProgress: () => this.#floodGuard.allowMoreFramesAfterSend(),
       onBacklogOverflow: () => this.#drop(ERROR_CODE.enhanceYourCalm, "the peer does not read"),
@@ -96,13 +96,13 @@ export class Http2Connection implements StreamOwner {
       options.streamWindowBytes,
       isClient,
     );
-    this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) =>
+    this.#inbox = new Inbox(socket, options.scheduler ?? null, this.memory, (bytes, at) =>
       this.#parseFrames(bytes, at),
     );
     this.#prefaceBytesLeft = isClient ? 0 : PREFACE.length;
     this.#livenessMonitor = new LivenessMonitor(
       // In-process connections have no handshake timeout: a delay only means that the CPU is busy.
-      socket.isInternal === true ? { ...options, handshakeTimeoutMs: Infinity } : options,
+      socket.isInProcess === true ? { ...options, handshakeTimeoutMs: Infinity } : options,
       () => this.outbox.ping(),
       (reason) => this.#end(ERROR_CODE.none, reason),
     );
@@ -313,7 +313,7 @@ export class Http2Connection implements StreamOwner {
     if (!isAllowedInHttp2) throw new StreamError(ERROR_CODE.protocol, "an invalid header field");
     stream.isRemoteEnded = isLast;
     stream.chargeMemory(hpackSizeBytes);
-    if (stream.listener === null) this.#options.accept?.(stream, fields, isLast);
+    if (stream.listener === null) this.#options.onIncomingStream?.(stream, fields, isLast);
     else stream.listener.onHeaders(fields, isLast);
     this.#closeIfComplete(stream);
   }
@@ -468,7 +468,7 @@ export class Http2Connection implements StreamOwner {
   }
 
   #drop(code: number, reason: string): void {
-    if (!this.#isClosed) this.#options.onDropped?.(reason);
+    if (!this.#isClosed) this.#options.onConnectionDropped?.(reason);
     this.#end(code, reason);
   }
 

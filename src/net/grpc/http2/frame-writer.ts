@@ -50,12 +50,12 @@ export class FrameWriter {
    * the bytes.
    */
   writeTo(socket: ByteStream): boolean {
-    if (socket.writeCopy === undefined) return socket.write(this.take());
+    if (socket.writeFromReusableBuffer === undefined) return socket.write(this.take());
     const [bytes, length, pool] = [this.#bytes, this.#length, this.#pool];
     this.#bytes = EMPTY_BUFFER;
     this.#pool = null;
     this.#length = 0;
-    const isSent = socket.writeCopy(bytes, length);
+    const isSent = socket.writeFromReusableBuffer(bytes, length);
     const { buffers, maxCount, bytesPerBuffer } = pool ?? poolFor(length);
     if (buffers.length < maxCount)
       buffers.push(pool === null ? Buffer.allocUnsafeSlow(bytesPerBuffer) : bytes);

@@ -5,7 +5,7 @@ export interface LivenessOptions {
    * The keepalive interval. An idle peer gets a PING after this time, and is disconnected after the same time without a
    * reply.
    */
-  readonly silenceMs: number;
+  readonly keepaliveIntervalMs: number;
 }
 
 /** Detects a dead peer with a handshake timeout and keepalive PINGs. */
@@ -19,7 +19,7 @@ export class LivenessMonitor {
   #handshakeOrPingTimer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(options: LivenessOptions, ping: () => void, giveUp: (reason: string) => void) {
-    this.#keepaliveIntervalMs = options.silenceMs;
+    this.#keepaliveIntervalMs = options.keepaliveIntervalMs;
     this.#ping = ping;
     this.#closeConnection = giveUp;
     if (options.handshakeTimeoutMs === Infinity) return;

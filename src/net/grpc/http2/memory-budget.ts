@@ -26,7 +26,10 @@ export class MemoryBudget {
    * Memory for requests whose handlers are running. Writes are replicated in order, so a new write waits for all writes
    * admitted before it. A low limit keeps that wait short.
    */
-  readonly handlerMemory = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, perClientBytes: 4 * MEBIBYTE });
+  readonly handlerMemorySemaphore = new MemorySemaphore({
+    totalBytes: 8 * MEBIBYTE,
+    perClientBytes: 4 * MEBIBYTE,
+  });
   readonly responseMemory: MemorySemaphore;
   /** Memory for decompressed requests. Flow control limits only their compressed size. */
   readonly decompressionMemory = new MemorySemaphore({
@@ -142,7 +145,7 @@ export class MemoryAccount {
   readonly closeConnection: (reason: string) => void;
   readonly budget: MemoryBudget;
   readonly requestMemory: ClientMemoryQuota;
-  readonly handlerMemory: ClientMemoryQuota;
+  readonly handlerMemoryQuota: ClientMemoryQuota;
   readonly responseMemory: ClientMemoryQuota;
   readonly decompressionMemory: ClientMemoryQuota;
   /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
@@ -158,7 +161,7 @@ export class MemoryAccount {
     this.budget = budget;
     this.closeConnection = closeConnection;
     this.requestMemory = new ClientMemoryQuota(budget.requestMemory);
-    this.handlerMemory = new ClientMemoryQuota(budget.handlerMemory);
+    this.handlerMemoryQuota = new ClientMemoryQuota(budget.handlerMemorySemaphore);
     this.responseMemory = new ClientMemoryQuota(budget.responseMemory);
     this.decompressionMemory = new ClientMemoryQuota(budget.decompressionMemory);
   }

@@ -77,7 +77,7 @@ const MIN_THROUGHPUT_SAMPLE_DURATION_MS = 2000;
 /** Receives reports about the progress and the speed of a client's uploads, from all its connections. */
 export interface UploadProgressListener {
   /** Called when the peer has read more of a large message. */
-  progressed?(): void;
+  onProgress?(): void;
   /** Called periodically with the measured throughput, as long as the link is slow. */
   onSlowLink(bytesPerSecond: number): void;
 }
@@ -308,7 +308,7 @@ export class UploadPacer {
     this.#pacedBytesSentAtLastPing = pacedBytesSent;
     this.#link.ping(() => {
       this.#lastAckAtMs = this.#nowMs();
-      if (pacedBytesSent > this.#pacedBytesAcked) this.#progressListener.progressed?.();
+      if (pacedBytesSent > this.#pacedBytesAcked) this.#progressListener.onProgress?.();
       this.#pacedBytesAcked = pacedBytesSent;
       this.#unpacedBytesAcked = Math.max(this.#unpacedBytesAcked, unpacedBytes);
       onAnswer(this.#lastAckAtMs);

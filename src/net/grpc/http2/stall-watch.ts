@@ -171,7 +171,7 @@ export class UploadDeadlockBreaker {
     this.onRequestsRefused?.(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)
       if (stream.inboundMemoryReservation?.isGranted === false)
-        stream.listener?.refuse?.(TOO_MANY_REQUESTS_MESSAGE);
+        stream.listener?.refuseForLackOfMemory?.(TOO_MANY_REQUESTS_MESSAGE);
   }
 }
 

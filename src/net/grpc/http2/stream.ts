@@ -26,7 +26,7 @@ export interface StreamListener {
   /** Called when the send queue has become empty. */
   onDrained(): void;
   /** Called when there is no memory for the incoming message. The listener must end the stream. */
-  refuse?(reason: string): void;
+  refuseForLackOfMemory?(reason: string): void;
   /** Called once, when the stream has closed. */
   onClosed(end: StreamEndReason): void;
 }

@@ -4,7 +4,7 @@ import type { RequestDecompressor } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 
 /**
- * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.handlerMemory`, which
+ * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.handlerMemoryQuota`, which
  * allows 4 MiB per connection and at most 12 MiB in total. So at most 1,024 calls run per connection, and 3,072 in total.
  */
 export const CALL_OVERHEAD_BYTES = 4096;
@@ -30,11 +30,11 @@ export class CallMemory {
    * Reserves memory for running the call's handler, until the call is answered. Returns true if the memory is granted
    * at once. Otherwise `waiter.granted` is called later, unless the call fails first.
    */
-  reserveForHandler(bytes: number, waiter: { granted(): void }): boolean {
+  reserveForHandler(bytes: number, waiter: { onMemoryGranted(): void }): boolean {
     const stream = this.#stream;
-    this.#memoryReservedForHandler = stream.memory.handlerMemory.reserve(bytes, () => {
+    this.#memoryReservedForHandler = stream.memory.handlerMemoryQuota.reserve(bytes, () => {
       stream.releaseInboundMemory();
-      waiter.granted();
+      waiter.onMemoryGranted();
     });
     if (this.#memoryReservedForHandler.isGranted) stream.releaseInboundMemory();
     return this.#memoryReservedForHandler.isGranted;

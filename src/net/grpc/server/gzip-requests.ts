@@ -57,7 +57,7 @@ export class RequestDecompressor implements RequestMessageReceiver {
     else this.#handler.onMessage(bytes);
   }
 
-  compressed(bytes: Buffer): void {
+  onCompressedMessage(bytes: Buffer): void {
     this.#add(bytes, true);
   }
 

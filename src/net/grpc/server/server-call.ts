@@ -68,7 +68,7 @@ export interface ChunkedMessage {
   /** Called once, after the last chunk was pulled or the call has ended. */
   readonly release?: () => void;
   /** Whether the call has no side effects, so that `abortMidMessage` may ask the client to retry it. */
-  readonly isRepeatable?: boolean;
+  readonly isSafeToRetry?: boolean;
 }
 
 const RESPONSE_HEADERS: CacheableHeaders = [
@@ -260,7 +260,7 @@ export class ServerCall implements StreamListener {
   }
 
   /** Sends a message in chunks. Later messages queue behind it. */
-  sendChunked({ byteLength, chunks, release, isRepeatable = false }: ChunkedMessage): void {
+  sendChunked({ byteLength, chunks, release, isSafeToRetry = false }: ChunkedMessage): void {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
     if (stream.messageCounts !== null) stream.messageCounts.sent += 1;
@@ -291,7 +291,7 @@ export class ServerCall implements StreamListener {
       } catch (error) {
         const known = toGrpcErrorOrNull(error);
         if (known === null) throw error;
-        this.abortMidMessage(known, isRepeatable);
+        this.abortMidMessage(known, isSafeToRetry);
         return NO_DATA;
       }
     });
@@ -397,7 +397,7 @@ export class ServerCall implements StreamListener {
     if (!this.#isOver) this.#handler?.onDrained();
   }
 
-  refuse(reason: string): void {
+  refuseForLackOfMemory(reason: string): void {
     this.#failAndCancelHandler(new GrpcError(STATUS.resourceExhausted, reason));
   }
 

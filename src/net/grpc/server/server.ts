@@ -30,7 +30,7 @@ export interface GrpcServerOptions {
   /** Called before a method begins. May throw GrpcError to refuse the call. */
   readonly authorize?: (call: ServerCall, path: string) => void;
   /** Called when a call to a known method begins. May return a callback, which receives the gRPC status when the call ends. */
-  readonly observe?: (path: string, call: ServerCall) => ((status: number) => void) | null;
+  readonly onCallStarted?: (path: string, call: ServerCall) => ((status: number) => void) | null;
   /** Answers requests that are not gRPC. */
   readonly http: HttpHandler;
   /** The size limit of a request message, both before and after decompression. Larger requests fail with RESOURCE_EXHAUSTED. */
@@ -42,13 +42,13 @@ export interface GrpcServerOptions {
    * gRPC clients wait for SETTINGS before their first request, so they see the port as not ready. HTTP health checks
    * are still served.
    */
-  readonly speaksLastUntil?: Promise<void>;
+  readonly deferHandshakesUntil?: Promise<void>;
   /** The limit on concurrent calls per connection. Clients queue further calls. Default: 256. */
   readonly maxCallsPerConnection?: number;
   /** The TLS settings. By default the server uses plaintext. */
   readonly tls?: ServerTls | null;
   /** Called when a client is refused because of a TLS failure, the connection limit, or a lack of memory for its requests. */
-  readonly onRefused?: (clientAddress: string, reason: string) => void;
+  readonly onClientRefused?: (clientAddress: string, reason: string) => void;
   /** The limit on open connections. By default, all ports of the process share one. */
   readonly connectionLimit?: ConnectionLimit;
   /**
@@ -59,29 +59,29 @@ export interface GrpcServerOptions {
   readonly classifyCaller?: (path: string) => CallerClass;
   /**
    * The memory budget of all connections together (memory-budget.ts). Default: 512 MiB. Clients are slowed down long
-   * before the budget is used up. Once a quarter is in use, connections that read nothing for `stallMs` are closed. If
+   * before the budget is used up. Once a quarter is in use, connections that read nothing for `stalledClientTimeoutMs` are closed. If
    * the budget is exceeded, the connections that use the most memory are closed.
    */
-  readonly maxHeldBytes?: number;
+  readonly memoryBudgetBytes?: number;
   /**
    * While memory is short, a client that reads nothing for this long may be disconnected. Uploads that deadlock waiting
    * for memory are refused after a fifth of this time (http2/stall-watch.ts). The default is 10 s.
    */
-  readonly stallMs?: number;
+  readonly stalledClientTimeoutMs?: number;
   /** Called when a connection is closed because its client misbehaved or holds too much memory. */
-  readonly onDropped?: (clientAddress: string, reason: string) => void;
+  readonly onConnectionDropped?: (clientAddress: string, reason: string) => void;
   /** The fair scheduler for the connections' work. By default the server creates its own. */
-  readonly turns?: FairScheduler;
+  readonly scheduler?: FairScheduler;
   /**
    * Returns whether a method has priority. Once a connection has made an authorized call to such a method, the
    * connection bypasses the scheduler and never waits for memory.
    */
-  readonly isUrgent?: (path: string) => boolean;
+  readonly isHighPriorityMethod?: (path: string) => boolean;
   /**
    * The keepalive interval. A client that sends nothing for this long gets a PING, and has the same time again to
    * answer. The default is one minute.
    */
-  readonly silenceMs?: number;
+  readonly keepaliveIntervalMs?: number;
 }
 
 /** The initial stream window. Most requests fit into it, and need no WINDOW_UPDATE. */
@@ -105,16 +105,19 @@ export class GrpcServer {
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
   #defersHandshake: boolean;
-  /** One callback for each deferred HTTP/2 handshake. They resume the handshakes when `options.speaksLastUntil` resolves. */
+  /** One callback for each deferred HTTP/2 handshake. They resume the handshakes when `options.deferHandshakesUntil` resolves. */
   readonly #deferredHandshakes = new Set<() => void>();
 
   constructor(options: GrpcServerOptions) {
-    this.#defersHandshake = options.speaksLastUntil !== undefined;
-    void options.speaksLastUntil?.then(() => this.#resumeDeferredHandshakes());
+    this.#defersHandshake = options.deferHandshakesUntil !== undefined;
+    void options.deferHandshakesUntil?.then(() => this.#resumeDeferredHandshakes());
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
-    this.#memoryBudget = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
-    this.#scheduler = options.turns ?? new FairScheduler();
+    this.#memoryBudget = new MemoryBudget(
+      options.memoryBudgetBytes ?? 512 * 1024 * 1024,
+      options.stalledClientTimeoutMs,
+    );
+    this.#scheduler = options.scheduler ?? new FairScheduler();
     const limit = options.connectionLimit ?? sharedConnectionLimit();
     this.#admissionControl = new PortAdmissionControl(limit, (socket, reason) =>
       this.#reportRefused(socket, reason),
@@ -136,7 +139,7 @@ export class GrpcServer {
 
   /**
    * Serves a connection that was accepted elsewhere. The JSON gateway connects in this way, and must not be blocked. So
-   * the HTTP/2 handshake starts at once, without waiting for `options.speaksLastUntil`.
+   * the HTTP/2 handshake starts at once, without waiting for `options.deferHandshakesUntil`.
    */
   serve(socket: ByteStream): void {
     this.#serve(socket, false);
@@ -225,7 +228,7 @@ export class GrpcServer {
       if (!(connection instanceof Http2Connection)) connection.drain();
       // Keep other members' connections open. Also keep connections from within this process, such as the JSON
       // gateway's, because in-flight requests still need them.
-      else if (!connection.memory.isHighPriorityConnection && socket.isInternal !== true)
+      else if (!connection.memory.isHighPriorityConnection && socket.isInProcess !== true)
         connection.announceDrain();
     }
     const startMs = performance.now();
@@ -250,11 +253,11 @@ export class GrpcServer {
   }
 
   #reportRefused(socket: ByteStream, reason: string): void {
-    this.#options.onRefused?.(socket.remoteAddress ?? "", reason);
+    this.#options.onClientRefused?.(socket.remoteAddress ?? "", reason);
   }
 
   #reportDroppedConnection(socket: ByteStream, reason: string): void {
-    this.#options.onDropped?.(socket.remoteAddress ?? "", reason);
+    this.#options.onConnectionDropped?.(socket.remoteAddress ?? "", reason);
   }
 
   #httpHandler(refusal: string | null): HttpHandler {
@@ -279,13 +282,13 @@ export class GrpcServer {
     const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",
       memory: this.#memoryBudget,
-      turns: this.#scheduler,
-      onDropped: (reason) => this.#reportDroppedConnection(socket, reason),
+      scheduler: this.#scheduler,
+      onConnectionDropped: (reason) => this.#reportDroppedConnection(socket, reason),
       streamWindowBytes: STREAM_WINDOW_BYTES,
       maxStreams: this.#options.maxCallsPerConnection ?? 256,
       handshakeTimeoutMs: HANDSHAKE_TIMEOUT_MS,
-      silenceMs: this.#options.silenceMs ?? 60_000,
-      accept: (stream, fields, isLast) => {
+      keepaliveIntervalMs: this.#options.keepaliveIntervalMs ?? 60_000,
+      onIncomingStream: (stream, fields, isLast) => {
         if (!this.#dispatchRequest(socket, stream, fields, isLast) || refusal !== null) connection.drain();
       },
       onClose: () => this.#connections.delete(connection),
@@ -294,7 +297,7 @@ export class GrpcServer {
       this.#reportRefused(socket, reason);
     this.#connections.set(connection, socket);
     if (this.#state === "closing") connection.drain();
-    else if (this.#state === "draining" && socket.isInternal !== true) connection.announceDrain();
+    else if (this.#state === "draining" && socket.isInProcess !== true) connection.announceDrain();
     return connection;
   }
 
@@ -328,7 +331,8 @@ export class GrpcServer {
         if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admissionControl.refusalMessage);
       }
       call.dispatchTo(method, typeof limit === "number" ? limit : limit(head.path));
-      if (this.#options.isUrgent?.(head.path) === true) stream.memory.isHighPriorityConnection = true;
+      if (this.#options.isHighPriorityMethod?.(head.path) === true)
+        stream.memory.isHighPriorityConnection = true;
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
@@ -346,7 +350,7 @@ export function routeObserveAndAuthorizeCall(
 ): GrpcMethodImplementation {
   const method = options.methods.get(path);
   if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
-  if (!call.isOver) call.onEnded = options.observe?.(path, call) ?? null;
+  if (!call.isOver) call.onEnded = options.onCallStarted?.(path, call) ?? null;
   options.authorize?.(call, path);
   return method;
 }

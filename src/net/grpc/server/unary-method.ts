@@ -80,7 +80,7 @@ class UnaryCall implements CallHandler, Task {
     else queue.add(this, call.connection);
   }
 
-  granted(): void {
+  onMemoryGranted(): void {
     this.#waitsForMemory = false;
     this.#scheduler?.add(this, this.#call.connection);
   }

@@ -62,7 +62,7 @@ export class CallingClusterTracker {
   idOfClusterThatBlocksBootstrap(intent: StartupIntent): string | null {
     const call = this.#lastRaftMessageArrival;
     if (call === null || call.clusterId === this.#clusterIdOfLastClaimRequest) return null;
-    const creation = intent.kind === "manual" ? intent.creationMethod : null;
+    const creation = intent.kind === "manual" ? intent.howToCreateFiles : null;
     const restoresAlone =
       creation?.kind === "bootstrap" && creation.members.length === 1 && creation.origin?.backupPath;
     return restoresAlone || this.#clock.nowMs() < call.atMs + MAX_WAIT_FOR_CLAIM_RPC_MS

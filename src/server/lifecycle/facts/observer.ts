@@ -54,7 +54,7 @@ export class StartupFactCollector {
   readonly #getSurveyDependencies: () => SurveyDependencies;
   readonly #incomingCalls: CallingClusterTracker;
   readonly #clock: Clock;
-  #rememberedFacts: RememberedFacts = NO_REMEMBERED_FACTS;
+  #factsKeptBetweenSteps: RememberedFacts = NO_REMEMBERED_FACTS;
   #startupWaitBeganAtMs: number | null = null;
   #leaderSeenAtMs: number;
 
@@ -98,7 +98,7 @@ export class StartupFactCollector {
     const { intent } = this.#options;
     const nowMs = this.#clock.nowMs();
     if (survey !== null && intent.kind === "automatic")
-      this.#rememberedFacts = factsAfterSurvey(this.#rememberedFacts, survey);
+      this.#factsKeptBetweenSteps = factsAfterSurvey(this.#factsKeptBetweenSteps, survey);
     if (this.#seesLeader(local, survey)) this.#leaderSeenAtMs = nowMs;
     const facts: StartupFacts = {
       intent,
@@ -112,7 +112,7 @@ export class StartupFactCollector {
     // serving member uses that report once, and forgets it. If the conflict persists, the other cluster reports it
     // again.
     if (local.kind === "files" && local.startupPhase === "serving")
-      this.#rememberedFacts = { ...this.#rememberedFacts, ownAddressInOtherCluster: null };
+      this.#factsKeptBetweenSteps = { ...this.#factsKeptBetweenSteps, ownAddressInOtherCluster: null };
     return { step: decide(facts), facts };
   }
 
@@ -182,9 +182,9 @@ export class StartupFactCollector {
       return {
         ...query,
         clusterId: own?.clusterId ?? "",
-        contacts: all,
+        extraAddressesToAsk: all,
         members,
-        aliases: intent.ownAddresses,
+        otherOwnAddresses: intent.ownAddresses,
         detailLevel: "status",
       };
     }
@@ -200,7 +200,7 @@ export class StartupFactCollector {
       ...query,
       clusterId: meant?.clusterId ?? "",
       ownAddress: intent.self.address,
-      contacts: addressesToSurvey(intent, local, wanted, rememberedFacts),
+      extraAddressesToAsk: addressesToSurvey(intent, local, wanted, rememberedFacts),
       members: peerState.kind === "holder" ? peerState.members : [],
       detailLevel: "logs",
     };
@@ -240,9 +240,9 @@ export class StartupFactCollector {
 
   #updateFactsFromIncomingCalls(): RememberedFacts {
     const claim = this.#incomingCalls.takeClaimRequest();
-    if (claim !== null) this.#rememberedFacts = factsAfterClaimRpc(this.#rememberedFacts, claim);
+    if (claim !== null) this.#factsKeptBetweenSteps = factsAfterClaimRpc(this.#factsKeptBetweenSteps, claim);
     return {
-      ...this.#rememberedFacts,
+      ...this.#factsKeptBetweenSteps,
       idOfClusterThatBlocksBootstrap: this.#incomingCalls.idOfClusterThatBlocksBootstrap(
         this.#options.intent,
       ),

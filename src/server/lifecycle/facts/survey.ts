@@ -55,8 +55,8 @@ export interface SurveyDependencies {
 }
 
 export interface SurveyQuery {
-  readonly contacts?: readonly string[];
-  /** Known members of the cluster. The survey starts with these members, and with the extra addresses in `contacts`. */
+  readonly extraAddressesToAsk?: readonly string[];
+  /** Known members of the cluster. The survey starts with these members, and with the extra addresses in `extraAddressesToAsk`. */
   readonly members?: Configuration;
   /** The id of the cluster that the surveying member belongs to or wants to join; "" if unknown. */
   readonly clusterId: string;
@@ -64,7 +64,7 @@ export interface SurveyQuery {
   readonly ownId: MemberId | null;
   readonly ownAddress?: string;
   /** Other addresses of the surveying member. If a peer's member list has one of them, the peer is not classed as "stranger". */
-  readonly aliases?: readonly string[];
+  readonly otherOwnAddresses?: readonly string[];
   readonly timeoutMs: number;
   /**
    * What the survey asks of each peer:
@@ -92,12 +92,12 @@ export async function surveyPeers(
   surveyor: SurveyDependencies,
   query: SurveyQuery,
 ): Promise<readonly SurveyAnswer[]> {
-  const { contacts = [], members = [], clusterId, ownId, ownAddress = "", detailLevel } = query;
+  const { extraAddressesToAsk = [], members = [], clusterId, ownId, ownAddress = "", detailLevel } = query;
   const { addresses } = surveyor;
   const known = [
     ownAddress,
-    ...contacts,
-    ...(query.aliases ?? []),
+    ...extraAddressesToAsk,
+    ...(query.otherOwnAddresses ?? []),
     ...members.map((member) => addresses.advertisedAddress(member)),
   ];
   const answers = new Map<string, SurveyAnswer | null>([[ownAddress, null]]);
@@ -119,7 +119,7 @@ export async function surveyPeers(
     await Promise.all(addressesOf(answer.members, answer.clusterId).map(visit));
   };
   await Promise.race([
-    Promise.all([...contacts, ...addressesOf(members, clusterId)].map(visit)),
+    Promise.all([...extraAddressesToAsk, ...addressesOf(members, clusterId)].map(visit)),
     enough.promise,
   ]);
   return [...answers.values()].filter((answer) => answer !== null);

@@ -15,8 +15,8 @@ export interface ManualMembershipIntent {
   /** The addresses under which a cluster may list this member, "host:port". */
   readonly ownAddresses: readonly string[];
   /** How to create the files if there are none; null if they must exist. */
-  readonly creationMethod: MemberCreationMethod | null;
-  /** Whether the member ignores `creationMethod` and rejoins if a running cluster lists its address. */
+  readonly howToCreateFiles: MemberCreationMethod | null;
+  /** Whether the member ignores `howToCreateFiles` and rejoins if a running cluster lists its address. */
   readonly rejoinsIfListedByCluster: boolean;
   /** Set by --force-new-cluster, which makes the member a cluster of one unless the previous start had the flag too. */
   readonly forceNewCluster: ForceNewClusterIntent | null;
@@ -112,7 +112,7 @@ export const EXISTING_FILES_ONLY_INTENT: ManualMembershipIntent = {
   kind: "manual",
   id: null,
   ownAddresses: [],
-  creationMethod: null,
+  howToCreateFiles: null,
   rejoinsIfListedByCluster: false,
   forceNewCluster: null,
 };

@@ -15,9 +15,9 @@
  *
  *   `rejoinsIfListedByCluster`, and a cluster lists this address            rejoin, or join if it has never started
  *   `rejoinsIfListedByCluster`, and a cluster has sent Raft messages        wait
- *   `creationMethod` is "added", and a cluster lists this address           join, or refuse if it has run before
- *   `creationMethod` is "lost", and a cluster lists this address            rejoin
- *   `creationMethod` is "bootstrap", "join" or "rejoin"                     that step
+ *   `howToCreateFiles` is "added", and a cluster lists this address           join, or refuse if it has run before
+ *   `howToCreateFiles` is "lost", and a cluster lists this address            rejoin
+ *   `howToCreateFiles` is "bootstrap", "join" or "rejoin"                     that step
  *   in all other cases                                                      refuse
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -64,25 +64,26 @@ export function decideForManualMembership(
 }
 
 function decideWithoutFiles(intent: ManualMembershipIntent, facts: StartupFacts): StartupStep {
-  const { creationMethod, rejoinsIfListedByCluster } = intent;
-  if (creationMethod === null) return { kind: "refuse", why: "noFiles" };
+  const { howToCreateFiles, rejoinsIfListedByCluster } = intent;
+  if (howToCreateFiles === null) return { kind: "refuse", why: "noFiles" };
   const overruling = rejoinsIfListedByCluster ? decideJoinIfListedByCluster(intent, facts) : null;
   if (overruling !== null) return overruling;
-  switch (creationMethod.kind) {
+  switch (howToCreateFiles.kind) {
     case "bootstrap": {
       // With several initial members, a survey of them reveals an existing cluster. A single member has no peers to
       // ask, so it waits in case such a cluster contacts it.
-      const listenMs = creationMethod.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
+      const listenMs = howToCreateFiles.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
       return (
-        (rejoinsIfListedByCluster ? decideWhetherBootstrapMustWait(facts, listenMs) : null) ?? creationMethod
+        (rejoinsIfListedByCluster ? decideWhetherBootstrapMustWait(facts, listenMs) : null) ??
+        howToCreateFiles
       );
     }
     case "join":
     case "rejoin":
-      return creationMethod;
+      return howToCreateFiles;
     case "added":
     case "lost":
-      return decideJoinWithoutMemberId(intent, creationMethod.kind, facts);
+      return decideJoinWithoutMemberId(intent, howToCreateFiles.kind, facts);
     case "invalid":
       return { kind: "refuse", why: "invalidFlags" };
   }
@@ -113,9 +114,9 @@ function decideJoinIfListedByCluster(
   if (
     peersWithData(survey.peers).some((peer) => peer.id === memberId && peer.clusterId === cluster.clusterId)
   )
-    return { kind: "refuse", why: "duplicate", listedId: memberId };
+    return { kind: "refuse", why: "duplicate", memberIdAtOwnAddress: memberId };
   if (intent.id !== null && intent.id !== memberId)
-    return { kind: "refuse", why: "otherId", listedId: memberId };
+    return { kind: "refuse", why: "otherId", memberIdAtOwnAddress: memberId };
   return cluster.unstartedMemberIds.includes(memberId)
     ? buildJoinStep(listing, survey)
     : buildRejoinStep(listing);
@@ -134,7 +135,7 @@ function decideJoinWithoutMemberId(
   const isFinal = clusters.length > 0 && clusters.every(({ leaderAddress }) => leaderAddress !== null);
   if (!isFinal && waitedForPeersOrPlatformMs < CLUSTER_SEARCH_TIMEOUT_MS) return waitStep("searching");
   if (listing === null) return { kind: "refuse", why: "notListed" };
-  return { kind: "refuse", why: "hasRunBefore", listedId: listing.memberId };
+  return { kind: "refuse", why: "hasRunBefore", memberIdAtOwnAddress: listing.memberId };
 }
 
 function findMembershipByAddress(

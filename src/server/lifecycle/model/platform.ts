@@ -63,9 +63,9 @@ export interface PlatformState {
    * The command-line arguments for reading the backup agent's archive: its location and flags. The list is empty if no
    * agent is installed, and absent if the platform does not say.
    */
-  readonly archive?: readonly string[];
+  readonly archiveCliArguments?: readonly string[];
   /** The names of the pods that still have old settings, because the rolling update is waiting for a pod to become ready. */
-  readonly outdated?: readonly string[];
+  readonly outdatedPodNames?: readonly string[];
 }
 
 /**

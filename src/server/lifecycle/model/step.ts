@@ -55,7 +55,7 @@ export interface StartupRefusalStep {
     | "forked"
     | "claimed";
   /** The member id under which the cluster lists this member's address. */
-  readonly listedId?: MemberId;
+  readonly memberIdAtOwnAddress?: MemberId;
 }
 
 /** A starting member repairs its files if necessary, opens them, and begins to serve. A serving member just continues. */

@@ -34,7 +34,7 @@ export interface EtcdDirectoryToCheck {
   /** Whether --force-new-cluster is set. */
   readonly forcesNewCluster: boolean;
   /** Whether the flags make members authenticate to each other, with certificates or a shared secret. */
-  readonly provesMembers?: boolean;
+  readonly authenticatesPeers?: boolean;
 }
 
 export interface ConversionFindings {
@@ -87,7 +87,7 @@ class EtcdConversionCheck {
     });
     if (found === null) return { convertedMembers: null, data: null, isIncomplete: this.#hasSkippedCheck };
     try {
-      if (found.isAuthEnabled && this.#directory.provesMembers !== true)
+      if (found.isAuthEnabled && this.#directory.authenticatesPeers !== true)
         requireMembersOnOneMachine(this.#directory, found.cluster.members);
     } catch (error) {
       this.#findings.refusals.push(describeError(error));

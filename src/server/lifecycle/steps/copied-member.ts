@@ -175,7 +175,7 @@ async function pollVotersAndAcceptCopiedFiles(
     .map((member) => addresses.addressToDial(member));
   const isEnabled = await mayHaveAuthEnabled(server, await readRecoverableState(fs, filePaths, id), contacts);
   return whileHoldingPort(
-    { ...server, authority: { ...AUTH_DISABLED_VIEW, isEnabled } },
+    { ...server, userAuthView: { ...AUTH_DISABLED_VIEW, isEnabled } },
     keepAsking,
     { ReadFile: createReadFileRpcHandler(fs, filePaths, clusterId, () => lastPosition) },
     () => "has a copy of its files, and waits for the other voters",

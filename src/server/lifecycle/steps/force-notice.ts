@@ -30,14 +30,14 @@ export async function announceForceNewClusterToPeers(
   notice: ForcedStartAnnouncement,
   mayBePod: boolean,
 ): Promise<void> {
-  const { openPorts, addresses, authenticator, system } = server;
+  const { listeningPorts, addresses, authenticator, system } = server;
   if (former.otherMembers.length === 0) return;
   const ReadFile = async (request: { clusterId: string; name: string }): Promise<{ data: Uint8Array }> => {
     if (request.clusterId !== former.clusterId || request.name !== FORCED_START_ANNOUNCEMENT_FILE)
       throw new RaftKvError("unavailable", `server ${notice.id} is forcing a new cluster`);
     return { data: encodeTextRecord(JSON.stringify(notice)) };
   };
-  await serveRpcsDuringStartup(server, openPorts, { ReadFile }, () => "is forcing a new cluster");
+  await serveRpcsDuringStartup(server, listeningPorts, { ReadFile }, () => "is forcing a new cluster");
   if (!mayBePod) return;
   const { clock } = system;
   for (

@@ -49,13 +49,13 @@ export interface MemberSetupContext extends PortTlsSettings {
   readonly hosts: readonly string[];
   readonly port: number;
   /** Additional peer ports, which differ from the main one in their port number or scheme (http or https). */
-  readonly further?: NonNullable<PeerListenOptions["further"]>;
+  readonly additionalPorts?: NonNullable<PeerListenOptions["additionalPorts"]>;
   /** Ports that stay open across startup steps. If absent, `whileHoldingPort` opens its own ports, and closes them afterwards. */
-  readonly openPorts?: ListeningPorts;
+  readonly listeningPorts?: ListeningPorts;
   /** The process's event journal. If absent, no events are recorded. */
   readonly journal?: Pick<Journal, "storeLocally" | "events">;
   /** The users that may make calls while the member has no data files yet. If absent, authentication is disabled. */
-  readonly authority?: UserAuthView;
+  readonly userAuthView?: UserAuthView;
   /** Settings for answering calls while the member has no data files yet. */
   readonly options?: PortPolicy &
     Pick<
@@ -71,7 +71,7 @@ export interface MemberSetupContext extends PortTlsSettings {
  * Meanwhile, health checks report the server as alive but not ready, and `raftkv status` shows "server 1 <whyWaiting>".
  * Calls that are not in `handlers` fail with "unavailable", so that a frontend looks for the leader elsewhere.
  *
- * Afterwards, `handlers` are removed. If the caller supplied `newServer.openPorts`, those ports stay open for the next
+ * Afterwards, `handlers` are removed. If the caller supplied `newServer.listeningPorts`, those ports stay open for the next
  * startup step. If not, the ports are closed.
  */
 export async function whileHoldingPort<T>(
@@ -80,9 +80,9 @@ export async function whileHoldingPort<T>(
   handlers: PeerHandlers = {},
   whyWaiting: () => string = () => "is being created: its log tells what it waits for",
 ): Promise<T> {
-  const ports = newServer.openPorts ?? new ListeningPorts(newServer.system);
+  const ports = newServer.listeningPorts ?? new ListeningPorts(newServer.system);
   await using cleanUp = new AsyncDisposableStack();
-  if (ports !== newServer.openPorts) cleanUp.defer(() => ports.close());
+  if (ports !== newServer.listeningPorts) cleanUp.defer(() => ports.close());
   await serveRpcsDuringStartup(newServer, ports, handlers, whyWaiting);
   let afterwards = "is starting";
   try {
@@ -105,7 +105,7 @@ export async function serveRpcsDuringStartup(
   handlers: PeerHandlers,
   whyWaiting: () => string,
 ): Promise<void> {
-  const { id, further = [], authenticator, options, system } = newServer;
+  const { id, additionalPorts = [], authenticator, options, system } = newServer;
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
   };
@@ -116,7 +116,7 @@ export async function serveRpcsDuringStartup(
   const guard = new AuthGuard({
     ...portAccessRules(newServer, options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false }),
     authenticator,
-    getAuthState: () => newServer.authority ?? AUTH_DISABLED_VIEW,
+    getAuthState: () => newServer.userAuthView ?? AUTH_DISABLED_VIEW,
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const newRpcServer = (open: ListeningPort, at: ClientPort): RpcServer => {
@@ -124,8 +124,8 @@ export async function serveRpcsDuringStartup(
       tls: at.tls,
       ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),
       http: startupHttpHandler(newServer, at, () => server),
-      onRefused: throttledConnectionLogger(log, "connection refused"),
-      onDropped: throttledConnectionLogger(log, "connection closed"),
+      onClientRefused: throttledConnectionLogger(log, "connection refused"),
+      onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
       guard: clientPortGuard(guard, at),
     });
     if (at.serves !== "metrics") {
@@ -137,7 +137,7 @@ export async function serveRpcsDuringStartup(
     }
     return server;
   };
-  for (const [position, { hosts, port, tls }] of [newServer, ...further].entries()) {
+  for (const [position, { hosts, port, tls }] of [newServer, ...additionalPorts].entries()) {
     const open = ports.getOrCreatePort("peer", position);
     const server = newRpcServer(open, {
       hosts,
@@ -175,10 +175,10 @@ function startupHttpHandler(
     httpService({
       version: options?.releaseVersion ?? "",
       listenHosts: at.hosts,
-      isEncrypted: at.tls?.allowsPlain === false,
-      sites: (at.serves !== "metrics" ? options?.siteAllowlist : null) ?? EMPTY_SITE_ALLOWLIST,
+      portRequiresTls: at.tls?.allowsPlain === false,
+      siteAllowlist: (at.serves !== "metrics" ? options?.siteAllowlist : null) ?? EMPTY_SITE_ALLOWLIST,
       problems: () => [NO_LEADER_PROBLEM],
-      isBehind: () => true,
+      isCatchingUpAfterStart: () => true,
       metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
       serveGrpc: (connection) => server().serve(connection),
       servesJson,

@@ -75,7 +75,7 @@ export interface FileRepairContext extends MemberSetupContext {
   readonly filePaths: ServerPaths;
   readonly memberComponents: MemberComponents;
   /** Called whenever a repair attempt fails because the other members could not supply the data. */
-  readonly onWaiting?: () => void;
+  readonly onWaitingForPeers?: () => void;
 }
 
 /** Sets the files of an earlier incarnation aside, and gives the member new ones. */
@@ -174,7 +174,7 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
       const obstacle = unanswered || failure;
       if (obstacle !== reason) memberComponents.log.error(message, { reason: obstacle }, event);
       reason = obstacle;
-      server.onWaiting?.();
+      server.onWaitingForPeers?.();
       await pauseUnlessAborted(
         server.system.clock,
         backoffMs(REPAIR_RETRY_BACKOFF, attempts),
@@ -190,7 +190,7 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
     }
   };
   await whileHoldingPort(
-    { ...server, authority },
+    { ...server, userAuthView: authority },
     keepTrying,
     {
       ReadFile: createReadFileRpcHandler(fs, filePaths, clusterId, () => copy?.lastPosition ?? null),

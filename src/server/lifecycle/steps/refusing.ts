@@ -24,13 +24,13 @@ import type { MemberSetupContext } from "./new-server.ts";
 
 export async function refuseStart(
   server: MemberSetupContext & MemberComponents,
-  { why, listedId = 0 }: StartupRefusalStep,
+  { why, memberIdAtOwnAddress = 0 }: StartupRefusalStep,
   facts: StartupFacts,
 ): Promise<never> {
   const { fs, stateDirectory, id, options } = server;
   const { intent, survey } = facts;
   const files = serverPaths(stateDirectory, id);
-  const { ownAddresses, creationMethod } = intent.kind === "manual" ? intent : EXISTING_FILES_ONLY_INTENT;
+  const { ownAddresses, howToCreateFiles } = intent.kind === "manual" ? intent : EXISTING_FILES_ONLY_INTENT;
   const cannotJoin = (reason: string): RaftKvError =>
     new RaftKvError("failedPrecondition", `the member at ${ownAddresses.join(", ")} cannot join: ${reason}`);
   switch (why) {
@@ -41,31 +41,31 @@ export async function refuseStart(
       await new ForcedStartMarker(fs, stateDirectory, id).throwIfRefusedBefore();
       break;
     case "invalidFlags":
-      assert(creationMethod?.kind === "invalid", "the flags are invalid");
-      throw creationMethod.error;
+      assert(howToCreateFiles?.kind === "invalid", "the flags are invalid");
+      throw howToCreateFiles.error;
     case "notListed": {
       const others = survey?.peers.filter(({ address }) => !ownAddresses.includes(address)) ?? [];
       if (!others.some(({ kind }) => kind === "holder" || kind === "stranger"))
         throw cannotJoin("no other member responds. --initial-cluster must list a member that is running");
       throw cannotJoin(
-        creationMethod?.kind === "lost"
+        howToCreateFiles?.kind === "lost"
           ? 'the cluster has no member with this peer URL: see "etcdctl member list"'
           : 'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags',
       );
     }
     case "hasRunBefore": {
       const advice = noFilesAdvice(
-        await surveyRunningCluster(server, options.peerAddressesFromFlags, listedId),
-        listedId,
+        await surveyRunningCluster(server, options.peerAddressesFromFlags, memberIdAtOwnAddress),
+        memberIdAtOwnAddress,
       );
       throw cannotJoin(`it has run before, but has no files. ${advice}`);
     }
     case "otherId":
       throw new MemberIdMismatchError(
-        `the running cluster has server ${listedId} at this address, not server ${id}: check --id`,
+        `the running cluster has server ${memberIdAtOwnAddress} at this address, not server ${id}: check --id`,
       );
     case "duplicate":
-      throw new DuplicateMemberError(listedId, ownAddresses.join(", "));
+      throw new DuplicateMemberError(memberIdAtOwnAddress, ownAddresses.join(", "));
     case "forked": {
       const reason = await readTextOrEmpty(fs, `${files.directory}/${DIVERGED_MARKER_FILE}`);
       throw reason === "" ? new DivergedHistoryError(id) : new LeftOutOfForcedClusterError(reason);
@@ -88,21 +88,21 @@ export class MemberIdMismatchError extends Error {}
  */
 export async function checkFlagsAgainstFiles(
   { fs, stateDirectory, log }: StateLocation & { readonly log: Logger },
-  { creationMethod, forceNewCluster }: ManualMembershipIntent,
+  { howToCreateFiles, forceNewCluster }: ManualMembershipIntent,
   { id, clusterId, formerClusters, lastForceNewClusterOutcome }: OwnFilesState,
 ): Promise<void> {
   const files = serverPaths(stateDirectory, id);
   const mark = new ForcedStartMarker(fs, stateDirectory, id);
-  if (creationMethod?.kind === "bootstrap" && creationMethod.origin?.backupPath) {
+  if (howToCreateFiles?.kind === "bootstrap" && howToCreateFiles.origin?.backupPath) {
     const why = `${stateDirectory} already has data, which is served. A restore needs an empty directory`;
-    log.warn(`nothing was restored: ${why}`, { restore: creationMethod.origin.backupPath });
+    log.warn(`nothing was restored: ${why}`, { restore: howToCreateFiles.origin.backupPath });
   }
-  if (creationMethod?.kind === "rejoin") {
-    if (clusterId !== "" && ![clusterId, ...formerClusters].includes(creationMethod.clusterId)) {
+  if (howToCreateFiles?.kind === "rejoin") {
+    if (clusterId !== "" && ![clusterId, ...formerClusters].includes(howToCreateFiles.clusterId)) {
       const how = "check --state-dir and --cluster-id, or remove --rejoin to start that cluster's server";
       throw unusableFileError(
         files.stateFile,
-        `belongs to cluster ${clusterId}, not to ${creationMethod.clusterId}: ${how}`,
+        `belongs to cluster ${clusterId}, not to ${howToCreateFiles.clusterId}: ${how}`,
       );
     }
     log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);

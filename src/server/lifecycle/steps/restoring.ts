@@ -45,7 +45,11 @@ export async function openBackup(
   await remove();
   await fs.makeDirectory(directory);
   const backup = await closeOnError({ close: remove }, () =>
-    openArchiveSource(source, bump, { scratchDirectory: directory, movesSegments: true, onProgress }),
+    openArchiveSource(source, bump, {
+      scratchDirectory: directory,
+      writesMovableSegmentFiles: true,
+      onProgress,
+    }),
   );
   for (const warning of backup.warnings) log.warn(warning);
   return {

@@ -94,7 +94,7 @@ async function discardFilesAndRejoin(
   const authority = { ...AUTH_DISABLED_VIEW, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);
   try {
-    await whileHoldingPort({ ...server, authority }, async () => {
+    await whileHoldingPort({ ...server, userAuthView: authority }, async () => {
       const { identity, hardState } = await planRejoin(server, { clusterId, members });
       await resetFilesForRejoin(
         fs,

@@ -42,13 +42,13 @@ interface PutAttempt {
 interface PutOptions {
   readonly server?: SimServer;
   readonly timeoutUs?: number;
-  readonly routed?: RetryIds;
+  readonly retryIds?: RetryIds;
 }
 
 export function hitQuotaAndRateLimits(healed: HealedCluster): void {
   if ((healed.leader?.node.clusterVersion ?? 0) < MIN_VERSION_FOR_USAGE_LIMITS) return;
   healed.beginPhase("clients reach the quota and the rate of a prefix");
-  const first = healed.runUntilSettled(put(healed, "limited first", { routed: RETRIED_CALL_IDS }));
+  const first = healed.runUntilSettled(put(healed, "limited first", { retryIds: RETRIED_CALL_IDS }));
   const operation = {
     kind: "delete",
     range: prefixKeyRange(PREFIX_WITH_QUOTA_AND_RATE_LIMIT),
@@ -60,7 +60,7 @@ export function hitQuotaAndRateLimits(healed: HealedCluster): void {
   if (first?.outcome === "done") {
     // Retry the first put. Its key has been deleted, so the retry looks like a put that adds a key to the full quota. A
     // server that checked the quota before recognising the retry would wrongly refuse it.
-    const repeated = healed.runUntilSettled(put(healed, first.value, { routed: RETRIED_CALL_IDS }));
+    const repeated = healed.runUntilSettled(put(healed, first.value, { retryIds: RETRIED_CALL_IDS }));
     check(
       "Limits",
       repeated?.outcome !== "refusedByQuota",
@@ -179,10 +179,10 @@ export function commitAtLeader(healed: HealedCluster, content: CommandContent): 
 
 function put(healed: HealedCluster, value: string, options: PutOptions = {}): Promise<PutAttempt> {
   const { cluster } = healed;
-  const { server = randomVoter(healed), timeoutUs = CONVERGENCE_TIMEOUT_US, routed = null } = options;
+  const { server = randomVoter(healed), timeoutUs = CONVERGENCE_TIMEOUT_US, retryIds = null } = options;
   const request = operationRequest(plainPut({ key: value, value }));
   return new Promise((resolve) => {
-    callEtcdApiWithoutRetry(cluster, server, request, { timeoutUs, routed }, (answer) => {
+    callEtcdApiWithoutRetry(cluster, server, request, { timeoutUs, routed: retryIds }, (answer) => {
       const outcome =
         answer instanceof GrpcError ? classifyPutError(answer) : answer === null ? "unknown" : "done";
       if (outcome === "refusedByQuota" || outcome === "refusedByRate")

@@ -42,7 +42,7 @@ const METHODS_WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
 
 /** A client that authenticates with a token instead of a certificate. */
 export interface TokenAuthenticatedCaller {
-  readonly address: string;
+  readonly uniqueClientAddress: string;
   readonly token: string | null;
   /** Called when the request reaches a server that has applied the log up to `appliedIndex`. */
   onRequestArrived(appliedIndex: number): void;
@@ -200,7 +200,9 @@ export class SimEtcdServerCall {
     this.#deliverToClient = arrive;
     this.#pinInvalidationCountAtStart = server.machine.pinInvalidationCount;
     const { timeoutUs, caller } = options;
-    this.connection = caller ? { remoteAddress: caller.address } : { certificate: SERVER_CERTIFICATE };
+    this.connection = caller
+      ? { remoteAddress: caller.uniqueClientAddress }
+      : { certificate: SERVER_CERTIFICATE };
     this.#deadlineMs =
       timeoutUs === undefined
         ? null

@@ -76,10 +76,10 @@ function simulatedOperatingSystem(
   };
   return {
     clock,
-    timeOfDay: () => wallTimeWithoutDriftMs(timeline),
+    nowEpochMs: () => wallTimeWithoutDriftMs(timeline),
     randomInt: (min, max) => random.int(min, max),
     randomId: () => `${randomNumber().toString(16).padStart(8, "0")}-0000-4000-8000-000000000000`,
-    newSecret: () => String(randomNumber()).padStart(43, "s"),
+    generateSecureRandomString: () => String(randomNumber()).padStart(43, "s"),
     newRouterId: randomNumber,
     createLogger: () => ({ debug: () => {}, info: log, warn: log, error: log }),
     createFileSystem,

@@ -91,7 +91,7 @@ export function Chart(props: ChartProps) {
         <h2 class="grow">{title}</h2>
         <p class="muted small">{formatEventTime(shownMs)}</p>
       </div>
-      <p class="muted small">{definition.about}</p>
+      <p class="muted small">{definition.description}</p>
       <dl class="legend">
         {lines.map(({ label, values }, at) => {
           const value = values.at(step) ?? null;

@@ -20,7 +20,7 @@ interface ChartsProps {
   /** Fallback names for the members. A frontend's Series reply has no name for a member that is down. */
   readonly fallbackMemberNames: readonly NamedMember[];
   /** The titles of the charts to show. Default: all. */
-  readonly titles?: readonly string[];
+  readonly titlesOfChartsToShow?: readonly string[];
   readonly chartPeriod: ChartPeriod;
   readonly events: readonly ShownEvent[];
   /** Controls to show beside the range selector. */
@@ -29,7 +29,7 @@ interface ChartsProps {
 
 export function Charts({
   fallbackMemberNames,
-  titles,
+  titlesOfChartsToShow,
   chartPeriod: { timeRangeLabel, selectedMinuteStartMs },
   events,
   children,
@@ -45,7 +45,7 @@ export function Charts({
   };
   const pauseMs = Math.min(MAX_POLL_INTERVAL_MS, (1000 * seconds) / REFRESHES_PER_TIME_RANGE);
   const { value: series, error } = usePolling(fetchSeries, pauseMs, timeRangeLabel);
-  const shown = Object.entries(CHARTS).filter(([title]) => titles?.includes(title) ?? true);
+  const shown = Object.entries(CHARTS).filter(([title]) => titlesOfChartsToShow?.includes(title) ?? true);
   return (
     <div class="stack">
       <div class="row period">

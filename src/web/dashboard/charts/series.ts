@@ -20,7 +20,7 @@ export interface ChartLine {
 type PointAggregator = (points: readonly SeriesPoint[]) => number | null;
 
 export interface ChartDefinition {
-  readonly about: string;
+  readonly description: string;
   readonly format: (value: number) => string;
   /** Whether the y axis is logarithmic, so that spikes do not flatten all other values. */
   readonly isLogarithmic?: boolean;
@@ -29,17 +29,17 @@ export interface ChartDefinition {
 
 export const CHARTS: Readonly<Record<string, ChartDefinition>> = {
   Throughput: {
-    about: "Successful calls of the cluster",
+    description: "Successful calls of the cluster",
     format: formatRate,
     linesOf: clusterWideLines({ Writes: perSecondAggregator("writes"), Reads: perSecondAggregator("reads") }),
   },
   Errors: {
-    about: "Calls that have failed",
+    description: "Calls that have failed",
     format: formatRate,
     linesOf: perMemberLines(perSecondAggregator("errors")),
   },
   Latency: {
-    about: "Reads and writes, also failed ones",
+    description: "Reads and writes, also failed ones",
     format: formatDuration,
     isLogarithmic: true,
     linesOf: clusterWideLines({
@@ -48,28 +48,28 @@ export const CHARTS: Readonly<Record<string, ChartDefinition>> = {
     }),
   },
   Fsync: {
-    about: "Highest p99 of syncing the log",
+    description: "Highest p99 of syncing the log",
     format: formatDuration,
     isLogarithmic: true,
     linesOf: perMemberLines(maxLatencyAggregator("fsyncP99Us", "fsyncs")),
   },
   Calls: {
-    about: "All calls of clients",
+    description: "All calls of clients",
     format: formatRate,
     linesOf: perMemberLines(perSecondAggregator("calls")),
   },
   CPU: {
-    about: "100 % is one core",
+    description: "100 % is one core",
     format: (percent) => `${formatCompactNumber(percent)} %`,
     linesOf: perMemberLines((points) => sum(points, "cpuUs") / sum(points, "durationMs") / 10),
   },
   Memory: {
-    about: "Used by the member's process",
+    description: "Used by the member's process",
     format: formatSize,
     linesOf: perMemberLines((points) => sum(points, "memoryBytes")),
   },
   Size: {
-    about: "Keys, values and their history",
+    description: "Keys, values and their history",
     format: formatSize,
     linesOf: perMemberLines((points) => sum(points, "storeBytes")),
   },

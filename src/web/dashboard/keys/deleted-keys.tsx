@@ -29,9 +29,9 @@ export function DeletedKeys({
   const { isRunning, error, run } = useAction();
   const search = (known: DeletionSearch | null): void =>
     run(async () => setDeletions(await findDeletions(range, known)));
-  const changes = (deletions?.changes ?? []).filter(({ key, revision }) => {
+  const changes = (deletions?.changes ?? []).filter(({ key, modRevision }) => {
     const latest = liveChanges.find((change) => change.key === key);
-    const isBack = latest !== undefined && latest.revision > revision && latest.version > 0;
+    const isBack = latest !== undefined && latest.modRevision > modRevision && latest.version > 0;
     return key.includes(substringFilter) && !isBack;
   });
   return (
@@ -39,14 +39,14 @@ export function DeletedKeys({
       {deletions !== null && <h2>Deleted keys</h2>}
       {changes.length > 0 && (
         <ul class="lines choices">
-          {changes.map(({ key, revision, stamp }) => (
+          {changes.map(({ key, modRevision, stamp }) => (
             <li key={key}>
               <button aria-current={key === selectedKey} onClick={() => onSelect(key)}>
                 <span class="grow">
                   <span class="line mono">{displayText(key)}</span>
                   <span class="line muted small">{describeStamp(stamp)}</span>
                 </span>
-                <span class="muted">{formatCount(revision)}</span>
+                <span class="muted">{formatCount(modRevision)}</span>
               </button>
             </li>
           ))}

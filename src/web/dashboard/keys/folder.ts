@@ -32,14 +32,14 @@ export interface FolderEntry extends Pick<PrefixChild, "name" | "stem"> {
 
 export interface KeyFolderListing {
   readonly revision: number;
-  readonly keys: number;
+  readonly keyCount: number;
   /**
    * The folder's size, or null if the leader runs an older release that reports no sizes. In that case `entries` is a
    * flat list of keys, and the query's substring filter has no effect.
    */
-  readonly total: KeyspaceSize | null;
+  readonly totalSize: KeyspaceSize | null;
   readonly entries: readonly FolderEntry[];
-  readonly otherEntries: number;
+  readonly omittedEntryCount: number;
 }
 
 interface FolderState {
@@ -47,7 +47,7 @@ interface FolderState {
   readonly error: string | null;
   /** The query that produced this result, as JSON, to detect a change of the query. */
   readonly queryJson: string;
-  readonly nextAtMs: number;
+  readonly earliestReloadAtMs: number;
 }
 
 /** Loads a folder, and reloads it whenever the query changes or the loaded data is older than `revision`. */
@@ -56,7 +56,7 @@ export function useKeyFolder(query: FolderQuery, revision: number): Pick<FolderS
     folder: null,
     error: null,
     queryJson: "",
-    nextAtMs: 0,
+    earliestReloadAtMs: 0,
   });
   const asked = JSON.stringify(query);
   const isOutdated = loaded.error !== null || (loaded.folder?.revision ?? 0) < revision;
@@ -74,11 +74,12 @@ export function useKeyFolder(query: FolderQuery, revision: number): Pick<FolderS
         result.error === null
           ? Math.max(MIN_REFRESH_DELAY_MS, REFRESH_DELAY_IN_FETCH_DURATIONS * (endMs - startMs))
           : FETCH_RETRY_DELAY_MS;
-      if (!attempt.signal.aborted) setLoaded({ ...result, queryJson: asked, nextAtMs: endMs + pauseMs });
+      if (!attempt.signal.aborted)
+        setLoaded({ ...result, queryJson: asked, earliestReloadAtMs: endMs + pauseMs });
     };
     const timer = setTimeout(
       () => void load(),
-      asked === loaded.queryJson ? loaded.nextAtMs - performance.now() : 0,
+      asked === loaded.queryJson ? loaded.earliestReloadAtMs - performance.now() : 0,
     );
     return () => {
       clearTimeout(timer);
@@ -93,7 +94,7 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Key
   const range = intersection(query.range, prefixKeyRange(prefix));
   if (isEmptyRange(range)) {
     const total = { keys: 0, bytes: 0, historyBytes: 0 };
-    return { revision: Infinity, keys: 0, total, entries: [], otherEntries: 0 };
+    return { revision: Infinity, keyCount: 0, totalSize: total, entries: [], omittedEntryCount: 0 };
   }
   const request = {
     prefix: btoa(prefix),
@@ -112,16 +113,16 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Key
     const entries = children.map(({ name, stem, size }) => {
       return { name: atob(name), stem: atob(stem), isFolder: size.keys > 1, size };
     });
-    return { revision, keys: total.keys, total, entries, otherEntries: otherChildren };
+    return { revision, keyCount: total.keys, totalSize: total, entries, omittedEntryCount: otherChildren };
   } catch (error) {
     if (!isUnimplemented(error)) throw error;
     const { keys, totalKeyCount, revisionWhenRead } = await listKeys(range, limit);
     return {
       revision: revisionWhenRead,
-      keys: totalKeyCount,
-      total: null,
+      keyCount: totalKeyCount,
+      totalSize: null,
       entries: keys.map(folderEntryForKeyWithoutSize),
-      otherEntries: totalKeyCount - keys.length,
+      omittedEntryCount: totalKeyCount - keys.length,
     };
   }
 }

@@ -51,7 +51,7 @@ export async function fetchKeyHistory(
 
 export async function hasChangedAfter(key: ByteString, revision: number): Promise<boolean> {
   const { changes } = await readPage({ key: btoa(key), limit: 1 });
-  return changes.some((change) => change.revision > revision);
+  return changes.some((change) => change.modRevision > revision);
 }
 
 export interface DeletionSearch extends LoadedHistory {
@@ -119,5 +119,5 @@ function keyAtRevisionFromJson(
   key: string,
   { revision, version, lease, value }: AsJson<PastVersion>,
 ): KeyAtRevision {
-  return { key: atob(key), value: atob(value), revision, version, lease: lease || "0" };
+  return { key: atob(key), value: atob(value), modRevision: revision, version, lease: lease || "0" };
 }

@@ -167,8 +167,8 @@ export function KeyEditor({ keyName, latestModRevision, mayWrite, onWritten }: K
 
 function describeVersion(shown: KeyAtRevision | null): string {
   if (shown === null) return "This key does not exist.";
-  const { version, revision, value, lease } = shown;
-  const facts = `Version ${formatCount(version)} · revision ${formatCount(revision)} · ${formatSize(value.length)}`;
+  const { version, modRevision, value, lease } = shown;
+  const facts = `Version ${formatCount(version)} · revision ${formatCount(modRevision)} · ${formatSize(value.length)}`;
   return lease === "0" ? facts : `${facts} · lease ${formatLeaseId(lease)}`;
 }
 

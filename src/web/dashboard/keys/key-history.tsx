@@ -32,7 +32,7 @@ export function KeyHistoryPanel({ keyName, revisionWhenRead, onRestore }: KeyHis
       <h3>History</h3>
       <ol class="lines choices">
         {changes.map((change) => (
-          <li key={change.revision}>
+          <li key={change.modRevision}>
             <button aria-current={change === selected} onClick={() => setSelected(change)}>
               <span class="grow">
                 <span class={`line clipped ${change.version === 0 ? "bad" : "mono"}`}>
@@ -40,7 +40,7 @@ export function KeyHistoryPanel({ keyName, revisionWhenRead, onRestore }: KeyHis
                 </span>
                 <span class="line muted small">{describeStamp(change.stamp)}</span>
               </span>
-              <span class="muted">revision {formatCount(change.revision)}</span>
+              <span class="muted">revision {formatCount(change.modRevision)}</span>
             </button>
           </li>
         ))}
@@ -54,7 +54,7 @@ export function KeyHistoryPanel({ keyName, revisionWhenRead, onRestore }: KeyHis
       {history?.cursor === "" && <EndOfHistoryNotice history={history} none="This key has no changes." />}
       {selected !== null && (
         <VersionComparison
-          key={selected.revision}
+          key={selected.modRevision}
           selectedVersion={selected}
           loadedVersions={changes}
           onRestore={onRestore}
@@ -96,7 +96,7 @@ function VersionComparison({ selectedVersion, loadedVersions, onRestore }: Versi
   const others = loadedVersions.filter((each) => each !== selectedVersion && each.version > 0);
   const base = other ?? selectedVersion.previous;
   const [older, newer] =
-    base !== null && base.revision > selectedVersion.revision
+    base !== null && base.modRevision > selectedVersion.modRevision
       ? [selectedVersion, base]
       : [base, selectedVersion];
   // For a deletion, the deleted version is shown and can be restored.
@@ -106,22 +106,22 @@ function VersionComparison({ selectedVersion, loadedVersions, onRestore }: Versi
   return (
     <section class="stack" aria-label="Difference">
       <div class="row">
-        <h3>Revision {formatCount(selectedVersion.revision)}</h3>
+        <h3>Revision {formatCount(selectedVersion.modRevision)}</h3>
         <span class="grow" />
         <label class="row">
           <span class="muted">Compare with</span>
           <select onChange={(event) => setOther(others[event.currentTarget.selectedIndex - 1] ?? null)}>
             <option>the version before</option>
             {others.map((each) => (
-              <option key={each.revision}>
-                revision {formatCount(each.revision)}
+              <option key={each.modRevision}>
+                revision {formatCount(each.modRevision)}
                 {each === loadedVersions[0] && " (latest)"}
               </option>
             ))}
           </select>
         </label>
       </div>
-      <ObjectView value={shown?.value ?? ""} comparedValue={base?.value ?? ""}>
+      <ObjectView value={shown?.value ?? ""} diffBaseValue={base?.value ?? ""}>
         {base === null && selectedVersion.isPreviousCompacted ? (
           <p class="muted">The version before was compacted.</p>
         ) : (
@@ -133,7 +133,7 @@ function VersionComparison({ selectedVersion, loadedVersions, onRestore }: Versi
       {shown !== null && onRestore !== null && !isPresent && (
         <div class="row">
           <button class="primary" aria-disabled={isRunning} onClick={() => run(() => onRestore(shown))}>
-            Restore revision {formatCount(shown.revision)}
+            Restore revision {formatCount(shown.modRevision)}
           </button>
         </div>
       )}
@@ -173,7 +173,7 @@ function VersionDiff({
 function describeComparedVersion(side: KeyAtRevision | null): string {
   if (side === null) return "no key";
   const content = side.version === 0 ? "deleted" : formatSize(side.value.length);
-  return `revision ${formatCount(side.revision)} (${content})`;
+  return `revision ${formatCount(side.modRevision)} (${content})`;
 }
 
 function renderDiffPart({ kind, text }: DifferencePart) {
@@ -185,10 +185,10 @@ function renderDiffPart({ kind, text }: DifferencePart) {
 }
 
 /** Shows a whole value in a collapsed section. It is rendered only when opened, because a value can be megabytes long. */
-function FullValueView({ version: { value, revision } }: { readonly version: KeyAtRevision }) {
+function FullValueView({ version: { value, modRevision } }: { readonly version: KeyAtRevision }) {
   const [isOpen, setOpen] = useState(false);
   const text = useMemo(() => editableText(value), [value]);
-  const title = `All of revision ${formatCount(revision)}${text === null ? ", in base64" : ""}`;
+  const title = `All of revision ${formatCount(modRevision)}${text === null ? ", in base64" : ""}`;
   return (
     <details onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>{title}</summary>

@@ -24,25 +24,25 @@ export function KeyTree(tree: TreeProps) {
   const [limit, setLimit] = useState(DEFAULT_KEY_GROUPS_TO_LIST);
   const { folder, error } = useKeyFolder({ ...tree.query, limit }, tree.newestSeenRevision);
   if (folder === null) return <LoadingOrError error={error ?? tree.watchError} />;
-  const { keys, total } = folder;
+  const { keyCount, totalSize } = folder;
   return (
     <>
       <ErrorAlertHiddenDuringOutage error={error ?? tree.watchError} />
-      {total === null && (
+      {totalSize === null && (
         <p class="notice warning">
           Folders, sizes and the search within keys need a leader of release 0.3 or later.
         </p>
       )}
       <div class="tree">
         <p class="tree-head muted small">
-          <span class="grow">{formatKeyCount(keys)}</span>
-          {total !== null && (
+          <span class="grow">{formatKeyCount(keyCount)}</span>
+          {totalSize !== null && (
             <>
               <span class="size">
-                <span class="line">Size</span> {formatSize(total.bytes)}
+                <span class="line">Size</span> {formatSize(totalSize.bytes)}
               </span>
               <span class="size">
-                <span class="line">History</span> {formatSize(total.historyBytes)}
+                <span class="line">History</span> {formatSize(totalSize.historyBytes)}
               </span>
             </>
           )}
@@ -104,7 +104,7 @@ function FolderEntryList({
   maxEntries,
   onMaxEntriesChange,
 }: FolderEntryListProps) {
-  const { entries, otherEntries } = folder;
+  const { entries, omittedEntryCount } = folder;
   // With very long names, the server returns fewer than `maxEntries` entries. Raising `maxEntries` would not show more.
   const canGrow = maxEntries < MAX_KEY_GROUPS_TO_LIST && entries.length >= maxEntries;
   return (
@@ -120,14 +120,14 @@ function FolderEntryList({
           />
         ))}
       </ul>
-      {otherEntries > 0 && (
+      {omittedEntryCount > 0 && (
         <p class="row muted small tree-more">
           {canGrow && (
             <button onClick={() => onMaxEntriesChange(Math.min(MAX_KEY_GROUPS_TO_LIST, 2 * maxEntries))}>
               Show more
             </button>
           )}
-          {formatCount(otherEntries)} more. Search to find them.
+          {formatCount(omittedEntryCount)} more. Search to find them.
         </p>
       )}
     </>
@@ -147,7 +147,9 @@ function Row({ treeProps, entry: { stem, isFolder, size }, parentPrefix, folder 
   // A key that equals its folder's prefix is shown in full, instead of as an empty name.
   const name = stem.slice(parentPrefix.length) || stem;
   const share =
-    size && folder.total ? (100 * bytesIncludingHistory(size)) / bytesIncludingHistory(folder.total) : 0;
+    size && folder.totalSize
+      ? (100 * bytesIncludingHistory(size)) / bytesIncludingHistory(folder.totalSize)
+      : 0;
   return (
     <li>
       <button

@@ -163,7 +163,7 @@ function KeyBrowser({ urlState, readableRange, mayCreateKeys, mayWrite }: KeyBro
           <KeyEditor
             key={selected}
             keyName={selected}
-            latestModRevision={changes.find(({ key }) => key === selected)?.revision ?? 0}
+            latestModRevision={changes.find(({ key }) => key === selected)?.modRevision ?? 0}
             mayWrite={mayWrite(selected)}
             onWritten={onWritten}
           />
@@ -253,15 +253,15 @@ function LiveChangesCard({ changes, state, isConnected, onStateChange }: LiveCha
         <p class="muted">Changes of the keys with this prefix appear here.</p>
       ) : (
         <ol class="lines changes" tabIndex={0} aria-label="Changes, the latest first">
-          {changes.map(({ key, revision, version, preview }) => (
-            <li key={`${revision} ${key}`}>
+          {changes.map(({ key, modRevision, version, preview }) => (
+            <li key={`${modRevision} ${key}`}>
               <span class={`badge ${version === 0 ? "bad" : "accent"}`}>
                 {version === 0 ? "delete" : "put"}
               </span>
               <span class="grow mono clipped">
                 {displayText(key)} <span class="muted">{preview}</span>
               </span>
-              <span class="muted">{formatCount(revision)}</span>
+              <span class="muted">{formatCount(modRevision)}</span>
             </li>
           ))}
         </ol>

@@ -15,7 +15,7 @@ const RENDER_DELAY_MS = 50;
  */
 export const MAX_CHANGES_PER_SECOND_BEFORE_PAUSE = 500;
 
-export interface ChangePreview extends Pick<KeyAtRevision, "key" | "revision" | "version"> {
+export interface ChangePreview extends Pick<KeyAtRevision, "key" | "modRevision" | "version"> {
   readonly preview: string;
 }
 
@@ -63,7 +63,7 @@ export function useLiveChanges({
         if (++second.changes > MAX_CHANGES_PER_SECOND_BEFORE_PAUSE) break;
         const { value, ...rest } = change;
         changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_LISTED_CHANGES);
-        revisionWhenRead = change.revision;
+        revisionWhenRead = change.modRevision;
         rendering ??= window.setTimeout(render, RENDER_DELAY_MS);
       }
       render();

@@ -8,7 +8,7 @@ import { call, post, sendWriteRequest } from "../api.ts";
 export interface KeyAtRevision {
   readonly key: ByteString;
   readonly value: ByteString;
-  readonly revision: number;
+  readonly modRevision: number;
   /** The number of puts since the key was created: 1 for a new key, and 0 for a deleted one. */
   readonly version: number;
   /** The lease id in decimal; "0" if the key has no lease. */
@@ -79,7 +79,7 @@ export async function putOrDeleteKeyIfUnchanged(
   const operation =
     value === null ? { request_delete_range: { key } } : { request_put: { key, value: btoa(value), lease } };
   const { succeeded = false } = await sendWriteRequest<{ readonly succeeded?: boolean }>("kv/txn", {
-    compare: [{ key, target: "MOD", mod_revision: seen?.revision ?? 0 }],
+    compare: [{ key, target: "MOD", mod_revision: seen?.modRevision ?? 0 }],
     success: [operation],
   });
   if (succeeded) return;
@@ -127,7 +127,7 @@ function keyAtRevisionFromJson({
   return {
     key: atob(key),
     value: atob(value),
-    revision: Number(mod_revision),
+    modRevision: Number(mod_revision),
     version: Number(version),
     lease,
   };

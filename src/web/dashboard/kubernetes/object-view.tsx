@@ -9,18 +9,18 @@ interface ObjectViewProps {
    * The other side of the diff, if `children` render a diff of `value`. The diff is hidden at first if either side is a
    * Kubernetes Secret.
    */
-  readonly comparedValue?: ByteString;
+  readonly diffBaseValue?: ByteString;
   /** The view of the raw value. For a Secret, it is hidden until the user reveals the data. */
   readonly children: ComponentChildren;
 }
 
 /** Renders `children`. If the value is a Kubernetes object, its kind and decoded fields are shown above them. */
-export function ObjectView({ value, comparedValue = "", children }: ObjectViewProps) {
+export function ObjectView({ value, diffBaseValue = "", children }: ObjectViewProps) {
   const [isRevealed, setRevealed] = useState(false);
   const object = useMemo(() => parseKubernetesValue(value), [value]);
   const isOtherSecret = useMemo(
-    () => parseKubernetesValue(comparedValue)?.isSecret === true,
-    [comparedValue],
+    () => parseKubernetesValue(diffBaseValue)?.isSecret === true,
+    [diffBaseValue],
   );
   const outline = useMemo(
     () => (object === null ? "" : formatObjectFields(object, isRevealed)),

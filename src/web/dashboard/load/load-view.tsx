@@ -49,7 +49,7 @@ function ClusterLoad({ status, rights, chartPeriod }: LoadViewProps) {
       <h1>Load</h1>
       <Charts
         fallbackMemberNames={status.members}
-        titles={["Calls", "CPU"]}
+        titlesOfChartsToShow={["Calls", "CPU"]}
         chartPeriod={chartPeriod}
         events={journal?.events ?? []}
       >

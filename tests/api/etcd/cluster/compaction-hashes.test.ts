@@ -33,7 +33,7 @@ test("the hashes of compactions are those of etcd 3.7.4, and refused compactions
     undefined,
     undefined,
   ]);
-  expect(store.usage.pins).toBe(0);
+  expect(store.usage.pinCount).toBe(0);
 });
 
 test("ten hashes are kept, and a stop ends their computation", async () => {
@@ -45,7 +45,7 @@ test("ten hashes are kept, and a stop ends their computation", async () => {
     null,
     null,
   ]);
-  expect(store.usage.pins).toBe(0);
+  expect(store.usage.pinCount).toBe(0);
 });
 
 test("a large store reads nothing, and keeps an answer that was valid until the compaction", async () => {
@@ -53,7 +53,7 @@ test("a large store reads nothing, and keeps an answer that was valid until the 
   const answer = { hash: 7, compactedRevision: 0 };
   for (const revision of [4, 6]) hashes.cacheHashKvResult(store, revision, answer);
   compact(4, 6);
-  expect(store.usage.pins).toBe(0);
+  expect(store.usage.pinCount).toBe(0);
   expect([await hashes.savedHashAt(4), await hashes.savedHashAt(6)]).toEqual([answer, undefined]);
 });
 

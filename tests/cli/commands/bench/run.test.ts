@@ -57,27 +57,27 @@ test("each client has one call in flight, and every call of the measured time is
     return reply;
   });
   const result = await run(fake.target, { durationMs: 3_600_000 }, controller.signal);
-  const { puts, gets, errors, elections } = result;
-  expect([fake.mostInFlight(), gets.count, errors.size]).toEqual([4, 0, 0]);
-  expect([puts.count, elections]).toEqual([ended, fake.calls()]);
-  expect(puts.percentile(50)).toBeGreaterThanOrEqual(4000);
+  const { putLatenciesUs, getLatenciesUs, errors, elections } = result;
+  expect([fake.mostInFlight(), getLatenciesUs.count, errors.size]).toEqual([4, 0, 0]);
+  expect([putLatenciesUs.count, elections]).toEqual([ended, fake.calls()]);
+  expect(putLatenciesUs.percentile(50)).toBeGreaterThanOrEqual(4000);
 });
 
 test("every key is written before the gets, and calls of the warm-up are not counted", async () => {
   const fake = fakeTarget(() => after(1));
-  const { gets, puts } = await run(fake.target, { reads: 1, keys: 2500, warmUpMs: 100 });
-  expect([fake.keys.size, fake.missing, puts.count]).toEqual([2500, [], 0]);
-  expect(gets.count).toBeGreaterThan(0);
-  expect(gets.count).toBeLessThan(fake.calls());
+  const { getLatenciesUs, putLatenciesUs } = await run(fake.target, { reads: 1, keys: 2500, warmUpMs: 100 });
+  expect([fake.keys.size, fake.missing, putLatenciesUs.count]).toEqual([2500, [], 0]);
+  expect(getLatenciesUs.count).toBeGreaterThan(0);
+  expect(getLatenciesUs.count).toBeLessThan(fake.calls());
 });
 
 test("with a rate, latency counts from when a call was due: one slow call delays those behind it", async () => {
   let calls = 0;
   const fake = fakeTarget(() => after(++calls === 1 ? 150 : 0));
-  const { puts } = await run(fake.target, { clients: 1, ratePerSecond: 100 });
+  const { putLatenciesUs } = await run(fake.target, { clients: 1, ratePerSecond: 100 });
   // Without a rate only the first call would be slow. The next ones were due 10, 20, 30 … ms after it.
-  expect(puts.count).toBeGreaterThan(10);
-  expect(puts.percentile(60)).toBeGreaterThan(20_000);
+  expect(putLatenciesUs.count).toBeGreaterThan(10);
+  expect(putLatenciesUs.percentile(60)).toBeGreaterThan(20_000);
 });
 
 test("errors are counted by their code, and clients pause after them", async () => {
@@ -98,8 +98,8 @@ test("an interrupted run ends at once with what was measured", async () => {
     if (++ended === 8) setTimeout(() => controller.abort());
     return reply;
   });
-  const { puts, seconds } = await run(fake.target, { durationMs: 3_600_000 }, controller.signal);
-  expect(puts.count).toBe(8);
+  const { putLatenciesUs, seconds } = await run(fake.target, { durationMs: 3_600_000 }, controller.signal);
+  expect(putLatenciesUs.count).toBe(8);
   expect(seconds).toBeLessThan(60);
 });
 
@@ -111,5 +111,10 @@ test("an interrupted run counts the gets that found their key, and the calls in 
     return new Promise(() => {});
   });
   const result = await run(fake.target, { reads: 1, durationMs: 3_600_000 }, controller.signal);
-  expect(result).toMatchObject({ found: 7, unanswered: { calls: 4 }, longestLagMs: 0, unsent: 0 });
+  expect(result).toMatchObject({
+    readHitCount: 7,
+    inFlightAtInterruption: { calls: 4 },
+    longestLagMs: 0,
+    unsent: 0,
+  });
 });

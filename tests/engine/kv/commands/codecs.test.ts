@@ -126,8 +126,8 @@ test("protobufjs reads every field of a result, with the definitions of etcd", (
     succeeded: true,
     results: [
       { kind: "range", revision: 7, versions, more: true, count: 6 },
-      { kind: "put", revision: 7, former: versions },
-      { kind: "delete", revision: 7, former: versions, count: 1 },
+      { kind: "put", revision: 7, previousVersions: versions },
+      { kind: "delete", revision: 7, previousVersions: versions, count: 1 },
     ],
   });
   const type = loadSync(`${import.meta.dir}/../../../../proto/etcd/rpc.proto`).lookupType("TxnResponse");

@@ -157,5 +157,5 @@ test.each([
   for (let n = 0; n < 4; n++) machine.put("a", "", 1);
   machine.compact(4);
   expect(() => machine.changes({ range: FULL_KEY_RANGE, ...fields })).toThrow(why);
-  expect(machine.store.usage.pins).toBe(0);
+  expect(machine.store.usage.pinCount).toBe(0);
 });

@@ -100,9 +100,9 @@ test("long names shorten the answer", () => {
 
 test("steps end within the versions of one key, and later writes and compactions change nothing", () => {
   const store = sample();
-  for (let n = 0; n < 3 * store.stepKeys; n++) write(store, ["/hot", 1]);
+  for (let n = 0; n < 3 * store.maxKeysPerStep; n++) write(store, ["/hot", 1]);
   const expected = sizesOf(store);
-  expect(rows(expected)[0]).toBe(`/hot 1 5 ${5 * (3 * store.stepKeys - 1)}`);
+  expect(rows(expected)[0]).toBe(`/hot 1 5 ${5 * (3 * store.maxKeysPerStep - 1)}`);
   const steps = prefixSizes(store, QUERY, null);
   for (let step = 0; step < 2; step++) {
     expect(steps.next().done).toBe(false);
@@ -110,5 +110,5 @@ test("steps end within the versions of one key, and later writes and compactions
     while (store.spaceReclaimer.reclaimStep(false) !== null);
   }
   expect(runAllSteps(steps)).toEqual(expected);
-  expect(store.usage.pins).toBe(0);
+  expect(store.usage.pinCount).toBe(0);
 });

@@ -95,7 +95,7 @@ test("Y1: revisions keep their order, also where a key changes twice in one", ()
     "3 a null",
     "4 a 3",
   ]);
-  expect(machine.store.staged.count).toBe(0);
+  expect(machine.store.stagedStandbyChunks.count).toBe(0);
   // As in etcd, the former value of an event is that of the revision before.
   const formers = changes.map((change) => new ChangeList(machine.store).previousVersionId(change));
   expect(formers.map((id) => (id === null ? null : machine.store.keyVersionById(id).value))).toEqual([
@@ -122,7 +122,11 @@ test.each([
 test("Y1: a repeated step has no effect, and a claim ends the former agent's steps but keeps its notes", () => {
   const { machine, step } = standby();
   const staging = { action: "stage", sequence: 3, notes: "kept", ...all(deleted("a", 3)) } as const;
-  expect([step(staging), step(staging), machine.store.staged.count]).toEqual(["applied", "applied", 1]);
+  expect([step(staging), step(staging), machine.store.stagedStandbyChunks.count]).toEqual([
+    "applied",
+    "applied",
+    1,
+  ]);
   expect(step({ action: "claim", agent: 8, formerAgent: 6 })).toBe("superseded");
   step({ action: "claim", agent: 8, formerAgent: 7 });
   expect([step({ parts: 1 }), step({ agent: 8, parts: 1 })]).toEqual(["superseded", "misfit"]);

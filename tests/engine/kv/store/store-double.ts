@@ -127,7 +127,7 @@ export class StoreDouble {
         });
         return {
           kind: "put",
-          former: listOf(wantsFormer && former !== undefined ? [former] : []),
+          previousVersions: listOf(wantsFormer && former !== undefined ? [former] : []),
           revision: this.#revisionNow,
         };
       }
@@ -135,7 +135,12 @@ export class StoreDouble {
         const deleted = within(this.#now, operation.range);
         for (const { key } of deleted) this.#delete(key);
         const former = listOf(operation.wantsFormer ? deleted : []);
-        return { kind: "delete", count: deleted.length, former, revision: this.#revisionNow };
+        return {
+          kind: "delete",
+          count: deleted.length,
+          previousVersions: former,
+          revision: this.#revisionNow,
+        };
       }
       case "range": {
         const content = operation.revision > 0 ? this.contents[operation.revision] : this.#now;

@@ -94,5 +94,5 @@ test("the metric of ranges counts those that a transaction runs, but not its com
     success: [EVERY_KEY, { kind: "put", key: "b", value: "", lease: 0n, wantsFormer: false }, EVERY_KEY],
     failure: [EVERY_KEY],
   });
-  expect(store.counts.rangeReads).toBe(2);
+  expect(store.operationCounts.rangeReads).toBe(2);
 });

@@ -111,7 +111,7 @@ async function roundsWith(alarm: Alarm, reply: PeerReply | null): Promise<readon
     raft: { status: () => status },
     raftOptions: { id: 0 },
     transport: { send },
-    corruptCheckMs: 60_000,
+    corruptionCheckIntervalMs: 60_000,
   });
   new CorruptionCheck(node.context, new StateHasher(node.context), () => {}).start();
   await node.pass(2000);

@@ -69,7 +69,7 @@ test("E15: a member stands early only with a majority in reach, and overtakes on
   const watch = new PeerReconnectDetector({
     raft: { status: () => state, handlePeerReconnected: () => (state.stood += 1) } as never,
     raftOptions: { electionTimeoutMinTicks: 20, heartbeatTicks: 2 },
-    transport: { reachPeers: () => state.reached },
+    transport: { connectAndCountReachablePeers: () => state.reached },
     tickMs: 50,
     wake: () => {},
   });

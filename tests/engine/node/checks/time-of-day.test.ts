@@ -13,7 +13,7 @@ function leader(
   const events: NodeEvent[] = [];
   const configuration = [0, 1, 2, 3, 4, 5].map((id) => ({ id, address: "", voter: id < 5 }));
   const time = new ClusterWallClock({
-    timeOfDay: () => ownMs,
+    nowEpochMs: () => ownMs,
     clock: { nowMs: () => 77 },
     onEvent: (event) => void events.push(event),
     raft: { status: () => ({ configuration }) },

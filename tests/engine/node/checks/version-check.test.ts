@@ -102,7 +102,7 @@ test("V2: a round begins only when the previous one has ended", async () => {
     raft: { status: () => status },
     raftOptions: { id: 0 },
     transport: { send },
-    supportedVersion: () => 2,
+    maxSupportedClusterVersion: () => 2,
   });
   const check = new ClusterVersionMonitor(node.context, async () => {});
   const askedAfterPause = async (): Promise<number> => {

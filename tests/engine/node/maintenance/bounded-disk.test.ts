@@ -58,7 +58,7 @@ async function singleServer(): Promise<Machine> {
     },
     history: compactor,
     // Held files have a budget of their own.
-    holds: { budgetBytes: 0, keepForExternalDirCopyMs: 0 },
+    fileRetentionOptions: { heldFileBudgetBytes: 0, keepForExternalDirCopyMs: 0 },
     snapshots: {
       entries: 100_000,
       bytes: 16 * UNIT,

@@ -31,7 +31,7 @@ test("the default history grows at cluster version 2, and shrinks for a small di
   expect([compactor.revisions, compactor.bytes]).toEqual([1_000_000, 256 * MIB]);
   void apply(RAISE);
   expect([compactor.revisions, compactor.bytes]).toEqual([2_000_000, 8 * GIB]);
-  capacity.recordResources({ memoryBytes: 4 * GIB + 256 * MIB, freeDiskBytes: GIB });
+  capacity.recordResources({ memoryLimitBytes: 4 * GIB + 256 * MIB, freeDiskBytes: GIB });
   expect([compactor.bytes, capacity.quotaBytes, capacity.maxIndexBytes]).toEqual([GIB / 2, GIB, 2 * GIB]);
 });
 

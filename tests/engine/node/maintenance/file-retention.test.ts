@@ -15,7 +15,7 @@ import { FakeContext } from "../fake-context.ts";
 class Holding extends FakeContext {
   readonly fs = new MemoryDisk().mount();
   readonly snapshots = { entries: 1000, bytes: 1000 };
-  readonly holds = { budgetBytes: 1e6, keepForExternalDirCopyMs: 0 };
+  readonly fileRetentionOptions = { heldFileBudgetBytes: 1e6, keepForExternalDirCopyMs: 0 };
   readonly raft = {
     leaderId: 1 as number | null,
     matchOrSnapshotIndexes: new Map<number, number>(),
@@ -86,7 +86,7 @@ test("K2: an archive holds its files however long its agent is silent, also besi
 
 test("a hold that exceeds the budget is one event, and holds nothing until it moves on", async () => {
   const holding = await Holding.create();
-  holding.holds.budgetBytes = 1000;
+  holding.fileRetentionOptions.heldFileBudgetBytes = 1000;
   holding.report("a", 1);
   await holding.checkpoint();
   expect(await holding.logFilesAfter(2)).toBe(1);
@@ -125,7 +125,7 @@ test("a member without a leader keeps what it has", async () => {
 
 test("P20, G5: a file stays until a copy can have read it, space is short, or the member stops", async () => {
   const holding = await Holding.create();
-  holding.holds.keepForExternalDirCopyMs = 10_000;
+  holding.fileRetentionOptions.keepForExternalDirCopyMs = 10_000;
   await holding.checkpoint();
   expect([await holding.logFilesAfter(9), await holding.logFilesAfter(3)]).toEqual([1, 0]);
   await holding.checkpoint();
@@ -161,7 +161,7 @@ test.each([
     const holding = await Holding.create();
     holding.raft.voters = [1];
     // The one file takes more than half of it.
-    holding.holds.budgetBytes = 1000;
+    holding.fileRetentionOptions.heldFileBudgetBytes = 1000;
     await holding.checkpoint();
     await holding.restart();
     const path = `${FILES.directory}/${segmentFileName(1, "values")}`;
@@ -175,7 +175,7 @@ test.each([
 test("K2, P15: at the only voter, an archive that fills the budget costs no other archive a file", async () => {
   const holding = await Holding.create();
   holding.raft.voters = [1];
-  holding.holds.budgetBytes = 3000;
+  holding.fileRetentionOptions.heldFileBudgetBytes = 3000;
   holding.archives.setRegisteredArchives(["silent"]);
   for (let n = 0; n < 12; n++) {
     holding.report("busy", holding.member.durableIndex + 1);

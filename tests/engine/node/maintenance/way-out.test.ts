@@ -46,7 +46,7 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
     limits: { ...defaultConfig().limits, maxPendingReads: 10, maxPendingRpcs: 10 },
     snapshots: { ...defaultConfig().snapshot, chunkBytes: MIB },
     history: { revisions: Infinity, bytes: Infinity },
-    corruptCheckMs: 0,
+    corruptionCheckIntervalMs: 0,
     clock,
     transport: { connectToDetectPeerExit: () => () => {}, setPeers() {}, send() {}, close() {} },
     diskSpace,

@@ -107,7 +107,7 @@ test.each([
 
 test("a quiet server keeps its log if it is told to", async () => {
   const server = new Server();
-  Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepsWhenQuiet: true });
+  Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepsEntriesWhenIdle: true });
   server.storage.logBytes = 2_000_000;
   applyAll(server.machine, [RAISE]);
   await server.turn(6, 1000);
@@ -209,7 +209,7 @@ function serverWith(availableBytes: number, logBytes: number): Server {
     entries: Infinity,
     bytes: Infinity,
     keepEntries: 4096,
-    keepsWhenQuiet: true,
+    keepsEntriesWhenIdle: true,
   });
   server.diskSpace.availableBytes = availableBytes;
   server.storage.logBytes = logBytes;

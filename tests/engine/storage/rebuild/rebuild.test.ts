@@ -392,7 +392,9 @@ test("P17: a member that is killed in a rebuild keeps its mark as long as its lo
   const disk = new MemoryDisk();
   const fs = await killedServer([group(term(2), append(...ENTRIES))], {}, disk);
   await fs.writeFile(FIRST, garble(3)(await read(fs, FIRST)));
-  const dying = disk.mount(({ target }) => (target === STATE ? { kind: "die", when: "before" } : null));
+  const dying = disk.mount(({ renameDestination }) =>
+    renameDestination === STATE ? { kind: "die", when: "before" } : null,
+  );
   await expect(rebuild(dying, donor)).rejects.toThrow();
   expect(await readEndMark(fs, DIRECTORY, IDENTITY.clusterId)).toMatchObject({ index: 10 });
 });

@@ -319,7 +319,9 @@ test("P1: a forced checkpoint without new segments is durable before the state f
   await member.checkpoint();
   const expected = readable(member.machine);
   disk.crash(() => true);
-  const fs = disk.mount(({ target }) => (target === FILES.stateFile ? { kind: "die", when: "after" } : null));
+  const fs = disk.mount(({ renameDestination }) =>
+    renameDestination === FILES.stateFile ? { kind: "die", when: "after" } : null,
+  );
   await expect(forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING)).rejects.toMatchObject({ code: "io" });
   disk.crash(({ path }) => path.endsWith(FILES.stateFile));
   const { recovered } = await openServerStorage(disk.copyDurableState().mount(), STATE_DIR, 1);

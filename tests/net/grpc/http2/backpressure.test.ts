@@ -110,7 +110,7 @@ test("I4: a light client is served while others have filled the room for calls",
 });
 
 longTest("I4: clients that stop in the middle of large requests do not stop another one", async () => {
-  const { port } = await startServer({}, { maxHeldBytes: 32 * MEBIBYTE });
+  const { port } = await startServer({}, { memoryBudgetBytes: 32 * MEBIBYTE });
   const peer = rawClient(port);
   peer.headers(1, requestFields(ECHO));
   peer.data(1, lengthPrefixOf(2 * MEBIBYTE));
@@ -121,7 +121,10 @@ longTest("I4: clients that stop in the middle of large requests do not stop anot
 });
 
 longTest("I4: an answer that the client ignores does not stop its others", async () => {
-  const { port } = await startServer({ [METHOD]: longAnswer(() => PIECE) }, { maxHeldBytes: 32 * MEBIBYTE });
+  const { port } = await startServer(
+    { [METHOD]: longAnswer(() => PIECE) },
+    { memoryBudgetBytes: 32 * MEBIBYTE },
+  );
   const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 1000]]);
   peer.out.appendWindowUpdate(0, 2 ** 30);
   for (const id of [1, 3]) peer.call(id, METHOD);
@@ -162,7 +165,7 @@ test("a client that never reads is closed when memory is short, and that is repo
   const onDropped = (address: string, reason: string): void => void reasons.push(`${address}: ${reason}`);
   const { port } = await startServer(
     { [METHOD]: eager },
-    { maxHeldBytes: 4 * MEBIBYTE, stallMs: 20, onDropped },
+    { memoryBudgetBytes: 4 * MEBIBYTE, stalledClientTimeoutMs: 20, onConnectionDropped: onDropped },
   );
   const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
   peer.call(1, METHOD);
@@ -172,7 +175,7 @@ test("a client that never reads is closed when memory is short, and that is repo
 });
 
 test("a peer sends a batch of entries without waiting for a window", async () => {
-  const { port } = await startServer({}, { isUrgent: (path) => path === ECHO });
+  const { port } = await startServer({}, { isHighPriorityMethod: (path) => path === ECHO });
   const peer = rawClient(port);
   peer.call(1, ECHO);
   peer.flush();

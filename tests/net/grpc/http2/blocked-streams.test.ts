@@ -26,9 +26,9 @@ async function blockedStreams(windowBytes: number) {
     streamWindowBytes: 65_535,
     maxStreams: STREAMS,
     handshakeTimeoutMs: 300_000,
-    silenceMs: 300_000,
+    keepaliveIntervalMs: 300_000,
     onClose: (reason) => (seen.closeReason = reason),
-    accept(stream) {
+    onIncomingStream(stream) {
       const { sendQueue } = stream;
       Object.defineProperty(stream, "sendQueue", {
         get() {

@@ -185,14 +185,14 @@ test("a client replaces a connection on which nothing comes back", async () => {
 test("a connection without a first frame in time is given up", async () => {
   const reasons: string[] = [];
   const giveUp = (reason: string): void => void reasons.push(reason);
-  const liveness = new LivenessMonitor({ handshakeTimeoutMs: 1, silenceMs: 1 }, () => {}, giveUp);
+  const liveness = new LivenessMonitor({ handshakeTimeoutMs: 1, keepaliveIntervalMs: 1 }, () => {}, giveUp);
   onCleanUp(() => liveness.close());
   await waitFor("the time is over", () => reasons.length > 0);
   expect(reasons).toEqual(["no handshake in time"]);
 });
 
 test("a silent connection gets a PING, and is closed if nothing comes back", async () => {
-  const { port } = await startServer({}, { silenceMs: 50 });
+  const { port } = await startServer({}, { keepaliveIntervalMs: 50 });
   const peer = rawClient(port);
   await waitFor("a PING", () => peer.received.some(({ type }) => type === FRAME_TYPE.ping));
   await waitFor("the connection is closed", () => peer.isClosed);
@@ -232,8 +232,10 @@ test("a peer that answers each PING is not given up, even if timers are late", a
     pings++;
     liveness.onDataReceived();
   };
-  const liveness = new LivenessMonitor({ handshakeTimeoutMs: 60_000, silenceMs: 5 }, answerAtOnce, (reason) =>
-    reasons.push(reason),
+  const liveness = new LivenessMonitor(
+    { handshakeTimeoutMs: 60_000, keepaliveIntervalMs: 5 },
+    answerAtOnce,
+    (reason) => reasons.push(reason),
   );
   onCleanUp(() => liveness.close());
   liveness.onHandshakeDone();

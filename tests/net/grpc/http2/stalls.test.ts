@@ -69,14 +69,20 @@ longTest.each([4, 40])("%d large requests that are sent in turns all arrive", as
 longTest(
   "connections whose requests do not fit into memory together finish one after the other",
   async () => {
-    const { port } = await startServer(METHODS, { maxHeldBytes: 32 * MEBIBYTE, stallMs: 100_000 });
+    const { port } = await startServer(METHODS, {
+      memoryBudgetBytes: 32 * MEBIBYTE,
+      stalledClientTimeoutMs: 100_000,
+    });
     const statuses = await Promise.all([1, 2, 3, 4].map(() => sendInTurns(port, 10)));
     expect(new Set(statuses.flat())).toEqual(new Set([STATUS.ok]));
   },
 );
 
 longTest("of more requests than fit into memory, the last are refused and the first arrive", async () => {
-  const { port } = await startServer(METHODS, { maxHeldBytes: 16 * MEBIBYTE, stallMs: 100 });
+  const { port } = await startServer(METHODS, {
+    memoryBudgetBytes: 16 * MEBIBYTE,
+    stalledClientTimeoutMs: 100,
+  });
   const statuses = await sendInTurns(port, 20);
   expect(statuses).toEqual(statuses.toSorted((one, other) => one - other));
   expect(new Set(statuses)).toEqual(new Set([STATUS.ok, STATUS.resourceExhausted]));

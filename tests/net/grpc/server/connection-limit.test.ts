@@ -36,7 +36,7 @@ test("beyond the limit, clients are refused with the reason, and members and pro
       connectionLimit,
       classifyCaller: (path) => (path === APPEND ? "member" : "client"),
       http: () => new Response("ok"),
-      onRefused: (_, reason) => void reasons.push(reason),
+      onClientRefused: (_, reason) => void reasons.push(reason),
     },
   );
   await server.listen(["127.0.0.1"], port);

@@ -43,7 +43,7 @@ test("a drain waits for unary calls but not for streams, and other servers are s
   const puts: ServerCall[] = [];
   const { port, server } = await startServer(
     { [PUT]: createUnaryMethod((_, each) => void puts.push(each)) },
-    { isUrgent: (path) => path === ECHO },
+    { isHighPriorityMethod: (path) => path === ECHO },
   );
   const [client, otherServer] = [newClient(port), newClient(port)];
   await call(otherServer, ECHO);

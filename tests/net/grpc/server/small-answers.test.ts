@@ -36,8 +36,9 @@ function openCalls(count: number, windowBytes = 65_535) {
     streamWindowBytes: 65_535,
     maxStreams: count,
     handshakeTimeoutMs: 300_000,
-    silenceMs: 300_000,
-    accept: (stream, fields) => void calls.push((stream.listener = new ServerCall(socket, stream, fields))),
+    keepaliveIntervalMs: 300_000,
+    onIncomingStream: (stream, fields) =>
+      void calls.push((stream.listener = new ServerCall(socket, stream, fields))),
   });
   const out = new FrameWriter();
   out.appendBytes(PREFACE);

@@ -81,7 +81,7 @@ async function listen(options: Partial<ServerTls> | null = {}, host = "127.0.0.1
   const server = new GrpcServer({
     ...serverOptions(),
     tls: options && { credentials: own, needsClientCertificate: true, allowsPlain: false, ...options },
-    onRefused: (address, reason) => refusals.push(`${address}: ${reason}`),
+    onClientRefused: (address, reason) => refusals.push(`${address}: ${reason}`),
   });
   const port = await freePorts(1);
   await server.listen([host], port);

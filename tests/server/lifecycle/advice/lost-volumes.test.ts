@@ -17,8 +17,10 @@ function adviceWith(view: Partial<PlatformState>, replaced: readonly string[] = 
 }
 
 test("the advice is to restore only if the installation has a backup agent", () => {
-  expect(adviceWith({ archive: ["/archive"] })).toMatch(/To restore the backup.*recover=a:restore/);
-  expect(adviceWith({ archive: [] })).toMatch(/has no backup.*recover=a:empty/);
+  expect(adviceWith({ archiveCliArguments: ["/archive"] })).toMatch(
+    /To restore the backup.*recover=a:restore/,
+  );
+  expect(adviceWith({ archiveCliArguments: [] })).toMatch(/has no backup.*recover=a:empty/);
 });
 
 test("deleting the record is advised only if the order is to restore into a new installation", () => {

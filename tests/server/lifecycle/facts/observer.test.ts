@@ -23,7 +23,7 @@ async function observing(platform: Platform | null = null) {
   );
   const local = await createFiles(peers);
   const observe = async () => {
-    const survey = observer.survey(local, EMPTY_SURVEY, { contacts: CONTACTS });
+    const survey = observer.survey(local, EMPTY_SURVEY, { extraAddressesToAsk: CONTACTS });
     await peers.outcomeOf(survey, 100);
     return observer.decideFromSurvey(local, await survey).facts;
   };

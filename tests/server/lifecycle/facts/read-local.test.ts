@@ -45,7 +45,7 @@ test.each<[string, Partial<ManualMembershipIntent>, string[]]>([
   expect(await outcome()).toContain(intent.forceNewCluster ? "history" : found);
 });
 
-test.each<ManualMembershipIntent["creationMethod"]>([
+test.each<ManualMembershipIntent["howToCreateFiles"]>([
   BOOTSTRAP,
   { kind: "join", id: 0, contacts: CONTACTS },
   { kind: "rejoin", id: 0, clusterId: "c", members: IDENTITY.members },
@@ -57,7 +57,7 @@ test.each<ManualMembershipIntent["creationMethod"]>([
     await createServerStorage(fs, "/state", IDENTITY);
     const before = await fs.readFile(filePaths.stateFile);
     expect(
-      await peers.outcomeOf(start(peers, { creationMethod: creation, rejoinsIfListedByCluster: true })),
+      await peers.outcomeOf(start(peers, { howToCreateFiles: creation, rejoinsIfListedByCluster: true })),
     ).toMatchObject(IDENTITY);
     expect([await fs.readFile(filePaths.stateFile), peers.requestsOf("Status")]).toEqual([before, []]);
   },
@@ -83,7 +83,7 @@ test.each([
   "a member that was %s finds its id at the leader, whose answer is final",
   async (kind, why, identity) => {
     const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
-    const intent = { ownAddresses: ["m7:2380"], creationMethod: { kind } };
+    const intent = { ownAddresses: ["m7:2380"], howToCreateFiles: { kind } };
     expect(await peers.outcomeOf(start(peers, intent), 100)).toContain(why);
     peers.set(1, { members: voters(1, 2, 7), unstarted: voters(7) });
     peers.answers.Reincarnate = () => ({ index: 20, term: 3, members: voters(1, 2, 7) });
@@ -94,7 +94,7 @@ test.each([
 test("without a leader, the search for an id ends after ten seconds or with a stop", async () => {
   const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
   const search = (): Promise<unknown> =>
-    start(peers, { ownAddresses: ["m7:2380"], creationMethod: { kind: "lost" } });
+    start(peers, { ownAddresses: ["m7:2380"], howToCreateFiles: { kind: "lost" } });
   peers.down(1);
   const found = search();
   expect(await peers.outcomeOf(found, 9900)).toBe("pending");

@@ -13,7 +13,7 @@ import { refuseAsStarting } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
 const QUERY: SurveyQuery = {
-  contacts: ["m2:2380"],
+  extraAddressesToAsk: ["m2:2380"],
   clusterId: "c",
   ownId: 0,
   timeoutMs: 2000,
@@ -45,7 +45,7 @@ test.each<[Partial<ServerStatus>, Partial<SurveyQuery>, object]>([
   [{ clusterId: "d" }, {}, { formerClusters: ["b"] }],
   [{}, { ownId: null }, { formerClusters: ["b"] }],
   [{ clusterId: "d", members: voters(7) }, {}, { kind: "stranger" }],
-  [{ clusterId: "d", members: voters(7) }, { aliases: ["m7:2380"] }, { kind: "holder" }],
+  [{ clusterId: "d", members: voters(7) }, { otherOwnAddresses: ["m7:2380"] }, { kind: "holder" }],
   [{ members: voters(7) }, {}, { kind: "holder" }],
   [{ members: voters(7) }, { ownAddress: "m0:2380" }, { kind: "stranger" }],
 ])("the status %j, asked with %j, means %j", async (status, query, answer) => {

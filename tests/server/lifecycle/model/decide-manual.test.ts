@@ -19,10 +19,10 @@ import {
 import { bootstrapOf, found, holder, leader, voters } from "./examples.ts";
 
 const FORCE = flags({ forceNewCluster: { revisionBump: 0 } });
-const FOUNDER = flags({ creationMethod: bootstrapOf(0, [0, 1, 2]) });
-const SINGLE = flags({ creationMethod: bootstrapOf(0, [0]) });
-const ADDED = flags({ creationMethod: { kind: "added" } });
-const LOST = flags({ creationMethod: { kind: "lost" } });
+const FOUNDER = flags({ howToCreateFiles: bootstrapOf(0, [0, 1, 2]) });
+const SINGLE = flags({ howToCreateFiles: bootstrapOf(0, [0]) });
+const ADDED = flags({ howToCreateFiles: { kind: "added" } });
+const LOST = flags({ howToCreateFiles: { kind: "lost" } });
 
 table("manual", MANUAL, [
   ["files of etcd", "convert", [set({ local: { kind: "etcd" } })]],
@@ -75,13 +75,13 @@ table("manual", MANUAL, [
   [
     "invalid flags",
     "refuse invalidFlags",
-    [flags({ creationMethod: { kind: "invalid", error: new Error("x") } })],
+    [flags({ howToCreateFiles: { kind: "invalid", error: new Error("x") } })],
   ],
   ["a first start", "bootstrap", [SINGLE, UNASKED, EARLY]],
   [
     "a given id",
     "join a as 4",
-    [flags({ creationMethod: { kind: "join", id: 4, clusterId: "a", contacts: [] } })],
+    [flags({ howToCreateFiles: { kind: "join", id: 4, clusterId: "a", contacts: [] } })],
   ],
   ["an added member, at first", "survey", [ADDED, UNASKED]],
   ["an added member", "join a as 0", [ADDED, peers(leader(1, { unstarted: [0] }))]],

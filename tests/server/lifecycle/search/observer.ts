@@ -196,7 +196,7 @@ function intentOf({ scenario }: World, { id, flags }: Machine): StartupIntent {
   return {
     ...EXISTING_FILES_ONLY_INTENT,
     ownAddresses: [addressOf(id)],
-    creationMethod:
+    howToCreateFiles:
       flags.creation === "bootstrap" ? bootstrapOf(id, scenario.founders) : { kind: flags.creation },
     rejoinsIfListedByCluster: scenario.intent === "rejoinsIfListed",
     forceNewCluster: flags.force ? { revisionBump: 0 } : null,
@@ -260,7 +260,7 @@ function surveyOf(
   const view = failure === "" ? outside.view : null;
   // An operator who adds a member by hand names the present ones in its flags.
   const named =
-    intent.kind === "manual" && intent.creationMethod?.kind !== "bootstrap"
+    intent.kind === "manual" && intent.howToCreateFiles?.kind !== "bootstrap"
       ? idsOf(machines)
       : scenario.founders;
   const wanted = (outside.view === null ? named : idsOf(view === null ? [] : machines)).map(peerName);

@@ -59,7 +59,7 @@ test.each([
   "members on several machines (authentication: %p, certificates: %p)",
   async (isAuthEnabled, provesMembers, refusals) => {
     spyOn(conversion, "requireMembersOnOneMachine").mockImplementation(refuse);
-    expect(await check({ isAuthEnabled }, { provesMembers })).toMatchObject({ refusals });
+    expect(await check({ isAuthEnabled }, { authenticatesPeers: provesMembers })).toMatchObject({ refusals });
   },
 );
 

@@ -187,8 +187,8 @@ test.each([
 test("a failed bootstrap leaves no files of its own, and keeps those that were there", async () => {
   const peers = new ScriptedPeers();
   const { filePaths } = peers.server;
-  const fs = peers.disk.mount(({ target }) =>
-    target === filePaths.stateFile ? { kind: "refuse", message: "EIO" } : null,
+  const fs = peers.disk.mount(({ renameDestination }) =>
+    renameDestination === filePaths.stateFile ? { kind: "refuse", message: "EIO" } : null,
   );
   const attempt = () =>
     peers.outcomeOf(
@@ -215,10 +215,10 @@ test("B4: --restore and --rejoin that are left in a command are logged", async (
   for (const backupPath of [null, "backup"])
     await peers.outcomeOf(
       start(peers, {
-        creationMethod: { ...BOOTSTRAP, origin: { token: null, backupPath, revisionBump: 0 } },
+        howToCreateFiles: { ...BOOTSTRAP, origin: { token: null, backupPath, revisionBump: 0 } },
       }),
     );
-  await peers.outcomeOf(start(peers, { creationMethod: REJOIN }));
+  await peers.outcomeOf(start(peers, { howToCreateFiles: REJOIN }));
   expect(peers.lines).toEqual([
     expect.stringContaining("nothing was restored"),
     expect.stringContaining("--rejoin has no effect"),
@@ -273,7 +273,7 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
     callMemberOnce(peers.server.authenticator.privilegedDialer, "m0:2380", method, request, 100);
   peers.down(1);
   const created = start(peers, {
-    creationMethod: { ...BOOTSTRAP, id: 1, members },
+    howToCreateFiles: { ...BOOTSTRAP, id: 1, members },
     rejoinsIfListedByCluster: true,
   });
   await peers.pass(10);
@@ -290,7 +290,7 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
 test("B6: --force-new-cluster is ignored with a warning in an empty directory, and does not skip the checks of other flags", async () => {
   const peers = new ScriptedPeers();
   const force = (creation: Creation) =>
-    peers.outcomeOf(start(peers, { creationMethod: creation, forceNewCluster: { revisionBump: 0 } }), 100);
+    peers.outcomeOf(start(peers, { howToCreateFiles: creation, forceNewCluster: { revisionBump: 0 } }), 100);
   expect([await force({ ...BOOTSTRAP, members: voters(0) }), peers.linesWith("is ignored").length]).toEqual([
     expect.objectContaining({ members: voters(0) }),
     1,

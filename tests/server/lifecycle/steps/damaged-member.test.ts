@@ -187,7 +187,9 @@ test.each([
   const { peers, server, garble, supply } = await stopped();
   await garble();
   supply();
-  const fs = peers.disk.mount(({ target }) => (target === LOG ? { kind: "refuse", message } : null));
+  const fs = peers.disk.mount(({ renameDestination }) =>
+    renameDestination === LOG ? { kind: "refuse", message } : null,
+  );
   expect(await peers.outcomeOf(rebuildIfDamaged({ ...server, fs }), 100)).toEqual(outcome);
 });
 

@@ -43,7 +43,7 @@ test("B6: the flag acts again only after a start without it", async () => {
 
 test("B6: a server that got its files with the flag is not forced at its next start", async () => {
   const peers = new ScriptedPeers();
-  await peers.outcomeOf(start(peers, { ...FORCE, creationMethod: { ...ALONE, clusterId: "first" } }), 100);
+  await peers.outcomeOf(start(peers, { ...FORCE, howToCreateFiles: { ...ALONE, clusterId: "first" } }), 100);
   expect(await force(peers)).toBe("first");
 });
 

@@ -19,7 +19,7 @@ function waitingWithoutFirst(rejoinsIfListed: boolean = true) {
   peers.down(1);
   peers.set(2, { id: 1, members: AS_LAST.slice(0, 2) });
   const started = start(peers, {
-    creationMethod: { ...BOOTSTRAP, id: 2, members: AS_LAST },
+    howToCreateFiles: { ...BOOTSTRAP, id: 2, members: AS_LAST },
     rejoinsIfListedByCluster: rejoinsIfListed,
   });
   return { peers, started };
@@ -93,9 +93,9 @@ test.each([
 });
 
 test.each<[string, (peers: ScriptedPeers) => Promise<unknown>]>([
-  ["etcd's flags", (peers) => start(peers, { creationMethod: { kind: "added" } })],
-  ["--auto-rejoin", (peers) => start(peers, { creationMethod: BOOTSTRAP, rejoinsIfListedByCluster: true })],
-  ["--join", (peers) => start(peers, { creationMethod: { kind: "join", id: 0, contacts } })],
+  ["etcd's flags", (peers) => start(peers, { howToCreateFiles: { kind: "added" } })],
+  ["--auto-rejoin", (peers) => start(peers, { howToCreateFiles: BOOTSTRAP, rejoinsIfListedByCluster: true })],
+  ["--join", (peers) => start(peers, { howToCreateFiles: { kind: "join", id: 0, contacts } })],
 ])(
   "with %s, an added member finds its cluster beside the leader of another one, and joins",
   async (_, begin) => {

@@ -101,7 +101,7 @@ export class KeyDeleter {
     if (unrecorded === null || this.#isDeferringTombstones) return false;
     const end = Math.min(
       unrecorded.exclusiveEndChangeNumber,
-      unrecorded.nextChangeToWrite + this.#store.stepKeys,
+      unrecorded.nextChangeToWrite + this.#store.maxKeysPerStep,
     );
     unrecorded.segmentHandle =
       this.#writeTombstones(unrecorded.nextChangeToWrite, end, unrecorded.segmentHandle) ??
@@ -142,7 +142,7 @@ export class KeyDeleter {
       history.retainedBytes += valueLength;
       const lease = versions.lease(former);
       if (lease !== NO_LEASE) store.leases.moveKeyBetweenLeases(store.keyOf(id), lease, NO_LEASE);
-      store.onResize?.(store.keyOf(id), -store.numericField(id, "keyLength") - valueLength);
+      store.onKeyValueSizeChange?.(store.keyOf(id), -store.numericField(id, "keyLength") - valueLength);
       deleted(former);
     }
   }

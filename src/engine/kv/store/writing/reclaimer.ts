@@ -52,11 +52,11 @@ export class SpaceReclaimer {
     if (!this.hasVersionsToFree) return false;
     const end = Math.min(this.#store.compactedRevision, this.#store.segments.pins.oldestRevision);
     if (!this.#hasUnfreedVersions(end)) return false;
-    let left = this.#store.stepKeys;
+    let left = this.#store.maxKeysPerStep;
     for (; left > 0 && this.#store.oldestChangeRevision < end; left--) {
       const id = history.versionIdOf(history.start);
       history.dropOldest();
-      this.#store.counts.compactedChanges += 1;
+      this.#store.operationCounts.compactedChanges += 1;
       this.freePreviousVersion(id);
       if (!versions.versionHasValue(id)) this.#freeTombstone(id);
     }

@@ -68,8 +68,8 @@ export class StoreWriter {
     this.#store.segments.append(id, value, false);
     this.#addToIndex(place, id, key, true);
     this.#txnChangeCount += 1;
-    this.#store.counts.puts += 1;
-    this.#store.counts.totalBytesPut += key.length + value.length;
+    this.#store.operationCounts.puts += 1;
+    this.#store.operationCounts.totalBytesPut += key.length + value.length;
   }
 
   /**
@@ -90,7 +90,7 @@ export class StoreWriter {
 
   /** Deletes a range in the next revision. Calls `deleted` with each key's last version. The caller must `commitTransaction`. */
   *deleteRange(range: KeyRange, pace: WorkBudget, deleted: (former: VersionId) => void): Steps<void> {
-    this.#store.counts.deletes += 1;
+    this.#store.operationCounts.deletes += 1;
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
       const before = this.#txnChangeCount;
       const places: IndexPosition[] = [];
@@ -110,7 +110,7 @@ export class StoreWriter {
   tryDeleteSingleKeyOrEmptyRange(range: KeyRange, deleted: (former: VersionId) => void): boolean {
     const key = onlyKeyOf(range);
     if (key === null && this.#store.count(range) > 0) return false;
-    this.#store.counts.deletes += 1;
+    this.#store.operationCounts.deletes += 1;
     if (key !== null && this.#store.keyIndex.latestVersionIdOfKey(key) !== NO_VERSION)
       this.#deleteKeysAtIndexPositions([this.#store.keyIndex.seek(key)], deleted);
     return true;
@@ -216,7 +216,7 @@ export class StoreWriter {
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
     if (from !== to) this.#store.leases.moveKeyBetweenLeases(key ?? this.#store.keyOf(id), from, to);
-    this.#store.onResize?.(
+    this.#store.onKeyValueSizeChange?.(
       key ?? this.#store.keyOf(id),
       (isLive ? this.#keyAndValueBytes(id) : 0) - (wasLive ? this.#keyAndValueBytes(former) : 0),
     );

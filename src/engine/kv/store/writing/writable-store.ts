@@ -10,7 +10,13 @@ export interface WritableStore
     QueryableStore,
     Pick<
       StoreReader,
-      "compactedRevision" | "counts" | "onResize" | "stepKeys" | "count" | "keyOf" | "numericField"
+      | "compactedRevision"
+      | "operationCounts"
+      | "onKeyValueSizeChange"
+      | "maxKeysPerStep"
+      | "count"
+      | "keyOf"
+      | "numericField"
     > {
   readonly leases: Leases;
   readonly stamps: Stamps;

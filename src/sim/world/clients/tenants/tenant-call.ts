@@ -23,7 +23,7 @@ export class TenantCall implements TokenAuthenticatedCaller {
    * A client address that only this call uses. Log entries record the client's address, so they can be traced back to
    * the call.
    */
-  readonly address: string;
+  readonly uniqueClientAddress: string;
   readonly token: string | null;
   readonly loginSession: LoginSession | null;
   /** The server's applied index when the request arrived. */
@@ -38,7 +38,7 @@ export class TenantCall implements TokenAuthenticatedCaller {
     readonly cluster: SimCluster;
     readonly loginSession: LoginSession | null;
   }) {
-    this.address = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
+    this.uniqueClientAddress = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
     this.token = loginSession?.token ?? null;
     this.loginSession = loginSession;
     this.#cluster = cluster;

@@ -75,7 +75,7 @@ export class Tenant extends DirectToServerClient {
     const checkLimits = this.#limitChecker.createCheckForCall(asked, call);
     const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, server, call);
     const [, ...entries] = this.model.statesFrom(index);
-    const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.address);
+    const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.uniqueClientAddress);
     checkLimits(answer, own);
     const error = answer instanceof GrpcError ? errorMessageUnlessFaultInduced(answer) : answer && "";
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
