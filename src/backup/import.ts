@@ -14,7 +14,7 @@ interface Clients {
 
 /** The lines of an import file that are written in one RPC. */
 interface LineBatch {
-  /** Whether all lines are text without a lease. They can then use PutMany, which is faster than a transaction. */
+  /** Whether all keys and values are text and no key needs a lease. PutMany is faster than a transaction. */
   readonly canUsePutMany: boolean;
   /** The TTL of the one new lease that all keys of the batch share; null for no lease. */
   readonly leaseTtlSeconds: number | null;

@@ -183,7 +183,7 @@ export class Endpoint {
     });
   }
 
-  /** Opens a bidirectional stream. Calling `abandon` cancels it. */
+  /** Opens a bidirectional stream. The stream is cancelled if this endpoint is abandoned (see `abandon`). */
   openStream<Request, Response>({
     path,
     requestSerialize,

@@ -44,7 +44,7 @@ export const ROUTING_RETRY_DELAY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
 const MAX_BATCH_BYTES = 256 * 1024;
-/** The usual limit on unanswered Forward messages. On high-latency links, `Pipeline.canPipelineNow` allows more. */
+/** The usual limit on unanswered Forward messages. At high latency, `PeerRequestPacer.canPipelineNow` allows more. */
 const MAX_IN_FLIGHT_BATCHES = 4;
 /**
  * While a Forward message is in flight, the next one waits until this many writes are queued, or until their bytes fill

@@ -235,7 +235,7 @@ export class StoreAccess {
 
   /**
    * Routes a write to the leader and resolves to the raw outcome, for APIs other than etcd's. Rejects with GrpcError
-   * only if nothing was proposed. See `WriteCaller.needsLeadership` for the last parameter.
+   * only if nothing was proposed. See `WriteCaller.failsIfNotLeader` for the last parameter.
    */
   routeWrite(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<AuthorizedWriteOutcome> {
     const needs = this.#authorizer.lazyPermissionsNeededForCommand(command);

@@ -16,8 +16,8 @@ const LINEARIZABLE_READ_TIMEOUT_MS = 5000;
 const READ_RETRY_DELAY_MS = 50;
 
 /**
- * How long the health report mentions a standby's takeover. While it does, `raftkv check` also polls the former source
- * cluster. The time is limited because that poll is slow once the source's machines are gone.
+ * How long after a standby's takeover the health report mentions it. During this period, `raftkv check` also polls the
+ * former source cluster. The period is limited because that poll is slow once the source's machines are gone.
  */
 const RECENT_TAKEOVER_WINDOW_MS = 7 * 24 * 3_600_000;
 

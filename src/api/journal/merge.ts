@@ -196,7 +196,7 @@ function tryMergeEventIntoOutage(open: MutableJournalEvent, later: MutableJourna
   if (open.kind === "noLeader")
     return later.kind === "unreachable" && isClose && complete({ ...PARTITION_EVENT_FIELDS, id: later.id });
   // A member that stops with a full disk cannot save the stop in its journal, so it reports a crash when it restarts.
-  // But it did tell its peers, whose event is `open`. Keep that event, and drop the false crash.
+  // But it did tell its peers, and `open` is their record of the stop. Keep that record, and drop the false crash.
   if (later.kind === "crashed") return open.kind === "stopped" || open.kind === "failed";
   return later.kind === "unreachable" || later.kind === "noLeader";
 }

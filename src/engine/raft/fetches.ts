@@ -43,8 +43,8 @@ export function evictCachedEntries(state: RaftState): void {
  * Asks the driver to read a follower's next entries from disk. Does nothing if a fetch is pending or the follower is
  * not responding.
  *
- * One fetch may read enough bytes for several messages. A disk read takes several turns, so at one message per read, a
- * follower would never catch up with a leader that is busy with large entries.
+ * If entries are large, one fetch may read enough of them to fill several messages. A disk read takes several turns, so
+ * at one message per read, a follower would never catch up with a busy leader.
  *
  * But a fetch reads no more entries than one message may hold, because decoding many small entries delays client
  * requests.

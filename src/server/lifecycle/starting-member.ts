@@ -33,9 +33,9 @@ export class StartingMember {
   readonly ownAddresses: readonly string[];
   unwatchCertificates: () => void = () => {};
   /**
-   * Whether peers may read this member's files. Set while a recovery order wrongly declares this member lost. The peer
-   * that is ordered to force a new cluster must first compare its log with this member's. If that peer runs release
-   * 0.5, it has to read the files to do so.
+   * Whether peers may read this member's files. Set while this member waits because a recovery order lists it as lost,
+   * although it is running. The peer that is ordered to force a new cluster must first compare its log with this
+   * member's. If that peer runs release 0.5, it has to read the files to do so.
    */
   servesFilesToPeers = false;
   #id: MemberId;

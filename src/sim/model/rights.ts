@@ -23,7 +23,7 @@ type Access = "read" | "write";
 /** A permission that a call needs besides a login. Root has all permissions. */
 export type ModelPermission =
   | { readonly kind: Access | "readPart"; readonly range: KeyRange }
-  /** Permission to access the keys attached to `lease`, or to any lease if it is null. */
+  /** Permission to access every key attached to `lease`. If `lease` is null, every key that has a lease. */
   | { readonly kind: "lease"; readonly access: Access; readonly lease: LeaseId | null }
   | { readonly kind: "user" | "role"; readonly name: string };
 

@@ -13,8 +13,8 @@ import type { StandbyChecker } from "./standby-checker.ts";
 const MAX_SNAPSHOT_REQUESTS_PER_BURST = 4;
 const MIN_AVERAGE_SNAPSHOT_INTERVAL_MS = 5000;
 /**
- * A low estimate of a revision's size. A watch that starts 10 revisions behind the source is assumed to have a backlog
- * of 10 times this size. `#checkWatch` reports a violation if that backlog exceeds the agent's limit.
+ * A low estimate of a revision's size. `#checkWatch` multiplies it by the number of revisions that a new watch is
+ * behind the source, and reports a violation if the result exceeds the agent's backlog limit.
  */
 const MIN_WATCH_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;

@@ -41,8 +41,8 @@ const ERROR_CODE_BY_CLASS: Partial<Record<ErrorClassification["code"], ErrorCode
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
-  // Treat an expired lease as a temporary failure. The agent reconnects and reads the current leases, so its next
-  // attempt no longer uses the expired one.
+  // A call named a lease that the called cluster no longer has. Treat this as a temporary failure: the agent reconnects
+  // and reads the current leases, so its next attempt does not use that lease.
   leaseExpired: "unavailable",
 };
 

@@ -73,9 +73,9 @@ export class StagedStandbyChunks {
   }
 
   /**
-   * Allocates a row in the version table for a chunk that was found in a segment file. `version` is the record's field
-   * that encodes the chunk's number. The caller must set the row's file position. Returns null if the chunk is already
-   * known.
+   * Registers a chunk that was found in a segment file. Returns the id of its new row in the version table, or null if
+   * the chunk is already registered. The caller must set the row's file position. `version` comes from the chunk's
+   * record, and equals `VERSION_OF_FIRST_CHUNK` plus the chunk's number.
    */
   allocateIdForLoadedChunk(version: number): VersionId | null {
     return this.#versionIdByChunkNumber.has(version - VERSION_OF_FIRST_CHUNK)

@@ -44,10 +44,9 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
   const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOfDataFiles(fs, files.directory, mark.origin);
-  // "touched" is ambiguous: either `cp -a` overwrote the files, or chown or chmod ran on the originals. If the state
-  // file is damaged, treat the files as originals, because copying does not damage it. The member may have lost its
-  // term and vote with that file. The recovery from damage guards against this loss, but the recovery of a copy does
-  // not.
+  // "touched" is ambiguous: either `cp -a` overwrote the files, or chown or chmod ran on the originals. Copying does
+  // not damage the state file, so if it is damaged, return null and let the recovery from damage run. The member may
+  // have lost its term and vote with that file, and the recovery of a copy does not guard against this loss.
   if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null

@@ -167,7 +167,7 @@ export class UploadPacer {
     this.#nowMs = nowMs;
   }
 
-  /** Whether sending must pause until the pacer calls `PacedLink.resume`. */
+  /** Whether sending must pause until the pacer calls `PacedLink.resumeSending`. */
   get mustPause(): boolean {
     if (this.#burst !== null) return false;
     if (this.#rttProbeState !== "none") return true;

@@ -9,7 +9,7 @@ import type { StreamTable } from "./stream-table.ts";
 /**
  * The connection-level receive windows for untrusted clients and for trusted peers. They are replenished as soon as
  * data arrives, so they cause no backpressure. Instead, a connection that uses too much memory gets smaller stream
- * windows. The sizes here only bound how much data can already be in flight at that moment.
+ * windows. The sizes here only bound how much data can already be in flight when the stream windows shrink.
  */
 const CLIENT_CONNECTION_WINDOW_BYTES = 1024 * 1024;
 const TRUSTED_CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024;

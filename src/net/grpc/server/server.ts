@@ -132,7 +132,7 @@ export class GrpcServer {
     return this.#memoryBudget.totalChargedBytes;
   }
 
-  /** Listens on `port` at every host, and resolves to the port in use (`Listener.listen`). */
+  /** Listens on `port` at every host, and resolves to the port in use (`SocketListener.listen`). */
   listen(hosts: readonly string[], port: number): Promise<number> {
     return this.#listener.listen(hosts, port);
   }

@@ -101,8 +101,8 @@ async function findUsableStateInCopy(
   copy: CopiedFiles,
 ): Promise<RecoverableFileSet | null> {
   const candidate = await findRecoverableFileSetInCopy(fs, filePaths, copy);
-  // A truncated log file is recognised by its size. Older releases may have padded log files to other sizes, so skip
-  // the check for their files. Their end marks have no `origin`.
+  // `isLastLogFileTruncated` relies on knowing which file sizes normal writing can produce. Older releases may have
+  // padded log files to other sizes, so ignore the flag for their files. Their end marks have no `origin`.
   if (copy.endMark.origin === undefined) return candidate;
   return candidate?.isLastLogFileTruncated && isLessUpToDate(candidate.lastPosition, copy.endMark)
     ? null

@@ -116,8 +116,8 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
-    // If the error is about a missing file, `damage.path` is the state file instead. The saved copy is then unrelated
-    // to the error, so do not mention it.
+    // If the file named in the error is missing, `damage.path` falls back to the state file's path. Mention the saved
+    // copy only if it is a copy of the file named in the error.
     const isCopy = damaged.bytes.length > 0 && filePathFromError(damage.error) === damage.path;
     const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
     memberComponents.metrics.repairs.record({ what: "rebuild", why });

@@ -114,8 +114,8 @@ export class KeyDeleter {
   }
 
   /**
-   * Adds tombstones to the in-memory index and history. `handle` is recorded as each tombstone's segment, which may
-   * change when the tombstone is written.
+   * Adds tombstones to the in-memory index and history. Each tombstone is provisionally assigned to the segment
+   * `handle`. `#writeTombstoneBatch` later assigns it to the segment that it is written to.
    */
   #addTombstonesToIndex(
     places: readonly IndexPosition[],
