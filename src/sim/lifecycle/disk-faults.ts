@@ -1,6 +1,7 @@
 /** Disk faults for running or stopped members: damaged blocks, lost files and I/O errors. */
 import type { Random } from "../../base/random.ts";
 import { END_MARK_FILE } from "../../engine/storage/server-files.ts";
+import { firstRecordOf } from "../../engine/storage/text-record.ts";
 import type { DiskFault } from "../faults/fault-kinds.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import type { InjectedIoError } from "./drive.ts";
@@ -46,7 +47,11 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   }),
   misdirectedBlock: faultThatDamagesBlock("writes another block over", (block, { random }, machine) => {
     const source = pickBlock(random, machine);
-    overwriteBlock(block, source?.file.read(source.offset, block.length));
+    // With another cluster's header, a log file cannot be told from that cluster's data. A member rightly refuses to
+    // replace such a file, and so would not recover by itself. Write zeros instead.
+    const [own, other] = [clusterIdInLogHeader(block), clusterIdInLogHeader(source)];
+    const isForeign = own !== null && other !== null && own !== other;
+    overwriteBlock(block, isForeign ? undefined : source?.file.read(source.offset, block.length));
   }),
   shortFile: faultThatDamagesBlock("cuts off", ({ file, offset }) => file.truncate(offset)),
   missingFile: faultThatDamagesBlock("loses the file with", ({ parent, name }) => {
@@ -248,6 +253,13 @@ function pickBlock(random: Random, { drive }: SimMachine): FileBlock | null {
   const blockBytes = random.pick([SECTOR_BYTES, 4096]);
   const offset = place(Math.floor(lastNonZeroOffset(found) / blockBytes)) * blockBytes;
   return { ...found, offset, length: Math.min(blockBytes, found.file.size - offset) };
+}
+
+/** Returns null unless the block begins with the intact header of a log file. */
+function clusterIdInLogHeader(block: FileBlock | null): string | null {
+  if (block === null || block.offset > 0 || !LOG_FILE_PATTERN.test(block.name)) return null;
+  const header: { readonly clusterId?: string } = JSON.parse(firstRecordOf(block.file.read()) ?? "{}");
+  return header.clusterId ?? null;
 }
 
 function lastNonZeroOffset({ file }: VolumeFile): number {
