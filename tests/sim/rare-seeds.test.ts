@@ -9,6 +9,8 @@ const SEEDS = {
   775922947: "a rebuild reads many small log files over a slow network",
   898523073: "a restarted member learns of authentication while a transaction without keys waits",
   898523388: "a member is copied soon after its disk was full",
+  901385516: "the volume of a member is mounted while the member creates new files for a rejoin",
+  901385756: "a misdirected write would give a log file the header of a former cluster",
   910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1345729196: "followers keep needing snapshots, because the leader cannot read its log",

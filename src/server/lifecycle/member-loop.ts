@@ -6,6 +6,7 @@ import { assert } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { pause } from "../../base/clock.ts";
+import { ReplacedDirectoryError } from "../../engine/storage/fs/pinned-file-system.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { type MemberFiles, openMemberFiles } from "../files.ts";
@@ -310,12 +311,10 @@ class MemberLifecycleLoop {
     error: RaftKvError,
     failed: StartupDecision | null,
   ): Promise<boolean> {
-    if (
-      !intent.rejoinsIfListedByCluster ||
-      error.code !== "failedPrecondition" ||
-      failed?.facts.local.kind !== "empty"
-    )
-      return false;
+    if (!intent.rejoinsIfListedByCluster || failed?.facts.local.kind !== "empty") return false;
+    // The member's volume was mounted late. The next attempt finds its files.
+    if (error instanceof ReplacedDirectoryError) return true;
+    if (error.code !== "failedPrecondition") return false;
     if (failed.step.kind === "join") return true;
     if (failed.step.kind === "rejoin") return failed.step.members.length >= MIN_VOTERS_FOR_REJOIN;
     return (await this.#decide()).step.kind !== failed.step.kind;

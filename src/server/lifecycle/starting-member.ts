@@ -8,6 +8,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
+import { guardAgainstReplacedDirectories } from "../../engine/storage/fs/pinned-file-system.ts";
 import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../engine/storage/text-record.ts";
@@ -81,7 +82,8 @@ export class StartingMember {
   /** Returns what a startup step, such as a bootstrap or a join, needs to create or change the files of member `id`. */
   dependenciesForStartupStep(id: MemberId = this.#id): MemberSetupContext & MemberComponents {
     const { peerListenOptions, stateDirectory, system } = this.options;
-    const fs = system.createFileSystem();
+    // The member's volume may be mounted during the step. The step must then fail, and leave the volume's files alone.
+    const fs = guardAgainstReplacedDirectories(system.createFileSystem(), [stateDirectory]);
     const reserve = new DiskReserve(fs, serverPaths(stateDirectory, id).directory, () =>
       freeDiskBytes(system, stateDirectory),
     );
