@@ -48,7 +48,9 @@ longTest("a check reads the data, and warns of what a conversion would drop", as
     warnings: [],
     isIncomplete: false,
   });
-  expect((await check({ hasV2Keys: true, isFenced: true })).warnings.join()).toMatch(/API v2.*is fenced/);
+  expect((await check({ hasV2Keys: true, areWritesFenced: true })).warnings.join()).toMatch(
+    /API v2.*is fenced/,
+  );
 });
 
 test.each([
