@@ -39,7 +39,7 @@ export const electionMutants: readonly Mutant[] = [
     file: "src/engine/raft/election.ts",
     find: 'state.replyWhenDurable(rpc, { kind: "requestVoteReply", term: state.currentTerm, voteGranted });',
     replace:
-      'state.outgoingReplies.push({ rpc, reply: { kind: "requestVoteReply", term: state.currentTerm, voteGranted } });',
+      'state.outgoingReplies.push({ rpcId: rpc, reply: { kind: "requestVoteReply", term: state.currentTerm, voteGranted } });',
   },
   {
     name: "denied-vote-resets-timer",

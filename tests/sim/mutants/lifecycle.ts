@@ -35,7 +35,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "directory-not-pinned",
-    seed: 3,
+    seed: 1,
     rule: "P16",
     violates: "Foreign files are untouched",
     what: "A member goes on after a volume was mounted over its directory.",
@@ -57,7 +57,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "forked-candidate-elected",
-    seed: 5,
+    seed: 4,
     rule: "D5",
     violates: "Histories stay apart",
     what: "A candidate with another history gets votes.",
