@@ -256,7 +256,7 @@ export class RunningStorage implements Storage {
     const { fs, directory } = this.#dependencies;
     const prepared = this.#preparedSnapshot;
     if (prepared === null) return null;
-    // The switch to this snapshot renames its file, and may already be under way. So try both names.
+    // Activating this snapshot renames its file. That may have happened already, so check both paths.
     const renamed = `${directory}/${snapshotName(prepared.info.position.index, this.#snapshot?.name)}`;
     const path = fs.exists(prepared.path) ? prepared.path : renamed;
     try {

@@ -92,7 +92,7 @@ export class RetrySessions {
   /**
    * If `routerId` needs a new session and the table is full, evicts a client's session, to spare those of frontends and
    * members. Only the least recently used half of the table is searched. If no client's session is there, `remember`
-   * later evicts the oldest session, whoever owns it.
+   * later evicts the oldest session, which belongs to a frontend or a member.
    */
   evictClientSessionIfFull({ routerId }: RetryIds): void {
     if (this.#sessions.size < MAX_RETRY_SESSIONS || this.#sessions.has(routerId)) return;

@@ -8,7 +8,9 @@
  *   <crc> {"cluster":<CRC-32 of the cluster id>,"index":812,"term":7,"bootId":"…","origin":"…"}
  *
  * It is overwritten after each sync of the log, before the entries are acknowledged. It is synced about once a second,
- * and before the log is truncated. So the mark is never ahead of the log. It can lag only after a power loss, which
+ * before the log is truncated, and before a member that has caught up votes again.
+ *
+ * The mark is therefore never ahead of the log. It can lag after a failed write on a full disk, or after a power loss, which
  * recovery detects by the changed boot id. A clean stop syncs a mark with an empty boot id, which tells recovery to
  * trust the mark even after a reboot.
  */

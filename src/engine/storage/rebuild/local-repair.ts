@@ -40,8 +40,8 @@ export async function restoreStateFile(fs: FileSystem, files: ServerPaths): Prom
 }
 
 /**
- * Cuts off the damaged end of the log, so that the member can start. The file stays at its path, so an operator who has
- * an intact copy can still put it back.
+ * Cuts off the damaged end of the log, so that the member can start. The file stays at its path, so an operator can
+ * still replace it with an intact copy.
  *
  * If acknowledged entries may be lost, the repair depends on the number of voters:
  *
