@@ -36,6 +36,7 @@ import type { EndMark } from "./log/end-mark.ts";
 import type { IntactValueFinder } from "./rebuild/spare-copies.ts";
 import type { ValueIdentity, IntactCopyLookupResult } from "../kv/damaged-values.ts";
 import { renameOver } from "./fs/removal.ts";
+import type { RunWithRetries } from "./fs/retrying-file-system.ts";
 import { ReadBackVerifier } from "./retention/read-back.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
 
@@ -60,6 +61,7 @@ export interface StorageDependencies {
   readonly fs: FileSystem;
   /** On a full disk, a write through this file system waits for space instead of failing (retrying-file-system.ts). */
   readonly fsWaitingForDiskSpace: FileSystem;
+  readonly retryWhileDiskFull: RunWithRetries;
   /** The file system for writes that must not use the disk reserve. */
   readonly fsNotUsingDiskReserve: FileSystem;
   readonly directory: string;
@@ -316,7 +318,7 @@ export class RunningStorage implements Storage {
   }
 
   async #saveHardState(next: HardState): Promise<void> {
-    const { stateFile, endMark } = this.#dependencies;
+    const { stateFile, endMark, retryWhileDiskFull } = this.#dependencies;
     const { currentTerm, votedFor, abstainsUntil } = stateFile.current.hardState;
     assert(next.currentTerm >= currentTerm, "currentTerm never falls");
     const keepsVote = next.currentTerm > currentTerm || votedFor === null || next.votedFor === votedFor;
@@ -325,7 +327,10 @@ export class RunningStorage implements Storage {
     assert(mayAbstain, "a server that has voted does not begin to abstain");
     // The server may vote again because its log has caught up. Make the end mark durable first, so that recovery
     // notices if the disk loses those entries.
-    if (abstainsUntil !== null && next.abstainsUntil === null) await endMark.sync();
+    if (abstainsUntil !== null && next.abstainsUntil === null) {
+      await retryWhileDiskFull(async () => endMark.writeIfStale());
+      await endMark.sync();
+    }
     await stateFile.save({ hardState: next });
   }
 

@@ -70,7 +70,7 @@ import { makeDirectoryDurably, replaceFile } from "./fs/durable-files.ts";
 import { type FileSystem, type FileLock, closeOnError } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
 import { FORMAT_1_RESERVE_FILE } from "./legacy/format1-names.ts";
-import { retryingFileSystem, type DiskFullHandler } from "./fs/retrying-file-system.ts";
+import { retryWhileDiskFull, retryingFileSystem, type DiskFullHandler } from "./fs/retrying-file-system.ts";
 import { isOutOfDescriptors, type DiskReserve } from "./fs/reserve.ts";
 import { unusableFileError } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
@@ -262,6 +262,7 @@ export async function openServerStorage(
     const parts = {
       fs,
       fsWaitingForDiskSpace: retryingFs,
+      retryWhileDiskFull: <T>(call: () => Promise<T>) => retryWhileDiskFull(drawOrWait, reserve, call),
       fsNotUsingDiskReserve: plainFs,
       directory,
       stateFile,

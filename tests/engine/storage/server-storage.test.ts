@@ -452,3 +452,23 @@ test("P17: the end mark is durable before a server that has caught up votes agai
   expect(await readEndMark(afterPowerCut, "state/server_1", IDENTITY.clusterId)).toMatchObject({ index: 1 });
   await storage.close();
 });
+
+test("P17: a server that has caught up waits for space for its end mark before it votes again", async () => {
+  const disk = new MemoryDisk();
+  let isFull = false;
+  const fs = disk.mount(({ name }) =>
+    isFull && name === "append.overwrite" ? { kind: "refuse", message: "ENOSPC: no space" } : null,
+  );
+  const hardState = { ...term(1), abstainsUntil: { index: 1, term: 1 } };
+  await createServerStorage(fs, "state", IDENTITY, { hardState });
+  const whenFull = async () => {
+    isFull = false;
+  };
+  const { storage } = await openServerStorage(fs, "state", IDENTITY.serverId, { whenFull });
+  isFull = true;
+  await storage.persist(group(null, append(noop(1, 1))));
+  await storage.persist(group(term(1)));
+  const afterPowerCut = disk.copyDurableState().mount();
+  expect(await readEndMark(afterPowerCut, "state/server_1", IDENTITY.clusterId)).toMatchObject({ index: 1 });
+  await storage.close();
+});

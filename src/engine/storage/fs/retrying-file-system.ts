@@ -12,7 +12,7 @@ interface SpaceReserve {
   readonly operationsAwaitingSpace: Set<object>;
 }
 
-type RunWithRetries = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
+export type RunWithRetries = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
 
 /**
  * Wraps `fs` so that a call that fails with "diskFull" is undone and retried, until it succeeds or `whenFull` rejects.
@@ -70,7 +70,7 @@ function retryingFile(file: AppendableFile, repeat: RunWithRetries): AppendableF
   };
 }
 
-async function retryWhileDiskFull<T>(
+export async function retryWhileDiskFull<T>(
   whenFull: DiskFullHandler,
   source: SpaceReserve | undefined,
   call: () => Promise<T>,

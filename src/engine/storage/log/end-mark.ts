@@ -16,7 +16,7 @@
  */
 import { dirname } from "node:path";
 import { crc32 } from "node:zlib";
-import { isDiskFull } from "../../../base/errors.ts";
+import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
 import { type LogPosition, isLessUpToDate } from "../../raft/snapshot-position.ts";
 import { closeOnError, type AppendableFile, type FileSystem } from "../fs/file-system.ts";
 import { truncateOpenFile } from "../fs/removal.ts";
@@ -79,6 +79,7 @@ export class EndMark {
   #bootId: string;
   #directoryFingerprint: string;
   #end: LogPosition;
+  #lastWriteError: RaftKvError | null = null;
   #syncQueueTail: Promise<void> = Promise.resolve();
 
   private constructor(
@@ -146,6 +147,12 @@ export class EndMark {
     this.#write();
   }
 
+  /** Repeats the last write if it has failed. Throws RaftKvError "diskFull" if there is still no space. */
+  writeIfStale(): void {
+    if (this.#lastWriteError !== null) this.#write();
+    if (this.#lastWriteError !== null) throw this.#lastWriteError;
+  }
+
   /** Makes the mark durable, and recreates it if it was deleted. May be called at any time before `close`. */
   sync(): Promise<void> {
     this.#syncQueueTail = this.#syncQueueTail.then(async () => {
@@ -187,10 +194,12 @@ export class EndMark {
     };
     try {
       this.#file.overwrite(this.#recordEncoder.encode(JSON.stringify(fields)));
+      this.#lastWriteError = null;
       return true;
     } catch (error) {
-      if (isDiskFull(error)) return false;
-      throw error;
+      if (!isDiskFull(error)) throw error;
+      this.#lastWriteError = error;
+      return false;
     }
   }
 }
