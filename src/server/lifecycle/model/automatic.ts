@@ -56,12 +56,13 @@ import {
   buildRecoveryAdvice,
   hasOrCanElectLeader,
   hasNewLeaderSinceRecoveryOrder,
+  isInMinority,
   reasonToRefuseRecovery,
 } from "./verdict.ts";
 
 /**
- * How long a starting member waits for unreachable peers whose answers it needs for a recovery order. After this time
- * the member serves with its existing files, because the cluster may need it for a majority.
+ * How long a starting member waits for answers that it needs for a recovery order, from peers or from the platform.
+ * After this time the member serves with its existing files, because the cluster may need it for a majority.
  */
 const MAX_WAIT_FOR_PEERS_IN_RECOVERY_MS = 10_000;
 /**
@@ -208,6 +209,10 @@ function decideAsActiveMember(context: DecisionContext, local: OwnFilesState): S
     const mayBeOldCopy = local.startupPhase === "opened" && self.kind === "holder" && isOnlyVoter(self);
     if (mayBeOldCopy && context.waitedForPeersOrPlatformMs < SOLE_VOTER_WAIT_FOR_PLATFORM_MS)
       return waitStep("noPlatform");
+    // The member may have restarted to carry out a recovery order, which it can read only from the platform. If it
+    // served now, it would have to restart again.
+    if (mayWaitForRecovery(context, local) && !hasLeader && isInMinority(context, local))
+      return waitStep("noPlatform");
     return decideToServeUnlessSplitBrain(context, local);
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
@@ -259,10 +264,15 @@ function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFilesSta
     needsManualRecovery(local) || (local.logSummary === "unreadable" && recoveryOrder !== null);
   if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
   const wouldAct = recoveryOrder?.kind === "force" ? isSurvivor : intent.platform === null;
-  const mayStillWait =
-    local.startupPhase === "closed" && context.waitedForPeersOrPlatformMs < MAX_WAIT_FOR_PEERS_IN_RECOVERY_MS;
-  if (wouldAct && mayStillWait && objection?.kind === "silence") return waitStep("noLeader", advice);
+  if (wouldAct && mayWaitForRecovery(context, local) && objection?.kind === "silence")
+    return waitStep("noLeader", advice);
   return decideToServeUnlessSplitBrain(context, local, advice);
+}
+
+function mayWaitForRecovery(context: DecisionContext, local: OwnFilesState): boolean {
+  return (
+    local.startupPhase === "closed" && context.waitedForPeersOrPlatformMs < MAX_WAIT_FOR_PEERS_IN_RECOVERY_MS
+  );
 }
 
 /**

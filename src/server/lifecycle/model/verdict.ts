@@ -2,7 +2,7 @@
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLogLessUpToDate, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import { type ReplicaState, type PeerState, peersWithData } from "./facts.ts";
+import { type OwnFilesState, type ReplicaState, type PeerState, peersWithData } from "./facts.ts";
 import { type RecoveryOrder, minTermForNextRecoveryOrder } from "./order.ts";
 import { type DecisionContext, INVALIDATED_RECOVERY_ORDER_REASON } from "./decision-context.ts";
 import type { RecoveryAdvice, SurveyedMember, Remedy } from "./step.ts";
@@ -190,6 +190,17 @@ export function hasOrCanElectLeader(
   const voting = new Set(present.flatMap(({ id, mayVote }) => (mayVote && id !== null ? id : [])));
   const configuration = mostCurrentConfiguration(members);
   return configuration.length > 0 && hasMajority(votersOf(configuration), voting);
+}
+
+/** Returns whether the voters that serve or are starting, this one included, are too few to elect a leader. */
+export function isInMinority({ members, self }: DecisionContext, local: OwnFilesState): boolean {
+  const isRunning = ({ kind }: SurveyedMember): boolean => kind === "holder" || kind === "starting";
+  const voters = votersAmong(members);
+  if (voters.length > 0) return voters.filter(isRunning).length < majority(voters.length);
+  // No member has read its log yet, so the voters are unknown. The saved addresses show whether this member needs peers.
+  // A single one does not, because it may be a learner's, or this member's former address.
+  const savedPeers = new Set(local.savedMemberAddresses.filter((address) => address !== self.address));
+  return savedPeers.size > 1 && members.filter(isRunning).length === 1;
 }
 
 /** Returns the membership according to the most complete log, because an old volume may have an outdated one. */

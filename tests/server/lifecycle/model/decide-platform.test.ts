@@ -39,6 +39,7 @@ import {
 import { holder, leader, voters } from "./examples.ts";
 
 const API_DOWN = surveyed({ platformState: null, desiredMembers: [], memberLookupFailure: "no answer" });
+const HAS_PEERS = files({ savedMemberAddresses: ["m0:1", "m1:1", "m2:1"] });
 const PENDING = files({ standing: "pending" });
 const PENDING_B = all(PENDING, files({ clusterId: "b", replaces: "a" }));
 const PENDING_FORCE = all(PENDING_B, files({ forcedAt: { index: 10, term: 2 } }));
@@ -76,6 +77,30 @@ table("M8: a platform with a record", changed(ON_PLATFORM, [record("a")]), [
   ["a lost volume without the API", "rejoin a as 0", [API_DOWN, LED]],
   ["a lost majority without the API", "wait noPlatform", [API_DOWN, peers(holder(1))]],
   ["a restart", "serve", [files({ standing: "new" }), peers(leader(1, OTHER))]],
+  ["a survivor without the API, at first", "wait noPlatform", [HAS_PEERS, API_DOWN, EARLY]],
+  ["a silent majority without the API, at first", "wait noPlatform", [HAS_PEERS, API_DOWN, EARLY, SILENCE]],
+  [
+    "two of five without the API, at first",
+    "wait noPlatform",
+    [HAS_PEERS, API_DOWN, EARLY, peers(holder(1, FIVE))],
+  ],
+  [
+    "a stopped peer without the API, at first",
+    "wait noPlatform",
+    [HAS_PEERS, API_DOWN, EARLY, peers({ kind: "stopped", address: "m1:1" })],
+  ],
+  ["a survivor without the API", "serve", [HAS_PEERS, API_DOWN]],
+  ["two of three without the API", "serve", [HAS_PEERS, API_DOWN, EARLY, peers(holder(1))]],
+  [
+    "two that start without the API",
+    "serve",
+    [HAS_PEERS, API_DOWN, EARLY, peers({ kind: "starting", hasFiles: true, address: "m1:1" })],
+  ],
+  [
+    "a single member without the API",
+    "serve",
+    [files({ savedMemberAddresses: ["localhost:1", "m0:1"] }), API_DOWN, EARLY, SILENCE],
+  ],
   ["a restart without the API", "serve", [log(), files({ startupPhase: "opened" }), API_DOWN, EARLY]],
   [
     "the only voter without the API, at first",
