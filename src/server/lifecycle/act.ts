@@ -53,6 +53,7 @@ const ADD_LEARNER_TIMEOUT_MS = 10_000;
 const RECOVERY_ORDER_RETRY_DELAY_MS = 15_000;
 
 export class StartupStepRunner {
+  hasCreatedFiles = false;
   readonly #member: StartingMember;
   readonly #options: ServerOptionsWithoutId;
   readonly #backupReceiver: BackupUploadReceiver;
@@ -311,6 +312,7 @@ export class StartupStepRunner {
       await new ForcedStartMarker(fs, stateDirectory, id).ignoreForceFlagAtFirstStart(server.log);
     }
     await create(server);
+    this.hasCreatedFiles = true;
     if (writesPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
   }
 

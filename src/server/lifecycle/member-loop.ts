@@ -76,6 +76,8 @@ class MemberLifecycleLoop {
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
   #hasEtcdFiles: boolean;
   #hasCheckedFlagsAgainstFiles = false;
+  /** The unique id of the data directory at the last decision; null if there was no directory. */
+  #directoryId: string | null = null;
 
   constructor(member: StartingMember) {
     const { options } = member;
@@ -105,16 +107,35 @@ class MemberLifecycleLoop {
     throw new RaftKvError("unavailable", "stopped before the member had started");
   }
 
+  /**
+   * Decides the next step. A decision holds only for the directory that it was made for, and the member's volume may be
+   * mounted at any moment. A mount during the survey repeats the decision, and a mount during the step fails the step.
+   */
   async #decide(): Promise<StartupDecision> {
+    const readDirectoryId = (): string | null => this.#member.fs.uniqueFileIdOf(this.#options.stateDirectory);
+    for (;;) {
+      this.#member.bindToCurrentDirectory();
+      const directoryId = readDirectoryId();
+      if (directoryId !== this.#directoryId) {
+        this.#localStateOverrides = {};
+        this.#hasCheckedFlagsAgainstFiles = false;
+      }
+      this.#directoryId = directoryId;
+      const decision = await this.#readFilesAndDecide();
+      if (readDirectoryId() === directoryId) return decision;
+    }
+  }
+
+  async #readFilesAndDecide(): Promise<StartupDecision> {
     if (this.#hasEtcdFiles) return this.#factCollector.decide({ kind: "etcd" });
     const local = await this.#readLocalState();
     const { intent } = this.#options;
-    if (local.kind === "files" && !this.#hasCheckedFlagsAgainstFiles) {
+    if (local.kind === "files" && !this.#hasCheckedFlagsAgainstFiles && !this.#stepRunner.hasCreatedFiles) {
       await seedDnsCacheFromSavedIps(this.#member.getOrCreateComponents(local.id));
       if (intent.kind === "manual")
         await checkFlagsAgainstFiles(this.#member.dependenciesForStartupStep(local.id), intent, local);
+      this.#hasCheckedFlagsAgainstFiles = true;
     }
-    this.#hasCheckedFlagsAgainstFiles = true;
     // Open the ports and report an empty directory first, because other starting members may be surveying this one at
     // the same time.
     if (intent.kind === "automatic" && local.kind === "empty")
@@ -123,8 +144,8 @@ class MemberLifecycleLoop {
   }
 
   async #readLocalState(): Promise<NoFiles | OwnFilesState> {
-    const { intent, system, stateDirectory } = this.#options;
-    const location = { fs: system.createFileSystem(), stateDirectory };
+    const { intent, stateDirectory } = this.#options;
+    const location = { fs: this.#member.fs, stateDirectory };
     if (intent.kind === "automatic") await finishSettingAside(location);
     const local = await readLocalState(location, intent);
     return local.kind === "files" ? { ...local, ...this.#localStateOverrides } : local;
@@ -288,7 +309,10 @@ class MemberLifecycleLoop {
       : error.message;
     if (!mayRetry) throw Object.assign(error, { message: advised });
     const local = await this.#readLocalState().catch(nullIfRaftKvError);
-    const why = withoutAdvice(advised);
+    const why =
+      error instanceof ReplacedDirectoryError
+        ? "the data directory was replaced, for example by a mount, and will be read again"
+        : withoutAdvice(advised);
     await this.#startAnsweringPeerSurveys(
       decision && local
         ? stateToReportWhileWaiting({ ...decision.facts, local }, null)

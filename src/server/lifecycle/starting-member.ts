@@ -8,7 +8,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { guardAgainstReplacedDirectories } from "../../engine/storage/fs/pinned-file-system.ts";
+import {
+  type DirectoryBoundFileSystem,
+  guardAgainstReplacedDirectories,
+} from "../../engine/storage/fs/pinned-file-system.ts";
 import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../engine/storage/text-record.ts";
@@ -40,6 +43,7 @@ export class StartingMember {
    */
   servesFilesToPeers = false;
   #id: MemberId;
+  #fs: DirectoryBoundFileSystem;
   #components: MemberComponents | null = null;
   /** The state reported to peers. Null while the ports are closed, or a step such as a bootstrap answers the peers itself. */
   #stateReportedToPeers: PeerState | null = null;
@@ -52,6 +56,17 @@ export class StartingMember {
     this.callingClusterTracker = new CallingClusterTracker(system.clock, dialer.network.resolver);
     this.ownAddresses = intent.kind === "manual" ? intent.ownAddresses : [intent.self.address];
     this.#id = bootstrapMemberId(intent);
+    this.#fs = guardedFileSystem(options);
+  }
+
+  /** The file system for the current decision and its step. It rejects once the data directory has been replaced. */
+  get fs(): DirectoryBoundFileSystem {
+    return this.#fs;
+  }
+
+  /** Binds `fs` to the directory that is at the data directory's path now. */
+  bindToCurrentDirectory(): void {
+    this.#fs = guardedFileSystem(this.options);
   }
 
   /**
@@ -82,8 +97,7 @@ export class StartingMember {
   /** Returns what a startup step, such as a bootstrap or a join, needs to create or change the files of member `id`. */
   dependenciesForStartupStep(id: MemberId = this.#id): MemberSetupContext & MemberComponents {
     const { peerListenOptions, stateDirectory, system } = this.options;
-    // The member's volume may be mounted during the step. The step must then fail, and leave the volume's files alone.
-    const fs = guardAgainstReplacedDirectories(system.createFileSystem(), [stateDirectory]);
+    const { fs } = this;
     const reserve = new DiskReserve(fs, serverPaths(stateDirectory, id).directory, () =>
       freeDiskBytes(system, stateDirectory),
     );
@@ -171,6 +185,10 @@ export class StartingMember {
       supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
     };
   }
+}
+
+function guardedFileSystem({ system, stateDirectory }: ServerOptionsWithoutId): DirectoryBoundFileSystem {
+  return guardAgainstReplacedDirectories(system.createFileSystem(), [stateDirectory]);
 }
 
 /** Returns the id that the member gets if it bootstraps a cluster. */

@@ -49,7 +49,7 @@ export const JOINED = { clusterId: "c", members: [] };
 
 type Start = (
   peers: ScriptedPeers,
-  intent: Partial<ManualMembershipIntent>,
+  intent: Partial<ManualMembershipIntent> | AutoJoinIntent,
 ) => Promise<Partial<ServerIdentity> & { readonly condition: FilesCondition }>;
 
 class WouldServe extends Error {}
