@@ -6,7 +6,6 @@ import { longTest } from "../long-test.ts";
 const SEEDS = {
   193666575: "two damaged members block each other for good, below cluster version 4",
   512537457: "clients write as fast as a follower that is behind can store single entries",
-  426685106: "the platform does not answer a member that has restarted for a recovery order",
   775922947: "a rebuild reads many small log files over a slow network",
   898523073: "a restarted member learns of authentication while a transaction without keys waits",
   898523388: "a member is copied soon after its disk was full",

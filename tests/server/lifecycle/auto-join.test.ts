@@ -6,6 +6,7 @@ import { callMemberOnce } from "../../../src/net/probe.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
 import { StatefulSetInstallation } from "../../../src/sim/resizing/installation.ts";
+import { loseMajority } from "../../../src/sim/resizing/losses.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { etcdRequest } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { longTest } from "../../long-test.ts";
@@ -261,3 +262,19 @@ story(
   },
   false,
 );
+
+story("a survivor that has restarted for an order waits out a short outage of the platform", async (it) => {
+  const { site, statefulSet } = it;
+  await it.resize(3);
+  let exits = 0;
+  for (const pod of statefulSet.pods) {
+    pod.onExit = () => {
+      exits += 1;
+      statefulSet.platform.isDown = true;
+      site.clock.setTimer(4000, () => (statefulSet.platform.isDown = false));
+    };
+  }
+  await loseMajority(it);
+  await it.awaitDesiredSize();
+  expect(exits).toBe(1);
+});
