@@ -26,6 +26,8 @@ type following struct {
 	// The revision of the last comparison, and the number of snapshots that were loaded until then.
 	compared int64
 	loads    int
+	// The Raft term of etcd at the last comparison.
+	comparedTerm uint64
 }
 
 // compareStandby returns the last revision of etcd.

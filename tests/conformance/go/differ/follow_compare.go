@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -25,6 +26,11 @@ const snapshotTimeout = 5 * time.Minute
 func (f *following) compare() {
 	source, m := pick(f.generator, f.source...), pick(f.generator, f.standby...)
 	f.revision = revisionOf(source)
+	term := insist[*pb.StatusResponse](source, &pb.StatusRequest{}).RaftTerm
+	if term > f.comparedTerm && f.compactionBound > f.compared {
+		f.reloadIfAgentStops(m)
+	}
+	f.comparedTerm = term
 	f.awaitRevision(m, f.revision)
 	// Users come first, because a change of them can end a watch.
 	users.converge(source, m, snapshotTimeout)
@@ -52,6 +58,31 @@ func (f *following) compare() {
 	}
 	count("revisions whose events were compared", int(f.revision-first))
 	f.compared = f.revision
+}
+
+// reloadIfAgentStops acts as the operator while m catches up. After a compaction and an election, the agent cannot tell
+// whether the standby's newest keys were deleted or lost, and must stop. Call it only after a round that had both.
+func (f *following) reloadIfAgentStops(m *member) {
+	for until := time.Now().Add(snapshotTimeout); !m.hasRevision(f.revision) && time.Now().Before(until); time.Sleep(time.Second) {
+		if status, _ := f.status(); strings.Contains(strings.Join(status.Problems, "\n"), "whether they were deleted or lost") {
+			f.reload()
+			return
+		}
+	}
+}
+
+func (f *following) reload() {
+	for _, follower := range f.followers {
+		if follower.IsStarted() {
+			follower.stop(syscall.SIGTERM)
+			defer follower.start()
+		}
+	}
+	reload := f.command("reload", "run", "--reload", "--temp-dir", folder)
+	reload.mayEnd.Store(true)
+	reload.start()
+	reload.awaitSuccess()
+	count("reloads by the operator", 1)
 }
 
 // hasLoaded returns whether a snapshot was loaded in this round. A needless load could hide a difference, and ends the run.
