@@ -194,13 +194,16 @@ export function hasOrCanElectLeader(
 
 /** Returns whether the voters that serve or are starting, this one included, are too few to elect a leader. */
 export function isInMinority({ members, self }: DecisionContext, local: OwnFilesState): boolean {
-  const isRunning = ({ kind }: SurveyedMember): boolean => kind === "holder" || kind === "starting";
   const voters = votersAmong(members);
   if (voters.length > 0) return voters.filter(isRunning).length < majority(voters.length);
   // No member has read its log yet, so the voters are unknown. The saved addresses show whether this member needs peers.
   // A single one does not, because it may be a learner's, or this member's former address.
   const savedPeers = new Set(local.savedMemberAddresses.filter((address) => address !== self.address));
   return savedPeers.size > 1 && members.filter(isRunning).length === 1;
+}
+
+function isRunning({ kind }: SurveyedMember): boolean {
+  return kind === "holder" || kind === "starting";
 }
 
 /** Returns the membership according to the most complete log, because an old volume may have an outdated one. */
