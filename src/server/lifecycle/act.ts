@@ -53,6 +53,7 @@ const ADD_LEARNER_TIMEOUT_MS = 10_000;
 const RECOVERY_ORDER_RETRY_DELAY_MS = 15_000;
 
 export class StartupStepRunner {
+  /** Whether this process has created the member's files. If so, flags such as --restore have had their effect. */
   hasCreatedFiles = false;
   readonly #member: StartingMember;
   readonly #options: ServerOptionsWithoutId;
