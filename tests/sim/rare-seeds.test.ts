@@ -19,6 +19,7 @@ const SEEDS = {
   2383817069: "the vote is split three times after an unfit leader has stepped down",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
+  3111320252: "a disk cuts the only log record of a write just after its value",
   3186979702: "a client revokes a lease just as the standby takes over",
   3194255293: "a client gives up just as the time for agreement ends",
   3560662724: "followers need a snapshot from a leader that cannot read its disk",

@@ -3,6 +3,7 @@
  * pattern, so intact copies are found by searching the raw bytes, without the storage code.
  */
 import { RECORD_HEADER_BYTES } from "../../engine/kv/store/value-segment.ts";
+import { RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
@@ -49,8 +50,10 @@ export class WriteLedger {
     // A value that is no longer at its original offset counts as damaged, because the keys file refers to values by
     // offset.
     const after = parent.get(name) === null ? null : intactWriteIdsByOffset(file);
+    // The value of an incomplete log record is lost too, because the record's checksum cannot be verified.
+    const endOffset = name.startsWith("log-") ? file.read().lastIndexOf(RECORD_TERMINATOR) : Infinity;
     const hit = [...before]
-      .filter(([offset, write]) => after?.get(offset) !== write)
+      .filter(([offset, write]) => after?.get(offset) !== write || offset > endOffset)
       .map(([, write]) => write);
     this.#damagedWritesByVolume.set(
       volume,
