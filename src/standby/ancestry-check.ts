@@ -43,8 +43,10 @@ interface SampleOfSnapshotKeys {
  * - "kin": it does.
  * - "other": it does not.
  * - "unproven": the snapshot lacks one of the standby's newest keys, which the source may have deleted or lost.
+ * - "disjoint": the snapshot lacks all of the standby's keys. A source that has deleted them looks the same as one that
+ *   was wiped and filled again, which can even have the same cluster id and term.
  */
-type SnapshotAncestry = "kin" | "unproven" | "other";
+type SnapshotAncestry = "kin" | "unproven" | "disjoint" | "other";
 
 /** Checks whether the snapshot shows a later state of the same history that the standby has copied. Rejects with RaftKvError. */
 export async function checkSnapshotDescendsFromStandby(
@@ -52,7 +54,8 @@ export async function checkSnapshotDescendsFromStandby(
   writer: StandbyWriter,
 ): Promise<SnapshotAncestry> {
   const { keyVersions, newestKeyRevisionStandbyReached } = await sampleSnapshotKeys(snapshot, writer);
-  if (!(await sampledKeyVersionsMatchStandby(keyVersions, snapshot, writer))) return "other";
+  if (keyVersions.length === 0 && !(await isDeletionOfAllKeysPlausible(snapshot, writer))) return "disjoint";
+  if (!(await sampledKeyVersionsMatchStandby(keyVersions, writer))) return "other";
   const { keys, hasNewKey } = await keysChangedAfter(newestKeyRevisionStandbyReached, writer);
   // The standby has a put after `newestKeyRevisionStandbyReached` for each of `keys`. If the snapshot has only an older version of
   // such a key, the source has lost that put.
@@ -90,7 +93,6 @@ async function keysChangedAfter(
 
 async function sampledKeyVersionsMatchStandby(
   samples: readonly SampledKeyVersion[],
-  snapshot: SourceSnapshot,
   { standby, state }: StandbyWriter,
 ): Promise<boolean> {
   for (const { key, createRevision, modRevision, version, valueChecksum } of samples) {
@@ -104,11 +106,19 @@ async function sampledKeyVersionsMatchStandby(
     const [puts, revisions] = [version - Number(own.version), modRevision - state.revision];
     if (!(revisions > 0 ? puts > 0 && puts <= revisions : isSame)) return false;
   }
-  if (samples.length > 0) return true;
+  return true;
+}
+
+/**
+ * Judges a snapshot that shares no key with the standby. If both have the same history, the source must have deleted
+ * every key that the standby has. That is plausible only if all keys are short-lived, so the standby must have no old
+ * key. For example, at revision 1000, a key counts as old if it was created before about revision 500.
+ */
+async function isDeletionOfAllKeysPlausible(
+  snapshot: SourceSnapshot,
+  { standby, state }: StandbyWriter,
+): Promise<boolean> {
   if (!(await hasKeys(snapshot))) return (await countKeysAtRevision(standby, 0)) === 0;
-  // The snapshot shares no key with the standby. If both have the same history, the source must have deleted every key
-  // that the standby has. That is plausible only if all keys are short-lived, so check that the standby has no old key.
-  // For example, at revision 1000, a key counts as old if it was created before about revision 500.
   const old = {
     ...ALL_KEYS_REQUEST,
     max_create_revision: Math.ceil(state.revision / 2) + 1,

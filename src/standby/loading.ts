@@ -78,6 +78,11 @@ export async function loadSourceSnapshot(
   const ancestry = reason === "compacted" ? await checkSnapshotDescendsFromStandby(snapshot, writer) : "kin";
   if (ancestry === "unproven" && !hasSameLeader(writer.notes.progress.sourcePosition, position))
     throw stopFollowingAndCreateError(writer, SOURCE_MAY_HAVE_LOST_KEYS_MESSAGE);
+  if (ancestry === "disjoint")
+    throw stopFollowingAndCreateError(
+      writer,
+      "the source has none of the standby's keys, and has compacted what would show whether they were deleted or lost",
+    );
   if (ancestry === "other")
     throw stopFollowingAndCreateError(
       writer,

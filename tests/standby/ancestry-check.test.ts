@@ -33,7 +33,8 @@ longTest.each<[string, boolean, History]>([
   after({ ...history, later: `${history.later} compact` }, async (pair) => {
     const answer = await ask(pair, async (connected) => {
       await using snapshot = await SourceSnapshot.download(connected);
-      return (await checkSnapshotDescendsFromStandby(snapshot, connected.writer)) !== "other";
+      const ancestry = await checkSnapshotDescendsFromStandby(snapshot, connected.writer);
+      return ancestry === "kin" || ancestry === "unproven";
     });
     expect(answer).toBe(expected);
   }),
@@ -50,5 +51,20 @@ longTest.each<[string, number, History]>([
       () => pair.checker.snapshotLoadCount > 1 || pair.checker.storedNotes?.hasParted === true,
     );
     expect(pair.checker.snapshotLoadCount).toBe(loads);
+  }),
+);
+
+longTest.each<[string, History]>([
+  ["has deleted all keys", { common: "a=1 b=1", later: "-a -b" }],
+  ["has replaced all keys", { common: "a=1 b=1", later: "-a -b a=2 c=1" }],
+  ["has lost all keys", { common: "", lost: "a=1 b=1", later: "x=1 -x y=1" }],
+])("Y4: if a compacted source %s, the standby keeps its data and calls the cause unknown", (_, history) =>
+  after({ ...history, later: `${history.later} compact` }, async (pair) => {
+    pair.startAgent();
+    await pair.source.requireEventually("a verdict", () => pair.checker.storedNotes?.hasParted === true);
+    expect(pair.checker.storedNotes?.fault).toContain(
+      "the source has none of the standby's keys, and has compacted what would show whether they were deleted or lost",
+    );
+    expect(pair.checker.snapshotLoadCount).toBe(1);
   }),
 );
