@@ -75,6 +75,7 @@ func (f *following) round() {
 		func() { restart("the standby", f.standby...) },
 		f.restartOneOfEach,
 		f.removeFollower,
+		f.missDeletionOfAllKeys,
 	}
 	fault := kinds[int(step.Add(1)-1)%len(kinds)]
 	f.during(f.anyCall, func() {
@@ -129,6 +130,14 @@ func (f *following) missCompaction() {
 		time.Sleep(rand.N(5 * time.Second))
 		f.restartOneOfEach()
 	}
+}
+
+// missDeletionOfAllKeys makes the source look as if it had been wiped, so that the standby stops until it is reloaded.
+func (f *following) missDeletionOfAllKeys() {
+	kill("a follower", f.followers[0])
+	insist[*pb.DeleteRangeResponse](f.source[0], &pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
+	f.compact(revisionOf(f.source[0]))
+	f.followers[0].start()
 }
 
 // addFollower pauses the first follower until the second has stepped in. Then both believe that it is their turn.
@@ -237,6 +246,7 @@ func (f *following) command(name, verb string, flags ...string) *member {
 }
 
 type followStatus struct {
+	Revision      int64
 	EqualRevision int64
 	Loads         int
 	Problems      []string

@@ -29,11 +29,6 @@ func newWriter(source []*member) *writer {
 	w := &writer{generator: newGenerator(*seed), source: source}
 	// Few large values keep the comparisons of all keys cheap.
 	w.families[4].keys, w.families[4].large = 15, 20
-	// One key lies below all that the calls can delete. A compacted source that shares no key with its standby looks like
-	// another cluster, which the agent must not copy.
-	insist[*pb.PutResponse](source[0], &pb.PutRequest{Key: []byte{0}})
-	w.lowestKey = []byte{0, 0}
-	w.families[5].prefix = w.lowestKey
 	version := insist[*pb.StatusResponse](source[0], &pb.StatusRequest{}).Version
 	fmt.Println("etcd", version)
 	if strings.HasPrefix(version, "3.4.") {

@@ -27,8 +27,8 @@ func (f *following) compare() {
 	source, m := pick(f.generator, f.source...), pick(f.generator, f.standby...)
 	f.revision = revisionOf(source)
 	term := insist[*pb.StatusResponse](source, &pb.StatusRequest{}).RaftTerm
-	if term > f.comparedTerm && f.compactionBound > f.compared {
-		f.reloadIfAgentStops(m)
+	if f.compactionBound > f.compared {
+		f.reloadIfAgentStops(source, m, term > f.comparedTerm)
 	}
 	f.comparedTerm = term
 	f.awaitRevision(m, f.revision)
@@ -60,15 +60,24 @@ func (f *following) compare() {
 	f.compared = f.revision
 }
 
-// reloadIfAgentStops acts as the operator while m catches up. After a compaction and an election, the agent cannot tell
-// whether the standby's newest keys were deleted or lost, and must stop. Call it only after a round that had both.
-func (f *following) reloadIfAgentStops(m *member) {
+// reloadIfAgentStops acts as the operator while m catches up after a compaction. The agent must stop if it cannot tell
+// deleted keys from lost ones: if the standby's newest keys are gone after an election, or if all of its keys are gone.
+func (f *following) reloadIfAgentStops(source, m *member, hadElection bool) {
 	for until := time.Now().Add(snapshotTimeout); !m.hasRevision(f.revision) && time.Now().Before(until); time.Sleep(time.Second) {
-		if status, _ := f.status(); strings.Contains(strings.Join(status.Problems, "\n"), "whether they were deleted or lost") {
+		status, _ := f.status()
+		problems := strings.Join(status.Problems, "\n")
+		lacksNewestKeys := hadElection && strings.Contains(problems, "lacks the standby's newest keys")
+		lacksAllKeys := strings.Contains(problems, "has none of the standby's keys") && !source.hasKeyCreatedUpTo(status.Revision)
+		if lacksNewestKeys || lacksAllKeys {
 			f.reload()
 			return
 		}
 	}
+}
+
+func (m *member) hasKeyCreatedUpTo(revision int64) bool {
+	request := &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, MaxCreateRevision: revision, KeysOnly: true}
+	return len(insist[*pb.RangeResponse](m, request).Kvs) > 0
 }
 
 func (f *following) reload() {

@@ -24,8 +24,6 @@ type generator struct {
 	room int
 	// isRestricted is set while other users than root call.
 	isRestricted bool
-	// The start of the widest range.
-	lowestKey []byte
 }
 
 // A family is a set of keys with one prefix.
@@ -37,7 +35,7 @@ type family struct {
 }
 
 func newGenerator(seed uint64) *generator {
-	g := &generator{Rand: rand.New(rand.NewPCG(seed, 1)), noise: make([]byte, 3<<20), revision: 1, lowestKey: []byte{0}}
+	g := &generator{Rand: rand.New(rand.NewPCG(seed, 1)), noise: make([]byte, 3<<20), revision: 1}
 	for i := range g.noise {
 		g.noise[i] = byte(g.Uint32())
 	}
@@ -115,7 +113,7 @@ func (g *generator) anySpan(wide bool) (key, end []byte) {
 	case roll < 96:
 		return pick(g, f.prefix, f.key(n)), []byte(clientv3.GetPrefixRangeEnd(string(f.prefix)))
 	}
-	return pick(g, g.lowestKey, f.key(n)), []byte{0}
+	return pick(g, []byte{0}, f.key(n)), []byte{0}
 }
 
 func (g *generator) value(f family) []byte {
