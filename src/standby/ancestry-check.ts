@@ -43,8 +43,8 @@ interface SampleOfSnapshotKeys {
  * - "kin": it does.
  * - "other": it does not.
  * - "unproven": the snapshot lacks one of the standby's newest keys, which the source may have deleted or lost.
- * - "disjoint": the snapshot lacks all of the standby's keys. A source that has deleted them looks the same as one that
- *   was wiped and filled again, which can even have the same cluster id and term.
+ * - "disjoint": the snapshot lacks all of the standby's keys, and they do not look short-lived. A source that has deleted
+ *   them looks the same as one that was wiped and filled again, which can even have the same cluster id and term.
  */
 type SnapshotAncestry = "kin" | "unproven" | "disjoint" | "other";
 
@@ -146,16 +146,22 @@ async function sampleSnapshotKeys(
 ): Promise<SampleOfSnapshotKeys> {
   const { revision } = writer.state;
   const changed = new Set((await fetchLastChangedKeys(writer)).map(({ key }) => key.toString("latin1")));
+  const deletedAt = await lastDeletionsUpTo(snapshot, revision);
   const samples = new Map<string, SampledKeyVersion>();
   const nearest = new Set<string>();
   let [later, common] = [0, 1];
   for await (const [head] of snapshot.keyVersions()) {
     const { createRevision, modRevision, version, valueChecksum } = head;
     const key = head.key.toString("latin1");
+    // The snapshot can contain old versions, because etcd removes compacted versions slowly. Versions of keys that
+    // were deleted before the standby's revision must not push the other keys out of the sample.
+    if (modRevision < (deletedAt.get(key) ?? 0)) continue;
     // Versions arrive in revision order. If the standby should have this version, drop any older sample of the key,
-    // which would no longer match. The snapshot can contain old versions because etcd removes compacted versions
-    // slowly.
-    if (modRevision <= revision) samples.delete(key);
+    // which would no longer match.
+    if (modRevision <= revision) {
+      samples.delete(key);
+      nearest.delete(key);
+    }
     if (version === 0 || createRevision > revision || samples.has(key)) continue;
     common = Math.max(common, modRevision > revision ? createRevision : modRevision);
     if (modRevision > revision && later++ >= SAMPLED_KEY_COUNT && !changed.has(key)) continue;
@@ -165,4 +171,17 @@ async function sampleSnapshotKeys(
     if (nearest.size > SAMPLED_KEY_COUNT && nearest.delete(oldest)) samples.delete(oldest);
   }
   return { keyVersions: [...samples.values()], newestKeyRevisionStandbyReached: common };
+}
+
+/** Resolves to the revision of each key's last deletion, among the snapshot's deletions up to `revision`. */
+async function lastDeletionsUpTo(
+  snapshot: SourceSnapshot,
+  revision: number,
+): Promise<ReadonlyMap<string, number>> {
+  const deletedAt = new Map<string, number>();
+  for await (const [{ key, version, modRevision }] of snapshot.keyVersions()) {
+    if (modRevision > revision) break;
+    if (version === 0) deletedAt.set(key.toString("latin1"), modRevision);
+  }
+  return deletedAt;
 }

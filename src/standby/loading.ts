@@ -81,7 +81,7 @@ export async function loadSourceSnapshot(
   if (ancestry === "disjoint")
     throw stopFollowingAndCreateError(
       writer,
-      "the source has none of the standby's keys, and has compacted what would show whether they were deleted or lost",
+      "the source lacks or has recreated all of the standby's keys, and has compacted what would show whether they were deleted or lost",
     );
   if (ancestry === "other")
     throw stopFollowingAndCreateError(

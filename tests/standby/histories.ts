@@ -15,7 +15,10 @@ import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { prepareRollback, refusalOf } from "./simulated-pair.ts";
 
-/** Each has changes, separated by spaces: "a=1" puts, "a=1,b=2" is a transaction, "-a" deletes, and "compact" compacts. */
+/**
+ * Each has changes, separated by spaces: "a=1" puts, "a=1,b=2" is a transaction, "-a" deletes a key, "-a..c" deletes a
+ * range, and "compact" compacts.
+ */
 export interface History {
   readonly common: string;
   /** The standby gets these, and then the source is rolled back. */
@@ -44,7 +47,8 @@ export function after({ common, lost, later }: History, story: (pair: SourceAndS
       await change(pair, later);
       await story(pair);
     },
-    settingsFromSeed(1),
+    // Only the stories compact.
+    { ...settingsFromSeed(1), history: { revisions: 10_000, bytes: 1_000_000 } },
     1,
   );
 }
@@ -64,9 +68,13 @@ export async function change({ source }: SourceAndStandby, changes = ""): Promis
 }
 
 function requestOf(text: string): SimEtcdRequest {
-  if (text.startsWith("-")) return etcdRequest("KV/DeleteRange", [1, text.slice(1)]);
-  const pairs = text.split(",").map((pair) => pair.split("=").map((part, at): Field => [at + 1, part]));
+  if (text.startsWith("-")) return etcdRequest("KV/DeleteRange", ...fieldsOf(text.slice(1), ".."));
+  const pairs = text.split(",").map((pair) => fieldsOf(pair, "="));
   return etcdRequest("KV/Txn", ...pairs.map((pair) => nestedField(2, nestedField(2, ...pair))));
+}
+
+function fieldsOf(text: string, separator: string): Field[] {
+  return text.split(separator).map((part, at) => [at + 1, part]);
 }
 
 /** Resolves to the answer, or to the text of the error. */

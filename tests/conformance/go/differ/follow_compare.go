@@ -67,7 +67,7 @@ func (f *following) reloadIfAgentStops(source, m *member, hadElection bool) {
 		status, _ := f.status()
 		problems := strings.Join(status.Problems, "\n")
 		lacksNewestKeys := hadElection && strings.Contains(problems, "lacks the standby's newest keys")
-		lacksAllKeys := strings.Contains(problems, "has none of the standby's keys") && !source.hasKeyCreatedUpTo(status.Revision)
+		lacksAllKeys := strings.Contains(problems, "all of the standby's keys") && !source.hasKeyCreatedUpTo(status.Revision)
 		if lacksNewestKeys || lacksAllKeys {
 			f.reload()
 			return
