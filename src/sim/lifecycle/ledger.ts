@@ -41,7 +41,7 @@ export class WriteLedger {
   /** Runs `change`, which damages a file of the volume, and records which writes the damage has hit. */
   damageFileAndRecordLostCopies(volume: Volume, damaged: VolumeFile, change: () => void): void {
     const { parent, name, file } = damaged;
-    const before = intactWriteIdsByOffset(file);
+    const before = intactWriteIdsByOffset(damaged);
     const values = name.endsWith(".keys") ? parent.get(name.replace(".keys", ".values")) : null;
     if (values instanceof MemoryFile && !this.#originalKeysContentByValueFile.has(values))
       this.#originalKeysContentByValueFile.set(values, readAsLatin1(file));
@@ -49,11 +49,9 @@ export class WriteLedger {
     volume.noteDamage(damaged);
     // A value that is no longer at its original offset counts as damaged, because the keys file refers to values by
     // offset.
-    const after = parent.get(name) === null ? null : intactWriteIdsByOffset(file);
-    // The value of an incomplete log record is lost too, because the record's checksum cannot be verified.
-    const endOffset = name.startsWith("log-") ? file.read().lastIndexOf(RECORD_TERMINATOR) : Infinity;
+    const after = parent.get(name) === null ? null : intactWriteIdsByOffset(damaged);
     const hit = [...before]
-      .filter(([offset, write]) => after?.get(offset) !== write || offset > endOffset)
+      .filter(([offset, write]) => after?.get(offset) !== write)
       .map(([, write]) => write);
     this.#damagedWritesByVolume.set(
       volume,
@@ -111,7 +109,7 @@ export class WriteLedger {
   scheduleDataLossCheck(volume: Volume, path: string, what: string): void {
     if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;
     const found = volume.files().find((each) => each.path === path);
-    const writes = found === undefined ? [] : [...intactWriteIdsByOffset(found.file).values()];
+    const writes = found === undefined ? [] : [...intactWriteIdsByOffset(found).values()];
     if (writes.length === 0) return;
     this.#environment.timeline.schedule(0, () => {
       let missing = new Set(writes)
@@ -176,14 +174,19 @@ export class WriteLedger {
 
 export function writeIdsStoredOn(volume: Volume): ReadonlySet<number> {
   const files = volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
-  return new Set(files.values().flatMap(({ file }) => intactWriteIdsByOffset(file).values()));
+  return new Set(files.values().flatMap((each) => intactWriteIdsByOffset(each).values()));
 }
 
 /** Returns a map from the offset of each intact value in the file to the number of its write. */
-function intactWriteIdsByOffset(file: MemoryFile): ReadonlyMap<number, number> {
+function intactWriteIdsByOffset({ name, file }: VolumeFile): ReadonlyMap<number, number> {
+  const content = readAsLatin1(file);
+  // A value in an incomplete log record is not intact, because the record's checksum cannot be verified.
+  const end = name.startsWith("log-")
+    ? content.lastIndexOf(String.fromCharCode(RECORD_TERMINATOR))
+    : Infinity;
   const copies = new Map<number, number>();
-  for (const { 0: text, 1: write, index } of readAsLatin1(file).matchAll(VALUE_PATTERN))
-    if (text === valueForWriteId(Number(write))) copies.set(index, Number(write));
+  for (const { 0: text, 1: write, index } of content.matchAll(VALUE_PATTERN))
+    if (index < end && text === valueForWriteId(Number(write))) copies.set(index, Number(write));
   return copies;
 }
 
