@@ -1,6 +1,7 @@
 /**
  * Decides which archive objects are past the retention period. An object must be old by three clocks: the backup
- * agent's, the storage's and the cluster's. One correct clock therefore prevents an early deletion.
+ * agent's, the storage's and the cluster's. A correct clock at the storage or in the cluster therefore prevents an
+ * early deletion.
  *
  * On a single machine all three can jump together, so ages are also checked against the monotonic clock. For example,
  * with --keep 7d, an object that is one day old stays even if the wall clock jumps 30 days ahead.
