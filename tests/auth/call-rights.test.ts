@@ -182,8 +182,9 @@ test("without TLS and authentication, anybody may call everything", async () => 
     ["token", "?"],
   ] as const;
   for (const metadata of [[], lies]) {
+    const client = clientOf(port, null);
     for (const path of PRIVILEGE_CLASS_BY_PATH.keys()) {
-      expect([path, (await call(clientOf(port, null), path, "", { metadata })).error]).toEqual([path, null]);
+      expect([path, (await call(client, path, "", { metadata })).error]).toEqual([path, null]);
     }
   }
 });
