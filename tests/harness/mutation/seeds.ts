@@ -14,4 +14,6 @@ for (const seed of process.argv.slice(2).map(Number)) {
   if (violation !== null) process.exit(1);
   saveExecutions();
   Object.assign(executions, whileLoading);
+  // The garbage of earlier seeds must not count against the trial's memory limit.
+  Bun.gc(true);
 }

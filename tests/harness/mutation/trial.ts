@@ -11,12 +11,8 @@ const MAX_POLL_MS = 2000;
 const MAX_PAGES = 2 ** 19;
 /** The shortest timeouts of the product and of its tests. A test that fails sooner has not run into one. */
 const MIN_TIMEOUT_MS = 500;
-/** These save CPU time, as in the workers of `raftkv simulate`. */
-const SEED_TUNING = {
-  MIMALLOC_ALLOW_THP: "1",
-  MIMALLOC_PURGE_DELAY: "-1",
-  BUN_JSC_largeHeapSize: `${2 ** 26}`,
-};
+/** These save CPU time, as in the workers of `raftkv simulate`. Freed memory is not kept here, because MAX_PAGES would count it. */
+const SEED_TUNING = { MIMALLOC_ALLOW_THP: "1", BUN_JSC_largeHeapSize: `${2 ** 26}` };
 const TEST_TUNING = { BUN_JSC_thresholdForOptimizeAfterWarmUp: "10000", BUN_JSC_useFTLJIT: "0" };
 const PRELOAD = ["--no-orphans", "--preload", "./tests/harness/mutation/loader.ts"];
 /** A test that is killed would leave its tmpfs mounted. The same tests run on a disk in memory. */
