@@ -71,6 +71,12 @@ longTest.each<[string, History, string, ((connected: StandbySyncContext) => void
     "parted",
     (each) => shiftTerm(each, 1),
   ],
+  [
+    "other keys after the same few changes",
+    { common: "", lost: "a=1,b=1,c=1,d=1,e=1", later: "a=2,b=1,c=1,d=1,e=1" },
+    "parted",
+    null,
+  ],
   ["a later compaction", COMPACTED, "compacted", null],
   [
     "a later compaction, and a shorter log",

@@ -47,6 +47,17 @@ test("G6: an entry names the damaged value that it waits for, until a copy arriv
   expect([machine.damagedValueBlockingApply, machine.keyCount]).toEqual([null, 0]);
 });
 
+test("G6: reads get a repaired value from its copy, not from the damaged segment", () => {
+  const machine = new Stamped();
+  machine.put("k", "bad", 1000);
+  const values = machine.store.segments.damagedValues;
+  values.onDamageFound = () => {};
+  const id = machine.store.versionIdAt("k", Infinity) ?? expect.unreachable();
+  const identity = { ...VALUE, valueLength: 3, valueChecksum: crc32("new") };
+  values.acceptIntactCopy(values.recordDamage(id, identity, "bad checksum"), Buffer.from("new"));
+  expect(machine.get("k")).toBe("new");
+});
+
 test("a copy for a repair must match both the revision and the checksum", () => {
   const machine = new Stamped();
   machine.put("k", "v", 1000);

@@ -47,5 +47,8 @@ test("a limit that cannot hold is refused with its cause", () => {
   expect(limitValidationError(LIMIT)).toBeNull();
   expect(limitValidationError({ ...LIMIT, scope: "user" })).toContain("keys have no owner");
   expect(limitValidationError({ ...LIMIT, writesPerSecond: 0 })).toContain("at least 1");
+  expect(limitValidationError({ scope: "prefix", name: "a/", isDryRun: false })).toContain(
+    "one quota or rate",
+  );
   expect(limitValidationError({ ...LIMIT, keys: -1 })).toContain("not negative");
 });

@@ -319,6 +319,11 @@ test("a leader reports the last entry that all its followers hold", () => {
   expect(leader.runTurn((raft) => raft.minReachableMatchIndex)).toBe(1);
 });
 
+test("only a leader reports how far each follower is", () => {
+  expect(new TestServer().runTurn((raft) => raft.matchOrSnapshotIndexes.size)).toBe(0);
+  expect(new TestServer().lead().runTurn((raft) => raft.matchOrSnapshotIndexes.size)).toBe(2);
+});
+
 test("a reply of another kind than its request is an error", () => {
   const leader = new TestServer().elect();
   const append = theAppend(leader, 1);

@@ -1,9 +1,11 @@
 import { expect, test } from "bun:test";
 import { requireDefined } from "../../../src/base/assert.ts";
+import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
+import { grpcPathForMethod } from "../../../src/sim/world/clients/etcd-call.ts";
 import { nestedField, etcdRequest } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -31,6 +33,15 @@ function withKey(story: (site: ClusterSite, late: SimMachine, witness: SimMachin
 
 function loseMajority(site: ClusterSite): void {
   for (const machine of site.machines.slice(1, 4)) machine.kill();
+}
+
+/** Afterwards `late` reaches one other member again, but there is no leader. */
+async function cutOffDuringAuthEnable(site: ClusterSite, late: SimMachine): Promise<void> {
+  site.isolatedHosts.add(late.host);
+  await site.enableAuthentication();
+  loseMajority(site);
+  await site.sleep(5000);
+  site.isolatedHosts.clear();
 }
 
 async function start(site: ClusterSite, machine: SimMachine): Promise<void> {
@@ -86,13 +97,29 @@ longTest("a member that reaches nobody serves, until it reaches a member that kn
 
 longTest("a running member that was cut off learns of AuthEnable without a leader", () =>
   withKey(async (site, late) => {
-    site.isolatedHosts.add(late.host);
-    await site.enableAuthentication();
-    loseMajority(site);
-    await site.sleep(5000);
-    site.isolatedHosts.clear();
+    await cutOffDuringAuthEnable(site, late);
     await site.sleep(3000);
     expect(await read(site, late)).toBe(NEEDS_LOGIN);
+  }),
+);
+
+longTest("a member cancels an anonymous watch as soon as it learns of AuthEnable from another member", () =>
+  withKey(async (site, late) => {
+    const responses: string[] = [];
+    const handler = {
+      onMessage: (message: Buffer) => void responses.push(message.toString()),
+      onCallEnded: () => {},
+      onDrained: () => {},
+    };
+    const { grpc } = new RpcClient("KeyValueStore", late.address, site.authenticator.dialer);
+    const { method, body } = etcdRequest("Watch/Watch", nestedField(1, [1, "key"]));
+    grpc.call(grpcPathForMethod(method), { timeoutMs: Infinity }, handler).send(frameMessage(body));
+    await site.requireEventually("the watch is created", () => responses.length === 1);
+    await cutOffDuringAuthEnable(site, late);
+    while ((await read(site, late)) !== NEEDS_LOGIN) await site.sleep(10);
+    await site.sleep(50);
+    expect(responses.at(-1)).toContain("etcdserver: ");
+    grpc.close();
   }),
 );
 

@@ -81,6 +81,9 @@ test("H3: stamps outlive collections and restarts, and go with the last version 
   machine.put("last", "", 2000);
   machine.compact(machine.revision);
   expect(machine.store.versions.count).toBe(1);
+  const fresh = new Stamped();
+  fresh.put("last", "", 2000);
+  expect(machine.store.stamps.memoryBytes).toBe(fresh.store.stamps.memoryBytes);
 });
 
 test("D2: the hash of a state covers the stamps of old revisions, whatever is freed", () => {

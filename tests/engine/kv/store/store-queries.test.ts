@@ -111,3 +111,10 @@ test("old versions are found in any order, while their key changes and older one
     check(oldest + 100);
   }
 });
+
+test("the length of a key is known without reading the key", () => {
+  const store = storeAfter(["three"]);
+  expect(store.numericField(store.versionIdAt("three", Infinity) ?? expect.unreachable(), "keyLength")).toBe(
+    5,
+  );
+});

@@ -35,6 +35,20 @@ function isHalfWay(cluster: NodeCluster, chunks: readonly SnapshotChunk[]): bool
 }
 
 describe("a snapshot transfer", () => {
+  test("K7: adds the snapshot's writes to the follower's backup lag", async () => {
+    const cluster = await withLaggard(120);
+    const laggard = cluster.node(2);
+    const { archiveProgress } = laggard.logFeed;
+    const archivedIndex = laggard.appliedIndex;
+    cluster.intercept = (_from, to, request) =>
+      to === 2 && cluster.count("installed", 2) > 0 ? null : request;
+    cluster.heal();
+    await cluster.until(() => cluster.count("installed", 2) > 0);
+    archiveProgress.tryRecordAgentReport({ agentId: "a", archivedIndex, neededIndex: archivedIndex + 1 });
+    await cluster.clock.advance(50);
+    expect(archiveProgress.statuses()).toMatchObject([{ mayLagMore: true }]);
+  });
+
   longTest("S6, R7: does not disturb puts or the leader", async () => {
     const cluster = await withLaggard();
     const { currentTerm } = cluster.node(0).status();
