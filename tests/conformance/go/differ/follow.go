@@ -132,7 +132,7 @@ func (f *following) missCompaction() {
 	}
 }
 
-// missDeletionOfAllKeys makes the source look as if it had been wiped, so that the standby stops until it is reloaded.
+// missDeletionOfAllKeys makes the source look as if it had been wiped, which can stop the standby until it is reloaded.
 func (f *following) missDeletionOfAllKeys() {
 	kill("a follower", f.followers[0])
 	insist[*pb.DeleteRangeResponse](f.source[0], &pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
