@@ -99,7 +99,10 @@ export class ExpectedDurableState {
    */
   async #trackPersist(changes: PendingDiskWrites, persist: Storage["persist"]): Promise<void> {
     const log = changes.writes.reduce(positionsAfterLogWrite, this.#durablePositions);
-    this.#durablePositions = this.#durablePositions.filter((position) => log.includes(position));
+    if (changes.writes.some(({ kind }) => kind !== "append")) {
+      const kept = new Set(log);
+      this.#durablePositions = this.#durablePositions.filter((position) => kept.has(position));
+    }
     await persist(changes);
     this.#durablePositions = log;
     this.#hardState = changes.hardState ?? this.#hardState;
