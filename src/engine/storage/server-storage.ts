@@ -49,6 +49,7 @@
  *   a file that cannot be opened or read           refuse, with the error of the system
  *   a log or snapshot term above currentTerm       refuse: the state file is older than the rest
  *   later log entries in unlisted log files        refuse: the state file is an older copy
+ *   a later vote or abstention in state-copy.json  refuse: the state file is an older copy
  *   files of format 1                              convert them first, irreversibly (legacy/format1-migration.ts)
  *   a file of another server, cluster or format    refuse
  *   a lock held by another process                 refuse

@@ -126,17 +126,25 @@ export async function readCopyOfStateFile(
  * Returns whether the state file is outdated: its `copy` has a later incarnation or term, or a vote that the state file
  * lacks.
  */
-export function isStateOlderThanItsCopy(
+export function isStateOlderThanItsCopy(state: StateFileContent, copy: StateFileContent | null): boolean {
+  return copy !== null && (compareStateWithCopy(state, copy) ?? 0) < 0;
+}
+
+/**
+ * Compares by incarnation, term and vote. The result is negative if the state file is older than `copy`, and null if
+ * the two belong to different members or clusters.
+ */
+export function compareStateWithCopy(
   { identity, hardState }: StateFileContent,
-  copy: StateFileContent | null,
-): boolean {
-  if (copy?.identity.clusterId !== identity.clusterId || copy.identity.serverId !== identity.serverId)
-    return false;
-  const order =
+  copy: StateFileContent,
+): number | null {
+  if (copy.identity.clusterId !== identity.clusterId || copy.identity.serverId !== identity.serverId)
+    return null;
+  return (
     (identity.incarnation ?? 0) - (copy.identity.incarnation ?? 0) ||
     hardState.currentTerm - copy.hardState.currentTerm ||
-    Number(hardState.votedFor !== null) - Number(copy.hardState.votedFor !== null);
-  return order < 0;
+    Number(hardState.votedFor !== null) - Number(copy.hardState.votedFor !== null)
+  );
 }
 
 export function encodeStateFile({

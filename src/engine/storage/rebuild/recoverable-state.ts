@@ -23,6 +23,7 @@ import {
 import { decodeTextRecord } from "../text-record.ts";
 import { localFileChunkReader, readFileAsFarAsPossible, type FileChunkReader } from "./file-source.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
+import { hasForgottenAbstention } from "../recovery/forgotten-abstention.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
 import type { SyncedLogEnd } from "../log/end-mark.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
@@ -113,6 +114,7 @@ export async function readRecoverableState(
     state !== null &&
     (snapshot.position?.term ?? 0) <= state.hardState.currentTerm &&
     !isStateOlderThanItsCopy(state, copy) &&
+    !(await hasForgottenAbstention(fs, files.directory, state, copy)) &&
     !isStateFileOutdated(state, names, fragments);
   if (state !== null && !isLatest) snapshot = await findNewest();
   const log = (isLatest ? state.log : [...fragments.keys()]).flatMap((name) => fragments.get(name) ?? []);

@@ -3,6 +3,7 @@ import type { MemberId } from "../../raft/entry.ts";
 import { configurationEntriesOf } from "../../raft/persistent-state.ts";
 import { LOG_ORIGIN } from "../../raft/snapshot-position.ts";
 import { throwIfMarkedCorrupt } from "./corrupt-mark.ts";
+import { hasForgottenAbstention } from "./forgotten-abstention.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import {
   RESTORE_COPY_ADVICE,
@@ -113,6 +114,12 @@ export async function loadServerFilesExceptSegments(
   const leftOvers = await findLeftoverFiles(fs, files, state, log);
   if (isStateOlderThanItsCopy(state, copy))
     throw corruptFileError(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
+  if (await hasForgottenAbstention(fs, files.directory, state, copy))
+    throw corruptFileError(
+      files.stateFile,
+      null,
+      "it is an older copy, and does not say that this member must abstain until it has caught up",
+    );
   const repairs = describeLeftoverFiles(files, leftOvers);
   if (log.tornBytes > 0) {
     const path = `${files.directory}/${state.log.at(-1)}`;

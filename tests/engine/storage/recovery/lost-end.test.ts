@@ -5,7 +5,14 @@ import {
   restoreStateFile,
 } from "../../../../src/engine/storage/rebuild/local-repair.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { END_MARK_FILE, logFileName, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
+import { replaceLostStateFile } from "../../../../src/engine/storage/rebuild/lost-state.ts";
+import { readRecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
+import {
+  END_MARK_FILE,
+  logFileName,
+  segmentFileName,
+  STATE_COPY_FILE,
+} from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { append, contents, group, IDENTITY, puts, readServer, term, truncate } from "../sample-log.ts";
@@ -52,6 +59,39 @@ test.each([
     ]);
   },
 );
+
+/** A member has lost the entries from 7 on, and has started once since. `former` is its state file from before. */
+async function abstaining() {
+  const { disk, fs, loseFrom } = await ended("kill");
+  const former = await read(fs, STATE);
+  await loseFrom(7);
+  await truncateDamagedLogTail(fs, FILES);
+  await readServer(fs, STATE_DIR);
+  return { disk, fs, former };
+}
+
+test("P17: a state file from before the log lost its end does not let the member vote", async () => {
+  const { fs, former } = await abstaining();
+  await fs.writeFile(STATE, former);
+  await expectRefused(fs, "corruption", STATE, "older copy", "abstain");
+  expect((await readRecoverableState(fs, FILES, 1)).stateFileContent).toBeNull();
+  expect(await replaceLostStateFile(fs, FILES, 2)).toBe(true);
+  expect((await readServer(fs, STATE_DIR)).hardState).toMatchObject({ abstainsUntil: END, hasLostEnd: true });
+});
+
+test("P17: a member that has caught up starts, even if the copy of its state file still abstains", async () => {
+  const { disk, fs } = await abstaining();
+  const path = `${FILES.directory}/${STATE_COPY_FILE}`;
+  const lagging = await read(fs, path);
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1);
+  await storage.persist(group(null, append(...puts(7, 4, 2))));
+  await storage.persist(group(term(2, 0)));
+  disk.crash();
+  const rebooted = disk.mount();
+  await rebooted.writeFile(path, lagging);
+  expect((await readRecoverableState(rebooted, FILES, 1)).stateFileContent).not.toBeNull();
+  expect((await readServer(rebooted, STATE_DIR)).hardState).toEqual(term(2, 0));
+});
 
 test("P17: with a mark that may lag, is missing or is outdated, the files stay as they are", async () => {
   const [afterPowerCut, withoutMark, withOldMark] = [
