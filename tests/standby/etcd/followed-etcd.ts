@@ -1,6 +1,7 @@
 /** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
 import { join } from "node:path";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
+import { hasErrorName } from "../../../src/client-core/classify.ts";
 import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
 import { STATUS_RPC, USER_LIST_RPC, type UnaryRpcClient } from "../../../src/standby/rpc/calls.ts";
 import { ClusterLink } from "../../../src/standby/rpc/link.ts";
@@ -148,12 +149,23 @@ export function linkTo(cluster: Deployment, name: string = "root"): ClusterLink 
   );
 }
 
-/** Connects for each call, so it outlives restarts. */
-export function clientOf(cluster: Deployment, name?: string): UnaryRpcClient {
+/**
+ * Connects for each call, so it outlives restarts. Just after a change of its users, etcd 3.5 can deny even root for
+ * about 100 ms, so root's calls to that version are repeated while they are denied.
+ */
+export function clientOf(cluster: Deployment, name: string = "root"): UnaryRpcClient {
+  const mayDenyRoot = name === "root" && cluster.options.program?.includes("/etcd-3.5.") === true;
   return {
     async call(method, request) {
-      using link = linkTo(cluster, name);
-      return await link.call(method, request, 30_000);
+      for (let retriesLeft = mayDenyRoot ? 50 : 0; ; retriesLeft--) {
+        using link = linkTo(cluster, name);
+        try {
+          return await link.call(method, request, 30_000);
+        } catch (error) {
+          if (retriesLeft === 0 || !hasErrorName(error, "denied")) throw error;
+          await Bun.sleep(100);
+        }
+      }
     },
   };
 }
