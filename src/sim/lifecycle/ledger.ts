@@ -116,8 +116,11 @@ export class WriteLedger {
         .intersection(new Set(this.acknowledgedWriteIds))
         .difference(this.writeIdsWithNoIntactCopy);
       missing = missing.difference(this.#damagedWritesByVolume.get(volume) ?? new Set());
-      for (const each of this.volumes)
-        if (missing.size > 0) missing = missing.difference(writeIdsStoredOn(each));
+      // Reading a file is slow, and the writes are usually in the newest segments, so begin with those.
+      for (const file of this.volumes.values().flatMap((each) => filesWithValues(each).toReversed())) {
+        if (missing.size === 0) return;
+        missing = missing.difference(new Set(intactWriteIdsByOffset(file).values()));
+      }
       if (missing.size === 0) return;
       const message = `${what}, which has the last copy of the writes ${[...missing].join(", ")}`;
       this.#environment.fail(new Violation("Last copy is kept", message));
@@ -173,8 +176,12 @@ export class WriteLedger {
 }
 
 export function writeIdsStoredOn(volume: Volume): ReadonlySet<number> {
-  const files = volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
+  const files = filesWithValues(volume);
   return new Set(files.values().flatMap((each) => intactWriteIdsByOffset(each).values()));
+}
+
+function filesWithValues(volume: Volume): readonly VolumeFile[] {
+  return volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
 }
 
 /** Returns a map from the offset of each intact value in the file to the number of its write. */
