@@ -49,7 +49,7 @@
  *   a file that cannot be opened or read           refuse, with the error of the system
  *   a log or snapshot term above currentTerm       refuse: the state file is older than the rest
  *   later log entries in unlisted log files        refuse: the state file is an older copy
- *   a later vote or abstention in state-copy.json  refuse: the state file is an older copy
+ *   state-copy.json is ahead of the state file     refuse: the state file may lack a term, a vote or an abstention
  *   files of format 1                              convert them first, irreversibly (legacy/format1-migration.ts)
  *   a file of another server, cluster or format    refuse
  *   a lock held by another process                 refuse
@@ -92,7 +92,13 @@ import {
 } from "./server-files.ts";
 import { loadServerFiles, requireServerFilesExist } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
-import { encodeStateFile, StateFile, type StateFileContent, writeCopyOfStateFile } from "./state-file.ts";
+import {
+  encodeStateFile,
+  StateFile,
+  type StateFileContent,
+  writeCopyOfStateFile,
+  writeCopyOfStateFileAtStartup,
+} from "./state-file.ts";
 import type { RecoveredStorage, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
@@ -255,10 +261,14 @@ export async function openServerStorage(
     const endMark = await closeOnError(log, () =>
       EndMark.open(retryingFs, directory, identity.clusterId, found.lastPosition),
     );
-    await copyState(stateFileContent);
-    // Sync even if nothing has changed. The previous process may have deleted the file that records a clean stop, and
-    // been killed before its own sync. That file must not reappear after a power loss.
-    await closeOnError(log, () => closeOnError(endMark, () => fs.syncDirectory(directory)));
+    await closeOnError(log, () =>
+      closeOnError(endMark, async () => {
+        await writeCopyOfStateFileAtStartup(plainFs, directory, stateFileContent);
+        // Sync even if nothing has changed. The previous process may have deleted the file that records a clean stop,
+        // and been killed before its own sync. That file must not reappear after a power loss.
+        await fs.syncDirectory(directory);
+      }),
+    );
     isOpen = true;
     const parts = {
       fs,

@@ -23,8 +23,9 @@
  * The checksum is there because a wrong digit in a term or vote is still JSON, and would let a server vote twice. A file
  * with a right checksum and format must have been written by RaftKV, so its shape is not checked again.
  *
- * `server_<i>/state-copy.json` is written after the state file, and never synced. It may therefore lack the latest
- * vote. It is used to detect an outdated state file, and to find a member's files if the state file is damaged.
+ * `server_<i>/state-copy.json` is written after the state file, and normally not synced. It may therefore lack the
+ * latest vote, or show an abstention that has ended. It is used to detect an outdated state file, and to find a member's
+ * files if the state file is damaged.
  */
 import { crc32 } from "node:zlib";
 
@@ -110,6 +111,21 @@ export async function writeCopyOfStateFile(
   state: StateFileContent,
 ): Promise<void> {
   await fs.writeFile(`${directory}/${STATE_COPY_FILE}`, encodeStateFile(state)).catch(nullIfRaftKvError);
+}
+
+/**
+ * Writes the copy of the state file during a start or a repair. If the log has lost its end, also syncs the copy, because
+ * only the state file and the copy record that loss (recovery/forgotten-abstention.ts). The caller must sync the
+ * directory. Rejects only if the sync fails.
+ */
+export async function writeCopyOfStateFileAtStartup(
+  fs: FileSystem,
+  directory: string,
+  state: StateFileContent,
+): Promise<void> {
+  await writeCopyOfStateFile(fs, directory, state);
+  const path = `${directory}/${STATE_COPY_FILE}`;
+  if (state.hardState.hasLostEnd === true && fs.exists(path)) await fs.syncFile(path);
 }
 
 /** Reads the copy of the state file. Resolves to null if it is missing or damaged, and rejects on an I/O error. */

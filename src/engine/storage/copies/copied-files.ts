@@ -20,7 +20,7 @@ import { localFileChunkReader, readNewestStateFile } from "../rebuild/file-sourc
 import { setAside } from "../rebuild/set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { CORRUPT_MARKER_FILE, END_MARK_FILE, STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
-import { encodeStateFile, type StateFileContent } from "../state-file.ts";
+import { encodeStateFile, type StateFileContent, writeCopyOfStateFileAtStartup } from "../state-file.ts";
 import { recoverableFileSets, type RecoverableFileSet } from "./recovery-candidate.ts";
 import { provenanceOfDataFiles, type DataFilesProvenance } from "./origin.ts";
 
@@ -134,6 +134,7 @@ export async function switchToRecoveredFiles(
     ...(hint !== null && isLessUpToDate(lastPosition, hint) ? [COMMIT_HINT_FILE] : []),
   ];
   for (const name of outdated) await removeFile(fs, `${directory}/${name}`, "noData");
+  await writeCopyOfStateFileAtStartup(fs, directory, { ...stateFileContent, hardState });
   await fs.syncDirectory(directory);
   await (await EndMark.open(fs, directory, clusterId, lastPosition)).close();
 }

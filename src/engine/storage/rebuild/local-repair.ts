@@ -17,7 +17,7 @@ import {
   type LoadedServerFiles,
 } from "../recovery/server-recovery.ts";
 import { STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
-import { encodeStateFile } from "../state-file.ts";
+import { encodeStateFile, writeCopyOfStateFileAtStartup } from "../state-file.ts";
 import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import type { MemberId } from "../../raft/entry.ts";
 
@@ -62,13 +62,14 @@ export async function truncateDamagedLogTail(
   const { stateFileContent, log } = found.value;
   if (log.lostTail?.canStartAfterTruncating !== true) return false;
   const { lastAcknowledged } = log.lostTail;
+  let { hardState } = stateFileContent;
   const isSmall = votersIn(found.value).length < 3;
   if (
     !(hasIntactPeer && isSmall) &&
     (lastAcknowledged === null || isLessUpToDate(log.lastPosition, lastAcknowledged))
   ) {
     if (lastAcknowledged === null || isSmall) return false;
-    const hardState = hardStateAfterLostLogTail(stateFileContent.hardState, lastAcknowledged);
+    hardState = hardStateAfterLostLogTail(hardState, lastAcknowledged);
     await replaceFile(fs, files.stateFile, encodeStateFile({ ...stateFileContent, hardState }));
   }
   const file = await fs.openAppend(
@@ -78,9 +79,10 @@ export async function truncateDamagedLogTail(
     .then(() => file.sync())
     .finally(() => file.close());
   await removeFile(fs, `${files.directory}/${COMMIT_HINT_FILE}`, "noData");
-  // Delete the spare copy of the state file, which predates this repair. If lost-state.ts later restored that copy, the
-  // member would forget that it must abstain.
+  // Replace the copy of the state file, which predates this repair. If lost-state.ts later restored that copy, the member
+  // would forget that it must abstain. Delete it first, because a failure of the write is ignored.
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
+  await writeCopyOfStateFileAtStartup(fs, files.directory, { ...stateFileContent, hardState });
   await fs.syncDirectory(files.directory);
   await (
     await EndMark.open(fs, files.directory, stateFileContent.identity.clusterId, log.lastPosition)

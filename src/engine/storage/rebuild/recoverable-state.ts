@@ -2,7 +2,7 @@
 import { isCorruptionError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
-import type { LogPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
@@ -22,6 +22,7 @@ import {
 } from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
 import { localFileChunkReader, readFileAsFarAsPossible, type FileChunkReader } from "./file-source.ts";
+import { laterPosition } from "./log-end.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
 import { hasForgottenAbstention } from "../recovery/forgotten-abstention.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
@@ -110,11 +111,15 @@ export async function readRecoverableState(
       `${files.directory}/${snapshot.fileName}`,
       `belongs to another cluster than ${clusterId}`,
     );
+  const logEnd = fragments
+    .values()
+    .map(({ lastIndex: index, terms }) => ({ index, term: terms.get(index) ?? 0 }))
+    .reduce(laterPosition, snapshot.position ?? LOG_ORIGIN);
   const isLatest =
     state !== null &&
     (snapshot.position?.term ?? 0) <= state.hardState.currentTerm &&
     !isStateOlderThanItsCopy(state, copy) &&
-    !(await hasForgottenAbstention(fs, files.directory, state, copy)) &&
+    !(await hasForgottenAbstention(fs, files.directory, state, copy, logEnd)) &&
     !isStateFileOutdated(state, names, fragments);
   if (state !== null && !isLatest) snapshot = await findNewest();
   const log = (isLatest ? state.log : [...fragments.keys()]).flatMap((name) => fragments.get(name) ?? []);

@@ -12,19 +12,22 @@ import { compareStateWithCopy, type StateFileContent } from "../state-file.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
 
 /**
- * Resolves to whether `state` lacks an abstention that `copy` has, and that still applies. The copy may itself be the
- * outdated file, because it is never synced. In that case the member has caught up, and its end mark shows so.
+ * Resolves to whether `state` lacks an abstention that `copy` has, and that still applies. `logEnd` is the last readable
+ * entry.
+ *
+ * The copy may be the outdated file instead, because the end of an abstention is not synced there. So the abstention
+ * does not apply if the log or the end mark shows that the member has caught up.
  */
 export async function hasForgottenAbstention(
   fs: FileSystem,
   directory: string,
   state: StateFileContent,
   copy: StateFileContent | null,
+  logEnd: LogPosition,
 ): Promise<boolean> {
-  if (copy === null || copy.hardState.abstainsUntil === null) return false;
-  if (compareStateWithCopy(state, copy) !== 0) return false;
+  if (copy === null || compareStateWithCopy(state, copy) !== 0) return false;
   const isFarEnough = (end: LogPosition | null): boolean =>
     end !== null && mayStopAbstaining(copy.hardState, end);
-  if (isFarEnough(state.hardState.abstainsUntil)) return false;
+  if (isFarEnough(logEnd) || isFarEnough(state.hardState.abstainsUntil)) return false;
   return !isFarEnough(await readSyncedEnd(fs, directory, state));
 }

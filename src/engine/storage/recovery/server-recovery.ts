@@ -114,11 +114,11 @@ export async function loadServerFilesExceptSegments(
   const leftOvers = await findLeftoverFiles(fs, files, state, log);
   if (isStateOlderThanItsCopy(state, copy))
     throw corruptFileError(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
-  if (await hasForgottenAbstention(fs, files.directory, state, copy))
+  if (await hasForgottenAbstention(fs, files.directory, state, copy, log.lastPosition))
     throw corruptFileError(
       files.stateFile,
       null,
-      "it is an older copy, and does not say that this member must abstain until it has caught up",
+      "it is an older copy, and does not say that this member must not vote until it has caught up",
     );
   const repairs = describeLeftoverFiles(files, leftOvers);
   if (log.tornBytes > 0) {

@@ -60,38 +60,55 @@ test.each([
   },
 );
 
-/** A member has lost the entries from 7 on, and has started once since. `former` is its state file from before. */
+/** A member has lost the entries from 7 on, and has repaired its log. `former` is its state file from before. */
 async function abstaining() {
   const { disk, fs, loseFrom } = await ended("kill");
   const former = await read(fs, STATE);
   await loseFrom(7);
   await truncateDamagedLogTail(fs, FILES);
-  await readServer(fs, STATE_DIR);
   return { disk, fs, former };
 }
 
-test("P17: a state file from before the log lost its end does not let the member vote", async () => {
-  const { fs, former } = await abstaining();
-  await fs.writeFile(STATE, former);
-  await expectRefused(fs, "corruption", STATE, "older copy", "abstain");
-  expect((await readRecoverableState(fs, FILES, 1)).stateFileContent).toBeNull();
-  expect(await replaceLostStateFile(fs, FILES, 2)).toBe(true);
-  expect((await readServer(fs, STATE_DIR)).hardState).toMatchObject({ abstainsUntil: END, hasLostEnd: true });
-});
+test.each([
+  ["a kill", 0],
+  ["a kill", 1],
+  ["a power cut", 0],
+  ["a power cut", 1],
+])(
+  "P17: a state file from before the log lost its end does not let the member vote, after %s and %d starts",
+  async (how, starts) => {
+    const { disk, fs: before, former } = await abstaining();
+    if (starts > 0) await openServerStorage(before, STATE_DIR, 1);
+    if (how === "a kill") disk.killAllProcesses();
+    else disk.crash();
+    const fs = disk.mount();
+    await fs.writeFile(STATE, former);
+    await expectRefused(fs, "corruption", STATE, "older copy", "must not vote");
+    expect((await readRecoverableState(fs, FILES, 1)).stateFileContent).toBeNull();
+    expect(await replaceLostStateFile(fs, FILES, 2)).toBe(true);
+    const { hardState } = await readServer(fs, STATE_DIR);
+    expect(hardState).toMatchObject({ abstainsUntil: END, hasLostEnd: true });
+  },
+);
 
-test("P17: a member that has caught up starts, even if the copy of its state file still abstains", async () => {
-  const { disk, fs } = await abstaining();
-  const path = `${FILES.directory}/${STATE_COPY_FILE}`;
-  const lagging = await read(fs, path);
-  const { storage } = await openServerStorage(fs, STATE_DIR, 1);
-  await storage.persist(group(null, append(...puts(7, 4, 2))));
-  await storage.persist(group(term(2, 0)));
-  disk.crash();
-  const rebooted = disk.mount();
-  await rebooted.writeFile(path, lagging);
-  expect((await readRecoverableState(rebooted, FILES, 1)).stateFileContent).not.toBeNull();
-  expect((await readServer(rebooted, STATE_DIR)).hardState).toEqual(term(2, 0));
-});
+test.each(["current", "outdated", "empty"] as const)(
+  "P17: a member that has caught up starts, if the copy of its state file still abstains and its mark is %s",
+  async (mark) => {
+    const { disk, fs } = await abstaining();
+    const { storage } = await openServerStorage(fs, STATE_DIR, 1);
+    const copyPath = `${FILES.directory}/${STATE_COPY_FILE}`;
+    const markPath = `${FILES.directory}/${END_MARK_FILE}`;
+    const [oldCopy, oldMark] = [await read(fs, copyPath), await read(fs, markPath)];
+    await storage.persist(group(null, append(...puts(7, 4, 2))));
+    await storage.persist(group(term(2, 0)));
+    disk.crash();
+    const rebooted = disk.mount();
+    await rebooted.writeFile(copyPath, oldCopy);
+    if (mark !== "current") await rebooted.writeFile(markPath, mark === "empty" ? Buffer.of() : oldMark);
+    expect((await readRecoverableState(rebooted, FILES, 1)).stateFileContent).not.toBeNull();
+    expect((await readServer(rebooted, STATE_DIR)).hardState).toEqual(term(2, 0));
+  },
+);
 
 test("P17: with a mark that may lag, is missing or is outdated, the files stay as they are", async () => {
   const [afterPowerCut, withoutMark, withOldMark] = [
