@@ -110,6 +110,21 @@ test.each(["current", "outdated", "empty"] as const)(
   },
 );
 
+test("P17: if a member catches up and loses its end again, a copy that still abstains does not discredit its state file", async () => {
+  const { disk, fs } = await abstaining();
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1);
+  const copyPath = `${FILES.directory}/${STATE_COPY_FILE}`;
+  const [oldCopy, oldLog] = [await read(fs, copyPath), await read(fs, FIRST)];
+  await storage.persist(group(null, append(...puts(7, 4, 2))));
+  await storage.persist(group(term(2, 0)));
+  disk.killAllProcesses();
+  const restarted = disk.mount();
+  await restarted.writeFile(copyPath, oldCopy);
+  await restarted.writeFile(FIRST, oldLog);
+  await expectRefused(restarted, "corruption", FIRST, "synced up to entry 10");
+  expect(await truncateDamagedLogTail(restarted, FILES)).toBe(true);
+});
+
 test("P17: with a mark that may lag, is missing or is outdated, the files stay as they are", async () => {
   const [afterPowerCut, withoutMark, withOldMark] = [
     await ended("powerCut"),
