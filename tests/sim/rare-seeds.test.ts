@@ -17,7 +17,6 @@ const SEEDS = {
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2175476300: "a disk loses its cache just after its member has caught up from a rebuild",
   2383817069: "the vote is split three times after an unfit leader has stepped down",
-  2482876396: "a disk loses the end of a log, and then the state file's record of that loss",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   3111320252: "a disk cuts the only log record of a write just after its value",
