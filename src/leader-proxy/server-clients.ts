@@ -8,10 +8,14 @@ import { GrpcError } from "../net/grpc/status.ts";
 
 /** The error reason with which a starting member rejects Status. The error's message says what the member is waiting for. */
 export const MEMBER_STARTING_ERROR_REASON = "starting";
+/** Replaces `MEMBER_STARTING_ERROR_REASON` while a starting member reads a copy of its files. */
+export const MEMBER_READING_COPY_ERROR_REASON = "readingCopy";
 
 /** Returns what a starting member is waiting for, from its Status error. Returns null for any other error. */
 export function startupWaitReason({ cause }: RaftKvError): string | null {
-  return cause instanceof GrpcError && cause.reason === MEMBER_STARTING_ERROR_REASON ? cause.message : null;
+  if (!(cause instanceof GrpcError)) return null;
+  const isStarting = [MEMBER_STARTING_ERROR_REASON, MEMBER_READING_COPY_ERROR_REASON].includes(cause.reason);
+  return isStarting ? cause.message : null;
 }
 
 export type MemberRpcClient = RpcClient<"KeyValueStore">;

@@ -25,6 +25,7 @@ const SEEDS = {
   3560662724: "followers need a snapshot from a leader that cannot read its disk",
   3560662962: "a member is cut off just after a long time without a leader has ended",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
+  4171510380: "one of five copies takes 14 s to read, and the others wait for it",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",
 };
 

@@ -6,16 +6,18 @@
  * - The files are certainly a copy, there is no leader, and a running majority has every entry that the copy records as
  *   synced. The member starts at once.
  * - The copied files are consistent. The member starts after a timeout, or as soon as it finds a leader.
- * - The copied files are inconsistent. The member keeps polling (rebuilding.ts).
+ * - The copied files are inconsistent. After the timeout, the member keeps polling, and also tries to complete its
+ *   files from those of other members (rebuilding.ts).
  *
- * The first two cases have the same risks as a start from a volume snapshot.
+ * The timeout starts anew while another voter is still reading its own copy (reading-notice.ts). A start without all
+ * voters' answers has the same risks as a start from a volume snapshot.
  */
 import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
 import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
 import { pause } from "../../../base/clock.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostLogTail, hardStateAfterForgottenVotes } from "../../../engine/raft/hard-state.ts";
-import { isLessUpToDate } from "../../../engine/raft/snapshot-position.ts";
+import { isLessUpToDate, type LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { RecoverableFileSet } from "../../../engine/storage/copies/recovery-candidate.ts";
 import {
   switchToRecoveredFiles,
@@ -31,6 +33,7 @@ import type { ServerPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { MemberComponents } from "../../options.ts";
 import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
+import { announceReadingCopy, findMembersReadingCopies } from "./reading-notice.ts";
 import { mayHaveAuthEnabled } from "./saved-users.ts";
 import { type TermPollResult, pollTerms } from "./term-poll.ts";
 
@@ -40,12 +43,16 @@ import { type TermPollResult, pollTerms } from "./term-poll.ts";
  * member's entries.
  */
 const TERM_POLL_TIMEOUT_MS = 5000;
+/** How long voters that are reading their copies can prolong that wait. The limit is for a voter whose disk hangs. */
+const MAX_WAIT_FOR_READING_VOTERS_MS = 5 * 60_000;
 const TERM_POLL_RETRY_DELAY_MS = 100;
 const COPY_WARNING =
   "the files of this member are a copy: they lack whatever the original has written since the copy began";
 const SHORT_LOG_WARNING =
   "the log of this copy lacks entries that the original had synced. Writes during the copying explain that. If the original was not " +
   "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
+const POLL_TIMEOUT_WARNING =
+  "stopped waiting for the other voters to report where their logs end. A leader may now be elected that lacks their latest writes";
 
 interface CopiedFilesContext extends MemberSetupContext {
   readonly filePaths: ServerPaths;
@@ -58,12 +65,14 @@ interface CopiedFilesContext extends MemberSetupContext {
  */
 export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Promise<boolean> {
   const { fs, filePaths, id, memberComponents } = server;
+  const { listeningPorts } = memberComponents;
   const copy = await detectCopiedFiles(fs, filePaths);
   if (copy === null) return false;
   const lock = await takeLock(fs, filePaths, id);
   try {
     const isLive = copy.kind === "copy" && !copy.wasStoppedCleanly;
     const isReady = !isLive && (await findDamage(fs, filePaths, id)) === null;
+    if (!isReady) await announceReadingCopy(server, listeningPorts);
     const candidate = isReady ? null : await findUsableStateInCopy(server, copy);
     const fields = {
       ...(candidate && { lastLogIndex: candidate.lastPosition.index }),
@@ -74,7 +83,9 @@ export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Prom
     if (candidate === null) return false;
     if (isLessUpToDate(candidate.lastPosition, copy.endMark))
       memberComponents.log.warn(SHORT_LOG_WARNING, fields);
-    await pollVotersAndAcceptCopiedFiles(server, candidate, copy);
+    // Opening the accepted files reads them again, and the other voters may not have polled this member yet.
+    if (await pollVotersAndAcceptCopiedFiles(server, candidate, copy))
+      await announceReadingCopy(server, listeningPorts);
     return true;
   } finally {
     await lock.release();
@@ -139,36 +150,16 @@ export async function tryAcceptCopiedFiles(
   return true;
 }
 
+/** Answers the other voters' polls while it polls them. Resolves to whether the files were accepted. */
 async function pollVotersAndAcceptCopiedFiles(
   server: CopiedFilesContext,
   candidate: RecoverableFileSet,
   copy: CopiedFiles,
-): Promise<void> {
-  const { fs, filePaths, id, addresses, memberComponents } = server;
-  const { clock } = server.system;
+): Promise<boolean> {
+  const { fs, filePaths, id, addresses } = server;
   const { configuration, stateFileContent, lastPosition } = candidate;
   const { clusterId } = stateFileContent.identity;
-  const keepAsking = async (): Promise<void> => {
-    for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
-      const poll = await pollTerms(server, clusterId, configuration);
-      // With answers from only a majority, this member may forget an entry that it has acknowledged: the entry's other
-      // replica may be on an unreachable voter. That risk is accepted only for files that are certainly a copy. Files
-      // of kind "touched" merely have changed attributes, and may be a damaged original. For them, all voters must
-      // answer.
-      const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajorityIsUp : null;
-      const isEnough =
-        !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);
-      if (
-        await tryAcceptCopiedFiles(
-          server,
-          candidate,
-          isEnough ? { ...poll, highestLogPosition: majorityBound } : poll,
-        )
-      )
-        return;
-      if (poll.hasLeader || clock.nowMs() > endMs || memberComponents.options.stop.aborted) return;
-    }
-  };
+  const keepAsking = (): Promise<boolean> => pollUntilAcceptedOrTimedOut(server, candidate, copy);
   if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
   const contacts = configuration
     .filter((member) => member.id !== id)
@@ -180,4 +171,48 @@ async function pollVotersAndAcceptCopiedFiles(
     { ReadFile: createReadFileRpcHandler(fs, filePaths, clusterId, () => lastPosition) },
     () => "has a copy of its files, and waits for the other voters",
   );
+}
+
+/** Resolves to whether the files were accepted. Gives up early if there is a leader, or the member is stopping. */
+async function pollUntilAcceptedOrTimedOut(
+  server: CopiedFilesContext,
+  candidate: RecoverableFileSet,
+  copy: CopiedFiles,
+): Promise<boolean> {
+  const { log, options } = server.memberComponents;
+  const { clock } = server.system;
+  const { configuration, stateFileContent } = candidate;
+  const otherVoters = configuration
+    .filter(({ id, voter }) => voter && id !== server.id)
+    .map((member) => server.addresses.addressToDial(member));
+  const latestEndMs = clock.nowMs() + MAX_WAIT_FOR_READING_VOTERS_MS;
+  const loggedReaders = new Set<string>();
+  for (let endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
+    const [poll, readers] = await Promise.all([
+      pollTerms(server, stateFileContent.identity.clusterId, configuration),
+      findMembersReadingCopies(server, otherVoters),
+    ]);
+    const highestLogPosition = positionToCatchUpTo(copy, poll);
+    if (await tryAcceptCopiedFiles(server, candidate, { ...poll, highestLogPosition })) return true;
+    if (poll.hasLeader || options.stop.aborted) return false;
+    for (const address of readers.filter((reader) => !loggedReaders.has(reader))) {
+      loggedReaders.add(address);
+      log.info("waiting for a voter that is still reading a copy of its files", { address });
+    }
+    if (readers.length > 0) endMs = Math.min(clock.nowMs() + TERM_POLL_TIMEOUT_MS, latestEndMs);
+    if (clock.nowMs() > endMs) {
+      log.warn(POLL_TIMEOUT_WARNING, { unreachable: poll.unreachableVoters.map(({ id }) => id) });
+      return false;
+    }
+  }
+}
+
+/** Returns the log position that the member must reach before it votes freely again. Returns null if the poll does not tell. */
+function positionToCatchUpTo(copy: CopiedFiles, poll: TermPollResult): LogPosition | null {
+  // With answers from only a majority, this member may forget an entry that it has acknowledged: the entry's other
+  // replica may be on an unreachable voter. That risk is accepted only for files that are certainly a copy. Files of
+  // kind "touched" merely have changed attributes, and may be a damaged original. For them, all voters must answer.
+  const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajorityIsUp : null;
+  const isEnough = !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);
+  return isEnough ? majorityBound : poll.highestLogPosition;
 }

@@ -5,21 +5,30 @@ import { localFileChunkReader } from "../../../../src/engine/storage/rebuild/fil
 import { listSetAsideDirectories } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { logFileName, serverPaths, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import {
+  MEMBER_READING_COPY_ERROR_REASON,
+  MEMBER_STARTING_ERROR_REASON,
+} from "../../../../src/leader-proxy/server-clients.ts";
+import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { MemberFiles } from "../../../../src/server/files.ts";
+import { ListeningPorts } from "../../../../src/server/open-ports.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
 import {
   findUsableStateIfFilesWereCopied,
   recoverIfFilesWereCopied,
 } from "../../../../src/server/lifecycle/steps/copied-member.ts";
 import {
+  type FileRepairContext,
   rebuildIfDamaged,
   replaceFilesOfEarlierIncarnation,
 } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import { findMembersReadingCopies } from "../../../../src/server/lifecycle/steps/reading-notice.ts";
 import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
 import { append, group, puts, term } from "../../../engine/storage/sample-log.ts";
+import { longTest } from "../../../long-test.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 
 const LOG = `/state/server_0/${logFileName(1)}`;
@@ -301,13 +310,40 @@ test("P18: a copy of retired files is replaced, although all voters tell where t
   expect(await recovered()).toMatchObject(REJOINED);
 });
 
+function startFromCopy(server: FileRepairContext): Promise<boolean> {
+  server.fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
+  const listeningPorts = new ListeningPorts(server.system);
+  const memberComponents = { ...server.memberComponents, listeningPorts };
+  return recoverIfFilesWereCopied({ ...server, listeningPorts, memberComponents });
+}
+
+longTest.each([
+  ["is reading its copy", MEMBER_READING_COPY_ERROR_REASON, 300_000, 2],
+  ["waits for something else", MEMBER_STARTING_ERROR_REASON, 5000, 0],
+])("P21: a copy waits only a limited time for a voter that %s", async (_, reason, limitMs, loggedVoters) => {
+  const { peers, server } = await stopped();
+  peers.answers.Status = () => Promise.reject(new GrpcError(STATUS.unavailable, "not yet", [], reason));
+  const started = startFromCopy(server);
+  expect(await peers.outcomeOf(started, limitMs - 100)).toBe("pending");
+  expect(peers.linesWith("waiting for a voter that is still reading")).toHaveLength(loggedVoters);
+  expect(await peers.outcomeOf(started, 500)).toBe(true);
+  expect(peers.linesWith("stopped waiting for the other voters")).toHaveLength(1);
+});
+
+test("P21: the other voters keep waiting for a member that has accepted its copy, and now opens it", async () => {
+  const { peers, server } = await stopped();
+  await answerTermPoll(peers);
+  expect(await peers.outcomeOf(startFromCopy(server), 100)).toBe(true);
+  const readers = findMembersReadingCopies(server, ["m0:2380", "m1:2380"]);
+  expect(await peers.outcomeOf(readers, 100)).toEqual(["m0:2380"]);
+});
+
 test.each([true, false])(
   "P20: a copy warns of its log only if that lacks synced entries: %p",
   async (isShort) => {
     const { peers, server, fs, intact } = await stopped(voters(0));
     if (isShort) await fs.writeFile(LOG, Buffer.from(intact).fill(0, recordStart(intact, 4)));
-    fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
-    expect(await peers.outcomeOf(recoverIfFilesWereCopied(server), 100)).toBe(true);
+    expect(await peers.outcomeOf(startFromCopy(server), 100)).toBe(true);
     expect(peers.linesWith("the log of this copy lacks entries")).toHaveLength(isShort ? 1 : 0);
   },
 );

@@ -138,3 +138,31 @@ longTest("P20: when all members start together, a copy waits for the only one wi
     await requireAllWritesServed(site, clients);
   }),
 );
+
+/** Delays each read of a log file, from the member's next start on. */
+function slowDownLogReads(site: ClusterSite, { drive }: SimMachine, delayMs: number): void {
+  const createFileSystem = drive.createFileSystem.bind(drive);
+  drive.createFileSystem = (...parameters) => {
+    const fs = createFileSystem(...parameters);
+    const readFile = fs.readFile.bind(fs);
+    fs.readFile = async (path) => {
+      if (path.includes("/log-")) await site.sleep(delayMs);
+      return readFile(path);
+    };
+    return fs;
+  };
+}
+
+longTest("P20: copies wait for the most complete one, although it is slow to read", () =>
+  withOneBehind(async (site, clients, m0, m1, m2) => {
+    restoreMemberFilesFromCopy(site, m2, m2.drive.volume.copy().root);
+    const olderCopy = m1.drive.volume.copy().root;
+    expect(await serve(site, clients, m0, m1)).toBe(true);
+    restoreMemberFilesFromCopy(site, m0, m0.drive.volume.copy().root);
+    restoreMemberFilesFromCopy(site, m1, olderCopy);
+    slowDownLogReads(site, m0, 6000);
+    for (const machine of site.machines) machine.start();
+    expect(await site.pollUntil(() => clients.put(m1), 240_000)).toBe(true);
+    expect(await clients.verifyAllWrites(m1)).toBe(true);
+  }),
+);
