@@ -43,8 +43,8 @@ interface SampleOfSnapshotKeys {
  * - "kin": it does.
  * - "other": it does not.
  * - "unproven": the snapshot lacks one of the standby's newest keys, which the source may have deleted or lost.
- * - "disjoint": the snapshot lacks all of the standby's keys, and they do not look short-lived. A source that has deleted
- *   them looks the same as one that was wiped and filled again, which can even have the same cluster id and term.
+ * - "disjoint": the snapshot lacks all of the standby's keys. A source that has deleted them looks the same as one that
+ *   was wiped and filled again, which can even have the same cluster id and term.
  */
 type SnapshotAncestry = "kin" | "unproven" | "disjoint" | "other";
 
@@ -54,7 +54,7 @@ export async function checkSnapshotDescendsFromStandby(
   writer: StandbyWriter,
 ): Promise<SnapshotAncestry> {
   const { keyVersions, newestKeyRevisionStandbyReached } = await sampleSnapshotKeys(snapshot, writer);
-  if (keyVersions.length === 0 && !(await isDeletionOfAllKeysPlausible(snapshot, writer))) return "disjoint";
+  if (keyVersions.length === 0 && (await countKeysAtRevision(writer.standby, 0)) > 0) return "disjoint";
   if (!(await sampledKeyVersionsMatchStandby(keyVersions, writer))) return "other";
   const { keys, hasNewKey } = await keysChangedAfter(newestKeyRevisionStandbyReached, writer);
   // The standby has a put after `newestKeyRevisionStandbyReached` for each of `keys`. If the snapshot has only an older version of
@@ -107,30 +107,6 @@ async function sampledKeyVersionsMatchStandby(
     if (!(revisions > 0 ? puts > 0 && puts <= revisions : isSame)) return false;
   }
   return true;
-}
-
-/**
- * Judges a snapshot that shares no key with the standby. If both have the same history, the source must have deleted
- * every key that the standby has. That is plausible only if all keys are short-lived, so the standby must have no old
- * key. For example, at revision 1000, a key counts as old if it was created before about revision 500.
- */
-async function isDeletionOfAllKeysPlausible(
-  snapshot: SourceSnapshot,
-  { standby, state }: StandbyWriter,
-): Promise<boolean> {
-  if (!(await hasKeys(snapshot))) return (await countKeysAtRevision(standby, 0)) === 0;
-  const old = {
-    ...ALL_KEYS_REQUEST,
-    max_create_revision: Math.ceil(state.revision / 2) + 1,
-    limit: 1,
-    serializable: true,
-  };
-  return (await standby.call(RPCS.range, old, BULK_DATA_CALL_TIMEOUT_MS)).kvs.length === 0;
-}
-
-async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
-  for await (const [{ version }] of snapshot.keyVersions()) if (version > 0) return true;
-  return false;
 }
 
 /**

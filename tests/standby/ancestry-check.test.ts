@@ -23,7 +23,7 @@ longTest.each<[string, string, History]>([
   ["has overwritten its only key in each revision", "kin", { common: "a=1", later: "a=2 a=3" }],
   ["has created a key again", "unproven", { common: "a=1 b=1", later: "-b b=1" }],
   ["has many keys", "kin", { common: MANY, later: "k1=2 -m99" }],
-  ["keeps no key for long", "unproven", { common: QUEUE, later: "-c d=1" }],
+  ["keeps no key for long", "disjoint", { common: QUEUE, later: "-c d=1" }],
   ["never had a key at the standby's revision", "kin", { common: "a=1 -a", later: "b=1 -b" }],
   ["has no key left", "disjoint", { common: "", lost: QUEUE, later: "x=1 -x x=1 -x x=1 -x" }],
   ["has none of the old keys", "disjoint", { common: "", lost: "a=1 b=1", later: "x=1 -x y=1" }],

@@ -1,7 +1,9 @@
 import { expect } from "bun:test";
+import { rm } from "node:fs/promises";
 import { RPCS } from "../../../src/client-core/rpcs.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { realEtcd, type EtcdVersion } from "../../harness/programs.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { needsProgram } from "../../needs.ts";
 import { addUser, clientOf, ETCD_FLAGS, FollowedEtcd, inSoak, poll, put, versions } from "./followed-etcd.ts";
 
@@ -143,5 +145,33 @@ longTest.each(versions("3.7"))(
     await pair.enableUsers();
     expect(await run("auth", "status")).toMatchObject({ stdout: "authentication is enabled\n" });
     expect(await run("get", "first", "--user", "root:root")).toMatchObject({ stdout: "first\n" });
+  },
+);
+
+// Unlike RaftKV, etcd comes back from a wipe with the same cluster id.
+longTest.each(versions("3.7"))(
+  "Y4: a standby with only recent keys keeps them when etcd %s is wiped, filled again and compacted",
+  async (version) => {
+    await using pair = await FollowedEtcd.create(version);
+    await pair.start();
+    const { source } = pair;
+    for (let count = 0; count < 5; count++) await put(source, "first");
+    await source.call(0, "kv/deleterange", { key: btoa("first") });
+    await put(source, "recent");
+    await (await pair.startAgent()).stop("SIGKILL");
+    await source.kill([0]);
+    await rm(source.dataDirectory(0), { recursive: true });
+    await source.bootstrap([0], { flags: ETCD_FLAGS });
+    // The new key is created after the standby's revision, so the two clusters have no key to compare.
+    for (let revision = 3; revision < 30; revision += 2) {
+      await put(source, "new");
+      await source.call(0, "kv/deleterange", { key: btoa("new") });
+      await source.call(0, "kv/compaction", { revision });
+    }
+    await put(source, "new");
+    const agent = pair.follow("run");
+    await waitFor("a verdict", () => /keeps its data|loading a new snapshot/.test(agent.output()));
+    expect(agent.output()).toContain("lacks or has recreated all of the standby's keys");
+    await pair.untilKey("recent");
   },
 );
