@@ -80,10 +80,7 @@ export async function hasUnfinishedSetAside(
 /** Moves the named files to the directory that `beginSetAside` has prepared, or else to a new set-aside directory. */
 export async function setAside(fs: FileSystem, files: ServerPaths, names: readonly string[]): Promise<void> {
   const aside = await ensureSetAsideDirectory(fs, files, names);
-  for (const name of names.filter((each) => fs.exists(`${files.directory}/${each}`)))
-    await moveFile(fs, `${files.directory}/${name}`, `${aside.directory}/${name}`);
-  await fs.syncDirectory(aside.directory);
-  await fs.syncDirectory(files.directory);
+  await moveFilesDurably(fs, files, aside, names);
   await removeFile(fs, replacementStateFilePath(aside), "noData");
   await fs.syncDirectory(aside.stateDir);
 }
@@ -114,11 +111,18 @@ export function hasOnlyGarbageCollectedFiles(fs: FileSystem, aside: ServerPaths)
 
 /**
  * Records that synced log entries were lost and that no member has them. The record is a copy of the end mark, the file
- * that shows how far the log was synced. It is saved in a set-aside directory.
+ * that shows how far the log was synced. It is saved in a set-aside directory. The `unusedSegmentFiles` are moved there
+ * too, because they may have the last copies of the lost entries' values.
  */
-export async function recordLostLogTail(fs: FileSystem, files: ServerPaths): Promise<void> {
+export async function recordLostLogTail(
+  fs: FileSystem,
+  files: ServerPaths,
+  unusedSegmentFiles: readonly string[],
+): Promise<void> {
+  const aside = await ensureSetAsideDirectory(fs, files, unusedSegmentFiles);
   const mark = (await fs.readFile(`${files.directory}/${END_MARK_FILE}`)) ?? new Uint8Array();
-  await replaceFile(fs, `${(await ensureSetAsideDirectory(fs, files)).directory}/${END_MARK_FILE}`, mark);
+  await replaceFile(fs, `${aside.directory}/${END_MARK_FILE}`, mark);
+  await moveFilesDurably(fs, files, aside, unusedSegmentFiles);
 }
 
 /** Returns whether a set-aside directory records that the log has lost synced entries. */
@@ -156,6 +160,18 @@ async function ensureSetAsideDirectory(
     : pathsInSetAsideDirectory(files, (parseSetAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
   await makeDirectoryDurably(fs, aside.directory);
   return aside;
+}
+
+async function moveFilesDurably(
+  fs: FileSystem,
+  from: ServerPaths,
+  to: ServerPaths,
+  names: readonly string[],
+): Promise<void> {
+  for (const name of names.filter((each) => fs.exists(`${from.directory}/${each}`)))
+    await moveFile(fs, `${from.directory}/${name}`, `${to.directory}/${name}`);
+  await fs.syncDirectory(to.directory);
+  await fs.syncDirectory(from.directory);
 }
 
 function pathsInSetAsideDirectory({ directory, serverId }: ServerPaths, number: number): ServerPaths {

@@ -2,22 +2,23 @@
  * Starts a member from a copy of its files (rule P20). The original may have voted or acknowledged entries after the
  * copy was made, so the member first asks all voters for their terms and log positions (term-poll.ts).
  *
- * If some voters do not respond, the first matching case applies:
- * - The files are certainly a copy, there is no leader, and a running majority has every entry that the copy records as
- *   synced. The member starts at once.
- * - The copied files are consistent. The member starts after a timeout, or as soon as it finds a leader.
- * - The copied files are inconsistent. After the timeout, the member keeps polling, and also tries to complete its
- *   files from those of other members (rebuilding.ts).
+ * If some voters do not respond, the member stops waiting for them once a majority is up, or after a timeout. It keeps
+ * waiting while another voter is still reading its own copy (reading-notice.ts). Then the first matching case applies:
+ * - The files are certainly a copy, and some voter has reported every entry that the copy records as synced. The member
+ *   starts, and votes only for candidates that have the highest reported position.
+ * - The timeout has passed or there is a leader, and the copied files are consistent. The member starts as usual.
+ * - The copied files are inconsistent. The member keeps polling. After the timeout, it also tries to complete its files
+ *   from those of other members (rebuilding.ts).
  *
- * The timeout starts anew while another voter is still reading its own copy (reading-notice.ts). A start without all
- * voters' answers has the same risks as a start from a volume snapshot.
+ * A start without all voters' answers has the same risks as a start from a volume snapshot.
  */
 import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
 import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
 import { pause } from "../../../base/clock.ts";
-import { votersOf } from "../../../engine/raft/configuration.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostLogTail, hardStateAfterForgottenVotes } from "../../../engine/raft/hard-state.ts";
-import { isLessUpToDate, type LogPosition } from "../../../engine/raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { RecoverableFileSet } from "../../../engine/storage/copies/recovery-candidate.ts";
 import {
   switchToRecoveredFiles,
@@ -26,10 +27,12 @@ import {
   type CopiedFiles,
 } from "../../../engine/storage/copies/copied-files.ts";
 import { findDamage } from "../../../engine/storage/rebuild/damage.ts";
+import { laterPosition } from "../../../engine/storage/rebuild/log-end.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { recordLostLogTail } from "../../../engine/storage/rebuild/set-aside.ts";
+import { unreferencedFiles } from "../../../engine/storage/recovery/left-overs.ts";
 import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
-import type { ServerPaths } from "../../../engine/storage/server-files.ts";
+import { isSegmentFile, type ServerPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { MemberComponents } from "../../options.ts";
 import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
@@ -52,7 +55,7 @@ const SHORT_LOG_WARNING =
   "the log of this copy lacks entries that the original had synced. Writes during the copying explain that. If the original was not " +
   "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
 const POLL_TIMEOUT_WARNING =
-  "stopped waiting for the other voters to report where their logs end. A leader may now be elected that lacks their latest writes";
+  "some voters have not reported where their logs end. A leader that is elected without them may lack their latest writes";
 
 interface CopiedFilesContext extends MemberSetupContext {
   readonly filePaths: ServerPaths;
@@ -70,9 +73,11 @@ export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Prom
   if (copy === null) return false;
   const lock = await takeLock(fs, filePaths, id);
   try {
+    // Intact files that are merely "touched" start like originals, because Kubernetes may chown them at every start.
+    if (copy.kind === "copy") await announceReadingCopy(server, listeningPorts);
     const isLive = copy.kind === "copy" && !copy.wasStoppedCleanly;
     const isReady = !isLive && (await findDamage(fs, filePaths, id)) === null;
-    if (!isReady) await announceReadingCopy(server, listeningPorts);
+    if (copy.kind === "touched" && !isReady) await announceReadingCopy(server, listeningPorts);
     const candidate = isReady ? null : await findUsableStateInCopy(server, copy);
     const fields = {
       ...(candidate && { lastLogIndex: candidate.lastPosition.index }),
@@ -137,15 +142,17 @@ export async function tryAcceptCopiedFiles(
   if (highestLogPosition === null || configuration.length === 0) return false;
   const voted = hardStateAfterForgottenVotes(
     stateFileContent.hardState,
-    Math.max(highestTerm, lastPosition.term),
+    Math.max(highestTerm, highestLogPosition.term, lastPosition.term),
     id,
   );
   const hardState = isLessUpToDate(lastPosition, highestLogPosition)
     ? hardStateAfterLostLogTail(voted, highestLogPosition)
     : voted;
   const synced = await readSyncedEnd(fs, filePaths.directory, stateFileContent);
-  if ((synced?.index ?? 0) > Math.max(lastPosition.index, highestLogPosition.index))
-    await recordLostLogTail(fs, filePaths);
+  if ((synced?.index ?? 0) > Math.max(lastPosition.index, highestLogPosition.index)) {
+    const unused = await unreferencedFiles(fs, filePaths, stateFileContent);
+    await recordLostLogTail(fs, filePaths, unused.filter(isSegmentFile));
+  }
   await switchToRecoveredFiles(fs, filePaths, candidate, hardState);
   return true;
 }
@@ -173,7 +180,10 @@ async function pollVotersAndAcceptCopiedFiles(
   );
 }
 
-/** Resolves to whether the files were accepted. Gives up early if there is a leader, or the member is stopping. */
+/**
+ * Resolves to whether the files were accepted. Gives up early if there is a leader. Rejects with RaftKvError if the
+ * member is asked to stop, because opening the files would make the next start take them for originals.
+ */
 async function pollUntilAcceptedOrTimedOut(
   server: CopiedFilesContext,
   candidate: RecoverableFileSet,
@@ -182,37 +192,43 @@ async function pollUntilAcceptedOrTimedOut(
   const { log, options } = server.memberComponents;
   const { clock } = server.system;
   const { configuration, stateFileContent } = candidate;
-  const otherVoters = configuration
-    .filter(({ id, voter }) => voter && id !== server.id)
-    .map((member) => server.addresses.addressToDial(member));
+  const addressesOf = (members: Configuration): readonly string[] =>
+    members.map((member) => server.addresses.addressToDial(member));
+  const otherVoters = addressesOf(configuration.filter(({ id, voter }) => voter && id !== server.id));
   const latestEndMs = clock.nowMs() + MAX_WAIT_FOR_READING_VOTERS_MS;
   const loggedReaders = new Set<string>();
+  // This position is kept across polls, because a voter that has stopped waiting is silent while it opens its files.
+  let highestReported = LOG_ORIGIN;
   for (let endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
     const [poll, readers] = await Promise.all([
       pollTerms(server, stateFileContent.identity.clusterId, configuration),
       findMembersReadingCopies(server, otherVoters),
     ]);
-    const highestLogPosition = positionToCatchUpTo(copy, poll);
-    if (await tryAcceptCopiedFiles(server, candidate, { ...poll, highestLogPosition })) return true;
-    if (poll.hasLeader || options.stop.aborted) return false;
+    if (options.stop.aborted) throw new RaftKvError("unavailable", "stopped before the member had started");
+    highestReported = laterPosition(highestReported, poll.highestReportedPosition);
+    if (readers.length > 0) endMs = Math.min(clock.nowMs() + TERM_POLL_TIMEOUT_MS, latestEndMs);
+    if (await tryAcceptCopiedFiles(server, candidate, poll)) return true;
+    if (poll.hasLeader) return false;
+
+    const isTimedOut = clock.nowMs() > endMs;
+    if (isTimedOut) log.warn(POLL_TIMEOUT_WARNING, { unreachable: addressesOf(poll.unreachableVoters) });
+    const stopsWaiting = isTimedOut || (poll.isMajorityUp && readers.length === 0);
+    if (stopsWaiting && mayStartWithoutAllAnswers(copy, highestReported))
+      return tryAcceptCopiedFiles(server, candidate, { ...poll, highestLogPosition: highestReported });
+    if (isTimedOut) return false;
+
     for (const address of readers.filter((reader) => !loggedReaders.has(reader))) {
       loggedReaders.add(address);
       log.info("waiting for a voter that is still reading a copy of its files", { address });
     }
-    if (readers.length > 0) endMs = Math.min(clock.nowMs() + TERM_POLL_TIMEOUT_MS, latestEndMs);
-    if (clock.nowMs() > endMs) {
-      log.warn(POLL_TIMEOUT_WARNING, { unreachable: poll.unreachableVoters.map(({ id }) => id) });
-      return false;
-    }
   }
 }
 
-/** Returns the log position that the member must reach before it votes freely again. Returns null if the poll does not tell. */
-function positionToCatchUpTo(copy: CopiedFiles, poll: TermPollResult): LogPosition | null {
-  // With answers from only a majority, this member may forget an entry that it has acknowledged: the entry's other
-  // replica may be on an unreachable voter. That risk is accepted only for files that are certainly a copy. Files of
-  // kind "touched" merely have changed attributes, and may be a damaged original. For them, all voters must answer.
-  const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajorityIsUp : null;
-  const isEnough = !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);
-  return isEnough ? majorityBound : poll.highestLogPosition;
+/**
+ * Without all voters' answers, this member may forget an entry that it has acknowledged: the entry's other replica may
+ * be on an unreachable voter. That risk is accepted only for files that are certainly a copy. Files of kind "touched"
+ * merely have changed attributes, and may be a damaged original.
+ */
+function mayStartWithoutAllAnswers(copy: CopiedFiles, highestReported: LogPosition): boolean {
+  return copy.kind === "copy" && !isLessUpToDate(highestReported, copy.endMark);
 }

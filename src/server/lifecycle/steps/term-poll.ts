@@ -48,11 +48,13 @@ export interface TermPollResult {
    * its log tail reports where its log used to end.
    */
   readonly highestLogPosition: LogPosition | null;
+  /** The highest log position among those voters that have reported one. */
+  readonly highestReportedPosition: LogPosition;
   /**
-   * The highest log position among the voters that have answered; null unless a majority is up, including this member.
-   * A voter is "up" if it serves, does not abstain, and has run for `MIN_UPTIME_TO_COUNT_IN_MAJORITY_MS`.
+   * Whether a majority is up, including this member. A voter is "up" if it serves, does not abstain, and has run for
+   * `MIN_UPTIME_TO_COUNT_IN_MAJORITY_MS`.
    */
-  readonly highestPositionIfMajorityIsUp: LogPosition | null;
+  readonly isMajorityUp: boolean;
 }
 
 interface VoterPollAnswer extends Pick<TermPollResult, "highestLogPosition"> {
@@ -84,7 +86,8 @@ export async function pollTerms(
     hasLeader: answers.some(({ status }) => status?.role === "leader"),
     highestTerm: Math.max(0, ...answers.map(({ term }) => term), ...bounds.map(({ term }) => term)),
     highestLogPosition: bounds.length === voters.length ? latest : null,
-    highestPositionIfMajorityIsUp: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
+    highestReportedPosition: latest,
+    isMajorityUp: voting.length + 1 >= majority(voters.length + 1),
   };
 }
 

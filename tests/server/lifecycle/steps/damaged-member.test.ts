@@ -327,7 +327,7 @@ longTest.each([
   expect(await peers.outcomeOf(started, limitMs - 100)).toBe("pending");
   expect(peers.linesWith("waiting for a voter that is still reading")).toHaveLength(loggedVoters);
   expect(await peers.outcomeOf(started, 500)).toBe(true);
-  expect(peers.linesWith("stopped waiting for the other voters")).toHaveLength(1);
+  expect(peers.linesWith("have not reported where their logs end")).toHaveLength(1);
 });
 
 test("P21: the other voters keep waiting for a member that has accepted its copy, and now opens it", async () => {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { type HardState, INITIAL_HARD_STATE } from "../../../../src/engine/raft/hard-state.ts";
-import type { LogPosition } from "../../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import type { ServerIdentity } from "../../../../src/engine/storage/identity.ts";
 import { LAST_LOG_POSITION_PSEUDO_FILE } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { encodeStateFile } from "../../../../src/engine/storage/state-file.ts";
@@ -26,11 +26,12 @@ const USUAL: TermPollResult = {
   hasLeader: false,
   highestTerm: 3,
   highestLogPosition: END,
-  highestPositionIfMajorityIsUp: END,
+  highestReportedPosition: END,
+  isMajorityUp: true,
 };
-const RAISED = { highestTerm: 4, highestLogPosition: LATER, highestPositionIfMajorityIsUp: LATER };
+const RAISED = { highestTerm: 4, highestLogPosition: LATER, highestReportedPosition: LATER };
 const ONE_ABSENT = { unreachableVoters: voters(2), highestLogPosition: null };
-const NO_MAJORITY = { ...ONE_ABSENT, highestPositionIfMajorityIsUp: null };
+const NO_MAJORITY = { ...ONE_ABSENT, isMajorityUp: false };
 const LEARNER = { id: 3, address: "m3:2380", voter: false };
 
 test.each<[string, Voter, Voter, Partial<TermPollResult>]>([
@@ -58,7 +59,12 @@ test.each<[string, Voter, Voter, Partial<TermPollResult>]>([
   ],
   ["only a voter that abstains", { status: { abstains: true } }, DOWN, NO_MAJORITY],
   ["only a voter that has just started", { status: { uptimeMs: 999 } }, DOWN, NO_MAJORITY],
-  ["only a voter of release 0.4", { status: { lastLogTerm: undefined as never } }, DOWN, NO_MAJORITY],
+  [
+    "only a voter of release 0.4",
+    { status: { lastLogTerm: undefined as never } },
+    DOWN,
+    { ...NO_MAJORITY, highestReportedPosition: LOG_ORIGIN },
+  ],
   ["only a copy", { status: "waits", copyEnd: END }, DOWN, NO_MAJORITY],
   [
     "a further voter",

@@ -7,6 +7,8 @@ import {
 import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
 import { truncateLastLogFile, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
 import type { ClusterSite } from "../../../../src/sim/lifecycle/site.ts";
+import { mountEmptyVolume } from "../../../../src/sim/lifecycle/disasters.ts";
+import type { MemoryDirectory } from "../../../../src/sim/world/memory-disk.ts";
 import { atSite } from "../../recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -139,30 +141,83 @@ longTest("P20: when all members start together, a copy waits for the only one wi
   }),
 );
 
-/** Delays each read of a log file, from the member's next start on. */
-function slowDownLogReads(site: ClusterSite, { drive }: SimMachine, delayMs: number): void {
+/** Delays each read of a log file or checkpoint, from the member's next start on. */
+function slowDownReads(site: ClusterSite, { drive }: SimMachine, delayMs: number): void {
   const createFileSystem = drive.createFileSystem.bind(drive);
+  const delay = async (path: string) => /\/(?:log|snapshot)-/.test(path) && site.sleep(delayMs);
   drive.createFileSystem = (...parameters) => {
     const fs = createFileSystem(...parameters);
-    const readFile = fs.readFile.bind(fs);
-    fs.readFile = async (path) => {
-      if (path.includes("/log-")) await site.sleep(delayMs);
-      return readFile(path);
-    };
+    const [readFile, openRead] = [fs.readFile.bind(fs), fs.openRead.bind(fs)];
+    fs.readFile = (path) => delay(path).then(() => readFile(path));
+    fs.openRead = (path) => delay(path).then(() => openRead(path));
     return fs;
   };
 }
 
-longTest("P20: copies wait for the most complete one, although it is slow to read", () =>
-  withOneBehind(async (site, clients, m0, m1, m2) => {
-    restoreMemberFilesFromCopy(site, m2, m2.drive.volume.copy().root);
-    const olderCopy = m1.drive.volume.copy().root;
-    expect(await serve(site, clients, m0, m1)).toBe(true);
-    restoreMemberFilesFromCopy(site, m0, m0.drive.volume.copy().root);
-    restoreMemberFilesFromCopy(site, m1, olderCopy);
-    slowDownLogReads(site, m0, 6000);
-    for (const machine of site.machines) machine.start();
+interface CopyOptions {
+  readonly members?: number;
+  /** The numbers of the members that are stopped for their copy. */
+  readonly stopped?: readonly number[];
+}
+
+/**
+ * Gives all members copies, of which only that of m0 has the last writes. `startMembers` then starts them, and m1 must
+ * serve all writes.
+ */
+function withBestCopyAtM0(
+  { members = 3, stopped = [] }: CopyOptions,
+  startMembers: (site: ClusterSite, ...machines: [SimMachine, ...SimMachine[]]) => Promise<void> | void,
+): Promise<void> {
+  const story = async (site: ClusterSite): Promise<void> => {
+    const [m0, ...others] = site.machines;
+    const clients = new WorkloadClients(site, { done: 0, unknown: 0, failed: 0 });
+    const copies = new Map<SimMachine, MemoryDirectory>();
+    await site.bootstrap();
+    for (const machine of [...others, m0]) {
+      await requireAllWritesServed(site, clients);
+      await site.sleep(500);
+      if (stopped.includes(site.machines.indexOf(machine))) await machine.stop();
+      copies.set(machine, machine.drive.volume.copy().root);
+      machine.start();
+    }
+    for (const machine of site.machines) machine.kill();
+    for (const [machine, copy] of copies) {
+      mountEmptyVolume(site, machine);
+      restoreMemberFilesFromCopy(site, machine, copy);
+    }
+    await startMembers(site, m0, ...others);
+    const [m1 = m0] = others;
     expect(await site.pollUntil(() => clients.put(m1), 240_000)).toBe(true);
     expect(await clients.verifyAllWrites(m1)).toBe(true);
+  };
+  return atSite(1, story, undefined, members);
+}
+
+longTest.each<[string, CopyOptions]>([
+  ["all are copies of running members", {}],
+  ["it is a copy of a stopped member", { stopped: [0] }],
+  ["another is a copy of a stopped member", { stopped: [2] }],
+])("P20: copies wait for the most complete one while it is being read, if %s", (_, options) =>
+  withBestCopyAtM0(options, (site, m0) => {
+    slowDownReads(site, m0, 6000);
+    for (const machine of site.machines) machine.start();
+  }),
+);
+
+longTest("P20: a copy that is stopped while it waits for the voters waits again at its next start", () =>
+  withBestCopyAtM0({}, async (site, m0, ...others) => {
+    slowDownReads(site, m0, 6000);
+    for (const machine of site.machines) machine.start();
+    await site.sleep(2000);
+    for (const machine of others) await machine.stop();
+    for (const machine of others) machine.start();
+  }),
+);
+
+longTest("P20: copies that give up on a lost voter still elect the most complete one that has answered", () =>
+  withBestCopyAtM0({ members: 5 }, async (site, m0, ...others) => {
+    for (const machine of others.slice(0, -1)) machine.start();
+    await site.sleep(3000);
+    m0.start();
   }),
 );
