@@ -7,7 +7,8 @@
  *   ready       The member serves clients.
  *
  * As in etcd, a client's call is queued until the member is ready, and is authorized only then. A member with intact
- * files skips the first two stages: it is ready as soon as its ports open, even without a leader.
+ * files skips the first two stages: it is ready as soon as its ports open, even without a leader. The exception is its
+ * first start from a copy of its files (lifecycle/steps/copied-member.ts).
  */
 import { RpcServer, type GrpcListener, type RpcServerOptions } from "../api/rpc-server.ts";
 import { requireDefined } from "../base/assert.ts";
