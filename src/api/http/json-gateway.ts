@@ -23,6 +23,7 @@ import { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { METHODS } from "../../net/methods.ts";
 import { schema } from "../../net/wire/definition.ts";
 import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
+import { jsonRequestTimeoutMs } from "./json-deadline.ts";
 import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponseConverter } from "./json-response.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
@@ -132,6 +133,7 @@ async function callGrpcMethod(
 ): Promise<Response> {
   const method = methodDefinitionCache.getOrInsertComputed(name, lookUpMethodDefinition);
   const { requestStream, responseStream } = method;
+  const timeoutMs = jsonRequestTimeoutMs(request);
   const requests = await runOnScheduler(request, () => encodeGrpcRequests(method, request.body));
   throwIfDisconnected(request);
   const type = requireDefined(method.resolvedResponseType, "the method has a response");
@@ -140,7 +142,7 @@ async function callGrpcMethod(
   const token = request.header("authorization");
   const metadata = token === null ? [] : ([["authorization", token]] as const);
   const responses = new JsonResponseConverter(type, form, {
-    startCall: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
+    startCall: (handler) => client.call(`/${name}`, { timeoutMs, metadata }, handler),
     adjustBufferedBytes: request.chargeMemory,
     onDelayedByRateLimit: onDelayed,
     runOnScheduler: (work) => runOnScheduler(request, work),
@@ -166,6 +168,8 @@ async function callGrpcMethod(
     if (isStream && error instanceof GrpcError) return jsonErrorResponse(error, errorLine(error));
     throw error;
   }
+  // The answer has come in time. How long the client takes to read it does not count.
+  if (!isStream) responses.call.dropDeadline();
   const headers = { "content-type": "application/json" };
   if (isStream || responses.isMidMessage) {
     const chunks = new ReadableStream(body, { highWaterMark: 0 });

@@ -1,7 +1,7 @@
 /** The header `grpc-timeout`: at most 8 digits and a unit, as in "100m" for 100 ms. */
 import { MAX_TIMER_MS } from "../../base/time.ts";
 
-const UNIT_MS: Readonly<Record<string, number>> = {
+export const TIMEOUT_UNIT_MS: Readonly<Record<string, number>> = {
   H: 3_600_000,
   M: 60_000,
   S: 1000,
@@ -13,7 +13,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 /** Parses a grpc-timeout header to milliseconds, capped at `MAX_TIMER_MS`. Returns null if the text is malformed. */
 export function parseGrpcTimeoutToMs(text: string): number | null {
   const digits = text.length - 1;
-  const unitMs = UNIT_MS[text.charAt(digits)];
+  const unitMs = TIMEOUT_UNIT_MS[text.charAt(digits)];
   if (unitMs === undefined || digits < 1 || digits > 8) return null;
   let value = 0;
   // Parse the digits by hand. Most calls carry this header, and a regular expression is several times slower.

@@ -298,6 +298,32 @@ test.each(["lock/lock", "election/campaign"])("%s ends when an HTTP/1 client han
   await queueHas("1");
 });
 
+test("Grpc-Timeout ends a call that waits, and a stream", async () => {
+  const [name, headers] = [base64("json/deadline"), { "grpc-timeout": "100m" }];
+  expect((await call("lock/lock", { name }))[0]).toBe(200);
+  expect(await call("lock/lock", { name }, headers)).toMatchObject([504, { code: 4 }]);
+  const lines = await (await post("watch", { create_request: { key: name } }, headers)).text();
+  expect(JSON.parse(lines.trim().split("\n").at(-1) ?? "")).toMatchObject({ error: { code: 4 } });
+});
+
+test.each(["60S", "+1M", "123456789S", "9999999999999n", "0S", ""])(
+  "Grpc-Timeout may be %p",
+  async (timeout) => {
+    expect((await call("kv/range", { key: "YQ==" }, { "grpc-timeout": timeout }))[0]).toBe(200);
+  },
+);
+
+test.each([
+  ["5", 400, { code: 3, message: "invalid grpc-timeout: 5" }],
+  ["5s", 400, { code: 3, message: "invalid grpc-timeout: 5s" }],
+  ["1.5S", 400, { code: 3, message: "invalid grpc-timeout: 1.5S" }],
+  ["-1S", 504, { code: 4 }],
+])("a put with Grpc-Timeout %p fails, and writes nothing", async (timeout, status, error) => {
+  const key = base64("json/late");
+  expect(await call("kv/put", { key }, { "grpc-timeout": timeout })).toMatchObject([status, error]);
+  expect(await call("kv/range", { key })).toEqual([200, { header: HEADER }]);
+});
+
 onlyRaftKv.test("a put is answered although its client has closed the sending side", async () => {
   const { socket, answer } = sendRaw("kv/put", { key: base64("json/half") });
   socket.end();
