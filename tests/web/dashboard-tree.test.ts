@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { bytes } from "../conformance/any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
-import { button, deploy, hasValue, inspect, region, shows } from "./dashboard-page.ts";
+import { button, deploy, forgetFailedRequests, hasValue, inspect, region, shows } from "./dashboard-page.ts";
 
 const longTest = browserTests();
 
@@ -31,6 +31,35 @@ longTest(
     await page.reload();
     await hasValue(value, "binary");
     await page.close();
+  },
+);
+
+longTest(
+  "slow folders outlast the frontend's default timeout, and the status is still polled",
+  async (page, errors) => {
+    await using site = await deploy(1);
+    const folders = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    for (const name of folders) for (const n of [1, 2]) await site.cluster.put(`${name}/${name}${n}`, "v");
+    const statuses = new Set<number>();
+    page.on("response", (response) => {
+      if (response.url().endsWith("/Children")) statuses.add(response.status());
+    });
+    const tree = region(page, "Keys");
+    await page.goto(`${site.url}#keys`);
+    await shows(tree, "16 keys");
+
+    site.cluster.pause(0);
+    for (const name of folders) await button(tree, new RegExp(`^${name}/ 2 keys`)).click();
+    const withoutDeadline = await fetch(`${site.url}v3/raftkv/Children`, { method: "POST", body: "{}" });
+    expect(withoutDeadline.status).toBe(503);
+    // A browser has six connections to a server. If the folders took all of them, this would wait for their timeout.
+    await page.waitForResponse("**/Status");
+    site.cluster.resume(0);
+
+    for (const name of folders) await button(tree, new RegExp(`^${name}2 `)).waitFor();
+    expect([...statuses]).toEqual([200]);
+    await page.close();
+    forgetFailedRequests(errors);
   },
 );
 

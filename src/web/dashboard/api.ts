@@ -25,11 +25,19 @@ export interface ViewerRights extends Omit<CallerRights, "permissions"> {
 
 /**
  * Sends a POST to the JSON gateway, and resolves when the response headers arrive. Rejects with a user-facing error
- * whose `cause` is the gRPC error.
+ * whose `cause` is the gRPC error. `serverTimeoutMs` replaces the frontend's default timeout of a few seconds.
  */
-export async function post(path: string, request: object, signal: AbortSignal): Promise<Response> {
+export async function post(
+  path: string,
+  request: object,
+  signal: AbortSignal,
+  serverTimeoutMs?: number,
+): Promise<Response> {
   const token = sessionStorage.getItem(TOKEN_STORAGE_KEY);
-  const headers = token === null ? {} : { authorization: token };
+  const headers = {
+    ...(token !== null && { authorization: token }),
+    ...(serverTimeoutMs !== undefined && { "grpc-timeout": `${serverTimeoutMs}m` }),
+  };
   const response = await fetch(`/v3/${path}`, {
     method: "POST",
     headers,

@@ -11,9 +11,13 @@ import type {
 } from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";
 import { capitalizedMessage } from "../format.ts";
+import { queueFolderLoad } from "./folder-queue.ts";
 import { listKeys } from "./store.ts";
 
-const FETCH_TIMEOUT_MS = 40_000;
+/** The leader visits every key of a folder, which takes about a second for a million keys. */
+const SCAN_TIMEOUT_MS = 40_000;
+/** The page waits longer than the server, so that it gets the server's error. */
+const FETCH_TIMEOUT_MS = SCAN_TIMEOUT_MS + 5000;
 const FETCH_RETRY_DELAY_MS = 2000;
 const MIN_REFRESH_DELAY_MS = 300;
 /**
@@ -78,7 +82,7 @@ export function useKeyFolder(query: FolderQuery, revision: number): Pick<FolderS
         setLoaded({ ...result, queryJson: asked, earliestReloadAtMs: endMs + pauseMs });
     };
     const timer = setTimeout(
-      () => void load(),
+      () => void queueFolderLoad(load),
       asked === loaded.queryJson ? loaded.earliestReloadAtMs - performance.now() : 0,
     );
     return () => {
@@ -107,7 +111,7 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Key
   };
   try {
     const either = AbortSignal.any([signal, AbortSignal.timeout(FETCH_TIMEOUT_MS)]);
-    const response = await post("raftkv/Children", request, either);
+    const response = await post("raftkv/Children", request, either, SCAN_TIMEOUT_MS);
     const { revision, total, children, otherChildren }: SizeBreakdownUnderPrefix<string> =
       await response.json();
     const entries = children.map(({ name, stem, size }) => {
