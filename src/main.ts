@@ -24,6 +24,11 @@ import { hasOption } from "./cli/has-option.ts";
  * loop if the damage recurs.
  */
 const RESTART_PAUSE_MS = 500;
+/**
+ * Signals that arrive within this time count as one request to stop. One request can deliver two: `make` forwards a
+ * signal that its process group has already received, and systemd sends SIGTERM and SIGHUP at a logout.
+ */
+const DUPLICATE_SIGNAL_WINDOW_MS = 250;
 const UNSAFE_TO_CONTINUE_MESSAGE = "stopping because it is not safe to continue";
 const NO_JIT_WARNING =
   "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
@@ -122,16 +127,18 @@ function logFatal(log: Logger, message: string, error: unknown): void {
 
 /**
  * Returns an AbortSignal that is aborted when the process receives SIGINT, SIGTERM or SIGHUP. The abort reason is the
- * matching exit code, such as 130 for SIGINT. A second Unix signal ends the process at once.
+ * matching exit code, such as 130 for SIGINT. A later signal ends the process at once.
  */
 function createAbortSignalForTermination(): AbortSignal {
   const controller = new AbortController();
+  let nextSignalForcesExit = false;
   for (const name of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
     if (name === "SIGHUP" && isHangupIgnored()) continue;
     process.on(name, () => {
       const exitCode = 128 + constants.signals[name];
-      if (controller.signal.aborted) process.exit(exitCode);
+      if (nextSignalForcesExit) process.exit(exitCode);
       controller.abort(exitCode);
+      setTimeout(() => (nextSignalForcesExit = true), DUPLICATE_SIGNAL_WINDOW_MS);
     });
   }
   return controller.signal;

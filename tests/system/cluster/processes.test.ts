@@ -2,6 +2,8 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { Deployment } from "../../harness/deployment.ts";
+import { hasEnded, sendSignal } from "../../harness/processes.ts";
+import { EXECUTABLE } from "../../harness/programs.ts";
 import { PATIENT } from "../../harness/settings.ts";
 import { waitFor } from "../../harness/waiting.ts";
 
@@ -20,6 +22,34 @@ test("F4: SIGTERM to the frontend during StartRaft also ends the servers that we
   expect(await cluster.stopFrontend("SIGTERM")).toBe(0);
   await starting;
   expect([0, 1, 2, 3, 4].flatMap((id) => cluster.pids(id))).toEqual([]);
+});
+
+test("F4: SIGTERM and SIGHUP at the same moment, as at a logout, end the frontend and its servers", async () => {
+  await cluster.startRaft(1);
+  const frontend = cluster.process("frontend");
+  for (const signal of ["SIGSTOP", "SIGTERM", "SIGHUP", "SIGCONT"] as const)
+    sendSignal([frontend.pid], signal);
+  expect([(await frontend.ended).code, cluster.pids(0)]).toEqual([0, []]);
+});
+
+test("a later signal ends a process that is still stopping", async () => {
+  await cluster.startRaft(1);
+  const deafCommand = ["sh", "-c", 'trap "" TERM; echo running; sleep 1000'];
+  const lock = cluster.spawn("lock", [
+    EXECUTABLE,
+    "lock",
+    "l",
+    "--address",
+    cluster.frontendAddress,
+    "--",
+    ...deafCommand,
+  ]);
+  await waitFor("the command runs", () => lock.output().includes("running"));
+  await waitFor("a repeated SIGTERM ends the process", () => {
+    sendSignal([lock.pid], "SIGTERM");
+    return hasEnded(lock.pid);
+  });
+  expect((await lock.ended).code).toBe(143);
 });
 
 test("F1, P10: a server started by hand replaces a killed one, and keeps other processes off its files", async () => {

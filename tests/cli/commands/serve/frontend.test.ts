@@ -38,7 +38,7 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
 
 test("F4: a frontend that was started with nohup keeps running when its terminal closes", async () => {
   await using deployment = await Deployment.create();
-  const { directory } = deployment;
+  const { directory, frontendAddress } = deployment;
   const frontend = Bun.spawn(["sh", "-c", 'trap "" HUP; exec "$@"', "sh", EXECUTABLE], {
     cwd: directory,
     stdin: "ignore",
@@ -47,8 +47,9 @@ test("F4: a frontend that was started with nohup keeps running when its terminal
   });
   await readUntil(frontend.stdout, "Ctrl-C");
   frontend.kill("SIGHUP");
+  const status = await raftkv(["status", "--address", frontendAddress]);
+  expect(status.stderr).toContain("there is no cluster");
   frontend.kill("SIGTERM");
-  // If SIGHUP had counted, SIGTERM would be the second signal, which ends the process with another exit code.
   expect(await frontend.exited).toBe(0);
 });
 
