@@ -90,7 +90,8 @@ export function serveCancellableUnaryCall<Request>(
 
 /**
  * Adds the client's key to the queue, and resolves when that key is first. Resolves to null if the key disappears, for
- * example because its lease has ended. If the call is cancelled, the key is deleted. Rejects with GrpcError.
+ * example because its lease has ended. If the call is cancelled, the key is deleted unless it is first. Rejects with
+ * GrpcError.
  */
 export async function joinLockQueueAndWaitUntilFirst(
   context: EtcdContext,
@@ -115,8 +116,12 @@ export async function joinLockQueueAndWaitUntilFirst(
     createRevision ??= present;
     if (createRevision === undefined || present !== createRevision) return null;
     if (stream.signal.aborted) {
-      if (!frontendWillRetry(stream))
-        await commitLockQueueTransaction(context, forCaller, buildTxnToLeaveLockQueue(key, createRevision));
+      // No other call can share a lease that this call has granted.
+      const leave =
+        givenLease === NO_LEASE
+          ? buildTxnToLeaveLockQueue(key, createRevision)
+          : buildTxnToStopWaiting(name, key, createRevision);
+      if (!frontendWillRetry(stream)) await commitLockQueueTransaction(context, forCaller, leave);
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
     const before = await runStepsOnQueue(
@@ -166,6 +171,29 @@ export function buildTxnToLeaveLockQueue(key: ByteString, createRevision: Revisi
     compare: [{ range, field: "createRevision", relation: "equal", operand: createRevision }],
     success: [{ kind: "delete", range, wantsFormer: false }],
     failure: [],
+  };
+}
+
+/**
+ * Returns the transaction that deletes the client's queue key only while an older key exists. All calls with one lease
+ * share the key, so another call may have told the client that a first key holds the lock.
+ *
+ * Example: a client's call times out, and the client retries. The holder unlocks, and the retry gets the lock. Only then
+ * does the cleanup of the first call commit. If it deleted the key, the next waiter would get the lock too.
+ */
+function buildTxnToStopWaiting(name: ByteString, key: ByteString, createRevision: Revision): TxnOperation {
+  const range = keyRangeOfLockOrElection(name);
+  const isFirst = {
+    range,
+    field: "createRevision",
+    relation: "greater",
+    operand: createRevision - 1,
+  } as const;
+  return {
+    kind: "transaction",
+    compare: [isFirst],
+    success: [],
+    failure: [buildTxnToLeaveLockQueue(key, createRevision)],
   };
 }
 
