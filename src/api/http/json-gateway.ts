@@ -155,9 +155,10 @@ async function callGrpcMethod(
   };
   request.responseEvents.once("close", close);
   responses.call.send(requests, true);
-  // Treat an HTTP/1 half-close as cancellation only for calls that may block indefinitely, such as Watch and Lock. `nc`
-  // half-closes right after its request, and still expects the response.
-  if (METHODS.get(`/${name}`)?.mayBlockIndefinitely === true) request.onHangUp?.(close);
+  // Treat an HTTP/1 half-close as cancellation only for calls that may run long, such as Watch, Lock and those with
+  // their own timeout. `nc` half-closes right after its request, and still expects the response.
+  const mayRunLong = timeoutMs !== Infinity || METHODS.get(`/${name}`)?.mayBlockIndefinitely === true;
+  if (mayRunLong) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new JsonResponseBody(responses, isStream, request.chargeMemory, close);
   let first: Buffer | null;

@@ -14,7 +14,7 @@ afterEach(() => void jest.useRealTimers());
 const TIMEOUT_MS = 2000;
 
 /** Sends a put with a deadline through the gateway, to a server whose handler is `serve`. Stops the clock. */
-async function putWithDeadline(serve: (call: ServerCall) => void) {
+async function putWithDeadline(serve: (call: ServerCall) => void, onHangUp = (_listener: () => void) => {}) {
   jest.useFakeTimers();
   const put = createUnaryMethod((_, call) => serve(call));
   const server = new GrpcServer(serverOptions({ "/etcdserverpb.KV/Put": put }));
@@ -26,6 +26,7 @@ async function putWithDeadline(serve: (call: ServerCall) => void) {
     body: Buffer.alloc(0),
     connection,
     responseEvents: connection,
+    onHangUp,
     chargeMemory: () => {},
   });
 }
@@ -38,6 +39,16 @@ test("a write that is unanswered at its deadline is not reported as never propos
   const response = await answer;
   const { message } = (await response.json()) as { message: string };
   expect([response.status, errorReasonFromMessage(message)]).toEqual([504, null]);
+});
+
+test("a call with a deadline is cancelled when its HTTP/1 client hangs up", async () => {
+  const listeners: (() => void)[] = [];
+  const arrival = Promise.withResolvers<ServerCall>();
+  const answer = putWithDeadline(arrival.resolve, (listener) => void listeners.push(listener));
+  await arrival.promise;
+  for (const listener of listeners) listener();
+  jest.advanceTimersByTime(TIMEOUT_MS + 1);
+  expect((await answer).status).toBe(499);
 });
 
 test("a large response that began in time can be read after the deadline", async () => {
