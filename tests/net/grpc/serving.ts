@@ -8,6 +8,7 @@ import { createStreamingMethod } from "../../../src/net/grpc/server/streaming-me
 import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
+import { waitFor } from "../../harness/waiting.ts";
 
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 
@@ -74,8 +75,24 @@ export interface Answer extends CallEnd {
   readonly message: string | null;
 }
 
-/** Makes a unary call. Resolves also if it fails. */
-export function call(
+/**
+ * Makes a unary call. Resolves also if it fails. On a busy machine a handshake can miss the client's timeout of one second.
+ * The call was then never sent, and is repeated.
+ */
+export async function call(...args: Parameters<typeof callOnce>): Promise<Answer> {
+  const first = await callOnce(...args);
+  if (!hasHandshakeTimedOut(first)) return first;
+  return waitFor("a handshake ends in time", async () => {
+    const answer = await callOnce(...args);
+    return !hasHandshakeTimedOut(answer) && answer;
+  });
+}
+
+function hasHandshakeTimedOut({ error, isUnprocessed }: Answer): boolean {
+  return isUnprocessed && error?.message.includes("no handshake in time") === true;
+}
+
+function callOnce(
   client: GrpcClient,
   path: string,
   request: string | Uint8Array = "",

@@ -249,11 +249,7 @@ test("handshakes that arrive together do not all run in one turn of the event lo
     trustedCaCertificates: own.trustedCaCertificates,
   };
   const { port } = await listen({ credentials: slow as TlsCredentials });
-  // On a busy machine, the client's timeout of one second may end a handshake.
-  const answers = await waitFor("no handshake times out", async () => {
-    const all = await Promise.all(Array.from({ length: 8 }, () => echo(port, own)));
-    return !all.join().includes("no handshake in time") && all;
-  });
+  const answers = await Promise.all(Array.from({ length: 8 }, () => echo(port, own)));
   expect(answers.join("")).toBe("xxxxxxxx");
   expect(events.join(" ")).not.toContain("handshake ".repeat(4));
 });

@@ -4,7 +4,6 @@ import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import type { TlsFiles } from "../../../../src/net/grpc/tls/tls-credentials.ts";
 import { listenTls } from "../../../../src/net/grpc/tls/tls-port.ts";
 import { loadClientTls, loadServerTls, type TlsOptions } from "../../../../src/net/tls.ts";
-import { waitFor } from "../../../harness/waiting.ts";
 import { call, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
 
 const DEFAULTS = { allowsPlain: false, onReloadFailed: (): void => {} };
@@ -32,11 +31,7 @@ export async function verdictsOn(
     const client = newClient(serveWith(files, options, isClientJudged), {
       open: (address) => openTls(address, tls),
     });
-    // On a busy machine, the client's timeout of one second may end a handshake before its verdict.
-    return waitFor("a handshake ends in time", async () => {
-      const message = (await call(client, ECHO)).error?.message ?? "accepted";
-      return !message.includes("no handshake in time") && message;
-    });
+    return (await call(client, ECHO)).error?.message ?? "accepted";
   };
   return [await verdict(true), await verdict(false)];
 }
