@@ -11,7 +11,7 @@ import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
-import { fieldDecoder, fieldNumber } from "../../../net/wire/etcd-codec.ts";
+import { fieldNumber } from "../../../net/wire/etcd-codec.ts";
 import { grpcErrorWithReason, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
 import { revisionInResponseHeader } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
@@ -20,14 +20,12 @@ import { runStepsOnQueue } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
   findKeyWithLowestScore,
-  buildTxnToLeaveLockQueue,
   joinLockQueueAndWaitUntilFirst,
-  commitLockQueueTransaction,
   serveCancellableUnaryCall,
 } from "./queue.ts";
+import { buildTxnToLeaveLockQueue, commitLockQueueTransaction, hasTxnSucceeded } from "./queue-writes.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
-import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
 
@@ -58,8 +56,7 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
       const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
       const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
       const response = await commitLockQueueTransaction(context, call, transaction);
-      if (!decodeWithinLimits(response, fieldDecoder("TxnResponse", "succeeded")))
-        throw electionError("verdict", "not leader");
+      if (!hasTxnSucceeded(response)) throw electionError("verdict", "not leader");
       return headerEncoder.encodeHeaderField(revisionInResponseHeader(response));
     },
   );

@@ -3,11 +3,8 @@ import { STATUS } from "../../../net/grpc/status.ts";
 import { grpcErrorWithReason, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { revisionInResponseHeader } from "../header.ts";
 import type { EtcdContext } from "../context.ts";
-import {
-  joinLockQueueAndWaitUntilFirst,
-  commitLockQueueTransaction,
-  serveCancellableUnaryCall,
-} from "./queue.ts";
+import { joinLockQueueAndWaitUntilFirst, serveCancellableUnaryCall } from "./queue.ts";
+import { commitLockQueueTransaction } from "./queue-writes.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { singleKeyDeleteOperation } from "../../../net/requests/request-format.ts";

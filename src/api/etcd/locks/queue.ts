@@ -6,7 +6,6 @@
  * 5 wakes only the client of key 8.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
@@ -20,8 +19,6 @@ import {
 import { retryAfterRepair } from "../../../engine/kv/damaged-values.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
-import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
-import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { WatchSubscriber } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
@@ -38,6 +35,13 @@ import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { lockOrElectionKeyForLease, keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
+import {
+  buildEnqueueTxn,
+  claimKey,
+  commitLockQueueTransaction,
+  hasTxnSucceeded,
+  removeKeyOfFailedCall,
+} from "./queue-writes.ts";
 
 /** The TTL of the lease that is granted when the client supplies none. */
 export const DEFAULT_LOCK_TTL_SECONDS = 60;
@@ -90,8 +94,8 @@ export function serveCancellableUnaryCall<Request>(
 
 /**
  * Adds the client's key to the queue, and resolves when that key is first. Resolves to null if the key disappears, for
- * example because its lease has ended. If the call is cancelled, the key is deleted unless it is first. Rejects with
- * GrpcError.
+ * example because its lease has ended. If the call is cancelled, the key is removed as queue-writes.ts
+ * describes. Rejects with GrpcError.
  */
 export async function joinLockQueueAndWaitUntilFirst(
   context: EtcdContext,
@@ -105,9 +109,9 @@ export async function joinLockQueueAndWaitUntilFirst(
   const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: authorizer.authorOf(caller) };
   const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
   const key = lockOrElectionKeyForLease(name, lease);
-  const enteredRevision = revisionInResponseHeader(
-    await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease)),
-  );
+  const enqueued = await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
+  const enteredRevision = revisionInResponseHeader(enqueued);
+  let hasClaimedKey = false;
   let createRevision: Revision | undefined;
   for (;;) {
     // Catch up first: a lagging member may not have applied the expiry of the client's lease.
@@ -115,13 +119,10 @@ export async function joinLockQueueAndWaitUntilFirst(
     const present = machine.store.get(key)?.createRevision;
     createRevision ??= present;
     if (createRevision === undefined || present !== createRevision) return null;
+    const isCreatedByThisCall = hasTxnSucceeded(enqueued) && createRevision === enteredRevision;
+    const queuedKey = { name, key, createRevision, isCreatedByThisCall };
     if (stream.signal.aborted) {
-      // No other call can share a lease that this call has granted.
-      const leave =
-        givenLease === NO_LEASE
-          ? buildTxnToLeaveLockQueue(key, createRevision)
-          : buildTxnToStopWaiting(name, key, createRevision);
-      if (!frontendWillRetry(stream)) await commitLockQueueTransaction(context, forCaller, leave);
+      if (!frontendWillRetry(stream)) await removeKeyOfFailedCall(context, forCaller, queuedKey);
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
     const before = await runStepsOnQueue(
@@ -132,16 +133,20 @@ export async function joinLockQueueAndWaitUntilFirst(
     // The queue may have changed while it was read.
     if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
     if (before !== null && machine.store.get(before.key)?.createRevision !== before.createRevision) continue;
-    if (before === null) {
-      try {
-        authorizer.check(caller, () => [{ access: "write", range: singleKeyRange(key) }]);
-      } catch (error) {
-        await commitLockQueueTransaction(context, forCaller, buildTxnToLeaveLockQueue(key, createRevision));
-        throw error;
-      }
-      return { key, createRevision, lease, enqueuedAtRevision: enteredRevision };
+    if (before !== null) {
+      await waitForKeyChange(context, stream, [key, before.key]);
+      continue;
     }
-    await waitForKeyChange(context, stream, [key, before.key]);
+    try {
+      authorizer.check(caller, () => [{ access: "write", range: singleKeyRange(key) }]);
+    } catch (error) {
+      await removeKeyOfFailedCall(context, forCaller, queuedKey);
+      throw error;
+    }
+    if (isCreatedByThisCall || hasClaimedKey)
+      return { key, createRevision, lease, enqueuedAtRevision: enteredRevision };
+    await claimKey(context, forCaller, createRevision);
+    hasClaimedKey = true;
   }
 }
 
@@ -151,50 +156,6 @@ export async function joinLockQueueAndWaitUntilFirst(
  */
 function frontendWillRetry({ call }: ServerStream): boolean {
   return call.isConnectionLost && call.header(FRONTEND_WILL_RETRY_HEADER) !== null;
-}
-
-/** Returns the transaction that creates the client's queue key, or updates its value if the key exists. */
-function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
-  const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
-  const range = singleKeyRange(key);
-  const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;
-  const isOther = { range, field: "value", relation: "notEqual", operand: value } as const;
-  const change = { kind: "transaction", compare: [isOther], success: [put], failure: [] } as const;
-  return { kind: "transaction", compare: [isNew], success: [put], failure: [change] };
-}
-
-/** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
-export function buildTxnToLeaveLockQueue(key: ByteString, createRevision: Revision): TxnOperation {
-  const range = singleKeyRange(key);
-  return {
-    kind: "transaction",
-    compare: [{ range, field: "createRevision", relation: "equal", operand: createRevision }],
-    success: [{ kind: "delete", range, wantsFormer: false }],
-    failure: [],
-  };
-}
-
-/**
- * Returns the transaction that deletes the client's queue key only while an older key exists. All calls with one lease
- * share the key, so another call may have told the client that a first key holds the lock.
- *
- * Example: a client's call times out, and the client retries. The holder unlocks, and the retry gets the lock. Only then
- * does the cleanup of the first call commit. If it deleted the key, the next waiter would get the lock too.
- */
-function buildTxnToStopWaiting(name: ByteString, key: ByteString, createRevision: Revision): TxnOperation {
-  const range = keyRangeOfLockOrElection(name);
-  const isFirst = {
-    range,
-    field: "createRevision",
-    relation: "greater",
-    operand: createRevision - 1,
-  } as const;
-  return {
-    kind: "transaction",
-    compare: [isFirst],
-    success: [],
-    failure: [buildTxnToLeaveLockQueue(key, createRevision)],
-  };
 }
 
 /** Returns the key in the range with the highest create revision below `before`, or null if there is none. */
@@ -235,22 +196,6 @@ export function* findKeyWithLowestScore<R>(
   } finally {
     unpin();
   }
-}
-
-/** Commits a transaction on a lock's or election's queue, and resolves to the encoded TxnResponse. */
-export async function commitLockQueueTransaction(
-  { access }: EtcdContext,
-  caller: StoreCaller,
-  transaction: TxnOperation,
-): Promise<Buffer> {
-  // Skip the tag and length of the enclosing RequestOp, to get the TxnRequest.
-  const cursor = new MessageCursor(encodeOperation(transaction));
-  cursor.nextTag();
-  const request = cursor.readBytes();
-  // Decode the request to validate it. An invalid request, such as one with an empty key, would become a log entry that
-  // cannot be decoded, and that would stop every member.
-  const operation = decodeWithinLimits(request, (fields) => decodeTransaction(fields));
-  return access.write(caller, { kind: "operation", operation });
 }
 
 /** Resolves when one of the keys changes, or the client gives up. */

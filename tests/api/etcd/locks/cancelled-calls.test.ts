@@ -2,8 +2,11 @@
 import { expect, test } from "bun:test";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { joinLockQueueAndWaitUntilFirst } from "../../../../src/api/etcd/locks/queue.ts";
+import type { StoreCaller } from "../../../../src/api/etcd/store-access.ts";
+import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
+import type { CachedResponse } from "../../../../src/engine/kv/retries/remembered-calls.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import type { ServerStream } from "../../../../src/net/grpc/server/streaming-method.ts";
@@ -11,32 +14,48 @@ import type { ServerStream } from "../../../../src/net/grpc/server/streaming-met
 /** Lets every call run until it waits. */
 const settle = () => new Promise((resolve) => setImmediate(resolve));
 
-/** A member with the leases 1 and 2, whose writes are applied at once unless the test delays one. */
+/** A member with the leases 1 and 2, whose writes are applied at once unless the test delays them. */
 function newMember() {
   const machine = new KvStateMachine();
   const watchHub = new WatchHub(machine);
   const apply = (content: CommandContent) => {
-    machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
+    const command = { request: null, routed: null, ...content };
+    const result = machine.apply(machine.appliedIndex + 1, command as never);
     watchHub.onEntriesApplied();
+    return result;
   };
   for (const lease of [1n, 2n]) apply({ kind: "grantLease", lease, ttlSeconds: 10 });
-  const delays: Promise<void>[] = [];
+  const delays: (Promise<void> | undefined)[] = [];
+  const routeWrite = async (_caller: unknown, content: CommandContent) => {
+    await delays.shift();
+    return { kind: "done", result: apply(content) };
+  };
   const access = {
     prepareLinearizableRead: async () => {},
-    write: async (_caller: unknown, content: CommandContent) => {
-      await delays.shift();
-      apply(content);
-      return Buffer.alloc(0);
+    routeWrite,
+    write: async (caller: unknown, content: CommandContent) => {
+      const { result } = await routeWrite(caller, content);
+      const { revision, response } = (result as unknown as { answer: CachedResponse }).answer;
+      return Buffer.concat([
+        encodeMessage([[1, encodeMessage([[3, revision]])]]),
+        Buffer.from(response, "latin1"),
+      ]);
     },
   };
-  const authorizer = { authorOf: () => "", check: () => {} };
+  const authorizer = {
+    authorOf: () => "",
+    check: ({ header }: StoreCaller) => {
+      if (header("token") === "expired") throw new Error("invalid auth token");
+    },
+  };
   const context = { machine, watchHub, access, authorizer } as unknown as EtcdContext;
   return {
+    machine,
     hasKey: (lease: bigint) => Boolean(machine.store.get(`lock/${lease}`)),
-    lock(lease: bigint, signal = new AbortController().signal) {
-      const stream = { signal, call: {} } as ServerStream;
+    lock(lease: bigint, signal = new AbortController().signal, token = "valid") {
+      const stream = { signal, call: { header: () => token } } as unknown as ServerStream;
       return joinLockQueueAndWaitUntilFirst(context, stream, "lock", lease, "").then(
-        (entry) => entry?.key,
+        (entry) => entry?.key ?? "no key",
         (error: Error) => error.message,
       );
     },
@@ -44,10 +63,10 @@ function newMember() {
       const range = singleKeyRange(`lock/${lease}`);
       apply({ kind: "operation", operation: { kind: "delete", range, wantsFormer: false } });
     },
-    /** Returns the function that lets the write go on. */
-    delayNextWrite() {
+    /** Delays the write that follows the next `skipped` ones. Returns the function that lets it go on. */
+    delayWrite(skipped = 0) {
       const { promise, resolve } = Promise.withResolvers<void>();
-      delays.push(promise);
+      delays[skipped] = promise;
       return resolve;
     },
   };
@@ -66,7 +85,7 @@ test("a retry keeps the lock when it overtakes the cleanup of the call before it
   const abort = new AbortController();
   const first = member.lock(2n, abort.signal);
   await settle();
-  const finishCleanup = member.delayNextWrite();
+  const finishCleanup = member.delayWrite();
   abort.abort();
   await settle();
   member.unlock(1n);
@@ -87,3 +106,63 @@ test.each(["before", "after"])(
     expect([await waiter, member.hasKey(1n), member.hasKey(2n)]).toEqual(["context canceled", true, false]);
   },
 );
+
+test("a cancelled call leaves no key on a free lock", async () => {
+  const member = newMember();
+  expect([await member.lock(1n, AbortSignal.abort()), member.hasKey(1n)]).toEqual([
+    "context canceled",
+    false,
+  ]);
+});
+
+test("a waiter leaves no key if its turn comes just after it is cancelled", async () => {
+  const member = newMember();
+  await member.lock(1n);
+  const abort = new AbortController();
+  const waiter = member.lock(2n, abort.signal);
+  await settle();
+  abort.abort();
+  member.unlock(1n);
+  expect([await waiter, member.hasKey(2n)]).toEqual(["context canceled", false]);
+});
+
+test.each([1, 2, 3, 4])(
+  "a retry beside a cancelled call has the key if it gets the lock, with write %d late",
+  async (late) => {
+    const member = newMember();
+    const finishWrite = member.delayWrite(late);
+    const cancelled = member.lock(1n, AbortSignal.abort());
+    const retry = member.lock(1n);
+    await settle();
+    finishWrite();
+    await cancelled;
+    expect([
+      ["lock/1", true],
+      ["no key", false],
+    ]).toContainEqual([await retry, member.hasKey(1n)]);
+  },
+);
+
+test("a call whose token has expired does not take the lock from a later call", async () => {
+  const member = newMember();
+  await member.lock(1n);
+  const stale = member.lock(2n, undefined, "expired");
+  await settle();
+  const finishCleanup = member.delayWrite();
+  member.unlock(1n);
+  await settle();
+  expect(await member.lock(2n)).toBe("lock/2");
+  finishCleanup();
+  expect([await stale, member.hasKey(2n)]).toEqual(["invalid auth token", true]);
+});
+
+test("a holder's repeated call adds no revision, as in etcd", async () => {
+  const member = newMember();
+  await member.lock(1n);
+  const { revision } = member.machine;
+  expect([await member.lock(1n), await member.lock(1n), member.machine.revision]).toEqual([
+    "lock/1",
+    "lock/1",
+    revision,
+  ]);
+});

@@ -1,0 +1,122 @@
+/**
+ * The writes that put a key into the queue of a lock or election, and that take it out.
+ *
+ * All calls with one lease share one key. A call that fails removes the key, so that it blocks nobody. But it must not
+ * remove a key that another call has reported as holding the lock:
+ *
+ * - Any call may delete the key while an older key exists, because nobody holds the lock with it yet.
+ * - Only the call that created the key may delete it when it is first. Any other call claims the key before it reports
+ *   the lock. That deletion and that claim carry the same retry ids, so only the earlier one takes effect (rule C1).
+ *
+ * Example: call 1 creates the key, and times out. The client retries, and call 2 finds the key first in the queue. If the
+ * claim commits first, the deletion is dropped as a duplicate. Otherwise call 2 sees that the key is gone, and fails.
+ *
+ * Rewriting the key would also serve as a claim, but it would add a revision that etcd does not add.
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { singleKeyRange } from "../../../engine/kv/key-range.ts";
+import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
+import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
+import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
+import { keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
+import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import type { EtcdContext } from "../context.ts";
+import type { StoreCaller } from "../store-access.ts";
+
+/** The retry session of claims and deletions. Its id lies above the 48-bit ids of routers, and below those of clients. */
+const CLAIM_SESSION_ID = 2 ** 50;
+
+const EMPTY_TXN: TxnOperation = { kind: "transaction", compare: [], success: [], failure: [] };
+
+/** A call's key in the queue `name`. */
+export interface QueuedKey {
+  readonly name: ByteString;
+  readonly key: ByteString;
+  readonly createRevision: Revision;
+  readonly isCreatedByThisCall: boolean;
+}
+
+/** Returns the transaction that creates the client's queue key, or updates its value. It succeeds if the key is new. */
+export function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
+  const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
+  const range = singleKeyRange(key);
+  const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;
+  const isOther = { range, field: "value", relation: "notEqual", operand: value } as const;
+  const change = { kind: "transaction", compare: [isOther], success: [put], failure: [] } as const;
+  return { kind: "transaction", compare: [isNew], success: [put], failure: [change] };
+}
+
+/** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
+export function buildTxnToLeaveLockQueue(key: ByteString, createRevision: Revision): TxnOperation {
+  const range = singleKeyRange(key);
+  return {
+    kind: "transaction",
+    compare: [{ range, field: "createRevision", relation: "equal", operand: createRevision }],
+    success: [{ kind: "delete", range, wantsFormer: false }],
+    failure: [],
+  };
+}
+
+/** Deletes the key of a failed call, unless another call may have reported that the key holds the lock. */
+export async function removeKeyOfFailedCall(
+  context: EtcdContext,
+  caller: StoreCaller,
+  { name, key, createRevision, isCreatedByThisCall }: QueuedKey,
+): Promise<void> {
+  const leave = buildTxnToLeaveLockQueue(key, createRevision);
+  const range = keyRangeOfLockOrElection(name);
+  const noKeyIsOlder = {
+    range,
+    field: "createRevision",
+    relation: "greater",
+    operand: createRevision - 1,
+  } as const;
+  const leaveUnlessFirst = { ...EMPTY_TXN, compare: [noKeyIsOlder], failure: [leave] };
+  const isFirst = hasTxnSucceeded(await commitLockQueueTransaction(context, caller, leaveUnlessFirst));
+  if (isFirst && isCreatedByThisCall) await commitOncePerKey(context, caller, createRevision, leave);
+}
+
+/** Keeps the call that created the key from deleting it later. It may have done so already, so read the key again. */
+export function claimKey(context: EtcdContext, caller: StoreCaller, createRevision: Revision): Promise<void> {
+  return commitOncePerKey(context, caller, createRevision, EMPTY_TXN);
+}
+
+/** Commits a transaction that takes effect only if it is the first for the key with this create revision. */
+async function commitOncePerKey(
+  { access }: EtcdContext,
+  caller: StoreCaller,
+  createRevision: Revision,
+  transaction: TxnOperation,
+): Promise<void> {
+  const routed = { routerId: CLAIM_SESSION_ID, routerCall: createRevision, pending: 1 };
+  const command = { kind: "operation", operation: validated(transaction), request: null, routed } as const;
+  const outcome = await access.routeWrite(caller, command, false);
+  if (outcome.kind !== "done") throw etcdError("request timed out");
+}
+
+/** Commits a transaction on a lock's or election's queue, and resolves to the encoded TxnResponse. */
+export async function commitLockQueueTransaction(
+  { access }: EtcdContext,
+  caller: StoreCaller,
+  transaction: TxnOperation,
+): Promise<Buffer> {
+  return access.write(caller, { kind: "operation", operation: validated(transaction) });
+}
+
+export function hasTxnSucceeded(response: Buffer): boolean {
+  return decodeWithinLimits(response, fieldDecoder("TxnResponse", "succeeded"));
+}
+
+/**
+ * Encodes and decodes a transaction to validate it. An invalid one, such as one with an empty key, would become a log
+ * entry that cannot be decoded, and that would stop every member.
+ */
+function validated(transaction: TxnOperation): TxnOperation {
+  // Skip the tag and length of the enclosing RequestOp, to get the TxnRequest.
+  const cursor = new MessageCursor(encodeOperation(transaction));
+  cursor.nextTag();
+  return decodeWithinLimits(cursor.readBytes(), (fields) => decodeTransaction(fields));
+}
