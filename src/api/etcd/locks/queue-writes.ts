@@ -9,7 +9,7 @@
  *   the lock. That deletion and that claim carry the same retry ids, so only the earlier one takes effect (rule C1).
  *
  * Example: call 1 creates the key, and times out. The client retries, and call 2 finds the key first in the queue. If the
- * claim commits first, the deletion is dropped as a duplicate. Otherwise call 2 sees that the key is gone, and fails.
+ * claim commits first, the deletion is dropped as a duplicate. Otherwise call 2 sees that the key is gone, and joins again.
  *
  * Rewriting the key would also serve as a claim, but it would add a revision that etcd does not add.
  */

@@ -112,13 +112,18 @@ export async function joinLockQueueAndWaitUntilFirst(
   const enqueued = await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
   const enteredRevision = revisionInResponseHeader(enqueued);
   let hasClaimedKey = false;
+  let hasWaited = false;
   let createRevision: Revision | undefined;
   for (;;) {
     // Catch up first: a lagging member may not have applied the expiry of the client's lease.
     await access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS_REQUIRED);
     const present = machine.store.get(key)?.createRevision;
     createRevision ??= present;
-    if (createRevision === undefined || present !== createRevision) return null;
+    if (createRevision === undefined || present !== createRevision) {
+      // A prompt retry can find the key of the failed call before it, just before that call removes the key.
+      const shouldJoinAgain = !hasTxnSucceeded(enqueued) && !hasWaited && !stream.signal.aborted;
+      return shouldJoinAgain ? joinLockQueueAndWaitUntilFirst(context, stream, name, lease, value) : null;
+    }
     const isCreatedByThisCall = hasTxnSucceeded(enqueued) && createRevision === enteredRevision;
     const queuedKey = { name, key, createRevision, isCreatedByThisCall };
     if (stream.signal.aborted) {
@@ -135,6 +140,7 @@ export async function joinLockQueueAndWaitUntilFirst(
     if (before !== null && machine.store.get(before.key)?.createRevision !== before.createRevision) continue;
     if (before !== null) {
       await waitForKeyChange(context, stream, [key, before.key]);
+      hasWaited = true;
       continue;
     }
     try {

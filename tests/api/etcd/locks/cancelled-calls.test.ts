@@ -126,8 +126,8 @@ test("a waiter leaves no key if its turn comes just after it is cancelled", asyn
   expect([await waiter, member.hasKey(2n)]).toEqual(["context canceled", false]);
 });
 
-test.each([1, 2, 3, 4])(
-  "a retry beside a cancelled call has the key if it gets the lock, with write %d late",
+test.each([0, 1, 2, 3, 4])(
+  "a retry beside a cancelled call gets the lock and keeps it, with write %d late",
   async (late) => {
     const member = newMember();
     const finishWrite = member.delayWrite(late);
@@ -136,10 +136,7 @@ test.each([1, 2, 3, 4])(
     await settle();
     finishWrite();
     await cancelled;
-    expect([
-      ["lock/1", true],
-      ["no key", false],
-    ]).toContainEqual([await retry, member.hasKey(1n)]);
+    expect([await retry, member.hasKey(1n)]).toEqual(["lock/1", true]);
   },
 );
 
