@@ -6,6 +6,8 @@ import { Deployment } from "../../harness/deployment.ts";
 import { longTest } from "../../long-test.ts";
 
 const MEMORY_BYTES = 256 * 1024 ** 2;
+/** The last answer of a batch waits for more than 1 GB of others. This test is about memory, not speed. */
+const BATCH_TIMEOUT_MS = 240_000;
 const IDS = [0, 1, 2];
 const KEYS = Array.from({ length: 30 }, (_, n) => bytes(`k${n}`));
 
@@ -29,7 +31,11 @@ longTest("transactions that write and read 30 MB fit into 256 MiB, also at a res
   members.defer(() => follower.close());
   for (const key of KEYS) await follower.call("KV/Put", { key, value: Buffer.alloc(1_000_000, "v") });
   const atOnce = (length: number, success: readonly object[]): Promise<string[]> =>
-    Promise.all(Array.from({ length }, () => failure(follower.call("KV/Txn", { success }))));
+    Promise.all(
+      Array.from({ length }, () =>
+        failure(follower.call("KV/Txn", { success }, { timeoutMs: BATCH_TIMEOUT_MS })),
+      ),
+    );
 
   const outcomes = await atOnce(40, [{ request_put: { key: bytes("w") } }, { request_range: prefix("k") }]);
   expect(new Set(outcomes)).toEqual(new Set(["it succeeded"]));
