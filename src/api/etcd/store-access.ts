@@ -376,7 +376,7 @@ function mayUseRetryIds<R>(write: ClientWrite<R>, user: ByteString, rights: Auth
   return write.userOwningRetryIds === "" || write.userOwningRetryIds === user || !rights.isAuthEnabled;
 }
 
-function errorForWriteOutcome(
+export function errorForWriteOutcome(
   outcome: Exclude<AuthorizedWriteOutcome, { readonly kind: "done" }>,
 ): GrpcError {
   switch (outcome.kind) {

@@ -24,7 +24,7 @@ import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { EtcdContext } from "../context.ts";
-import type { StoreCaller } from "../store-access.ts";
+import { errorForWriteOutcome, type StoreCaller } from "../store-access.ts";
 
 /** The retry session of claims and deletions. Its id lies above the 48-bit ids of routers, and below those of clients. */
 const CLAIM_SESSION_ID = 2 ** 50;
@@ -94,7 +94,9 @@ async function commitOncePerKey(
   const routed = { routerId: CLAIM_SESSION_ID, routerCall: createRevision, pending: 1 };
   const command = { kind: "operation", operation: validated(transaction), request: null, routed } as const;
   const outcome = await access.routeWrite(caller, command, false);
-  if (outcome.kind !== "done") throw etcdError("request timed out");
+  // The usual error for "timedOut" says that the call had no effect, but this call has already joined the queue.
+  if (outcome.kind === "timedOut") throw etcdError("request timed out");
+  if (outcome.kind !== "done") throw errorForWriteOutcome(outcome);
 }
 
 /** Commits a transaction on a lock's or election's queue, and resolves to the encoded TxnResponse. */

@@ -51,6 +51,7 @@ function newMember() {
   const context = { machine, watchHub, access, authorizer } as unknown as EtcdContext;
   return {
     machine,
+    access,
     hasKey: (lease: bigint) => Boolean(machine.store.get(`lock/${lease}`)),
     lock(lease: bigint, signal = new AbortController().signal, token = "valid") {
       const stream = { signal, call: { header: () => token } } as unknown as ServerStream;
@@ -163,3 +164,17 @@ test("a holder's repeated call adds no revision, as in etcd", async () => {
     revision,
   ]);
 });
+
+test.each([
+  [{ kind: "diskFull", isOfLeader: true }, "database space exceeded"],
+  [{ kind: "overloaded" }, "too many requests"],
+  [{ kind: "timedOut", refusal: null }, "request timed out"],
+])(
+  "a repeated call whose claim ends as %j fails with the cause, and the key stays",
+  async (outcome, cause) => {
+    const member = newMember();
+    await member.lock(1n);
+    member.access.routeWrite = async () => outcome as never;
+    expect([await member.lock(1n), member.hasKey(1n)]).toEqual([expect.stringContaining(cause), true]);
+  },
+);
