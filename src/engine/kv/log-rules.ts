@@ -29,6 +29,9 @@ export const MAX_RETRY_SESSIONS = 1024;
 /** Client sessions have ids from 2^51 to 2^52. They cannot collide with the 48-bit session ids of frontends and members. */
 export const MIN_CLIENT_SESSION_ID = 2 ** 51;
 
+/** The session that all members share to claim or delete the keys of locks (api/etcd/locks/queue-writes.ts). */
+export const LOCK_CLAIM_SESSION_ID = 2 ** 50;
+
 export function isClientSession(routerId: number): boolean {
   return routerId >= MIN_CLIENT_SESSION_ID && routerId < 2 * MIN_CLIENT_SESSION_ID;
 }

@@ -17,6 +17,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { singleKeyRange } from "../../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
+import { LOCK_CLAIM_SESSION_ID } from "../../../engine/kv/log-rules.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
 import { keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
@@ -25,9 +26,6 @@ import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { EtcdContext } from "../context.ts";
 import { errorForWriteOutcome, type StoreCaller } from "../store-access.ts";
-
-/** The retry session of claims and deletions. Its id lies above the 48-bit ids of routers, and below those of clients. */
-const CLAIM_SESSION_ID = 2 ** 50;
 
 const EMPTY_TXN: TxnOperation = { kind: "transaction", compare: [], success: [], failure: [] };
 
@@ -91,7 +89,7 @@ async function commitOncePerKey(
   createRevision: Revision,
   transaction: TxnOperation,
 ): Promise<void> {
-  const routed = { routerId: CLAIM_SESSION_ID, routerCall: createRevision, pending: 1 };
+  const routed = { routerId: LOCK_CLAIM_SESSION_ID, routerCall: createRevision, pending: 1 };
   const command = { kind: "operation", operation: validated(transaction), request: null, routed } as const;
   const outcome = await access.routeWrite(caller, command, false);
   // The usual error for "timedOut" says that the call had no effect, but this call has already joined the queue.
