@@ -2,13 +2,15 @@
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { ClusterInfoChange } from "../../../../src/engine/kv/cluster-info.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { encodeCopiedLease, encodeCopiedKeyVersion } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STANDBY_UPDATE, type StandbyUpdate } from "../../../../src/engine/kv/standby/standby-step.ts";
-import { all, call, compact, grant, IDS, put, set, times } from "./commands.ts";
+import { all, call, compact, grant, IDS, put, run, set, times } from "./commands.ts";
 import { LOGS } from "./logs.ts";
 import { ALL_KEYS } from "./replay.ts";
 
 const CLIENT = 2 ** 51;
+const LOCK_CLAIMS = 2 ** 50;
 const NOON_MS = 1_798_372_800_000;
 
 const info = (change: ClusterInfoChange): Command => ({ kind: "clusterInfo", change, ...IDS });
@@ -108,5 +110,27 @@ export const SELF_JOINED_LOGS: typeof LOGS = {
     info({ kind: "version", version: 4 }),
     info({ kind: "member", id: 3, attributes: { name: "m3", isLearner: true, isSelfJoined: true } }),
     info({ kind: "member", id: 3, attributes: { clientUrls: ["http://m3:2379"] } }),
+  ],
+};
+
+const claim = (createRevision: number): Command => call(LOCK_CLAIMS, createRevision, 1, run(all()));
+const leave = (key: string, createRevision: number): Command =>
+  call(
+    LOCK_CLAIMS,
+    createRevision,
+    1,
+    run(all({ kind: "delete", range: singleKeyRange(key), wantsFormer: false })),
+  );
+
+/** Release 08ae288b adds no field to log entries, but a retry session that all members share. Its call ids are create revisions. */
+export const LOCK_CLAIM_LOGS: typeof LOGS = {
+  "only the first claim or deletion of a lock's key takes effect": [
+    info({ kind: "version", version: 4 }),
+    run(set("lock/a")),
+    run(set("lock/b")),
+    claim(3),
+    leave("lock/b", 3),
+    leave("lock/a", 2),
+    claim(2),
   ],
 };

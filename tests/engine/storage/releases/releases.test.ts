@@ -31,6 +31,7 @@ const DISKS = {
   aa9af30c: await recordedDisk("aa9af30c"),
   afa4fc6c: await recordedDisk("afa4fc6c"),
   "95f98a20": await recordedDisk("95f98a20"),
+  "08ae288b": await recordedDisk("08ae288b"),
 };
 const bytes = (text: string): string => Buffer.from(text).toString("latin1");
 const FIRST_KEYS = {
@@ -69,14 +70,20 @@ function expectRetryIds(machine: KvStateMachine): void {
   expect(put(machine, "schlüssel", "another", 2)).toBe("applied");
 }
 
-describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"] as const)(
+describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b"] as const)(
   "the files of %s",
   (commit) => {
     const disk = DISKS[commit];
     const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
-    const segments = { d319305: 0, "08cada9": 0, c2b57a4: 1, aa9af30c: 2, afa4fc6c: 2, "95f98a20": 2 }[
-      commit
-    ];
+    const segments = {
+      d319305: 0,
+      "08cada9": 0,
+      c2b57a4: 1,
+      aa9af30c: 2,
+      afa4fc6c: 2,
+      "95f98a20": 2,
+      "08ae288b": 2,
+    }[commit];
     // From format 5 on, each server lays out its segments in its own way.
     const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
       segments > 0 ? stateDigest(machine) : [...machine.openFrozenView().sections()].join();
@@ -140,7 +147,15 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
       ]);
       const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
       expect([entries.length, damage]).toEqual([
-        { d319305: 27, "08cada9": 32, c2b57a4: 33, aa9af30c: 32, afa4fc6c: 33, "95f98a20": 34 }[commit],
+        {
+          d319305: 27,
+          "08cada9": 32,
+          c2b57a4: 33,
+          aa9af30c: 32,
+          afa4fc6c: 33,
+          "95f98a20": 34,
+          "08ae288b": 33,
+        }[commit],
         null,
       ]);
     });
@@ -153,7 +168,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
   },
 );
 
-test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"] as const)(
+test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b"] as const)(
   "O1: %s keeps its history, leases and users",
   async (commit) => {
     const { store, auth } = (await replay(DISKS[commit].copyDurableState().mount(), "/snapshots", 1)).machine;
@@ -167,8 +182,9 @@ test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"] as const)(
 longTest.each([
   ["aa9af30c", 32, 1_798_371_795_572],
   ["afa4fc6c", 33, 1_798_533_865_328],
-  // Only the record of an idle period covers this time.
+  // Only the record of an idle period covers each of these times.
   ["95f98a20", 34, 1_798_747_173_100],
+  ["08ae288b", 33, 1_798_919_898_920],
 ] as const)(
   "O1: the archive of %s gives the hashes and the state that its cluster had",
   async (commit, index, timeMs) => {
