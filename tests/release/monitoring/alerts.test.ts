@@ -40,11 +40,14 @@ test("every metric of the alert rules is declared, and every alert has a case", 
   expect(rules.filter(({ alert }) => !cases.includes(`"${alert}"`))).toEqual([]);
 });
 
-longTest("the alerts of release 0.5 keep their names and labels, by which users route them", async () => {
-  const text = await $`git show 95f98a20:src/release/chart/alerts.yaml`.cwd(SOURCE).text();
-  for (const { alert, labels } of rulesIn(text))
-    expect(rules).toContainEqual(expect.objectContaining({ alert, labels }));
-});
+longTest.each(["95f98a20", "08ae288b"])(
+  "the alerts of release %s keep their names and labels, by which users route them",
+  async (commit) => {
+    const text = await $`git show ${commit}:src/release/chart/alerts.yaml`.cwd(SOURCE).text();
+    for (const { alert, labels } of rulesIn(text))
+      expect(rules).toContainEqual(expect.objectContaining({ alert, labels }));
+  },
+);
 
 needsProgram("promtool").longTest.each([
   ["check", RULES],
