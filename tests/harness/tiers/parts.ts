@@ -56,7 +56,7 @@ export const LONG_PARTS: readonly Part[] = [
     command: "make outages ARGS='--seeds 6,17,23 --no-times --parallel 3'",
     tools: [...NETWORKS, "go", "strace"],
   },
-  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=95f98a20" },
+  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=08ae288b" },
   // npm can loop without end while the registry has only a part of a new release of a dependency.
   { name: "package", minutes: 4, command: "timeout --kill-after 5s 25m make npm" },
   { name: "simulation/all-kinds", minutes: 1, command: "dist/raftkv simulate --seeds 100 --from 1" },
@@ -71,7 +71,7 @@ export const LONG_PARTS: readonly Part[] = [
 
 const COMPATIBILITY: readonly Part[] = [
   { name: "release", minutes: 3, command: "make release" },
-  { name: "upgrade", minutes: 4, command: "make upgrade" },
+  { name: "upgrade", minutes: 5, command: "make upgrade" },
   { name: "kubernetes", minutes: 15, command: "make kubernetes", tools: NETWORKS },
   {
     name: "conformance/grpc",
