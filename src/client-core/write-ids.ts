@@ -1,4 +1,3 @@
-import { randomBytes } from "node:crypto";
 import { formatRetryIdsHeader } from "../net/wire/client-call.ts";
 
 export interface WriteId {
@@ -10,7 +9,7 @@ export interface WriteId {
 
 /** Numbers the writes of one client, so that the cluster applies each once. */
 export class WriteIdAllocator {
-  readonly #sessionSecret = randomBytes(16).toString("hex");
+  readonly #sessionSecret = crypto.getRandomValues(Buffer.alloc(16)).toString("hex");
   readonly #pendingWriteNumbers = new Set<number>();
   #lastWriteNumber = 0;
   #oldestPendingWriteNumber = 1;

@@ -44,6 +44,7 @@ import { journalService } from "../api/journal/journal-service.ts";
 import { reportFailuresForLackOfLeader } from "./unsent-calls.ts";
 import type { CallerRights } from "../../proto/raft.ts";
 import type { ForceNewClusterIntent } from "../server/lifecycle/model/intent.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 
 /** The interval at which the cluster's member list is refreshed in the background. */
 const MEMBER_REFRESH_INTERVAL_MS = 2000;
@@ -56,6 +57,8 @@ export interface CommonFrontendOptions {
   /** The TLS settings of the frontend's port, or null for plaintext. */
   readonly tls: ServerTls | null;
   readonly authenticator: Authenticator;
+  /** The files of this machine. Default: the real ones. */
+  readonly fs?: FileSystem;
 }
 
 export interface FrontendOptions
@@ -112,7 +115,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
   const supervisor = new Supervisor({
     config,
     authenticator,
-    fs: new OsFileSystem(),
+    fs: options.fs ?? new OsFileSystem(),
     raftkvCommand: options.raftkvCommand ?? selfCommand(),
     logger: createLogger("frontend", "supervisor"),
     onClusterChanged: (cluster) => {
@@ -205,6 +208,7 @@ async function startFrontendServices(
     authenticator,
     version,
     webPageHandler,
+    fs = new OsFileSystem(),
   }: Pick<FrontendOptions, keyof CommonFrontendOptions | "version" | "webPageHandler">,
   current: CurrentCluster,
   servers: ServerProcessManager,
@@ -238,11 +242,11 @@ async function startFrontendServices(
     onRefused: throttledConnectionLogger(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
-    users.auth = await loadLatestUsers(new OsFileSystem(), config.stateDirectory);
+    users.auth = await loadLatestUsers(fs, config.stateDirectory);
     guard.authorize(call);
   };
   const savedRightsOf = async (call: CallContext): Promise<CallerRights> => {
-    users.auth = await loadLatestUsers(new OsFileSystem(), config.stateDirectory);
+    users.auth = await loadLatestUsers(fs, config.stateDirectory);
     return callerRights(call, guard, users.auth);
   };
   const rpcServer = new RpcServer({

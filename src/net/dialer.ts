@@ -1,13 +1,13 @@
 import { NO_CREDENTIALS, type CallCredentialsProvider } from "./credentials.ts";
 import { Dial } from "./dialing/dial.ts";
 import type { ClusterAndMemberId } from "./dialing/outcome.ts";
-import type { Network, DialRoute } from "./dialing/network.ts";
+import { openByteStream, type Network, type DialRoute } from "./dialing/network.ts";
 import { OS_NETWORK } from "./dialing/os-network.ts";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ClientConnection } from "./grpc/client/connector.ts";
 import type { PeerUrlSelector, UrlChosenForDial } from "./peer-urls.ts";
-import type { IdleConnectionEndReason } from "./grpc/client/client-hold.ts";
+import { monitorIdleConnection, type IdleConnectionEndReason } from "./grpc/client/client-hold.ts";
 
 /**
  * A peer URL is marked as failed after this long without a response, so that the next dial tries another URL. This
@@ -78,7 +78,7 @@ export class Dialer {
       release();
       onEnd(end);
     };
-    const close = this.network.connectToDetectPeerExit(route, ip, ended);
+    const close = monitorIdleConnection(openByteStream(route, ip), ended);
     peer?.deadConnectionListeners.add(ended);
     return release;
   }
@@ -98,8 +98,6 @@ export class Dialer {
     const client: GrpcClient = new GrpcClient(address, options, {
       nowMs: () => network.clock.nowMs(),
       defer: (action) => network.clock.defer(action),
-      newCall: (handler, callOptions, onTimeout) =>
-        network.newCall(handler, callOptions, options.maxMessageBytes, onTimeout),
       connect: (timeoutMs, done) => this.#dial(client, options, timeoutMs, done),
     });
     return client;

@@ -2,7 +2,6 @@
  * Implements LeaderLink over the RPCs Forward and AskLeader. Also converts their messages to and from the wire format,
  * for both the follower and the leader.
  */
-import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { LogPosition } from "../engine/raft/snapshot-position.ts";
@@ -46,7 +45,7 @@ interface LeaderConnections {
 
 /** Returns a random nonzero id that distinguishes this process's retry ids from those of other processes. */
 export function newRouterId(): number {
-  return 1 + randomBytes(6).readUIntBE(0, 6);
+  return 1 + crypto.getRandomValues(Buffer.alloc(6)).readUIntBE(0, 6);
 }
 
 export class GrpcLeaderLink implements LeaderLink {

@@ -16,7 +16,7 @@ import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
 import { DeferredCall } from "../net/grpc/server/held-call.ts";
 import type { CallHandler, GrpcMethodImplementation, ServerCall } from "../net/grpc/server/server-call.ts";
 import { routeObserveAndAuthorizeCall, type GrpcServerOptions } from "../net/grpc/server/server.ts";
-import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import type { ClientGate } from "./client-gate.ts";
 import type { OperatingSystem } from "./system.ts";
@@ -100,7 +100,7 @@ export class ListeningPort {
 
   constructor(system: OperatingSystem, isForClients: boolean) {
     this.#system = system;
-    this.callQueue = system.newFairScheduler();
+    this.callQueue = new FairScheduler(system.tuning.callQueueClock);
     this.#isForClients = isForClients;
   }
 

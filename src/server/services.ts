@@ -100,6 +100,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   };
   const etcd = new EtcdServices({
     ...engine,
+    ...system.tuning.etcdServices,
     audit: server.audit,
     streamActivityReporter: finished,
     members,

@@ -18,14 +18,23 @@ import type { Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { systemClock } from "../net/system-clock.ts";
-import { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { createEngine, type Engine, type EngineDependencies } from "./engine.ts";
 import { anonymousMemoryBytes, residentBytes } from "../base/observability/metrics.ts";
+import type { EventLoopClock } from "../net/grpc/server/turn-queue.ts";
+import type { EtcdServicesOptions } from "../api/etcd/services.ts";
 
 interface TotalAndFreeDiskSpace {
   readonly totalBytes: number;
   readonly freeBytes: number;
+}
+
+/** Sizes and clocks with which the simulator reaches code that otherwise needs much data or time. Users have none of them. */
+interface MemberTuning {
+  readonly reserveUnitBytes?: number | undefined;
+  readonly maxLogFileBytes?: number;
+  readonly callQueueClock?: EventLoopClock | undefined;
+  readonly etcdServices?: Pick<EtcdServicesOptions, "leaseTimeSource" | "watchSliceBytes">;
 }
 
 export interface OperatingSystem {
@@ -58,7 +67,7 @@ export interface OperatingSystem {
     readonly copy: (source: string, path: string) => void;
   };
   readonly newGrpcServer: GrpcServerFactory;
-  readonly newFairScheduler: () => FairScheduler;
+  readonly tuning: MemberTuning;
   /** Creates the engine. The simulator overrides this to change sizes and observe the node. */
   readonly createEngine: (parts: EngineDependencies) => Engine;
 }
@@ -109,6 +118,6 @@ export const REAL_OPERATING_SYSTEM: OperatingSystem = {
     copy: copyClusterSecret,
   },
   newGrpcServer,
-  newFairScheduler: () => new FairScheduler(),
+  tuning: {},
   createEngine,
 };

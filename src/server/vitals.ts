@@ -20,7 +20,7 @@ export function collectVitals(
   const { quotaBytes } = options.config.space;
   const { longestRecentFsyncMsIfDiskSlow } = fsyncMonitor;
   const { earliestExpiry } = certificateMonitor;
-  const { connectionCountWithoutOverflow, maxConnections } = sharedConnectionLimit();
+  const { connectionCountWithoutOverflow, maxConnections } = sharedConnectionLimit.get();
   return {
     memoryBytes: system.anonymousMemoryBytes(),
     memoryLimitBytes: resources.memoryLimitBytes,

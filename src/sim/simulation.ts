@@ -34,7 +34,6 @@ import { SimClient, type ClientKind } from "./world/clients/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
 import { runLockContender } from "./world/clients/contender.ts";
 import { DirectToServerClient } from "./world/clients/direct-client.ts";
-import { SimFrontend } from "./world/clients/frontend.ts";
 import { runHistoryReader } from "./world/clients/historian.ts";
 import { runLeaseWorkload } from "./world/clients/leaseholder.ts";
 import { runRangeWorkload } from "./world/clients/range-client.ts";
@@ -93,7 +92,7 @@ export function simulate(options: SimulationOptions): SimulationResult {
   return withAlgorithmThresholds(settings.hasSmallThresholds ? LOWERED_ALGORITHM_THRESHOLDS : {}, () => {
     if (settings.lifecycle !== null) return new LifecycleRun(seed, settings, onTrace).run();
     const simulation = new Simulation(options);
-    return simulation.result(simulation.run());
+    return simulation.result(simulation.cluster.clientProcess.run(() => simulation.run()));
   });
 }
 
@@ -104,7 +103,7 @@ class Simulation {
   readonly #trace: SimTrace;
   readonly #afterEachActionOrFault: SimulationOptions["afterEachActionOrFault"];
   readonly #operationHistory = new OperationHistory();
-  readonly #cluster: SimCluster;
+  readonly cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
   /** The server in which the last event ran. */
   #serverOfLastEvent: SimServer | null = null;
@@ -121,7 +120,7 @@ class Simulation {
     this.#settings = settings;
     this.#trace = new SimTrace(onTrace ?? null);
     this.#afterEachActionOrFault = afterEachActionOrFault;
-    this.#cluster = this.#createCluster(new Random(seed, 2));
+    this.cluster = this.#createCluster(new Random(seed, 2));
   }
 
   #createCluster(random: Random): SimCluster {
@@ -149,19 +148,19 @@ class Simulation {
   run(): Violation | null {
     try {
       this.#throwIfFailed();
-      for (const server of this.#cluster.servers) server.start();
+      for (const each of [...this.cluster.servers, ...this.cluster.frontends]) each.start();
       const clients = this.#newClients();
       const directClients = this.#startWorkloadClients();
-      const watchers = range(this.#settings.watchers).map((id) => new SimWatcher(id, this.#cluster));
-      this.#cluster.recordTraceEvent({
+      const watchers = range(this.#settings.watchers).map((id) => new SimWatcher(id, this.cluster));
+      this.cluster.recordTraceEvent({
         subject: PHASE_EVENT_SUBJECT,
         what: "clients work while random faults happen",
       });
-      const randomFaults = new RandomFaults(this.#cluster);
+      const randomFaults = new RandomFaults(this.cluster);
       this.#randomFaults = randomFaults;
       this.#runUntil(this.#settings.faultPhaseUs, () => false);
       const healed = new HealedCluster({
-        cluster: this.#cluster,
+        cluster: this.cluster,
         clients,
         directClients,
         watchers,
@@ -190,28 +189,24 @@ class Simulation {
       hash: this.#trace.hash,
       events: this.#eventCount,
       virtualUs: this.#timeline.nowUs,
-      elections: this.#cluster.checks.electionChecker.electionCount,
+      elections: this.cluster.checks.electionChecker.electionCount,
       operations: {
         done: count("ok", "swapped", "notSwapped"),
         unknown: count("unknown", "unanswered"),
         failed: count("failed"),
       },
       enabledFaultKinds: enabledFaults(this.#settings),
-      faultCounter: this.#cluster.faultCounter,
+      faultCounter: this.cluster.faultCounter,
       violation,
     };
   }
 
   #newClients(): readonly SimClient[] {
-    const { random } = this.#cluster;
+    const { random } = this.cluster;
     const { clients, retryWindow } = this.#settings;
-    const frontends = this.#newFrontends();
     const kinds =
       retryWindow < NEVER_EVICTING_RETRY_WINDOW_SIZE ? CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW : CLIENT_KINDS;
-    return range(clients).map((id) => {
-      const frontend = random.pick(frontends);
-      return new SimClient(id, random.pick(kinds), this.#cluster, this.#operationHistory, frontend);
-    });
+    return range(clients).map((id) => new SimClient(id, random.pick(kinds), this.cluster, this.#operationHistory));
   }
 
   #startWorkloadClients(): readonly DirectToServerClient[] {
@@ -220,8 +215,8 @@ class Simulation {
       name: string,
       work: (client: DirectToServerClient) => Promise<void>,
     ): DirectToServerClient => {
-      const client = new DirectToServerClient(name, this.#cluster);
-      work(client).catch(this.#cluster.fail);
+      const client = new DirectToServerClient(name, this.cluster);
+      work(client).catch(this.cluster.fail);
       return client;
     };
     return [
@@ -234,24 +229,15 @@ class Simulation {
       ...range(administrators).map((id) => begin(`administrator ${id}`, runAuthAdministrator)),
       ...range(rangeClients).map((id) => begin(`range client ${id}`, runRangeWorkload)),
       ...range(contenders).map((id) => begin(`contender ${id}`, runLockContender)),
-      ...startTenants(this.#cluster),
+      ...startTenants(this.cluster),
     ];
-  }
-
-  #newFrontends(): readonly [SimFrontend, ...SimFrontend[]] {
-    const { frontends, frontendRestart } = this.#settings;
-    let lastRouterId = 0;
-    const nextRouterId = (): number => (lastRouterId += 1);
-    const newFrontend = (): SimFrontend =>
-      new SimFrontend(this.#cluster.random, frontendRestart, nextRouterId);
-    return [newFrontend(), ...range(frontends - 1).map(newFrontend)];
   }
 
   /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */
   #runUntil(durationUs: number, isDone: () => boolean): boolean {
     // `afterEachActionOrFault` must be called after every injected fault, and a fault may have been injected since this method last
     // ran.
-    this.#afterEachActionOrFault?.(this.#cluster);
+    this.#afterEachActionOrFault?.(this.cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {
       const action = requireDefined(this.#timeline.advanceToNextAction(), "a cluster always has a timer");
@@ -259,7 +245,7 @@ class Simulation {
       check("Convergence", this.#eventCount < MAX_EVENTS, () => `more than ${MAX_EVENTS} events`);
       action();
       drainMicrotasks();
-      this.#afterEachActionOrFault?.(this.#cluster);
+      this.#afterEachActionOrFault?.(this.cluster);
       this.#throwIfFailed();
       if (this.#serverOfLastEvent === null) continue;
       this.#checkAfterEvent(this.#serverOfLastEvent);
@@ -274,18 +260,19 @@ class Simulation {
   }
 
   #checkAfterEvent(server: SimServer): void {
-    if (server.node === null) return;
-    const { checks } = this.#cluster;
-    const status = checks.checkAfterEvent(checks.nodeViewIncludingEvictedEntries(server.node));
+    const { state } = server;
+    if (state.kind !== "running") return;
+    const { checks } = this.cluster;
+    const status = checks.checkAfterEvent(checks.nodeViewIncludingEvictedEntries(state.node));
     this.#trace.addToHash(server.id);
     this.#trace.addToHash(status.currentTerm);
     this.#trace.addToHash(status.commitIndex * 4096 + status.lastLogIndex);
     if (!server.isStopping)
-      checks.timeoutChecker.checkAfterEvent(server, status, checks.electionChecker.abstains(server.id));
+      checks.timeoutChecker.checkAfterEvent(state.observer, status, checks.electionChecker.abstains(server.id));
   }
 
   #checkFinalState(): void {
-    const { checks, servers } = this.#cluster;
+    const { checks, servers } = this.cluster;
     const members = new Set(checks.configurationTracker.committedConfiguration.map(({ id }) => id));
     const states = servers.flatMap(({ id, state }) =>
       state.kind === "running" && members.has(id)
@@ -311,7 +298,7 @@ class Simulation {
    * linearizability check, this covers values that no client read.
    */
   #checkWritesAppliedOnce(): void {
-    const { model } = this.#cluster.checks.stateMachineChecker;
+    const { model } = this.cluster.checks.stateMachineChecker;
     for (const operation of this.#operationHistory.operations) {
       if (operation.kind === "get" || operation.value === null) continue;
       const times = model.countPutsOfValue(operation.value);

@@ -1,5 +1,6 @@
 /** The event trace of a simulated run. All events feed one hash, which shows whether two runs behaved identically. */
 import type { PeerReply, PeerRequest } from "../engine/node/peer-message.ts";
+import { outsideSimulation } from "./world/os/host-process.ts";
 
 export interface TraceEvent {
   readonly atUs: number;
@@ -37,7 +38,7 @@ export class SimTrace {
     this.#addTextToHash(event.subject);
     this.#addTextToHash(event.what);
     if (event.message !== undefined) this.#addTextToHash(event.message.kind);
-    this.#onEvent?.({ atUs, ...event });
+    if (this.#onEvent !== null) outsideSimulation(() => this.#onEvent?.({ atUs, ...event }));
   }
 
   addToHash(value: number): void {

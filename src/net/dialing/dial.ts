@@ -8,9 +8,9 @@
 import type { Timer } from "../../base/clock.ts";
 import { splitAddress } from "../grpc/client/client-socket.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
-import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
+import { SocketConnection, type GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
 import { verifyPeerIdentity } from "./identity-check.ts";
-import type { Network, DialRoute } from "./network.ts";
+import { openByteStream, type Network, type DialRoute } from "./network.ts";
 import type { DialSuccess, PeerDialFailure, IdentityCheckResult, ClusterAndMemberId } from "./outcome.ts";
 
 /**
@@ -136,11 +136,12 @@ export class Dial {
               roundTripMs: clock.nowMs() - readyAtMs,
             },
       );
-    const connection = this.#network.connect(route, ip, settings, timeoutMs, (failure) => {
+    const socket = openByteStream(route, ip);
+    const connection: ClientConnection = new SocketConnection(socket, route.address, settings, timeoutMs, (failure) => {
       readyAtMs = clock.nowMs();
       if (failure !== null || expectedMember === null || !connection.canOpenStream)
         settle(failure ?? { processId: null });
-      else verifyPeerIdentity(this.#network, connection, expectedMember, timeoutMs, settle);
+      else verifyPeerIdentity(connection, expectedMember, timeoutMs, settle);
     });
     this.#outcomeByIp.set(ip, null);
     this.#connections.push(connection);

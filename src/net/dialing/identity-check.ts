@@ -3,19 +3,17 @@
  * The check calls Status, which all releases serve.
  */
 import { requireDefined } from "../../base/assert.ts";
-import type { CallEnd } from "../grpc/client/client-call.ts";
+import { ClientCall, type CallEnd } from "../grpc/client/client-call.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
 import { UnaryResponseHandler } from "../grpc/client/unary-call.ts";
 import { HTTP2_REQUIRED_ERROR, STATUS } from "../grpc/status.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";
-import type { Network } from "./network.ts";
 import type { PeerDialFailure, IdentityCheckResult, ClusterAndMemberId } from "./outcome.ts";
 
 const MAX_STATUS_BYTES = 4 * 1024 * 1024;
 
 export function verifyPeerIdentity(
-  network: Pick<Network, "newCall">,
   connection: ClientConnection,
   wanted: ClusterAndMemberId,
   timeoutMs: number,
@@ -35,7 +33,7 @@ export function verifyPeerIdentity(
   const response = new UnaryResponseHandler((answer, end) =>
     done(answer === null ? classifyStatusError(end) : read(answer)),
   );
-  const call = network.newCall(response, { timeoutMs }, MAX_STATUS_BYTES, () => {});
+  const call = new ClientCall(response, { timeoutMs }, MAX_STATUS_BYTES, () => {});
   connection.startCall(call, path);
   call.send(frameRequestZeroCopy({}), true);
 }

@@ -1,10 +1,6 @@
-/** The interface through which a process connects to other processes. os-network.ts and the simulator implement it. */
+/** What a process knows about other processes' addresses, and how it opens a connection to one. */
 import type { Clock } from "../../base/clock.ts";
-import type { ClientCall } from "../grpc/client/client-call.ts";
-import type { ClientTls } from "../grpc/client/client-socket.ts";
-import type { ClientConnection, ConnectCallback } from "../grpc/client/connector.ts";
-import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
-import type { IdleConnectionEndReason } from "../grpc/client/client-hold.ts";
+import { openPlaintextSocket, openTls, type ClientTls } from "../grpc/client/client-socket.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { Peers } from "./peer.ts";
 import type { Resolver } from "./resolver.ts";
@@ -19,22 +15,15 @@ export interface DialRoute {
   readonly connectionOpenedByPeer: ByteStream | null;
 }
 
+/** os-network.ts has the one for real processes. The simulator gives each process its own. */
 export interface Network {
   readonly clock: Clock;
   readonly resolver: Resolver;
   readonly peers: Peers;
-  connect(
-    route: DialRoute,
-    ip: string,
-    settings: GrpcConnectionSettings,
-    timeoutMs: number,
-    done: ConnectCallback,
-  ): ClientConnection;
-  /** Holds an idle connection to detect the peer's exit (`monitorIdleConnection`). Returns a function that closes it. */
-  connectToDetectPeerExit(
-    route: DialRoute,
-    ip: string,
-    onEnd: (end: IdleConnectionEndReason) => void,
-  ): () => void;
-  newCall(...parts: ConstructorParameters<typeof ClientCall>): ClientCall;
+}
+
+export function openByteStream({ address, tls, connectionOpenedByPeer }: DialRoute, ip: string): ByteStream {
+  return (
+    connectionOpenedByPeer ?? (tls === null ? openPlaintextSocket(address, ip) : openTls(address, tls, ip))
+  );
 }

@@ -1,13 +1,8 @@
-/** Implements Network with the operating system's sockets and name resolution. */
+/** Implements Network with the operating system's name resolution. */
 import { isIP, type LookupFunction } from "node:net";
-import { ClientCall } from "../grpc/client/client-call.ts";
-import { openPlaintextSocket, openTls } from "../grpc/client/client-socket.ts";
-import { SocketConnection } from "../grpc/client/socket-connection.ts";
-import { monitorIdleConnection } from "../grpc/client/client-hold.ts";
-import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { NameService } from "../grpc/tls/tls-source.ts";
 import { systemClock } from "../system-clock.ts";
-import type { Network, DialRoute } from "./network.ts";
+import type { Network } from "./network.ts";
 import { Peers } from "./peer.ts";
 import { Resolver } from "./resolver.ts";
 import { SystemNameResolver } from "./system-names.ts";
@@ -19,11 +14,6 @@ export const OS_NETWORK: Network = {
   clock: systemClock,
   resolver,
   peers: new Peers(systemClock),
-  connect: (route, ip, settings, timeoutMs, done) =>
-    new SocketConnection(openByteStream(route, ip), route.address, settings, timeoutMs, done),
-  connectToDetectPeerExit: (route, ip, onEnd) => monitorIdleConnection(openByteStream(route, ip), onEnd),
-  newCall: (handler, options, maxMessageBytes, onTimeout) =>
-    new ClientCall(handler, options, maxMessageBytes, onTimeout),
 };
 
 /** The reverse lookups in flight, by IP address. */
@@ -52,10 +42,4 @@ export function createNodeJsDnsLookup(): LookupFunction {
     };
     void OS_NAME_SERVICE.lookUp(host).then(answer);
   };
-}
-
-function openByteStream({ address, tls, connectionOpenedByPeer }: DialRoute, ip: string): ByteStream {
-  return (
-    connectionOpenedByPeer ?? (tls === null ? openPlaintextSocket(address, ip) : openTls(address, tls, ip))
-  );
 }

@@ -12,7 +12,7 @@ import { check } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { parseResponseHeader, parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
-import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
 import type { StoredObjects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween, ObservedStoreStates, type ObservedStoreState } from "./observed-states.ts";

@@ -17,7 +17,7 @@ import type { UndoFaultCallback } from "../lifecycle/fault.ts";
 import { copyVolumes, restoreVolumes, restartMajorityOnStaleVolumes } from "../lifecycle/rollback.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
-import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
 import { RestoreAuditor } from "./auditor.ts";
 import { runBackupForgetForLostClusters, runCheckCommandAndVerifyVerdict } from "./check-command.ts";
 import { checkArchiveGapsAreReported } from "./gap-report.ts";

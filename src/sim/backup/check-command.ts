@@ -4,7 +4,7 @@ import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { clusterProblems } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
-import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
 import type { RestoreAuditor } from "./auditor.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween } from "./observed-states.ts";

@@ -5,7 +5,7 @@ import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.
 import { informationalClusterNotices } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
-import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
 import type { RestoreAuditor } from "./auditor.ts";
 import { memberStatuses } from "./check-command.ts";
 import type { SimArchive } from "./sim-archive.ts";

@@ -13,9 +13,10 @@ import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
-import { SimProcess } from "../world/process.ts";
-import { SimDialer } from "../world/rpc/sim-dialer.ts";
-import { STUB_CLUSTER_SECRET, wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
+import type { SimProcess } from "../world/process.ts";
+import { SimDialer } from "../world/os/sim-dialer.ts";
+import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
+import { STUB_CLUSTER_SECRET } from "../world/os/system.ts";
 import { FaultyObjectStore, type StoredObjects } from "./faulty-store.ts";
 
 const ARCHIVE_LIST_INTERVAL_MS = 3000;
@@ -59,9 +60,9 @@ export class SimArchive {
 
   startAgent(key: number = this.encryptionKeyId): void {
     const { environment, network, machines } = this.#site;
-    const { timeline, random, recordTraceEvent, fail } = environment;
-    const clock = new SimProcess(timeline, 1, () => {});
-    const dialer = new SimDialer(network, { host: "agent", clock }, null);
+    const { random, recordTraceEvent, fail } = environment;
+    const clock = network.startProcess("agent");
+    const dialer = new SimDialer(clock);
     const addresses = machines.map(({ address }) => address);
     const log = (what: string, detail?: LogFields): void => {
       this.mayHaveGap ||= what.startsWith("the archive has a gap");
@@ -96,7 +97,7 @@ export class SimArchive {
     this.#agents.set(agent, clock);
     this.retentionMsOfRunningAgents.push(keepMs);
     this.noAgentSinceMs = Infinity;
-    agent.run().catch(nullIfRaftKvError).catch(fail);
+    clock.run(() => agent.run()).catch(nullIfRaftKvError).catch(fail);
   }
 
   /** Stops all backup agents. Resolves to whether one of them reported that the archive has every write. */

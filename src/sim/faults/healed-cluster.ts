@@ -7,7 +7,7 @@ import { check } from "../checks/violation.ts";
 import { NOSPACE_ALARM } from "../model/store-model.ts";
 import { MIN_CLUSTER_SIZE_TO_REPLACE_SERVER, type DiskSettings, type NetworkSettings } from "../settings.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
-import { MAX_ETCD_ATTEMPT_TIMEOUT_US, type SimClient } from "../world/clients/client.ts";
+import { MAX_ATTEMPT_TIMEOUT_US, type SimClient } from "../world/clients/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { DirectToServerClient } from "../world/clients/direct-client.ts";
 import { MAX_LEASE_TTL_US } from "../world/clients/leaseholder.ts";
@@ -121,17 +121,17 @@ export class HealedCluster {
       const mustSucceed =
         voters.length >= MIN_CLUSTER_SIZE_TO_REPLACE_SERVER &&
         this.runningVoters.length === voters.filter((voter) => voter !== id).length;
-      void server.repair();
+      server.repair();
       // Allow time for one full snapshot transfer per running member, because a rebuild may try each member's snapshot.
       const allowedUs = CONVERGENCE_TIMEOUT_US + this.runningMembers.length * this.maxCatchUpUs;
       this.runUntil(
         mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, BEST_EFFORT_REPAIR_TIMEOUT_US),
-        () => !server.fileRecovery.isRunning,
+        () => !server.isGettingFiles,
       );
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
         return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
       });
-      server.fileRecovery.endAttempt();
+      if (server.isGettingFiles) server.kill();
       this.runUntilConverged(`after server ${id} was replaced`);
     }
   }
@@ -280,7 +280,7 @@ export class HealedCluster {
       // Wait longer if a client is still busy. It may be calling only removed servers, and then has to wait for its
       // last attempt to time out.
       agreeWithin(allowedUs) ||
-        (this.clients.some(({ isIdle }) => !isIdle) && agreeWithin(MAX_ETCD_ATTEMPT_TIMEOUT_US)),
+        (this.clients.some(({ isIdle }) => !isIdle) && agreeWithin(MAX_ATTEMPT_TIMEOUT_US)),
       () => {
         return `the servers do not agree ${(allowedUs / 1e6).toFixed(1)} s ${what}: ${this.describe()}`;
       },
@@ -334,7 +334,7 @@ export class HealedCluster {
    */
   get hasConverged(): boolean {
     const { clients, directClients, randomFaults, cluster } = this.#dependencies;
-    if (randomFaults.isOperatorBusy || cluster.network.hasMessagesDelayedByPartition) return false;
+    if (randomFaults.isOperatorBusy || cluster.network.hasDelayedMessages) return false;
     if (!clients.every((client) => client.isIdle) || !directClients.every((client) => client.isIdle))
       return false;
     const { leader } = this;

@@ -15,7 +15,6 @@ import {
 } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import { addressOfNonBootstrapMember } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import type { FaultKind } from "./fault-kinds.ts";
 import type { DamagedServers } from "./file-damage.ts";
@@ -41,7 +40,7 @@ const RETRYABLE_REFUSALS: ReadonlySet<MembershipChangeRefusal> = new Set([
   "notCaughtUp",
 ]);
 /**
- * The changes that the simulated operator makes. "move" is left out because simulated servers have no real addresses,
+ * The changes that the simulated operator makes. "move" is left out because these servers never change their addresses,
  * and "reincarnate" because a rejoining member requests it, not an operator.
  */
 type MembershipChange = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
@@ -157,15 +156,12 @@ export class MembershipActions {
 
   /** Adds a server as a non-voter, with its old files or with new ones, and usually promotes it. */
   async #addMember(server: SimServer): Promise<void> {
-    const { random, checks } = this.#cluster;
-    const { id, state } = server;
+    const { random } = this.#cluster;
+    const { id, state, address } = server;
     const needsNewFiles = state.kind === "empty" || state.kind === "refused" || random.chance(0.5);
     if (needsNewFiles && !(await this.#tryRecreateFilesOfRemovedServer(server))) return;
     // In 10 % of cases, do not start the server, to test adding a member that is down.
     if (!random.chance(0.1)) server.start();
-    const isFirstMember =
-      findMemberById(checks.configurationTracker.committedConfigurationAt(0), id) !== null;
-    const address = isFirstMember ? "" : addressOfNonBootstrapMember(id);
     const isAdded = await this.#changeMembershipWithRetries({ kind: "add", id, address });
     if (isAdded && random.chance(0.8)) await this.#changeMembershipWithRetries({ kind: "promote", id });
   }

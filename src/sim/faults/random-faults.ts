@@ -51,9 +51,10 @@ export class RandomFaults {
     this.#isStopped = true;
     this.#operatorActions.stop();
     this.#cluster.network.heal();
+    for (const frontend of this.#cluster.frontends) frontend.start();
     for (const server of this.#cluster.servers) {
       // Abort running repairs, because they can change the membership. `HealedCluster` restarts them later.
-      server.fileRecovery.endAttempt();
+      if (server.isGettingFiles) server.kill();
       server.disk.removeCapacityLimit();
       server.resume();
       server.start();
@@ -73,7 +74,7 @@ export class RandomFaults {
   onServerRefusedToStart(server: SimServer): void {
     this.#afterRandomDelay(() => {
       if (server.state.kind !== "refused") return;
-      void server.repair();
+      server.repair();
       this.onServerRefusedToStart(server);
     });
   }

@@ -25,7 +25,6 @@ export function compactDuringSlowReads(healed: HealedCluster): void {
   const { server } = random.pick([leader, ...healed.runningVoters]);
   if (server.state.kind !== "running" || !random.chance(SLOW_READER_TEST_CHANCE)) return;
   healed.beginPhase(`server ${server.id} reads slowly while keys are compacted: its answers must stay right`);
-  const { cpuTimeClock } = server.state.services;
   const client = new DirectToServerClient("slow reader", cluster, [server], CONVERGENCE_TIMEOUT_US);
   const watcher = new SimWatcher(settings.watchers, cluster, [server], WATCHES_PER_WATCHER);
   const operations = new RandomOperations(cluster);
@@ -36,7 +35,7 @@ export function compactDuringSlowReads(healed: HealedCluster): void {
     Object.assign(cluster.historyLimits, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < COMPACTION_ROUNDS; round += 1) {
     commit({ kind: "operation", operation: operations.randomBulkPutTxn(0.8) });
-    cpuTimeClock.fixedTurnDurationUs = healed.meanReplicationLatencyUs * random.pick([0.02, 0.1, 0.5, 4]);
+    server.taskTurnUs = healed.meanReplicationLatencyUs * random.pick([0.02, 0.1, 0.5, 4]);
     for (let read = 0; read < READS_PER_ROUND; read += 1) sendRandomRead(client, operations).catch(fail);
     sendAndCheckOperation(client, operations.randomReadAndDeleteTxn()).catch(fail);
     healed.runFor(random.int(1, 3 * healed.meanReplicationLatencyUs));
@@ -46,7 +45,7 @@ export function compactDuringSlowReads(healed: HealedCluster): void {
     });
     commit({ kind: "compact", revision: checks.stateMachineChecker.model.revision });
   }
-  cpuTimeClock.fixedTurnDurationUs = null;
+  server.taskTurnUs = null;
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => client.isIdle);
   watcher.stop();
   Object.assign(cluster.historyLimits, settings.history);

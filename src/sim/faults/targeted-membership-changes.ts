@@ -15,7 +15,6 @@ import type { ConfigurationChangeOutcome } from "../../engine/node/pending-propo
 import { findMemberById, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
-import { addressOfNonBootstrapMember } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "./healed-cluster.ts";
 
@@ -228,13 +227,7 @@ function addServer(healed: HealedCluster, leader: ServerWithNode, server: SimSer
   } else {
     server.start();
   }
-  const isFirstMember =
-    findMemberById(healed.cluster.checks.configurationTracker.committedConfigurationAt(0), id) !== null;
-  changeMembershipOrFail(healed, leader, {
-    kind: "add",
-    id,
-    address: isFirstMember ? "" : addressOfNonBootstrapMember(id),
-  });
+  changeMembershipOrFail(healed, leader, { kind: "add", id, address: server.address });
   healed.runUntilConverged(`after server ${id} was added`);
   // Look up the leader again. If the added server has kept files from an earlier membership, its term may have been
   // higher than the leader's, which forces an election.

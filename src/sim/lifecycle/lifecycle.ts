@@ -127,7 +127,7 @@ export class LifecycleRun {
     while (this.#roundsLeft > 0 && this.#failure === null) {
       const site = new ClusterSite(this.#environment, members);
       for (const machine of [...site.machines, site.spareMachine]) machine.isDurabilityCheckEnabled = true;
-      await this.#runRoundsOnCluster(site).catch(this.#environment.fail);
+      await site.clock.run(() => this.#runRoundsOnCluster(site)).catch(this.#environment.fail);
       site.close();
       this.#currentRound = null;
     }

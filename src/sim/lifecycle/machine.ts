@@ -8,13 +8,14 @@ import type { ServerOptions, ServerOptionsWithoutId } from "../../server/options
 import type { AutoJoinSettings } from "../../server/lifecycle/model/platform.ts";
 import type { ServingMember } from "../../server/server.ts";
 import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "../settings.ts";
-import { dnsNameOf } from "../world/rpc/address-plan.ts";
-import { SimProcess } from "../world/process.ts";
+import { dnsNameOf } from "../world/os/address-plan.ts";
+import type { HostProcess } from "../world/os/host-process.ts";
+import type { SimProcess } from "../world/process.ts";
 import { forbidReopeningPorts } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { WriteLedger } from "./ledger.ts";
-import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
-import { PEER_PORT, simulatedServerOptions } from "../world/rpc/system.ts";
+import type { TcpNetwork } from "../world/os/tcp-network.ts";
+import { PEER_PORT, simulatedServerOptions } from "../world/os/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
 import type { MemberCreationMethod, StartupIntent } from "../../server/lifecycle/model/intent.ts";
 
@@ -43,7 +44,7 @@ export interface MachineFlags {
 }
 
 interface MemberProcess {
-  readonly simProcess: SimProcess;
+  readonly simProcess: HostProcess;
   readonly stopController: AbortController;
   readonly exited: PromiseWithResolvers<void>;
   server: ServingMember | null;
@@ -79,11 +80,11 @@ export class SimMachine {
   /** Called when a process ends by itself. */
   onExit: () => void = () => {};
   readonly #urlHost: string;
-  readonly #network: RpcNetwork;
+  readonly #network: TcpNetwork;
   #process: MemberProcess | null = null;
   #restartsOnExit = false;
 
-  constructor(host: string, network: RpcNetwork, ledger: WriteLedger) {
+  constructor(host: string, network: TcpNetwork, ledger: WriteLedger) {
     this.host = host;
     const { settings } = network.environment;
     this.#urlHost =
@@ -104,7 +105,7 @@ export class SimMachine {
   start(): void {
     this.#restartsOnExit = true;
     if (this.#process !== null || this.ignoresStartRequests) return;
-    const clock = new SimProcess(this.#network.environment.timeline, 1, () => {});
+    const clock = this.#network.startProcess(this.host);
     const member: MemberProcess = {
       simProcess: clock,
       stopController: new AbortController(),
@@ -118,7 +119,7 @@ export class SimMachine {
       member.server = await startMember(this.#buildMemberOptions(member));
       await member.server.stopped;
     };
-    run().then(
+    clock.run(run).then(
       () => this.#handleExit(member, null),
       (error: unknown) => this.#handleExit(member, error),
     );
@@ -130,8 +131,10 @@ export class SimMachine {
     const member = this.#process;
     if (member === null) return;
     this.#trace("is asked to stop");
-    member.stopController.abort();
-    member.server?.stop().catch((error: unknown) => this.#handleExit(member, error));
+    member.simProcess.run(() => {
+      member.stopController.abort();
+      member.server?.stop().catch((error: unknown) => this.#handleExit(member, error));
+    });
     member.simProcess.setTimer(graceMs, () => this.kill());
     await member.exited.promise;
   }
@@ -180,7 +183,6 @@ export class SimMachine {
     if (member.server !== null && this.isDurabilityCheckEnabled) this.#checkSyncedEndFile();
     member.simProcess.kill();
     this.drive.disk.killAllProcesses();
-    this.#network.onProcessEnded(member.simProcess);
     member.exited.resolve();
     timeline.schedule(
       error instanceof NeedsRebuildError ? REBUILD_RESTART_DELAY_US : RESTART_DELAY_US,
@@ -208,8 +210,7 @@ export class SimMachine {
       freeBytes: () => drive.disk.freeBytes,
     };
     const simulated = simulatedServerOptions(
-      this.#network,
-      { host, clock: simProcess },
+      simProcess,
       storage,
       urls,
       this.onLog,
@@ -273,9 +274,6 @@ function configFromSettings({ snapshot, history }: SimulationSettings): Config {
     // Halve the default heartbeat rate, because heartbeats account for most of a simulation's events.
     raft: { tickMs: 100, heartbeatMs: 200, electionTimeoutMinMs: 400, electionTimeoutMaxMs: 700 },
     tracksUsageStatistics: false,
-    // Disable the warnings about slow operations. They depend on real time and are written to the simulated disk, so
-    // runs would not be deterministic.
-    slowCallThresholds: { callMs: Infinity, applyMs: Infinity },
     history: { ...config.history, revisions: Math.max(30, history.revisions) },
     snapshot: { ...config.snapshot, entries, keepEntries: snapshot.keepEntries },
   };

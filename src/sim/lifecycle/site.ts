@@ -20,13 +20,13 @@ import {
   type SimEtcdRequest,
 } from "../world/clients/etcd-messages.ts";
 import { range } from "../world/cluster.ts";
-import { SimProcess } from "../world/process.ts";
+import type { HostProcess } from "../world/os/host-process.ts";
 import { WriteLedger } from "./ledger.ts";
 import { SimMachine } from "./machine.ts";
-import { RpcNetwork } from "../world/rpc/rpc-network.ts";
-import { SimDialer } from "../world/rpc/sim-dialer.ts";
-import { OPERATOR_HOST } from "../world/rpc/address-plan.ts";
-import { STUB_CLUSTER_SECRET } from "../world/rpc/system.ts";
+import { TcpNetwork } from "../world/os/tcp-network.ts";
+import { SimDialer } from "../world/os/sim-dialer.ts";
+import { OPERATOR_HOST } from "../world/os/address-plan.ts";
+import { STUB_CLUSTER_SECRET } from "../world/os/system.ts";
 import { grpcPathForMethod } from "../world/clients/etcd-call.ts";
 
 const CALL_TIMEOUT_MS = 2000;
@@ -39,13 +39,13 @@ const RECOVERY_TIMEOUT_MS = 90_000;
 
 export class ClusterSite {
   readonly environment: SimEnvironment;
-  readonly network: RpcNetwork;
+  readonly network: TcpNetwork;
   readonly ledgerOfWrites: WriteLedger;
   readonly machines: readonly [SimMachine, ...SimMachine[]];
   /** A machine outside the cluster, for example to start a clone of a member. */
   readonly spareMachine: SimMachine;
-  /** The clock of the operator and the clients. */
-  readonly clock: SimProcess;
+  /** The process of the operator and the clients. Code that calls a member must run in it. */
+  readonly clock: HostProcess;
   readonly authenticator: Authenticator;
   /** Hosts whose packets are dropped. */
   readonly isolatedHosts: Set<string>;
@@ -59,14 +59,14 @@ export class ClusterSite {
     this.isolatedHosts = neighbour?.isolatedHosts ?? new Set();
     this.network =
       neighbour?.network ??
-      new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.isolatedHosts.has(host)));
+      new TcpNetwork(environment, (...hosts) => hosts.some((host) => this.isolatedHosts.has(host)));
     this.ledgerOfWrites = new WriteLedger(environment);
     const machine = (host: string): SimMachine =>
       new SimMachine(neighbour === null ? host : `far-${host}`, this.network, this.ledgerOfWrites);
     this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
     this.spareMachine = machine("spare");
-    this.clock = new SimProcess(environment.timeline, 1, () => {});
-    const dialer = new SimDialer(this.network, { host: OPERATOR_HOST, clock: this.clock }, null);
+    this.clock = this.network.startProcess(OPERATOR_HOST);
+    const dialer = new SimDialer(this.clock);
     this.authenticator = new Authenticator({ dialer, clusterSecretPath: null }, STUB_CLUSTER_SECRET);
   }
 

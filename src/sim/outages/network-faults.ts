@@ -2,7 +2,7 @@
 import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
-import type { DnsFault } from "../world/rpc/address-plan.ts";
+import type { DnsFault } from "../world/os/address-plan.ts";
 
 const STALE_DNS_DURATION_MS = 5000;
 
@@ -81,8 +81,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
 
   connectionsReset(context) {
     const hosts = new Set(pickSomeHealthyMachines(context).map(({ host }) => host));
-    for (const port of context.site.network.ports.values())
-      if (hosts.has(port.host)) for (const reset of port.onCloseCallbacks) reset();
+    context.site.network.resetConnections((host) => hosts.has(host));
   },
 
   rebooted: (context) => reboot(context, pickSomeHealthyMachines(context)),

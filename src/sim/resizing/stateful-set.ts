@@ -5,8 +5,8 @@ import { Violation } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import type { Volume } from "../lifecycle/volume.ts";
-import { dnsNameOf } from "../world/rpc/address-plan.ts";
-import { PEER_PORT } from "../world/rpc/system.ts";
+import { dnsNameOf } from "../world/os/address-plan.ts";
+import { PEER_PORT } from "../world/os/system.ts";
 import { SimPlatform } from "./sim-platform.ts";
 
 const TERMINATION_GRACE_MS = 30_000;

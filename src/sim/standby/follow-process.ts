@@ -8,9 +8,9 @@ import type { ClusterLinkOptions } from "../../standby/rpc/link.ts";
 import type { StandbySyncDependencies } from "../../standby/dependencies.ts";
 import { createMemoryScratchFile } from "../backup/sim-archive.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
-import { SimProcess } from "../world/process.ts";
-import { SimDialer } from "../world/rpc/sim-dialer.ts";
-import { STUB_CLUSTER_SECRET } from "../world/rpc/system.ts";
+import type { HostProcess } from "../world/os/host-process.ts";
+import { SimDialer } from "../world/os/sim-dialer.ts";
+import { STUB_CLUSTER_SECRET } from "../world/os/system.ts";
 
 export const STANDBY_AGENT_HOST = "follow";
 const PORT_PROBE_TIMEOUT_MS = 1000;
@@ -20,14 +20,14 @@ export type FollowCommandFunction = (parts: StandbySyncDependencies) => Promise<
 export class FollowCommandProcess {
   hasEnded = false;
   hasSucceeded = false;
-  readonly #simProcess: SimProcess;
+  readonly #simProcess: HostProcess;
 
   constructor(source: ClusterSite, standby: ClusterSite, name: string, command: FollowCommandFunction) {
-    const { timeline, fail } = source.environment;
-    this.#simProcess = new SimProcess(timeline, 1, () => {});
+    const { fail } = source.environment;
+    this.#simProcess = source.network.startProcess(STANDBY_AGENT_HOST);
     const parts = createStandbySyncDependencies(source, standby, name, this.#simProcess);
     parts.log.info("starts");
-    command(parts)
+    this.#simProcess.run(() => command(parts))
       .then(
         () => (this.hasSucceeded = true),
         (error: unknown) => parts.log.error(`exits: ${raftKvErrorOrRethrow(error).message}`),
@@ -46,11 +46,11 @@ function createStandbySyncDependencies(
   source: ClusterSite,
   standby: ClusterSite,
   subject: string,
-  clock: SimProcess,
+  clock: HostProcess,
 ): StandbySyncDependencies {
   const { network } = source;
   const { random, recordTraceEvent } = source.environment;
-  const dialer = new SimDialer(network, { host: STANDBY_AGENT_HOST, clock }, null);
+  const dialer = new SimDialer(clock);
   const sideOf = (name: ClusterLinkOptions["name"], { machines }: ClusterSite): ClusterLinkOptions => ({
     name,
     addresses: random.shuffle(machines).map(({ address }) => address),

@@ -6,7 +6,7 @@ import { RPC } from "../../net/methods.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { ProtoFields } from "../world/clients/etcd-messages.ts";
-import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
+import type { ArrivedCall } from "../world/os/tcp-network.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
@@ -26,12 +26,11 @@ export class SourceTrafficChecker {
   readonly snapshotRequestTimesMs: number[] = [];
   onSnapshotRequested: () => void = () => {};
   /**
-   * How many bytes each agent's watch may be behind the source. Each simulated process has its own clock object, which
-   * serves as the key. An operator's commands, such as a takeover, have no entry.
+   * How many bytes the watch of each agent's process may be behind the source. An operator's commands, such as a takeover, have no entry.
    */
   readonly backlogLimitBytesByAgent: WeakMap<object, number> = new WeakMap();
   readonly #source: ClusterSite;
-  /** The latest Watch call of each `raftkv follow` process. Each process has its own clock object, which serves as the key. */
+  /** The latest Watch call of each `raftkv follow` process. */
   readonly #lastWatchByProcess = new WeakMap<object, ArrivedCall>();
   /** For each connection, the source member's revision when the connection's first call arrived. */
   readonly #initialRevisionByConnection = new WeakMap<object, number>();
@@ -39,12 +38,12 @@ export class SourceTrafficChecker {
   constructor(source: ClusterSite, witness: StandbyChecker) {
     this.#source = source;
     source.network.onCallArrived = (arrived) => {
-      if (arrived.caller.host !== STANDBY_AGENT_HOST) return;
+      if (arrived.callerSocket.process.host !== STANDBY_AGENT_HOST) return;
       const machine = source.machines.find(({ host }) => host === arrived.serverHost);
       if (machine === undefined) return;
       this.callCount += 1;
       const present = witness.stateMachines.get(machine)?.revision ?? 0;
-      const revision = this.#initialRevisionByConnection.getOrInsert(arrived.connection, present);
+      const revision = this.#initialRevisionByConnection.getOrInsert(arrived.callerSocket, present);
       try {
         if (arrived.path === RPC.Watch.Watch.path) this.#checkWatch(arrived, revision);
         if (arrived.path === RPC.Maintenance.Snapshot.path) this.#checkSnapshotRate(arrived);
@@ -55,7 +54,8 @@ export class SourceTrafficChecker {
   }
 
   #checkWatch(arrived: ArrivedCall, revision: number): void {
-    const { caller, callState, message } = arrived;
+    const { callerSocket, message } = arrived;
+    const { process } = callerSocket;
     const [request] = new ProtoFields(message).repeatedMessageField(WATCH_FIELD_NUMBERS.create);
     check(
       "Source is spared",
@@ -64,16 +64,17 @@ export class SourceTrafficChecker {
     );
     const behind = revision - (request?.integerField(WATCH_FIELD_NUMBERS.startRevision) ?? 0);
     const isNear =
-      behind * MIN_WATCH_BYTES_PER_REVISION <= (this.backlogLimitBytesByAgent.get(caller.clock) ?? Infinity);
+      behind * MIN_WATCH_BYTES_PER_REVISION <= (this.backlogLimitBytesByAgent.get(process) ?? Infinity);
     check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
-    if (callState.isOver) return;
-    const isAlone = this.#lastWatchByProcess.get(caller.clock)?.callState.isOver ?? true;
+    if (callerSocket.isClosed) return;
+    const last = this.#lastWatchByProcess.get(process);
+    const isAlone = last === undefined || last.call.isOver || last.callerSocket.isClosed;
     check("Source is spared", isAlone, () => "a process has two watches");
-    this.#lastWatchByProcess.set(caller.clock, arrived);
+    this.#lastWatchByProcess.set(process, arrived);
   }
 
-  #checkSnapshotRate({ caller }: ArrivedCall): void {
-    if (!this.backlogLimitBytesByAgent.has(caller.clock)) return;
+  #checkSnapshotRate({ callerSocket }: ArrivedCall): void {
+    if (!this.backlogLimitBytesByAgent.has(callerSocket.process)) return;
     const nowMs = this.#source.clock.nowMs();
     const total = this.snapshotRequestTimesMs.push(nowMs);
     for (const [at, timeMs] of this.snapshotRequestTimesMs.entries()) {

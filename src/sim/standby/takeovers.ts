@@ -14,7 +14,7 @@ import { check } from "../checks/violation.ts";
 import type { TakeoverFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
-import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
 import {
   STANDBY_AGENT_HOST,
   type FollowCommandFunction,

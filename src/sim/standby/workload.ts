@@ -17,7 +17,7 @@ import {
   parseLeaseTtl,
   type SimEtcdRequest,
 } from "../world/clients/etcd-messages.ts";
-import { wallTimeWithoutDriftMs } from "../world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
 const PROTO_FIELDS_SELECTING_ALL_KEYS: readonly Field[] = [

@@ -1,18 +1,30 @@
-import { initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { InvariantCheckers } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { initialClusterVersionOption } from "../settings.ts";
-import { SimNetwork } from "./network.ts";
+import { Authenticator } from "../../auth/identity.ts";
+import type { GrpcClient } from "../../net/grpc/client/client.ts";
+import type { Metadata } from "../../net/grpc/metadata.ts";
+import { SimFrontend } from "./frontend.ts";
+import { addressOfServer, SimNetwork } from "./network.ts";
+import { OPERATOR_HOST } from "./os/address-plan.ts";
+import type { HostProcess } from "./os/host-process.ts";
+import { SimDialer } from "./os/sim-dialer.ts";
+import { STUB_CLUSTER_SECRET } from "./os/system.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
-import { serverIdFromHost } from "./file-recovery.ts";
-import { RpcNetwork } from "./rpc/rpc-network.ts";
 
 /** The simulated cluster, which is shared by the simulated clients, operators and fault injectors. */
 export interface SimCluster extends SimEnvironment {
   readonly network: SimNetwork;
   /** All servers, indexed by id: the initial members, then the spares. */
   readonly servers: readonly [SimServer, ...SimServer[]];
+  readonly frontends: readonly [SimFrontend, ...SimFrontend[]];
+  /** The process of the operator, and of the clients that need no address of their own. */
+  readonly clientProcess: HostProcess;
+  /** The connection to each member and frontend that those clients share for their unary calls. */
+  readonly sharedConnections: Map<object, GrpcClient>;
+  /** The metadata that proves the cluster's secret. Changes to users and roles cannot lock out a client that sends it. */
+  readonly rootCredentials: Metadata;
   readonly checks: InvariantCheckers;
   /** The limits on the revision history that each server keeps. Injected faults change these limits during a run. */
   readonly historyLimits: { revisions: number; bytes: number };
@@ -22,7 +34,7 @@ export interface SimCluster extends SimEnvironment {
 /** Creates the network, the servers, and the data files of the initial members. It does not start the servers. */
 export function createCluster(environment: SimEnvironment, hooks: ServerHooks): SimCluster {
   const { timeline, settings, random, faultCounter } = environment;
-  const members = initialConfiguration(range(settings.servers));
+  const members = range(settings.servers).map((id) => ({ id, address: addressOfServer(id), voter: true }));
   const { retryWindow, leaseSpeed } = settings;
   const checks = new InvariantCheckers({
     timeline,
@@ -35,14 +47,7 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
   const space = { quotaBytes: null, maxIndexBytes: null };
   const config = { history, retention: settings.retention, space };
   const servers = new Map<MemberId, SimServer>();
-  const network = new SimNetwork(environment, settings.network, (id) => {
-    const server = servers.get(id);
-    return server === undefined || server.node === null ? null : server;
-  });
-  const rpc = new RpcNetwork(environment, (from, to) => {
-    const [a, b] = [serverIdFromHost(from), serverIdFromHost(to)];
-    return !network.isLinkUp(a, b) || !network.isLinkUp(b, a);
-  });
+  const network = new SimNetwork(environment, settings.network);
   const newServer = (id: MemberId): SimServer => {
     const clockRate = 1 + (settings.clockDrift * random.int(-100, 100)) / 100;
     if (clockRate !== 1) faultCounter.increment("clockDrift");
@@ -50,7 +55,6 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
       ...environment,
       ...hooks,
       network,
-      rpcNetwork: rpc,
       checks,
       config,
     });
@@ -62,6 +66,9 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
     .slice(1)
     .map(newServer);
   for (const { id } of members) servers.get(id)?.createBootstrapFiles(members);
+  const newFrontend = (id: number): SimFrontend => new SimFrontend(id, network.tcp);
+  const clientProcess = network.tcp.startProcess(OPERATOR_HOST);
+  const root = new Authenticator({ dialer: new SimDialer(clientProcess), clusterSecretPath: null }, STUB_CLUSTER_SECRET);
   return {
     ...environment,
     network,
@@ -69,6 +76,10 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
     historyLimits: history,
     spaceLimits: space,
     servers: [first, ...others],
+    frontends: [newFrontend(0), ...range(settings.frontends).slice(1).map(newFrontend)],
+    clientProcess,
+    sharedConnections: new Map(),
+    rootCredentials: root.privilegedDialer.credentials(""),
   };
 }
 

@@ -101,6 +101,10 @@ export class SimDisk {
     return this.#disk.freeBytes;
   }
 
+  get capacityBytes(): number {
+    return this.#disk.capacityBytes;
+  }
+
   get hasCapacityLimit(): boolean {
     return this.#disk.capacityBytes !== Infinity;
   }
@@ -207,10 +211,11 @@ export class SimDisk {
 /**
  * Returns whether recovery may need all of this file's contents. Returns false for:
  * - the lock, temporary files, `commit-hint`, `synced-end` and `state-copy`, which recovery can do without.
+ * - the journal, the metrics, the peers' addresses, the users' copy and the reserve, which recovery does not read.
  * - segments. Recovery needs only the bytes that the checkpoint refers to, and those bytes are checked separately.
  */
 function isNeededForRecovery(name: string): boolean {
-  return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);
+  return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.jsonl$|^peer-hint|^users|^reserve$|\.tmp$|\.part$/.test(name);
 }
 
 /**

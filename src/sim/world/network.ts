@@ -1,11 +1,12 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
-import { findMemberById, type Configuration } from "../../engine/raft/configuration.ts";
-import { entryByteLength, type Member, type MemberId } from "../../engine/raft/entry.ts";
-import type { ForwardHandler } from "../../routing/forward-handler.ts";
+import { entryByteLength, type MemberId } from "../../engine/raft/entry.ts";
+import type { ForwardReply, LeaderLink, NoReplyCause, ReplyToLeaderOnlyRequest } from "../../routing/leader-link.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
-import { SimIdleConnections } from "./held-connections.ts";
+import type { SimSocket } from "./os/socket.ts";
+import { PEER_PORT } from "./os/system.ts";
+import { TcpNetwork } from "./os/tcp-network.ts";
 import type { SimProcess } from "./process.ts";
 
 /**
@@ -26,18 +27,35 @@ const LAST_SNAPSHOT_CHUNK_TIMEOUT_MS = 2000;
 /** The longest delay between the end of a partition and the delivery of the messages that it delayed. */
 const MAX_DELIVERY_DELAY_AFTER_HEAL_US = 1_000_000;
 
-/** A running server, as the network sees it. */
-export interface PeerEndpoint {
-  readonly process: SimProcess;
-  readonly forwardHandler?: ForwardHandler | undefined;
-  /** Handles a request, and calls `reply` at most once. A null reply means that the request is refused. */
-  handleRequest(request: PeerRequest, reply: (reply: PeerReply | null) => void): void;
-}
+/**
+ * The timeout of a forwarded request. It is far shorter than in production, where TCP retransmits lost packets. On this
+ * network a lost message never arrives, so waiting longer would only delay the retry.
+ */
+export const FORWARD_TO_LEADER_TIMEOUT_MS = 500;
 
-/** The network between servers, and between clients and servers. It loses, duplicates, delays and reorders messages. */
+/** The latency of TCP between two members. Their messages get their latency before that, so that they can overtake. */
+const TCP_LATENCY_BETWEEN_MEMBERS_US = 10;
+/** The probability that a cut link rejects connections instead of dropping packets silently, and so looks like a crash. */
+const FIREWALL_REJECT_CHANCE = 0.5;
+/**
+ * On a connection of a client or a frontend, one bad packet delays all later ones. So the probabilities of the settings
+ * are divided by this number.
+ */
+const PACKETS_PER_FAULT_OF_CLIENT_CONNECTION = 30;
+const MAX_CONNECTION_STALL_US = 3_000_000;
+
+/**
+ * The network of a cluster. All processes talk over simulated TCP. TCP never loses, repeats or reorders single messages,
+ * so wrappers of each member's `Transport` and `LeaderLink` do that.
+ */
 export class SimNetwork {
-  readonly #environment: Pick<SimEnvironment, "timeline" | "random" | "faultCounter" | "recordTraceEvent">;
-  readonly endpointOf: (id: MemberId) => PeerEndpoint | null;
+  readonly tcp: TcpNetwork;
+  /** The machines without power, which send and receive nothing. */
+  readonly poweredOffHosts: Set<string> = new Set();
+  readonly #environment: SimEnvironment;
+  /** The cut links that reject connections, as "host>host". */
+  readonly #rejectingLinks = new Set<string>();
+  #connectionsStallUntilUs = 0;
   /** Links that are cut, as "from>to". */
   #cutLinks = new Set<string>();
   /** The servers that accept no incoming connections. Their outgoing calls still work. */
@@ -55,22 +73,38 @@ export class SimNetwork {
   /** The number of messages that a partition has delayed and that have not arrived yet. */
   #partitionDelayedMessageCount = 0;
   settings: NetworkSettings;
-  readonly idleConnections: SimIdleConnections;
 
-  /** `endpointOf` returns a server's endpoint, or null if the server is not running. */
-  constructor(
-    environment: Pick<SimEnvironment, "timeline" | "random" | "faultCounter" | "recordTraceEvent">,
-    settings: NetworkSettings,
-    endpointOf: (id: MemberId) => PeerEndpoint | null,
-  ) {
+  constructor(environment: SimEnvironment, settings: NetworkSettings) {
     this.#environment = environment;
     this.settings = settings;
-    this.endpointOf = endpointOf;
-    this.idleConnections = new SimIdleConnections(environment, {
-      isRunning: (id) => endpointOf(id) !== null,
-      isLinkUp: (from, to) => this.isLinkUp(from, to),
-      randomLatencyUs: () => this.#randomLatencyUs(),
-    });
+    this.tcp = new TcpNetwork(environment, (from, to) => this.#dropsPackets(from, to));
+    this.tcp.rejectsConnections = (from, to) => this.#rejectingLinks.has(`${from}>${to}`);
+    this.tcp.latencyUs = (sender) => this.#packetLatencyUs(sender);
+  }
+
+  /** A link that is cut in one direction only loses messages. TCP would stop in both directions, and hide that case. */
+  #dropsPackets(from: string, to: string): boolean {
+    if (this.poweredOffHosts.has(from) || this.poweredOffHosts.has(to)) return true;
+    if (this.#cutLinks.size === 0 || !isHostOfServer(from) || !isHostOfServer(to)) return false;
+    const [a, b] = [Number(from.slice(1)), Number(to.slice(1))];
+    return !this.isLinkUp(a, b) && !this.isLinkUp(b, a);
+  }
+
+  /** Returns a packet's latency. On the connections of clients and frontends, it also injects stalls and resets. */
+  #packetLatencyUs(sender: SimSocket): number {
+    if (isHostOfServer(sender.process.host) && isHostOfServer(sender.peer.process.host))
+      return TCP_LATENCY_BETWEEN_MEMBERS_US;
+    const { random, timeline } = this.#environment;
+    const { latencyMinUs, latencyMaxUs, loss, delay, delayMaxUs, lateCalls } = this.settings;
+    if (!random.chance(1 / PACKETS_PER_FAULT_OF_CLIENT_CONNECTION))
+      return random.intSkewedToMin(latencyMinUs, latencyMaxUs);
+    if (random.chance(loss)) timeline.schedule(0, () => sender.terminate());
+    const mayStall = isHostOfServer(sender.peer.process.host) && random.chance(lateCalls / 10);
+    const maxDelayUs = mayStall ? MAX_CONNECTION_STALL_US : random.chance(delay) ? delayMaxUs : 0;
+    const latencyUs = random.int(latencyMinUs, latencyMaxUs + maxDelayUs);
+    if (maxDelayUs > 0)
+      this.#connectionsStallUntilUs = Math.max(this.#connectionsStallUntilUs, timeline.nowUs + latencyUs);
+    return latencyUs;
   }
 
   /**
@@ -79,7 +113,10 @@ export class SimNetwork {
    */
   cut(from: MemberId, to: MemberId): void {
     this.#cutLinks.add(`${from}>${to}`);
-    this.idleConnections.maybeRefuseConnectionsOnLink(from, to);
+    if (from === to || this.isLinkUp(to, from) || !this.#environment.random.chance(FIREWALL_REJECT_CHANCE)) return;
+    const [a, b] = [hostOfServer(from), hostOfServer(to)];
+    this.#rejectingLinks.add(`${a}>${b}`).add(`${b}>${a}`);
+    this.tcp.resetConnections((host, otherHost) => this.tcp.rejectsConnections(host, otherHost));
   }
 
   /** Cuts the links between a server and each of the others, in both directions. */
@@ -124,13 +161,14 @@ export class SimNetwork {
     this.#maxBytesPerSecondBySender.clear();
     this.#busyUntilUsByLink.clear();
     this.#delayedDeliveries = [];
-    this.idleConnections.heal();
+    this.#rejectingLinks.clear();
+    this.tcp.retransmitAll();
     for (const arrive of held) timeline.schedule(random.int(1, MAX_DELIVERY_DELAY_AFTER_HEAL_US), arrive);
   }
 
-  /** Whether any message that a partition has delayed has yet to arrive. */
-  get hasMessagesDelayedByPartition(): boolean {
-    return this.#partitionDelayedMessageCount > 0;
+  /** Whether any message that a partition or a stalled connection has delayed has yet to arrive. */
+  get hasDelayedMessages(): boolean {
+    return this.#partitionDelayedMessageCount > 0 || this.#environment.timeline.nowUs < this.#connectionsStallUntilUs;
   }
 
   /** Returns whether messages from one server reach the other. */
@@ -138,29 +176,58 @@ export class SimNetwork {
     return this.#cutLinks.size === 0 || !this.#cutLinks.has(`${from}>${to}`);
   }
 
-  /** Returns the transport of server `from`. The transport works only as long as `process` is alive. */
-  createTransport(from: MemberId, process: SimProcess): Transport {
-    let peers: Configuration = [];
-    this.idleConnections.onProcessStarted(from);
+  /** Puts the message faults in front of the real transport of server `from`. */
+  wrapTransport(from: MemberId, process: SimProcess, real: Transport): Transport {
     return {
-      connectToDetectPeerExit: (to, onEnd) => this.idleConnections.open(from, process, to, onEnd),
+      connectToDetectPeerExit: (to, onEnd) => real.connectToDetectPeerExit?.(to, onEnd) ?? (() => {}),
       send: (to, request, settle) => {
-        const peer = findMemberById(peers, to);
-        if (peer === null || !hasValidAddress(peer)) return process.scheduleIoCallback(0, () => settle(null));
+        const call = (): void => this.#call(from, process, to, request, real, settle);
         const transferUs = this.#reserveBandwidthAndGetDelayUs(from, to, request);
         // Start the request's timeout only after its last byte is sent, because the real transport times out only on a
         // lack of progress.
-        if (transferUs === 0) this.#call(from, process, to, request, settle);
-        else process.scheduleIoCallback(transferUs, () => this.#call(from, process, to, request, settle));
+        if (transferUs === 0) call();
+        else process.scheduleIoCallback(transferUs, call);
       },
       msSinceUploadProgress: (to) => {
         const untilUs = this.#busyUntilUsByLink.get(`${from}>${to}`);
         return untilUs === undefined ? null : Math.max(0, this.#environment.timeline.nowUs - untilUs) / 1000;
       },
-      setPeers: (configuration) => {
-        peers = configuration;
-      },
-      close: () => {},
+      setPeers: (configuration) => real.setPeers(configuration),
+      close: () => real.close(),
+    };
+  }
+
+  /** Puts the message faults in front of the real link on which server `from` forwards requests to the leader. */
+  wrapLeaderLink(from: MemberId, process: SimProcess, real: LeaderLink): LeaderLink {
+    const call = <R extends ForwardReply | ReplyToLeaderOnlyRequest>(
+      to: MemberId,
+      settle: (reply: R | NoReplyCause) => void,
+      transmit: (onReply: (reply: R | NoReplyCause) => void) => void,
+      isAccepted: (reply: R) => boolean,
+    ): void => {
+      const settleOnce = onceOrAfterTimeout(process, FORWARD_TO_LEADER_TIMEOUT_MS, "lost", settle);
+      if (!this.acceptsCalls(to)) return;
+      // Send a duplicate only after the leader has accepted the original. Otherwise the sender could get a refusal
+      // while the copy takes effect.
+      const accepted = Promise.withResolvers<void>();
+      let isCopy = false;
+      this.send(from, to, null, () => {
+        if (isCopy) return void accepted.promise.then(() => process.handleIo(() => transmit(() => {})));
+        isCopy = true;
+        process.handleIo(() =>
+          transmit((reply) => {
+            if (typeof reply !== "string" && isAccepted(reply)) accepted.resolve();
+            this.send(to, from, null, () => process.handleIo(() => settleOnce(reply)));
+          }),
+        );
+      });
+    };
+    return {
+      forward: (to, request, settle) =>
+        call(to, settle, (onReply) => real.forward(to, request, onReply), ({ accepted }) => accepted === request.commands.length),
+      askLeader: (to, request, settle) =>
+        call(to, settle, (onReply) => real.askLeader(to, request, onReply), ({ refusal }) => refusal === null),
+      close: () => real.close(),
     };
   }
 
@@ -186,34 +253,18 @@ export class SimNetwork {
     process: SimProcess,
     to: MemberId,
     request: PeerRequest,
+    real: Transport,
     settle: (reply: PeerReply | null) => void,
   ): void {
-    let settled = false;
-    const settleOnce = (reply: PeerReply | null): void => {
-      if (settled) return;
-      settled = true;
-      timeout.cancel();
-      settle(reply);
-    };
-    const timeout = process.setTimer(peerRequestTimeoutMs(request), () => settleOnce(null));
+    const settleOnce = onceOrAfterTimeout(process, peerRequestTimeoutMs(request), null, settle);
     const hasEntries = request.kind === "appendEntries" && request.entries.length > 0;
     if (!this.acceptsCalls(to) || (hasEntries && this.#serversUnableToSendEntries.has(from))) {
       this.#trace(from, to, request, "is lost");
       return;
     }
-    this.send(from, to, request, () => {
-      const endpoint = this.endpointOf(to);
-      if (endpoint === null) {
-        // No process listens there, so the machine refuses the connection.
-        this.send(to, from, null, () => process.scheduleIoCallback(0, () => settleOnce(null)));
-        return;
-      }
-      endpoint.process.scheduleIoCallback(0, () =>
-        endpoint.handleRequest(request, (reply) =>
-          this.send(to, from, reply, () => process.scheduleIoCallback(0, () => settleOnce(reply))),
-        ),
-      );
-    });
+    const sendBack = (reply: PeerReply | null): void =>
+      this.send(to, from, reply, () => process.handleIo(() => settleOnce(reply)));
+    this.send(from, to, request, () => process.handleIo(() => real.send(to, request, sendBack)));
   }
 
   /** Sends a message from one server to another. `arrive` is called once, twice or never. */
@@ -260,7 +311,7 @@ export class SimNetwork {
     this.#delayedDeliveries.push(arriveLate);
   }
 
-  /** Sends a message between a client and a server. These links are never cut. */
+  /** Sends a message between the operator and a server. These links are never cut. */
   sendOnClientLink(arrive: () => void): void {
     const { random, timeline } = this.#environment;
     if (random.chance(this.settings.loss)) return;
@@ -290,14 +341,34 @@ export class SimNetwork {
   }
 }
 
-/** Returns the address of a server that is added after the bootstrap. Bootstrap members have an empty address. */
-export function addressOfNonBootstrapMember(id: MemberId): string {
-  return `spare-${id}:9001`;
+export function hostOfServer(id: MemberId): string {
+  return `m${id}`;
 }
 
-/** Returns whether the member can be reached at its configured address in the simulated network. */
-function hasValidAddress({ id, address }: Member): boolean {
-  return address === "" || address === addressOfNonBootstrapMember(id);
+export function addressOfServer(id: MemberId): string {
+  return `${hostOfServer(id)}:${PEER_PORT}`;
+}
+
+function isHostOfServer(host: string): boolean {
+  return host.startsWith("m");
+}
+
+/** Returns a function that calls `settle` at most once. After `timeoutMs`, `settle` gets `timedOut`. */
+function onceOrAfterTimeout<R>(
+  process: SimProcess,
+  timeoutMs: number,
+  timedOut: NoInfer<R>,
+  settle: (reply: R) => void,
+): (reply: R) => void {
+  let isSettled = false;
+  const settleOnce = (reply: R): void => {
+    if (isSettled) return;
+    isSettled = true;
+    timeout.cancel();
+    settle(reply);
+  };
+  const timeout = process.setTimer(timeoutMs, () => settleOnce(timedOut));
+  return settleOnce;
 }
 
 function peerRequestTimeoutMs(request: PeerRequest): number {

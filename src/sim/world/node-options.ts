@@ -20,12 +20,6 @@ const TICK_MS = 50;
 
 const MIN_TIME_FOR_TWO_UPGRADES_US = 5_000_000;
 
-/**
- * The lowest `routerId` that a member uses when it assigns retry ids to writes. Lower values are reserved for simulated
- * frontends.
- */
-const MIN_MEMBER_ROUTER_ID = 2 ** 32;
-
 /** Queue limits that are low enough for a simulated run to reach. */
 export const SIM_QUEUE_LIMITS: NodeLimits = {
   maxPendingProposals: 1000,
@@ -46,7 +40,6 @@ export function nodeOptions(
   | "snapshots"
   | "fileRetentionOptions"
   | "config"
-  | "routerId"
   | "corruptionCheckIntervalMs"
   | "maxSupportedClusterVersion"
 > {
@@ -82,7 +75,6 @@ export function nodeOptions(
     limits: SIM_QUEUE_LIMITS,
     fileRetentionOptions: { heldFileBudgetBytes: settings.heldBytes, keepForExternalDirCopyMs: 0 },
     config,
-    routerId: MIN_MEMBER_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
     corruptionCheckIntervalMs: 2000,
     maxSupportedClusterVersion: () => {
       if (timeline.nowUs >= upgradedUs) return MAX_SUPPORTED_CLUSTER_VERSION;

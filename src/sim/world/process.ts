@@ -21,14 +21,19 @@ export class SimProcess implements Clock {
   #isAlive = true;
   #isPaused = false;
   #blockedUntilUs = 0;
-  #queuedTimers: (() => void)[] = [];
-  #queuedInput: (() => void)[] = [];
+  #lastDeferredDueUs = 0;
+  readonly #queuedTimers: (() => void)[] = [];
+  readonly #queuedInput: (() => void)[] = [];
 
   /** `rate` is the speed of the clock; 1 is exact. `onRan` is called after each action that ran in the process. */
   constructor(timeline: Timeline, rate: number, onRan: () => void) {
     this.#timeline = timeline;
     this.#clockRate = rate;
     this.#onCallbackRan = onRan;
+  }
+
+  get isAlive(): boolean {
+    return this.#isAlive;
   }
 
   get isPaused(): boolean {
@@ -66,13 +71,27 @@ export class SimProcess implements Clock {
     return { cancel: () => (pending = null) };
   }
 
+  /** Deferred actions run in the order of the calls, as with `setImmediate`. */
   defer(action: () => void): void {
-    this.scheduleIoCallback(this.#remainingBlockedUs + EVENT_LOOP_TURN_US + this.extraTurnDelayUs(), action);
+    const { nowUs } = this.#timeline;
+    const dueUs = nowUs + this.#remainingBlockedUs + EVENT_LOOP_TURN_US + this.extraTurnDelayUs();
+    this.#lastDeferredDueUs = Math.max(this.#lastDeferredDueUs, dueUs);
+    this.scheduleIoCallback(this.#lastDeferredDueUs - nowUs, action);
   }
 
   /** Runs `action` in this process after `delayUs`, as an I/O event such as an incoming message or a completed disk operation. */
   scheduleIoCallback(delayUs: number, action: () => void): void {
-    this.#timeline.schedule(delayUs, () => this.#runOrQueue(action, this.#queuedInput));
+    this.#timeline.schedule(delayUs, () => this.handleIo(action));
+  }
+
+  /** Runs `action` as an I/O event of this process: at once, unless the process is paused or blocked. */
+  handleIo(action: () => void): void {
+    this.#runOrQueue(action, this.#queuedInput);
+  }
+
+  /** Runs `action` at once, as code of this process. */
+  run<T>(action: () => T): T {
+    return action();
   }
 
   pause(): void {
@@ -81,9 +100,7 @@ export class SimProcess implements Clock {
 
   resume(): void {
     this.#isPaused = false;
-    const queued = [...this.#queuedTimers, ...this.#queuedInput];
-    this.#queuedTimers = [];
-    this.#queuedInput = [];
+    const queued = [...this.#queuedTimers.splice(0), ...this.#queuedInput.splice(0)];
     // Schedule each action as a separate event, so that the invariant checks run between actions.
     for (const action of queued) this.scheduleIoCallback(0, action);
   }
@@ -102,7 +119,7 @@ export class SimProcess implements Clock {
       queue.push(action);
       return;
     }
-    action();
+    this.run(action);
     this.#onCallbackRan();
   }
 }

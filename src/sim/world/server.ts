@@ -1,59 +1,48 @@
 /**
- * One server machine: a disk that survives every crash, and a process that runs the production node, storage, state
- * machine and services.
+ * One server machine: a disk that survives every crash, and a process that runs `startMember` under the checks.
  *
- *   empty     no files: the server was never created, or its files were removed
+ *   empty     no files: the server was never created, or its files were removed. A process may be joining.
  *   down      files, but no process
  *   starting  the process recovers its files
  *   running
- *   refused   its files are damaged or missing; it waits until it is rebuilt or has rejoined (file-recovery.ts)
+ *   refused   its files are damaged or missing. A process may be rebuilding them, or rejoining.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
-import { DiskSpace } from "../../engine/node/maintenance/disk-space.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
-import type { MemberId, Term } from "../../engine/raft/entry.ts";
-import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
-import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
+import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import {
-  markDamaged,
-  markAsEarlierIncarnation,
+  findDamage,
+  isMarkedAsEarlierIncarnation,
   EarlierIncarnationError,
+  NeedsRebuildError,
 } from "../../engine/storage/rebuild/damage.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
-import { createServerStorage, openServerStorage } from "../../engine/storage/server-storage.ts";
-import type { ForwardHandler } from "../../routing/forward-handler.ts";
+import { createServerStorage, eraseServer } from "../../engine/storage/server-storage.ts";
+import type { Storage } from "../../engine/storage/storage.ts";
 import { type Engine, type EngineDependencies, createEngine } from "../../server/engine.ts";
+import { startMember } from "../../server/lifecycle/member-loop.ts";
+import type { ServingMember } from "../../server/server.ts";
 import { PeerTrafficChecker } from "../checks/bounded-queues.ts";
 import type { InvariantCheckers } from "../checks/checks.ts";
+import { NodeObserver } from "../checks/observed-node.ts";
 import { ObservedStateMachine, wrapStorageWithChecks, observeTransport } from "../checks/observers.ts";
 import { MonotonicStateChecker } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
+import { installCheckThatLostWritesAreResent } from "../checks/waiting-writes.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { crashPointOfEvent, crashPointOfOperation, type CrashPoint } from "../faults/crash-points.ts";
 import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
-import { SimLeaderLink } from "./leader-link.ts";
-import type { PeerEndpoint, SimNetwork } from "./network.ts";
+import { memberOptions, type MemberStart } from "./member-process.ts";
+import { addressOfServer, FORWARD_TO_LEADER_TIMEOUT_MS, hostOfServer, type SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
+import type { HostProcess } from "./os/host-process.ts";
 import { serverTimeOfDayMs } from "./time-of-day.ts";
-import { SimProcess } from "./process.ts";
-import { simulatedIdentity, describeRecovered } from "./server-files.ts";
-import { startServices } from "./services.ts";
+import { CLUSTER_ID, simulatedIdentity } from "./server-files.ts";
 import { reportNodeEventToChecks, checkSurvivesPowerLoss } from "./server-checks.ts";
-import { PeerRequestHandler } from "./peer-requests.ts";
-import {
-  countUnansweredClientCalls,
-  type PendingClientCall,
-  type RunningSimServer,
-} from "./running-server.ts";
-import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
-import { decodeStateFile } from "../../engine/storage/state-file.ts";
-import { FileRecovery } from "./file-recovery.ts";
-import type { RpcNetwork } from "./rpc/rpc-network.ts";
 
 /** How long a process that ended by itself stays down. */
 const RESTART_DELAY_US = 500_000;
@@ -73,27 +62,46 @@ export interface ServerHooks {
 export interface SimServerDependencies
   extends SimEnvironment, ServerHooks, Pick<EngineDependencies, "config"> {
   readonly network: SimNetwork;
-  readonly rpcNetwork: RpcNetwork;
   readonly checks: InvariantCheckers;
 }
 
-type OpenedStorageParts = Pick<EngineDependencies, "diskSpace" | "reserve" | "storage" | "recovered">;
+/** The parts of a running member that the checks and the faults look at. */
+export interface RunningSimServer {
+  readonly kind: "running";
+  readonly process: HostProcess;
+  readonly node: Node;
+  readonly storage: Storage;
+  readonly machine: ObservedStateMachine;
+  readonly peerTrafficChecker: PeerTrafficChecker;
+  readonly observer: NodeObserver;
+  /** Whether the member has received SIGTERM, or is about to exit after an error. */
+  isStopping: boolean;
+}
 
-type ServerState =
-  | { readonly kind: "empty" }
-  | { readonly kind: "down" }
-  | { readonly kind: "starting"; readonly process: SimProcess }
-  | RunningSimServer
-  | { readonly kind: "refused" };
+type ServerState = { readonly kind: "empty" | "down" | "starting" | "refused" } | RunningSimServer;
 
-export class SimServer implements PeerEndpoint {
+interface MemberRun {
+  readonly process: HostProcess;
+  readonly stopController: AbortController;
+  /** Resolves to true when the member runs, or to false if the process ends before that. */
+  readonly hasStarted: PromiseWithResolvers<boolean>;
+  /** For a joining server, the cluster's commit index when it began to join. */
+  readonly joinsAtIndex: LogIndex | null;
+  member: ServingMember | null;
+}
+
+export class SimServer {
   readonly id: MemberId;
+  readonly name: string;
+  readonly address: string;
   readonly disk: SimDisk;
-  readonly fileRecovery: FileRecovery;
   readonly #dependencies: SimServerDependencies;
   readonly #clockRate: number;
-  readonly #monotonicStateChecker = new MonotonicStateChecker();
+  readonly monotonicStateChecker = new MonotonicStateChecker();
   #state: ServerState = { kind: "empty" };
+  #run: MemberRun | null = null;
+  /** If set, each turn of the member's task queue takes this long and runs a single task. */
+  taskTurnUs: number | null = null;
   /** Whether a fault has damaged the files since the last start. The server is then allowed to exit, and to refuse to start. */
   isDamaged = false;
   /**
@@ -109,19 +117,18 @@ export class SimServer implements PeerEndpoint {
   installedSnapshotCount = 0;
   /** How many elections this server has started, counted at the pre-vote. */
   electionsStarted = 0;
-  #peerRequestHandler: PeerRequestHandler;
 
   /** `clockRate` is the speed of the server's clock; 1 is exact. */
   constructor(id: MemberId, clockRate: number, parts: SimServerDependencies) {
     this.id = id;
     this.#dependencies = parts;
     this.#clockRate = clockRate;
-    this.#peerRequestHandler = new PeerRequestHandler(this, parts, () => this.#notifyCrashPoint("voted"));
+    this.name = `server ${id}`;
+    this.address = addressOfServer(id);
     this.disk = new SimDisk(parts, parts.settings.disk, {
       onOperation: (operation) => this.#notifyCrashPoint(crashPointOfOperation(operation)),
       onStateFileReplaced: () => checkSurvivesPowerLoss(this, this.#dependencies),
     });
-    this.fileRecovery = new FileRecovery(id, this.disk, parts.rpcNetwork, parts.checks);
   }
 
   get state(): ServerState {
@@ -130,12 +137,13 @@ export class SimServer implements PeerEndpoint {
   get node(): Node | null {
     return this.#state.kind === "running" ? this.#state.node : null;
   }
-  get process(): SimProcess {
-    if ("process" in this.#state) return this.#state.process;
-    throw new TypeError(`server ${this.id} has no process`);
+  get process(): HostProcess {
+    if (this.#run === null) throw new TypeError(`server ${this.id} has no process`);
+    return this.#run.process;
   }
-  get forwardHandler(): ForwardHandler | undefined {
-    return this.#state.kind === "running" ? this.#state.services.routing.forwardHandler : undefined;
+  /** Whether a process is trying to get files for this server, by a join, a rebuild or a rejoin. */
+  get isGettingFiles(): boolean {
+    return this.#run !== null && (this.#state.kind === "refused" || this.#state.kind === "empty");
   }
   get isPaused(): boolean {
     return this.#state.kind === "running" && this.#state.process.isPaused;
@@ -151,27 +159,14 @@ export class SimServer implements PeerEndpoint {
   inFlightAppendCount(to: MemberId, term: Term): number {
     return this.#state.kind === "running" ? this.#state.peerTrafficChecker.inFlightAppendCount(to, term) : 0;
   }
+
   get isReceivingSnapshot(): boolean {
-    return this.#peerRequestHandler.hasPendingSnapshotChunk;
+    return this.#state.kind === "running" && this.#state.observer.isReceivingSnapshot;
   }
 
-  /** Returns the result of `countUnansweredClientCalls`, or 0 if the server is not running. */
-  countPendingClientCalls(untilUs: number): number {
-    return this.#state.kind === "running" ? countUnansweredClientCalls(this.#state, untilUs) : 0;
-  }
-
-  /** Returns how many AppendEntries and RequestVote requests from before `untilUs` are unanswered. */
-  countPendingAppendsAndVotes(untilUs: number): number {
-    return this.#peerRequestHandler.countPendingAppendsAndVotes(untilUs);
-  }
-
-  /** Registers a pending client call. Returns the function to call once it is answered. */
-  addPendingClientCall(call: PendingClientCall["kind"]): () => void {
-    if (this.#state.kind !== "running") return () => {};
-    const { pendingClientCalls } = this.#state;
-    const client = { kind: call, sinceUs: this.#dependencies.timeline.nowUs };
-    pendingClientCalls.add(client);
-    return () => pendingClientCalls.delete(client);
+  /** Registers a call that the node has accepted. Returns the function to call once it is answered. */
+  addPendingClientCall(call: "change"): () => void {
+    return this.#state.kind === "running" ? this.#state.observer.addPendingCall(call) : () => {};
   }
 
   /** Creates the files of a member of a new cluster, as the frontend's StartRaft RPC does. */
@@ -187,15 +182,22 @@ export class SimServer implements PeerEndpoint {
   }
 
   /**
-   * Repairs a server that refused to start with damaged files, by a rebuild or a rejoin, and then starts it. Does
-   * nothing if a repair is already running.
+   * Starts a server whose files are damaged, so that it rebuilds them. If it cannot, erases them and lets it rejoin, as
+   * an operator would. Does nothing if a repair is already running.
    */
-  async repair(): Promise<void> {
-    if (this.#state.kind !== "refused" || this.fileRecovery.isRunning) return;
+  repair(): void {
+    if (this.#state.kind !== "refused" || this.#run !== null) return;
     this.#wasRepairAttempted = true;
-    if (!(await this.fileRecovery.repair())) return;
-    this.#state = { kind: "down" };
-    this.start();
+    this.#startProcess(async () => null);
+  }
+
+  #eraseAndRejoin(): void {
+    const { committedConfiguration } = this.#dependencies.checks.configurationTracker;
+    this.#startProcess(async () => {
+      await eraseServer(this.disk.faultFreeFileSystem, STATE_DIRECTORY, this.id);
+      const members = committedConfiguration.filter(({ voter }) => voter);
+      return { kind: "rejoin", id: this.id, clusterId: CLUSTER_ID, members };
+    });
   }
 
   /** Kills the process and removes the files. The server must not be a member of any Raft configuration still in use. */
@@ -207,99 +209,133 @@ export class SimServer implements PeerEndpoint {
     this.#trace("loses its files");
   }
 
-  /** Creates the files of a joining server and starts it. Resolves to whether that succeeded. */
-  async join(): Promise<boolean> {
-    const { checks } = this.#dependencies;
+  /** Starts a server without files, so that it joins. Resolves to whether it runs. */
+  join(): Promise<boolean> {
+    const { checks, settings } = this.#dependencies;
+    const contacts = Array.from({ length: settings.servers + settings.spares }, (_, id) => id)
+      .filter((id) => id !== this.id)
+      .map(addressOfServer);
     const committed = checks.clientResponseChecker.highestIndexAckedToClients;
-    if (!(await this.fileRecovery.joinCluster())) return false;
-    const { stateFile } = serverPaths(STATE_DIRECTORY, this.id);
-    const { hardState } = decodeStateFile(
-      stateFile,
-      await readRequiredFile(this.disk.faultFreeFileSystem, stateFile),
-    );
-    this.#trace("joins with new files", hardState);
-    checks.onServerJoined(this.id, hardState, committed);
-    this.isDamaged = this.#wasRepairAttempted = false;
-    this.#isCatchingUp = true;
-    this.#state = { kind: "down" };
-    this.start();
-    return true;
+    return this.#startProcess(async () => ({ kind: "join", id: this.id, contacts }), committed).hasStarted.promise;
   }
 
-  /** Starts the process, if the server is down. */
+  /** Starts the process, if the server is down. With files that need a repair, the server waits for `repair` instead. */
   start(): void {
     if (this.#state.kind !== "down") return;
-    const process = new SimProcess(this.#dependencies.timeline, this.#clockRate, () => {
-      this.#dependencies.afterEachEventLoopCallback(this);
-      this.#monotonicStateChecker.checkAfterEvent(this.node);
+    this.#state = { kind: "starting" };
+    this.#startProcess(async () => {
+      const [fs, paths] = [this.disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, this.id)];
+      if (isMarkedAsEarlierIncarnation(fs, paths)) throw new NeedsRebuildError(new EarlierIncarnationError(this.id));
+      const damage = await findDamage(fs, paths, this.id);
+      if (damage !== null) throw damage.error;
+      return null;
     });
-    this.#state = { kind: "starting", process };
-    this.#trace("starts");
-    const diskSpace = new DiskSpace(process);
-    const fs = this.disk.mount(process);
-    const { directory } = serverPaths(STATE_DIRECTORY, this.id);
-    const unitBytes = this.diskReserveUnitBytes;
-    const freeBytes = (): Promise<number> => Promise.resolve(this.disk.freeBytes);
-    const reserved =
-      unitBytes === null ? {} : { reserve: new DiskReserve(fs, directory, freeBytes, unitBytes) };
-    const options = {
-      ...reserved,
-      windowBytes: this.#dependencies.settings.windowBytes,
-      maxLogFileBytes: Math.min(this.#dependencies.settings.maxSegmentBytes, (unitBytes ?? Infinity) / 4),
-      whenFull: (error: RaftKvError) => diskSpace.waitToRetryWrite(error),
-    };
-    void openServerStorage(fs, STATE_DIRECTORY, this.id, options)
-      .then((opened) => this.#startEngine(process, { ...opened, ...reserved, diskSpace }))
-      .catch((error: unknown) => this.#onStartFailed(error));
   }
 
-  #startEngine(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenedStorageParts): void {
-    const { checks, network, settings } = this.#dependencies;
-    this.#trace("recovered", describeRecovered(recovered));
-    if (this.#wasRepairAttempted && checks.recordAndClassifyRepair(this.id, recovered) === "rejoined")
+  /** `prepare` resolves to the flags that say how to create the files. */
+  #startProcess(
+    prepare: () => Promise<MemberStart["howToCreateFiles"]>,
+    joinsAtIndex: LogIndex | null = null,
+  ): MemberRun {
+    const { network, settings, afterEachEventLoopCallback } = this.#dependencies;
+    const host = hostOfServer(this.id);
+    if (network.poweredOffHosts.delete(host)) network.tcp.retransmitAll();
+    const process = network.tcp.startProcess(host, this.#clockRate, () => {
+      afterEachEventLoopCallback(this);
+      this.monotonicStateChecker.checkAfterEvent(this.node);
+    });
+    const stopController = new AbortController();
+    const run: MemberRun = { process, stopController, hasStarted: Promise.withResolvers(), joinsAtIndex, member: null };
+    this.#run = run;
+    this.#trace("starts");
+    const nowEpochMs = (): number => {
+      const voters = votersOf(this.node?.status().configuration ?? []).length;
+      return serverTimeOfDayMs(this.id, process, settings.clockDrift > 0, voters);
+    };
+    let howToCreateFiles: MemberStart["howToCreateFiles"] = null;
+    const main = async (): Promise<void> => {
+      howToCreateFiles = await prepare();
+      if (this.#run !== run) return;
+      const createEngine = (parts: EngineDependencies): Engine => this.#createCheckedEngine(run, parts);
+      const start = { process, howToCreateFiles, nowEpochMs, createEngine, stop: stopController.signal };
+      run.member = await startMember(memberOptions(this, start));
+      await run.member.stopped;
+    };
+    const exit = (error: unknown): void => {
+      if (this.#run === run) this.#handleExit(error, howToCreateFiles !== null);
+    };
+    process.defer(() => void main().then(() => exit(null), exit));
+    return run;
+  }
+
+  #createCheckedEngine({ process, hasStarted, joinsAtIndex }: MemberRun, parts: EngineDependencies): Engine {
+    const { checks, network, settings, random, faultCounter, fail } = this.#dependencies;
+    const { id } = this;
+    const { recovered } = parts;
+    if (joinsAtIndex !== null) {
+      checks.onServerJoined(id, recovered.hardState, joinsAtIndex);
+      this.isDamaged = this.#wasRepairAttempted = false;
+      this.#isCatchingUp = true;
+    }
+    if (this.#wasRepairAttempted && checks.recordAndClassifyRepair(id, recovered) === "rejoined")
       process.scheduleIoCallback(0, () => this.#dependencies.onFilesReplaced(this));
     this.#isCatchingUp ||= recovered.hardState.abstainsUntil !== null;
     this.#wasRepairAttempted = false;
-    checks.onServerStarted(this.id, recovered, this.isDamaged);
+    this.#state = { kind: "starting" };
+    checks.onServerStarted(id, recovered, this.isDamaged);
     this.isDamaged &&= recovered.snapshot?.state.store.segments.hasDamagedSegment === true;
-    const queues = new PeerTrafficChecker(this.id, settings);
-    const machine = new ObservedStateMachine(this.id, checks, this.#dependencies);
+    const queues = new PeerTrafficChecker(id, settings);
+    const machine = new ObservedStateMachine(id, checks, this.#dependencies);
     const engine: Engine = createEngine({
-      ...nodeOptions(this.id, this.#dependencies),
-      clock: process,
-      nowEpochMs: () => {
-        const voters = votersOf(engine.node.status().configuration).length;
-        return serverTimeOfDayMs(this.id, process, settings.clockDrift > 0, voters);
-      },
-      transport: observeTransport(network.createTransport(this.id, process), this, checks, queues),
-      storage: wrapStorageWithChecks(storage, {
-        id: this.id,
+      ...parts,
+      ...nodeOptions(id, this.#dependencies),
+      transport: observeTransport(network.wrapTransport(id, process, parts.transport), this, checks, queues),
+      storage: wrapStorageWithChecks(parts.storage, {
+        id,
         checks,
         node: () => checks.nodeViewIncludingEvictedEntries(engine.node),
-        faultCounter: this.#dependencies.faultCounter,
-        filePaths: serverPaths(STATE_DIRECTORY, this.id),
+        faultCounter,
+        filePaths: serverPaths(STATE_DIRECTORY, id),
         filesAfterPowerLoss: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
         onPersisted: () => this.#onPersisted(),
       }),
-      diskSpace,
-      reserve,
-      recovered,
+      reserve: this.diskReserveUnitBytes === null ? undefined : parts.reserve,
       machine,
-      createLeaderLink: () => new SimLeaderLink(this.id, process, this.#dependencies),
-      onEvent: (event) => this.#handleEvent(event),
-      onFailure: (error) => this.#onStorageFailure(error),
+      createLeaderLink: (node) => network.wrapLeaderLink(id, process, parts.createLeaderLink(node)),
+      onEvent: (event) => {
+        parts.onEvent?.(event);
+        this.#handleEvent(event);
+      },
+      onFailure: (error) => {
+        running.isStopping = true;
+        this.#checkFailureIsExpected(error);
+        parts.onFailure(error);
+      },
     });
-    const { node } = engine;
-    const services = startServices(engine, process, this.#dependencies);
-    const running = { process, node, storage, machine, peerTrafficChecker: queues, services };
-    this.#state = { kind: "running", ...running, pendingClientCalls: new Set(), isStopping: false };
-    checks.timeoutChecker.onServerStarted(this.id);
-    this.#peerRequestHandler = new PeerRequestHandler(this, this.#dependencies, () =>
-      this.#notifyCrashPoint("voted"),
-    );
-    this.fileRecovery.serveRecoveryRpcs(process, engine, recovered.identity);
-    void node.replayCommittedLog();
-    engine.start();
+    process.extraTurnDelayUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
+    installCheckThatLostWritesAreResent(engine.routing.writeRouting, {
+      serverId: id,
+      clock: process,
+      forwardToLeaderTimeoutMs: FORWARD_TO_LEADER_TIMEOUT_MS,
+      fail,
+    });
+    const running: RunningSimServer = {
+      kind: "running",
+      process,
+      node: engine.node,
+      storage: parts.storage,
+      machine,
+      peerTrafficChecker: queues,
+      observer: new NodeObserver(engine, this, this.#dependencies, () => this.#notifyCrashPoint("voted")),
+      isStopping: false,
+    };
+    const start = (): void => {
+      if (process.isAlive) this.#state = running;
+      checks.timeoutChecker.onServerStarted(id);
+      engine.start();
+      hasStarted.resolve(process.isAlive);
+    };
+    return { ...engine, start };
   }
 
   /**
@@ -331,112 +367,77 @@ export class SimServer implements PeerEndpoint {
     if (point !== null) this.#dependencies.onCrashPoint(this, point);
   }
 
-  #onStartFailed(error: unknown): void {
+  /** Fails the run unless an injected fault explains why the node has halted. */
+  #checkFailureIsExpected(error: unknown): void {
     const code = error instanceof RaftKvError ? error.code : null;
-    if (code === null) {
-      this.#dependencies.fail(error);
-    } else if (code === "io" || code === "diskFull") {
-      this.#trace("cannot start", { error: String(error) });
-      if (code === "io") this.losePower();
-      else this.kill();
+    // The cluster rejects files that predate the server's last rejoin. That can happen without a bug:
+    // 1. The cluster commits the server's rejoin.
+    // 2. The server is interrupted before it replaces its damaged files.
+    // 3. The next repair fixes those files instead of rejoining, and the server starts with them.
+    if (error instanceof EarlierIncarnationError) this.isDamaged = true;
+    else if (code === "diskFull")
+      this.#dependencies.fail(new Violation("Full disk", `${this.name} ends because its disk is full: ${String(error)}`));
+    else if (code !== "io" && !(code === "corruption" && this.isDamaged)) this.#dependencies.fail(error);
+  }
+
+  /** Does what the service manager or the operator would after the process has ended by itself. */
+  #handleExit(error: unknown, hasTriedToCreateFiles: boolean): void {
+    const { fail, onServerRefusedToStart } = this.#dependencies;
+    const { kind } = this.#state;
+    if (error !== null && !(error instanceof RaftKvError)) return fail(error);
+    if (error !== null) this.#trace("exits", { error: error.message });
+    // After an I/O error, unsynced data may be lost too.
+    if (error?.code === "io") this.losePower();
+    else this.kill();
+    const isPassing = error === null || error.code === "io" || error.code === "diskFull";
+    if (kind === "refused" || kind === "empty") {
+      const needsOperator = !isPassing && !hasTriedToCreateFiles && !(error instanceof NeedsRebuildError);
+      if (needsOperator) this.#eraseAndRejoin();
+    } else if (isPassing || (kind === "running" && this.isDamaged && !(error instanceof NeedsRebuildError))) {
       this.#restartLater();
-    } else if (this.isDamaged && (code === "corruption" || code === "failedPrecondition")) {
-      this.#trace("refuses to start with damaged files", { error: String(error) });
-      this.kill();
+    } else if (this.isDamaged) {
       this.#state = { kind: "refused" };
-      this.#dependencies.onServerRefusedToStart(this);
-    } else {
-      this.#dependencies.fail(
-        new Violation("Recovery", `server ${this.id} refuses to start: ${String(error)}`),
-      );
-    }
-  }
-
-  /** Ends the process after a storage failure, as a real server does. After an I/O error, unsynced data may be lost too. */
-  #onStorageFailure(error: unknown): void {
-    if (error instanceof EarlierIncarnationError) {
-      // The cluster rejects this server's files, because they predate its last rejoin. That can happen without a bug:
-      // 1. The cluster commits the server's rejoin.
-      // 2. The server is interrupted before it replaces its damaged files.
-      // 3. The next repair fixes those files instead of rejoining, and the server starts with them.
-      this.#trace("ends because its files are retired");
-      this.kill();
-      this.isDamaged = true;
-      this.#markForRepair(markAsEarlierIncarnation);
-    } else if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
-      this.#trace("ends because a file is damaged", { error: error.message });
-      this.kill();
-      if (error instanceof DamagedValueError) this.#markForRepair(markDamaged);
-      else this.#restartLater();
-    } else if (!(error instanceof RaftKvError) || (error.code !== "io" && error.code !== "diskFull")) {
-      this.#dependencies.fail(error);
-    } else if (error.code === "diskFull") {
-      const message = `server ${this.id} ends because its disk is full: ${error.message}`;
-      this.#dependencies.fail(new Violation("Full disk", message));
-    } else {
-      this.#trace("ends because its disk failed", { error: error.message });
-      this.losePower();
-      this.#restartLater();
-    }
-  }
-
-  /**
-   * Writes a file that marks the server's data as unusable, and leaves the server down until it is repaired. Without
-   * that file, the next start would accept the data.
-   */
-  #markForRepair(mark: typeof markDamaged): void {
-    // Writing the marker can fail on a full disk. Ignore that: after a restart, the server will run into the same
-    // problem and exit again.
-    mark(this.disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, this.id)).catch(() => {});
-    this.#state = { kind: "refused" };
-    this.#dependencies.onServerRefusedToStart(this);
+      onServerRefusedToStart(this);
+    } else fail(new Violation("Recovery", `${this.name} exits although its files are intact: ${String(error)}`));
   }
 
   #restartLater(): void {
     this.#dependencies.timeline.schedule(RESTART_DELAY_US, () => this.start());
   }
 
-  handleRequest(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
-    this.#peerRequestHandler.handle(request, reply);
-  }
-
-  /** Sends SIGTERM to a running server: it transfers leadership, finishes its writes and ends. It is restarted soon. */
+  /** Sends SIGTERM to a running server: it transfers leadership, finishes its calls and ends. It is restarted soon. */
   stop(): void {
-    const state = this.#state;
-    if (state.kind !== "running" || state.isStopping) return;
+    const [state, run] = [this.#state, this.#run];
+    if (state.kind !== "running" || state.isStopping || run === null) return;
     const { node } = state;
     const { role, currentTerm } = node.status();
     state.isStopping = true;
     this.#trace("is asked to stop");
-    const stopped = (): void => {
-      if (this.#state !== state) return;
+    const stop = async (): Promise<void> => {
+      run.stopController.abort();
+      await run.member?.stop();
       if (role === "leader" && node.status().currentTerm > currentTerm)
         this.#dependencies.faultCounter.increment("transferOnStop");
-      this.kill();
-      this.#restartLater();
     };
-    node.stop(true).then(stopped, (error: unknown) => {
-      if (this.#state === state) this.#onStorageFailure(error);
-    });
+    run.process.handleIo(
+      () => void stop().catch((error: unknown) => this.#run === run && this.#handleExit(error, false)),
+    );
   }
 
   /** Sends SIGKILL. Unsynced writes stay in the page cache. */
   kill(): void {
-    this.fileRecovery.endAttempt();
-    if ("process" in this.#state) {
-      this.#state.process.kill();
-      this.#dependencies.rpcNetwork.onProcessEnded(this.#state.process);
-      this.#state = { kind: "down" };
-    }
+    this.#run?.process.kill();
+    this.#run?.hasStarted.resolve(false);
+    this.#run = null;
+    if (this.#state.kind === "starting" || this.#state.kind === "running") this.#state = { kind: "down" };
     this.disk.onProcessDied();
-    this.#dependencies.network.idleConnections.onProcessEnded(this.id);
     this.#trace("is killed");
   }
 
   /** Kills the process and drops a random part of the unsynced writes. */
   losePower(): void {
     this.kill();
-    this.#dependencies.network.idleConnections.onPowerLost(this.id);
+    this.#dependencies.network.poweredOffHosts.add(hostOfServer(this.id));
     this.disk.losePower();
     this.#trace("loses power");
   }
@@ -457,6 +458,6 @@ export class SimServer implements PeerEndpoint {
   }
 
   #trace(what: string, detail?: unknown): void {
-    this.#dependencies.recordTraceEvent({ subject: `server ${this.id}`, what, detail });
+    this.#dependencies.recordTraceEvent({ subject: this.name, what, detail });
   }
 }

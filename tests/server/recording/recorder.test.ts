@@ -6,7 +6,7 @@ import { mergeJournals } from "../../../src/api/journal/merge.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { longTest, testSeeds } from "../../long-test.ts";
-import { wallTimeWithoutDriftMs } from "../../../src/sim/world/rpc/system.ts";
+import { wallTimeWithoutDriftMs } from "../../../src/sim/world/os/host-process.ts";
 import { atSite } from "./simulated-site.ts";
 
 const nowOf = (site: ClusterSite) => Math.floor(wallTimeWithoutDriftMs(site.environment.timeline));

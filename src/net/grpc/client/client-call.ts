@@ -120,6 +120,11 @@ export class ClientCall implements StreamListener {
     return metadataOf(this.#responseHeaders);
   }
 
+  /** Whether the server has ended the call. Otherwise, an error was made by this client. */
+  get hasReceivedTrailers(): boolean {
+    return this.#trailers.length > 0;
+  }
+
   /** The metadata in the response trailers. */
   get trailers(): Metadata {
     return metadataOf(this.#trailers);

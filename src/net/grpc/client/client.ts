@@ -1,7 +1,7 @@
 /** A gRPC client for one server. It connects on the first call, and reconnects after losing the connection. */
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
+import { ClientCall, type GrpcCallOptions, type ResponseHandler, type UnaryCallback } from "./client-call.ts";
 import { openPlaintextSocket } from "./client-socket.ts";
 import type { ClientConnection, Connector } from "./connector.ts";
 import { socketConnector, type GrpcConnectionSettings } from "./socket-connection.ts";
@@ -60,7 +60,7 @@ export class GrpcClient {
    * During the backoff after a failed dial, it fails with UNAVAILABLE instead.
    */
   call(path: string, options: GrpcCallOptions, handler: ResponseHandler): ClientCall {
-    const call = this.#connector.newCall(handler, options, this.#onCallTimeout);
+    const call = new ClientCall(handler, options, this.#options.maxMessageBytes, this.#onCallTimeout);
     if (this.#connection?.canOpenStream === true) {
       this.#connection.startCall(call, path);
       return call;

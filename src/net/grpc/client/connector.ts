@@ -1,7 +1,7 @@
-/** The interfaces between GrpcClient and its connections. The simulator implements them without sockets or HTTP/2. */
+/** The interfaces between GrpcClient and its connections. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { Metadata } from "../metadata.ts";
-import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
+import type { ClientCall, UnaryCallback } from "./client-call.ts";
 
 export interface ConnectFailure {
   /**
@@ -60,16 +60,11 @@ export interface ClientConnection {
   close(reason: string): void;
 }
 
-/** A factory for one client's connections and call objects. */
+/** A factory for one client's connections. */
 export interface Connector {
   nowMs(): number;
   /** Runs `action` asynchronously. */
   defer(action: () => void): void;
-  newCall(
-    handler: ResponseHandler,
-    options: GrpcCallOptions,
-    onTimeout: (call: ClientCall) => void,
-  ): ClientCall;
   /**
    * Dials, and later calls `done` with the connection or an error message. The returned function cancels the dial and
    * the callback.

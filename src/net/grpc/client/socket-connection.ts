@@ -199,8 +199,6 @@ export function socketConnector(
   return {
     nowMs: () => performance.now(),
     defer: (action) => void setImmediate(action),
-    newCall: (handler, options, onTimeout) =>
-      new ClientCall(handler, options, settings.maxMessageBytes, onTimeout),
     connect(timeoutMs, done) {
       let isCancelled = false;
       const connection = new SocketConnection(open(address), address, settings, timeoutMs, (failure) => {

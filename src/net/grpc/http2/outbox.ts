@@ -15,7 +15,7 @@ import type { MemoryAccount } from "./memory-budget.ts";
 import { UploadPacer, type UploadProgressListener } from "./pacer.ts";
 import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";
-import { scheduleFlush } from "./flush-queue.ts";
+import { flushQueue, scheduleFlush } from "./flush-queue.ts";
 
 /** The limit on data per socket write. More would only wait in memory, and delay other connections. */
 const MAX_WRITE_BYTES = 256 * 1024;
@@ -50,12 +50,6 @@ const MAX_FRAME_BACKLOG_BYTES = 256 * 1024;
 
 /** Frames are normally flushed at the end of the turn. With this many bytes buffered, `trySendData` may flush sooner. */
 const EARLY_FLUSH_BYTES = 1024;
-
-/**
- * Flushes the connection that most recently buffered a response, if it has buffered at least EARLY_FLUSH_BYTES. Called
- * when a different connection buffers a response.
- */
-let flushLastUsedOutbox: (() => void) | null = null;
 
 export interface OutboxListener {
   /** Called when the stream's last frame has been written. */
@@ -176,8 +170,9 @@ export class Outbox implements Task {
     // One turn can produce responses for many connections. If the previous response was for another connection, flush
     // that connection now, provided that it has buffered EARLY_FLUSH_BYTES. Its client can read while this turn
     // continues.
-    if (flushLastUsedOutbox !== this.#flushIfLarge) flushLastUsedOutbox?.();
-    flushLastUsedOutbox = this.#flushIfLarge;
+    const queue = flushQueue.get();
+    if (queue.flushLastUsedOutbox !== this.#flushIfLarge) queue.flushLastUsedOutbox?.();
+    queue.flushLastUsedOutbox = this.#flushIfLarge;
     return true;
   }
 
@@ -469,7 +464,7 @@ export class Outbox implements Task {
   #flushNow(): void {
     this.#isFlushDue = false;
     this.#bytesSinceFlush = 0;
-    flushLastUsedOutbox = null;
+    flushQueue.get().flushLastUsedOutbox = null;
     if (this.#isClosed || this.#socket.destroyed) return;
     if (this.#bytesAwaitingSocketDrain > 0) {
       if (this.frames.length > MAX_FRAME_BACKLOG_BYTES) this.#listener.onBacklogOverflow();

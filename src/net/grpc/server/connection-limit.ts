@@ -7,6 +7,7 @@
  */
 import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
+import { ProcessLocal } from "../../../base/process/process-local.ts";
 
 /**
  * The kind of caller, which matters on a connection that was accepted beyond the connection limit:
@@ -136,13 +137,8 @@ export class PortAdmissionControl {
   }
 }
 
-let sharedLimit: ConnectionLimit | null = null;
-
-/** Returns the limit that the ports of this process share. */
-export function sharedConnectionLimit(): ConnectionLimit {
-  sharedLimit ??= new ConnectionLimit(
-    fileDescriptorBudget().maxIncomingConnections,
-    fileDescriptorBudget().reservedForPeersAndProbes,
-  );
-  return sharedLimit;
-}
+/** The limit that the ports of this process share. */
+export const sharedConnectionLimit = new ProcessLocal(() => {
+  const { maxIncomingConnections, reservedForPeersAndProbes } = fileDescriptorBudget();
+  return new ConnectionLimit(maxIncomingConnections, reservedForPeersAndProbes);
+});

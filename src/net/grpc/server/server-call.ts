@@ -34,6 +34,7 @@ import { parseGrpcTimeoutToMs } from "../timeout.ts";
 import { FairScheduler } from "./turn-queue.ts";
 import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
+import { ProcessLocal } from "../../../base/process/process-local.ts";
 
 /**
  * Starts serving a call, and returns the handler for its messages. A method that calls `ServerCall.markHandlerRunning` must
@@ -83,7 +84,7 @@ const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip")
  * seconds by sending just 141 KB of calls to an unknown method. A queued call still counts against its connection's
  * stream limit.
  */
-const errorResponseQueue = new FairScheduler();
+const errorResponseQueue = new ProcessLocal(() => new FairScheduler());
 
 export class ServerCall implements StreamListener {
   /** Called when the client cancels the call or the connection is lost. */
@@ -437,10 +438,10 @@ export class ServerCall implements StreamListener {
   #endWithError(error: GrpcError): void {
     if (this.#isOver) return;
     this.#markEnded(error.status);
-    if (errorResponseQueue.canRunNow) return this.#sendError(error);
+    if (errorResponseQueue.get().canRunNow) return this.#sendError(error);
     this.#isErrorQueued = true;
     this.#stream.markHandlerRunning();
-    errorResponseQueue.add({
+    errorResponseQueue.get().add({
       run: () => {
         this.#sendError(error);
         this.#isErrorQueued = false;

@@ -118,7 +118,7 @@ export class GrpcServer {
       options.stalledClientTimeoutMs,
     );
     this.#scheduler = options.scheduler ?? new FairScheduler();
-    const limit = options.connectionLimit ?? sharedConnectionLimit();
+    const limit = options.connectionLimit ?? sharedConnectionLimit.get();
     this.#admissionControl = new PortAdmissionControl(limit, (socket, reason) =>
       this.#reportRefused(socket, reason),
     );

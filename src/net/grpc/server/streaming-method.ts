@@ -5,8 +5,9 @@ import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
 import { FairScheduler } from "./turn-queue.ts";
 import { throwError } from "../tcp-socket.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
+import { ProcessLocal } from "../../../base/process/process-local.ts";
 
-const DEFAULT_FAIR_SCHEDULER = new FairScheduler();
+const defaultScheduler = new ProcessLocal(() => new FairScheduler());
 
 /**
  * Serves a bidirectional streaming call. The call succeeds when the promise resolves. If the promise rejects with a
@@ -20,7 +21,7 @@ export type ServerStreamHandler = (stream: ServerStream) => Promise<void>;
  */
 export function createStreamingMethod(
   serve: ServerStreamHandler,
-  turns: FairScheduler = DEFAULT_FAIR_SCHEDULER,
+  turns: FairScheduler = defaultScheduler.get(),
 ): GrpcMethodImplementation {
   return (call) => {
     const stream = new ServerStream(call, turns);

@@ -1,4 +1,5 @@
 import { binarySearchFirst } from "../../../base/bisect.ts";
+import { ProcessLocal } from "../../../base/process/process-local.ts";
 
 /** How long queued tasks may run in one turn of the event loop. */
 const TIME_SLICE_MS = 5;
@@ -178,15 +179,14 @@ export class FairScheduler {
   }
 }
 
-let lastQueuedEventLoopYield = Promise.resolve();
+const eventLoopYields = new ProcessLocal(() => ({ lastQueued: Promise.resolve() }));
 
 /**
  * Waits in a FIFO queue, from which each turn of the event loop releases one caller. Use it to throttle asynchronous
  * work, whose running time a FairScheduler cannot measure.
  */
 export function waitForOwnEventLoopTurn(): Promise<void> {
-  lastQueuedEventLoopYield = lastQueuedEventLoopYield.then(
-    () => new Promise((resolve) => setImmediate(resolve)),
-  );
-  return lastQueuedEventLoopYield;
+  const yields = eventLoopYields.get();
+  yields.lastQueued = yields.lastQueued.then(() => new Promise((resolve) => setImmediate(resolve)));
+  return yields.lastQueued;
 }

@@ -52,7 +52,7 @@ export function damageMajority(healed: HealedCluster): void {
       waitedUs < REBUILD_TIMEOUT_US + healed.maxCatchUpUs + healed.maxLogFetchUs,
       () => `no rebuild: ${healed.describe()}`,
     );
-    for (const victim of victims) void victim.repair();
+    for (const victim of victims) victim.repair();
   }
   healed.runUntilConverged("after a majority was rebuilt");
 }

@@ -2,12 +2,7 @@
  * A simulated client that reads and writes keys through RaftKV's own API or etcd's API, with timeouts and retries. It
  * records every operation and its outcome for the linearizability check.
  */
-import type {
-  Command,
-  DeduplicationIds,
-  ClientAssignedRequestId,
-  KeyValueToPut,
-} from "../../../engine/kv/commands/command.ts";
+import type { ClientAssignedRequestId, KeyValueToPut } from "../../../engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../engine/kv/key-range.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -15,51 +10,42 @@ import { check } from "../../checks/violation.ts";
 import type { OperationHistory, ObservedPutOutcome, Value } from "../../linearizability/history.ts";
 import type { ModelResponse } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import {
-  answerCall,
-  classifyEtcdResponse,
-  REFUSED_ANSWER,
-  type ClientAnswer,
-  type SimClientRequest,
-} from "./client-call.ts";
+import { classifyAnswer, nativeGetRequest, nativePutRequest, valueInGetReply, type ClientAnswer, type NativeService } from "./key-calls.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callEtcdApiWithoutRetry } from "./etcd-call.ts";
-import type { FrontendCallHandle, SimFrontend } from "./frontend.ts";
+import { callEtcdApiWithoutRetry, type SimEndpoint } from "./etcd-call.ts";
+import type { ProtoFields, SimEtcdRequest } from "./etcd-messages.ts";
 import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 import { rangeOperationWithDefaults } from "../../../net/requests/request-format.ts";
 
-/** How a client identifies its writes, which decides whether a retry is recognised. */
+/**
+ * The API that a client uses, and where it calls. Only a client with request ids of its own may repeat a write whose
+ * outcome is unknown.
+ */
 export type ClientKind =
-  /** Every write has a request id of its own. */
+  /** raft.proto, anywhere. Every write has a request id of its own. */
   | "ownRequestIds"
-  /** All writes reuse one request id, as some real clients do. The calls go through a frontend. */
+  /** raft.proto at a frontend. All writes reuse one request id, as some real clients do. */
   | "sameRequestId"
-  /** No request ids. The calls go through a frontend. */
+  /** raft.proto at a frontend, without request ids. */
   | "throughFrontend"
-  /** No request ids and no frontend: the client must not retry a write that may have taken effect. */
+  /** raft.proto at the members, without request ids. */
   | "noIds"
-  /**
-   * Calls etcd's API on any member. The member assigns new retry ids to each call, so a client's retry would count as a
-   * new write. The client therefore must not retry a write whose outcome is unknown.
-   */
   | "etcd"
-  /** Calls etcd's API through a simulated frontend, which adds retry ids to each write. The call can go to any member. */
   | "etcdThroughFrontend";
 
 const MIN_ATTEMPT_TIMEOUT_US = 200_000;
-const MAX_ATTEMPT_TIMEOUT_US = 1_200_000;
-/** The longest timeout of an etcd call. It is long because the member waits for a leader and retries by itself. */
-export const MAX_ETCD_ATTEMPT_TIMEOUT_US = 2_500_000;
+/** The longest timeout of an attempt. It is long because members and frontends wait for a leader and retry by themselves. */
+export const MAX_ATTEMPT_TIMEOUT_US = 2_500_000;
+/** The probability that an attempt has a deadline that expires at about the time of its answer. */
+const SHORT_DEADLINE_CHANCE = 0.05;
+const MAX_SHORT_TIMEOUT_US = 50_000;
 const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
 const OPERATION_TIMEOUT_US = 6_000_000;
-/** The fraction of reads that go to the presumed leader. The others go to a random server, even a non-member. */
-const CHANCE_OF_SENDING_READ_TO_LEADER = 0.4;
-/** The probability that an etcd call goes to a random server instead of the previous one. */
+/** The probability that a call goes to a random server instead of the previous one. */
 const SWITCH_SERVER_CHANCE = 0.3;
 const MAX_BATCH_WRITES = 4;
 
-/** The kinds of clients whose writes go through a frontend, which assigns each write an id for deduplication. */
 const FRONTEND_CLIENT_KINDS: ReadonlySet<ClientKind> = new Set([
   "throughFrontend",
   "sameRequestId",
@@ -71,12 +57,11 @@ interface OperationCallbacks<Answer> {
   readonly onGivenUp: (outcome: { readonly kind: "unknown" | "failed" }) => void;
 }
 
-interface ClientOperation extends OperationCallbacks<ClientAnswer> {
+interface ClientOperation extends OperationCallbacks<ProtoFields | null> {
   /** The key or keys, for the trace. */
   readonly keyTextForTrace: string;
-  readonly request: SimClientRequest;
+  readonly request: SimEtcdRequest;
   readonly isWrite: boolean;
-  readonly frontendCall: FrontendCallHandle | null;
   readonly deadlineUs: number;
   /** Whether an earlier attempt had an unknown outcome, and so may have taken effect. */
   mayHaveHappened: boolean;
@@ -87,7 +72,6 @@ export class SimClient {
   readonly #kind: ClientKind;
   readonly #cluster: SimCluster;
   readonly #operationHistory: OperationHistory;
-  readonly #frontend: SimFrontend;
   #operationCount = 0;
   /** The value that the client last saw for each key. */
   readonly #lastSeenValues = new Map<string, Value>();
@@ -107,13 +91,11 @@ export class SimClient {
     kind: ClientKind,
     cluster: SimCluster,
     history: OperationHistory,
-    frontend: SimFrontend,
   ) {
     this.#id = id;
     this.#kind = kind;
     this.#cluster = cluster;
     this.#operationHistory = history;
-    this.#frontend = frontend;
     this.#thinkTimeUs = cluster.settings.thinkTimeUs;
     this.#targetServerId = cluster.random.int(0, cluster.servers.length - 1);
     this.#scheduleNextOperation();
@@ -160,7 +142,7 @@ export class SimClient {
     const length = random.chance(0.1) ? random.int(100, 2000) : 0;
     const value = `c${this.#id}-${this.#operationCount}`.padEnd(length, "-");
     this.#trace("puts", { key, value });
-    this.#write([{ key, value }], (ids) => ({ kind: "put", key, value, ...ids }));
+    this.#write([{ key, value }]);
   }
 
   #putMany(firstKey: string): void {
@@ -174,7 +156,7 @@ export class SimClient {
       value: `c${this.#id}-${this.#operationCount}.${n}`,
     }));
     this.#trace("puts a batch", { writes: writes.map(({ key, value }) => `${key} = ${value}`).join(", ") });
-    this.#write(writes, (ids) => ({ kind: "putMany", writes, ...ids }));
+    this.#write(writes);
   }
 
   /** Sets the key if it still has the value that the client saw last. */
@@ -225,10 +207,10 @@ export class SimClient {
   ): void {
     const request = operationRequest(operation);
     const responded = this.#cluster.checks.clientResponseChecker.beginRevisionCheck();
-    this.#callWithRetries(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
+    this.#callWithRetries(key, operation.kind !== "range", request, {
       onDone: (answer) => {
-        if (answer.kind !== "response" || answer.response === null) return onGivenUp({ kind: "failed" });
-        const response = decodeModelResponse(operation.kind, answer.response);
+        if (answer === null) return onGivenUp({ kind: "failed" });
+        const response = decodeModelResponse(operation.kind, answer);
         responded(response.revision);
         onDone(response);
       },
@@ -263,16 +245,14 @@ export class SimClient {
     });
   }
 
-  #write(writes: readonly KeyValueToPut[], commandOf: (ids: DeduplicationIds) => Command): void {
+  #write(writes: readonly KeyValueToPut[]): void {
     if (this.#usesEtcdApi) return this.#writeViaEtcdApi(writes);
-    const request = this.#requestId();
-    const observer = this.#recordWriteInvocations(lastWritePerKey(writes));
-    this.#callWithRetries(
-      joinKeys(writes),
-      true,
-      (routed) => ({ kind: "put", command: commandOf({ request, routed }) }),
-      observer,
-    );
+    const request = nativePutRequest(this.#pickService(), writes, this.#requestId());
+    this.#callWithRetries(joinKeys(writes), true, request, this.#recordWriteInvocations(lastWritePerKey(writes)));
+  }
+
+  #pickService(): NativeService {
+    return FRONTEND_CLIENT_KINDS.has(this.#kind) ? "FrontEnd" : this.#cluster.random.pick(["KeyValueStore", "FrontEnd"]);
   }
 
   /**
@@ -313,145 +293,65 @@ export class SimClient {
       const onDone = ({ pairs }: ModelResponse): void => found(pairs[0]?.value ?? null);
       return this.#callEtcd(key, rangeOperationWithDefaults(singleKeyRange(key)), { onDone, onGivenUp });
     }
-    const onDone = (answer: ClientAnswer): void => found(answer.kind === "done" ? answer.value : null);
-    this.#callWithRetries(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });
+    const service = this.#pickService();
+    const onDone = (reply: ProtoFields | null): void => found(reply && valueInGetReply(service, reply));
+    this.#callWithRetries(key, false, nativeGetRequest(service, key), { onDone, onGivenUp });
   }
 
   /** Retries a call until it succeeds or the client gives up. */
   #callWithRetries(
-    key: string,
+    keyTextForTrace: string,
     isWrite: boolean,
-    callOf: (routed: DeduplicationIds["routed"]) => SimClientRequest,
-    observer: OperationCallbacks<ClientAnswer>,
+    request: SimEtcdRequest,
+    observer: OperationCallbacks<ProtoFields | null>,
   ): void {
-    const numbered = isWrite && FRONTEND_CLIENT_KINDS.has(this.#kind) ? this.#frontend.assignCallIds() : null;
-    const call = callOf(numbered?.retryIds ?? null);
-    const giveUpUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
-    this.#attempt({
-      keyTextForTrace: key,
-      request: call,
-      isWrite,
-      frontendCall: numbered,
-      deadlineUs: giveUpUs,
-      mayHaveHappened: false,
-      ...observer,
-    });
+    const deadlineUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
+    this.#attempt({ keyTextForTrace, request, isWrite, deadlineUs, mayHaveHappened: false, ...observer });
   }
 
   #attempt(operation: ClientOperation): void {
     const { timeline, random } = this.#cluster;
-    if (timeline.nowUs >= operation.deadlineUs) {
-      this.#giveUp(operation);
-      return;
-    }
-    const timeoutUs = random.int(
-      MIN_ATTEMPT_TIMEOUT_US,
-      this.#kind === "etcd" ? MAX_ETCD_ATTEMPT_TIMEOUT_US : MAX_ATTEMPT_TIMEOUT_US,
+    if (timeline.nowUs >= operation.deadlineUs) return this.#giveUp(operation);
+    const timeoutUs = random.chance(SHORT_DEADLINE_CHANCE)
+      ? random.int(1000, MAX_SHORT_TIMEOUT_US)
+      : random.int(MIN_ATTEMPT_TIMEOUT_US, MAX_ATTEMPT_TIMEOUT_US);
+    const { request } = operation;
+    callEtcdApiWithoutRetry(this.#cluster, this.#pickEndpoint(request), request, { timeoutUs }, (answer) =>
+      this.#handleAnswer(operation, classifyAnswer(request, answer)),
     );
-    this.#send(
-      operation.request,
-      timeoutUs,
-      (answer) => this.#handleAnswer(operation, answer),
-      operation.mayHaveHappened,
-    );
-    if (operation.mayHaveHappened) this.#redeliverOldCall(operation.request);
   }
 
-  /**
-   * Simulates a stalled connection that delivers a write long after a retry of that write has succeeded. Looks up the
-   * frontend's oldest write that was pending when `call` was first sent. If that write has been answered by now, sends
-   * it again with the probability `lateCalls`.
-   */
-  #redeliverOldCall(call: SimClientRequest): void {
-    const { network, random } = this.#cluster;
-    const older = this.#frontend.answeredCallListedAsPendingBy(call);
-    if (older !== null && random.chance(network.settings.lateCalls))
-      this.#send(older, MAX_ATTEMPT_TIMEOUT_US, () => {});
+  #pickEndpoint({ method }: SimEtcdRequest): SimEndpoint {
+    const { random, servers, frontends } = this.#cluster;
+    const needsMember = method.includes("KeyValueStore");
+    const mayUseFrontend = this.#kind === "ownRequestIds" && !needsMember;
+    if (FRONTEND_CLIENT_KINDS.has(this.#kind) || (mayUseFrontend && random.chance(0.5))) return random.pick(frontends);
+    // Usually stay with the same server, as a client with a connection does. Only the leader takes a write of KeyValueStore.
+    const needsLeader = needsMember && method.includes("Put");
+    if (!needsLeader && random.chance(SWITCH_SERVER_CHANCE)) this.#targetServerId = random.pick(servers).id;
+    return servers[this.#targetServerId] ?? servers[0];
   }
 
-  /** Completes, retries or abandons the operation after an attempt. `answer` is null if the attempt timed out. */
-  #handleAnswer(operation: ClientOperation, answer: ClientAnswer | null): void {
+  /** Completes, retries or abandons the operation after an attempt. */
+  #handleAnswer(operation: ClientOperation, answer: ClientAnswer): void {
     const { timeline, random, servers } = this.#cluster;
-    const { keyTextForTrace, request, isWrite } = operation;
-    if (answer?.kind === "done" || answer?.kind === "response") {
-      this.#trace(
-        "is answered",
-        answer.kind === "done" ? { key: keyTextForTrace, value: answer.value } : { key: keyTextForTrace },
-      );
-      operation.frontendCall?.markAnswered(request);
-      operation.onDone(answer);
-      this.#finishOperation();
-      return;
+    if (answer.kind === "done") {
+      this.#trace("is answered", { key: operation.keyTextForTrace });
+      operation.onDone(answer.response);
+      return this.#finishOperation();
     }
-    if (answer === null || answer.kind !== "refused") operation.mayHaveHappened = true;
-    const mustNotRetry = (this.#kind === "noIds" || this.#kind === "etcd") && operation.mayHaveHappened;
+    operation.mayHaveHappened ||= answer.kind === "unknown";
+    const hint = answer.kind === "refused" && random.chance(0.8) ? answer.leaderId : null;
+    this.#targetServerId = hint ?? random.pick(servers).id;
+    const mustNotRetry = operation.mayHaveHappened && this.#kind !== "ownRequestIds";
     // Sometimes do not retry a write that was definitely refused, so that the checks can verify that it had no effect.
-    const isDeterred = this.#kind === "etcd" && random.chance(0.5);
-    if (isWrite && (isDeterred || mustNotRetry || answer?.kind === "expired")) {
-      this.#giveUp(operation);
-      return;
-    }
-    const hint = answer?.kind === "refused" ? answer.leaderId : null;
-    this.#targetServerId = hint !== null && hint < servers.length ? hint : random.int(0, servers.length - 1);
+    if (operation.isWrite && (mustNotRetry || random.chance(0.3))) return this.#giveUp(operation);
     timeline.schedule(random.int(1, RETRY_DELAY_MAX_US), () => this.#attempt(operation));
-  }
-
-  /** Sends one attempt of a call. `onAnswer` runs exactly once, and receives null on a timeout. */
-  #send(
-    call: SimClientRequest,
-    timeoutUs: number,
-    onAnswer: (answer: ClientAnswer | null) => void,
-    isRepeated: boolean = false,
-  ): void {
-    const { network, timeline, servers, checks, random, fail } = this.#cluster;
-    if (call.kind === "etcd") {
-      // Real frontends and the TypeScript SDK send retry ids in different headers. To test both headers, a simulated
-      // frontend with an even id imitates the SDK.
-      const isOfClient = call.routed !== null && call.routed.routerId % 2 === 0;
-      const options = {
-        timeoutUs,
-        routed: call.routed,
-        ...(isOfClient && { sinceRevision: isRepeated ? 0 : null }),
-      };
-      // Usually stay with the same server, as a client with a connection does.
-      if (random.chance(SWITCH_SERVER_CHANCE)) this.#targetServerId = random.int(0, servers.length - 1);
-      callEtcdApiWithoutRetry(
-        this.#cluster,
-        servers[this.#targetServerId] ?? servers[0],
-        call.request,
-        options,
-        (answer) => {
-          onAnswer(answer === null ? null : classifyEtcdResponse(answer));
-        },
-      );
-      return;
-    }
-    let isSettled = false;
-    const settle = (answer: ClientAnswer | null): void => {
-      if (!isSettled) onAnswer(answer);
-      isSettled = true;
-    };
-    timeline.schedule(timeoutUs, () => settle(null));
-    const toAnyServer = call.kind === "get" && !random.chance(CHANCE_OF_SENDING_READ_TO_LEADER);
-    const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#targetServerId];
-    network.sendOnClientLink(() => {
-      const node = server?.node ?? null;
-      if (server === undefined || node === null) {
-        network.sendOnClientLink(() => settle(REFUSED_ANSWER));
-        return;
-      }
-      server.process.scheduleIoCallback(0, () => {
-        answerCall(server, node, call, checks)
-          .then((answer) => network.sendOnClientLink(() => settle(answer)))
-          .catch(fail);
-      });
-    });
   }
 
   #giveUp(operation: ClientOperation): void {
     const { keyTextForTrace, mayHaveHappened } = operation;
     this.#trace("gives up", { key: keyTextForTrace, mayHaveHappened });
-    operation.frontendCall?.markNoMoreRetries();
     operation.onGivenUp({ kind: mayHaveHappened ? "unknown" : "failed" });
     this.#finishOperation();
   }

@@ -193,12 +193,12 @@ function observeElection(client: DirectToServerClient): void {
   };
   const options = {
     isUnary: false,
-    onResponseSent: (response: ProtoFields) => () => receive(response),
+    onResponse: receive,
     onError: () => {},
   };
   const call = new EtcdCall(
     cluster,
-    client.pickServer(),
+    client.pickEndpoint(),
     etcdRequest(`${ELECTION_SERVICE}/Observe`, [1, LOCK_NAME]),
     options,
   );

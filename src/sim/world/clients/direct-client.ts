@@ -1,12 +1,13 @@
 import { GrpcError } from "../../../net/grpc/status.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callEtcdApiWithoutRetry, type TokenAuthenticatedCaller } from "./etcd-call.ts";
+import { callEtcdApiWithoutRetry, type SimEndpoint, type TokenAuthenticatedCaller } from "./etcd-call.ts";
 import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
 
 const DEFAULT_CALL_TIMEOUT_US = 1_000_000;
+const FRONTEND_CHANCE = 0.4;
 
-/** A client that calls servers without a frontend. Its calls time out, and are never retried. */
+/** A client that calls members and frontends with plain gRPC. Its calls time out, and are never retried. */
 export class DirectToServerClient {
   readonly cluster: SimCluster;
   readonly servers: readonly SimServer[];
@@ -43,23 +44,29 @@ export class DirectToServerClient {
   }
 
   /**
-   * Calls `server`, by default a random running one. Resolves to null if no answer arrives. `detail` is added to the
+   * Calls `endpoint`, by default a random one. Resolves to null if no answer arrives. `detail` is added to the
    * trace event.
    */
   async call(
     request: SimEtcdRequest,
     detail: object,
-    server: SimServer = this.pickServer(),
+    endpoint: SimEndpoint = this.pickEndpoint(),
     caller?: TokenAuthenticatedCaller,
   ): Promise<ProtoFields | GrpcError | null> {
     this.#inFlightCallCount += 1;
     const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {
-      callEtcdApiWithoutRetry(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
+      callEtcdApiWithoutRetry(this.cluster, endpoint, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
     });
     this.#inFlightCallCount -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
-    this.recordTraceEvent(`${request.method}: ${outcome}`, { server: server.id, ...detail });
+    this.recordTraceEvent(`${request.method}: ${outcome}`, { at: endpoint.name, ...detail });
     return answer;
+  }
+
+  /** Picks a running server or a frontend. A client that is bound to some of the servers uses no frontend. */
+  pickEndpoint(): SimEndpoint {
+    const { random, servers, frontends } = this.cluster;
+    return this.servers === servers && random.chance(FRONTEND_CHANCE) ? random.pick(frontends) : this.pickServer();
   }
 
   pickServer(): SimServer {

@@ -3,8 +3,8 @@ import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { WatchEventChecker, type ReceivedWatchEvent } from "../../checks/expected-events.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
-import { EtcdCall } from "./etcd-call.ts";
-import type { SimServer } from "../server.ts";
+import { EtcdCall, type SimEndpoint } from "./etcd-call.ts";
+import { SimServer } from "../server.ts";
 import {
   watchCancelMessage,
   watchCreateMessage,
@@ -36,10 +36,8 @@ interface WatchStateOnStream {
 /**
  * The watch ids that the client chooses begin above this number.
  *
- * The client needs to know each watch's id in advance, but the server assigns ids in order of arrival, and the
- * simulated network can reorder requests. So the client lets the server assign only two ids. The watch that opens the
- * stream always arrives first, and gets 0. The second watch is the only other one without an id, so it gets 1.
- * The client chooses all other ids itself.
+ * The server assigns ids in order of arrival, so the first two watches get 0 and 1. The client chooses all other ids
+ * itself.
  */
 const EXPLICIT_WATCH_ID_BASE = 100;
 
@@ -54,24 +52,28 @@ export class WatchConnection {
 
   constructor(
     cluster: SimCluster,
-    server: SimServer,
+    endpoint: SimEndpoint,
     first: ClientWatch,
     record: (what: string, detail: unknown) => void,
   ) {
     this.#cluster = cluster;
     this.#trace = record;
+    // A frontend may resume a watch at a member that has compacted more.
+    const timesHistoryWasLost = (): number =>
+      endpoint instanceof SimServer && endpoint.state.kind === "running" ? endpoint.state.machine.pinInvalidationCount : NaN;
+    const before = timesHistoryWasLost();
     this.call = new EtcdCall(
       cluster,
-      server,
+      endpoint,
       { method: "Watch/Watch", body: this.#registerWatch(first) },
       {
         isUnary: false,
-        onResponseSent: (response, { serverMayHaveDiscardedEvents }) => {
+        onResponse: (response) => {
           const message = parseWatchMessage(response);
-          this.#checkNoNeedlessCancel(message, serverMayHaveDiscardedEvents);
-          return () => this.#receive(message);
+          this.#checkNoNeedlessCancel(message, timesHistoryWasLost() !== before);
+          this.#receive(message);
         },
-        onError: ({ message }) => record("cannot watch", message),
+        onError: (error) => record("cannot watch", error?.message),
       },
     );
   }

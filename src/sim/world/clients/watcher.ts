@@ -9,6 +9,7 @@ import { RandomOperations } from "./random-operations.ts";
 import type { SimServer } from "../server.ts";
 import { WatchConnection, type ClientWatch } from "./watch-connection.ts";
 import { WATCH_PROGRESS_REQUEST, type SimWatchOptions } from "./watch-messages.ts";
+import type { SimEndpoint } from "./etcd-call.ts";
 
 const MAX_CONNECTION_LIFETIME_US = 2_000_000;
 const MIN_CONNECTION_LIFETIME_US = 100_000;
@@ -36,16 +37,16 @@ export class SimWatcher {
   serversToCatchUpFrom: readonly SimServer[] | null = null;
   #watches: readonly ClientWatch[];
 
-  readonly #servers: readonly SimServer[];
+  readonly #endpoints: readonly SimEndpoint[];
   #isStopped = false;
 
   constructor(
     id: number,
     cluster: SimCluster,
-    servers: readonly SimServer[] = cluster.servers,
+    endpoints: readonly SimEndpoint[] = [...cluster.servers, ...cluster.frontends, ...cluster.frontends],
     watches: number = cluster.random.int(1, MAX_WATCHES),
   ) {
-    this.#servers = servers;
+    this.#endpoints = endpoints;
     this.#id = id;
     this.#cluster = cluster;
     this.#randomOperations = new RandomOperations(cluster);
@@ -68,7 +69,7 @@ export class SimWatcher {
     const { timeline, random } = this.#cluster;
     this.#serverRotationIndex += 1;
     const isFree = this.serversToCatchUpFrom === null;
-    const servers = this.serversToCatchUpFrom ?? this.#servers;
+    const servers = this.serversToCatchUpFrom ?? this.#endpoints;
     const server = servers[this.#serverRotationIndex % servers.length] ?? this.#cluster.servers[0];
     this.#watches = this.#watches.map((watch) =>
       isFree && random.chance(NEW_WATCH_CHANCE) ? this.#newWatch() : watch,
@@ -77,7 +78,7 @@ export class SimWatcher {
     const connection = new WatchConnection(this.#cluster, server, first, (what, detail) =>
       this.#cluster.recordTraceEvent({
         subject: `watcher ${this.#id}`,
-        what: `${what} at server ${server.id}`,
+        what: `${what} at ${server.name}`,
         detail,
       }),
     );

@@ -17,12 +17,12 @@ import type { FileRepairContext } from "../../../../src/server/lifecycle/steps/r
 import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
 import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { RpcNetwork } from "../../../../src/sim/world/rpc/rpc-network.ts";
+import { TcpNetwork } from "../../../../src/sim/world/os/tcp-network.ts";
 import {
   PEER_PORT,
   STUB_CLUSTER_SECRET,
   simulatedServerOptions,
-} from "../../../../src/sim/world/rpc/system.ts";
+} from "../../../../src/sim/world/os/system.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
@@ -64,7 +64,7 @@ export class ScriptedPeers extends VirtualTime {
   readonly node = { status: () => this.own, appliedIndex: 1 } as unknown as Node;
   readonly server: FileRepairContext;
   readonly #calls: { readonly host: number; readonly method: string; readonly request: object }[] = [];
-  readonly network = new RpcNetwork(
+  readonly network = new TcpNetwork(
     {
       timeline: this.timeline,
       random: new Random(1),

@@ -84,7 +84,7 @@ export class LimitChecker {
       const isJustified = message.includes("quota")
         ? modelStates.some((point) => this.#isQuotaRefusalJustified(message, request, point))
         : model
-            .statesFrom(call.appliedIndexOnArrival)
+            .statesFrom(call.oldestServableIndex)
             .some((point) => isRateRefusalJustified(message, request, call, point));
       check(
         "Limits",

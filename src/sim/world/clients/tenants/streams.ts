@@ -29,7 +29,8 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
     watched === null
       ? etcdRequest("v3electionpb.Election/Observe", [1, "queue"])
       : { method: "Watch/Watch", body: watchCreateMessage(0, { ...WATCH_OPTIONS, range }, 0) };
-  const [caller, rights] = [new TenantCall(tenant), [{ kind: "read", range }] as const];
+  const endpoint = tenant.pickEndpoint();
+  const [caller, rights] = [new TenantCall(tenant, endpoint), [{ kind: "read", range }] as const];
   let isOpen = false;
   // An open stream survives the expiry of its token, but not a change of its user's password.
   const mayGoOn = (point: ModelSnapshot): boolean =>
@@ -40,7 +41,7 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
       rights,
     ) === "allowed";
   const judge = (error: string, revision: number): void => {
-    const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndexOnArrival)];
+    const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.oldestServableIndex)];
     tenant.recordTraceEvent(`${asked.method}: ${found}`, { user: loginSession?.user, range, revision });
     // A denial is correct if either of these was true at some time since the call arrived:
     // - The user lacked permission.
@@ -71,11 +72,13 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
         parseWatchMessage(response).events.at(-1)?.keyValue.modRevision ?? 0,
       );
   };
-  const call = new EtcdCall(cluster, tenant.pickServer(), asked, {
+  const call = new EtcdCall(cluster, endpoint, asked, {
     caller,
     isUnary: false,
-    onResponseSent: (response) => () => receive(response),
-    onError: ({ message }) => void (authVerdictFromError(message) !== "allowed" && judge(message, 0)),
+    onResponse: receive,
+    onError: (error) => {
+      if (error !== null && authVerdictFromError(error.message) !== "allowed") judge(error.message, 0);
+    },
   });
   cluster.timeline.schedule(cluster.random.int(1, MAX_STREAM_DURATION_US), () => call.close());
 }

@@ -9,7 +9,8 @@ import {
 } from "../../../model/rights.ts";
 import type { ModelSnapshot } from "../../../model/store-model.ts";
 import type { SimCluster } from "../../cluster.ts";
-import type { TokenAuthenticatedCaller } from "../etcd-call.ts";
+import type { SimEndpoint, TokenAuthenticatedCaller } from "../etcd-call.ts";
+import { SimServer } from "../../server.ts";
 
 export interface LoginSession extends ModelTokenCredentials {
   readonly token: string;
@@ -26,8 +27,8 @@ export class TenantCall implements TokenAuthenticatedCaller {
   readonly uniqueClientAddress: string;
   readonly token: string | null;
   readonly loginSession: LoginSession | null;
-  /** The server's applied index when the request arrived. */
-  appliedIndexOnArrival = 0;
+  /** The oldest state with which a server may answer the call. */
+  readonly oldestServableIndex: number;
   readonly #cluster: SimCluster;
   readonly #sentAtUs: number;
 
@@ -37,16 +38,14 @@ export class TenantCall implements TokenAuthenticatedCaller {
   }: {
     readonly cluster: SimCluster;
     readonly loginSession: LoginSession | null;
-  }) {
+  }, endpoint: SimEndpoint) {
     this.uniqueClientAddress = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
     this.token = loginSession?.token ?? null;
     this.loginSession = loginSession;
     this.#cluster = cluster;
+    const servers = endpoint instanceof SimServer ? [endpoint] : cluster.servers;
+    this.oldestServableIndex = Math.min(...servers.map((each) => each.monotonicStateChecker.highestServedIndex));
     this.#sentAtUs = cluster.timeline.nowUs;
-  }
-
-  onRequestArrived(appliedIndex: number): void {
-    this.appliedIndexOnArrival = appliedIndex;
   }
 
   /**

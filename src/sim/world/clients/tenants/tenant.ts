@@ -7,9 +7,8 @@ import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
 import type { AuthVerdict } from "../../../model/rights.ts";
 import type { StoreModel } from "../../../model/store-model.ts";
-import type { SimServer } from "../../server.ts";
 import { DirectToServerClient } from "../direct-client.ts";
-import { errorMessageUnlessFaultInduced } from "../etcd-call.ts";
+import { errorMessageUnlessFaultInduced, type SimEndpoint } from "../etcd-call.ts";
 import { ProtoFields, etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { LimitChecker } from "./limit-check.ts";
 import { usesLocalAuthState, requiredRights } from "./required-rights.ts";
@@ -33,7 +32,8 @@ export class Tenant extends DirectToServerClient {
     const { timeline } = this.cluster;
     const [sentUs, { index }] = [timeline.nowUs, this.model.currentState];
     const asked = etcdRequest("Auth/Authenticate", [1, user], [2, password]);
-    const answer = await super.call(asked, { user, password }, this.pickServer(), new TenantCall(this));
+    const endpoint = this.pickEndpoint();
+    const answer = await super.call(asked, { user, password }, endpoint, new TenantCall(this, endpoint));
     const found = answer instanceof GrpcError ? errorMessageUnlessFaultInduced(answer) : answer && "a token";
     const states = this.model.statesFrom(index).map(({ authState }) => authState);
     const possible = states.map(({ isEnabled, passwords }): string => {
@@ -69,18 +69,18 @@ export class Tenant extends DirectToServerClient {
   override async call(
     asked: SimEtcdRequest,
     detail: object,
-    server: SimServer = this.pickServer(),
+    endpoint: SimEndpoint = this.pickServer(),
   ): Promise<ProtoFields | GrpcError | null> {
-    const [call, { index }, { method }] = [new TenantCall(this), this.model.currentState, asked];
+    const [call, { index }, { method }] = [new TenantCall(this, endpoint), this.model.currentState, asked];
     const checkLimits = this.#limitChecker.createCheckForCall(asked, call);
-    const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, server, call);
+    const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, endpoint, call);
     const [, ...entries] = this.model.statesFrom(index);
     const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.uniqueClientAddress);
     checkLimits(answer, own);
     const error = answer instanceof GrpcError ? errorMessageUnlessFaultInduced(answer) : answer && "";
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
     const found = authVerdictFromError(error ?? "");
-    const points = this.model.statesFrom(usesLocalAuthState(asked) ? call.appliedIndexOnArrival : index);
+    const points = this.model.statesFrom(usesLocalAuthState(asked) ? call.oldestServableIndex : index);
     // The two APIs report a missing token differently. Map RaftKV's "needs the user root" to etcd's "user name is
     // empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;
