@@ -41,7 +41,7 @@ function describeNetwork({ network }: SimulationSettings): string {
     duplication > 0 ? `${formatPercent(duplication)} duplicated` : null,
     delay > 0 ? `${formatPercent(delay)} delayed by up to ${formatMicrosecondsAsMs(delayMaxUs)}` : null,
     holdBack > 0 ? `${formatPercent(holdBack)} of those at cut links arrive later` : null,
-    lateCalls > 0 ? `${formatPercent(lateCalls)} of answered calls arrive again` : null,
+    lateCalls > 0 ? "connections stall" : null,
   ].filter((fault) => fault !== null);
   const latency = `${formatMicrosecondsAsMs(latencyMinUs)} to ${formatMicrosecondsAsMs(latencyMaxUs)}`;
   return `network: ${[latency, ...(faults.length === 0 ? ["nothing lost"] : faults)].join(", ")}`;

@@ -132,7 +132,7 @@ export interface SimulationSettings {
 export interface NetworkSettings {
   readonly latencyMinUs: number;
   readonly latencyMaxUs: number;
-  /** The probability that a message between servers, or to or from a client, is lost. */
+  /** The probability that a message between servers is lost. It also makes the connections of clients and frontends break. */
   readonly loss: number;
   /** The probability that a message between servers arrives twice. */
   readonly duplication: number;
@@ -141,7 +141,7 @@ export interface NetworkSettings {
   readonly delayMaxUs: number;
   /** The fraction of the messages on a cut link that are delivered after it heals. The others are lost. */
   readonly holdBack: number;
-  /** The probability that a frontend's call is delivered once more, late, after its retry was already answered. */
+  /** How often a connection to a member stalls for seconds, so that calls arrive after their retries. 1 is about one packet in 300. */
   readonly lateCalls: number;
 }
 
@@ -211,7 +211,7 @@ export function lifecycleSettingsFromSeed(seed: number): SimulationSettings {
 
 export function engineSettingsFromSeed(seed: number): SimulationSettings {
   const random = new Random(seed, 1);
-  const servers = random.pick([1, 2, 3, 3, 3, 4, 5, 5, 6, 7]);
+  const servers = random.pick([1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7]);
   const faults = random.subset(RANDOM_FAULTS, random.pick([0, 0.25, 0.5, 0.8]));
   const maybe = (probability: number): number => (random.chance(0.5) ? probability : 0);
   return {
@@ -252,7 +252,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
       maxChunkBytes: random.pick([300, 1000, 4000]),
     },
     frontends: random.int(1, 3),
-    frontendRestart: random.pick([0, 0.01, 0.1]),
+    frontendRestart: random.pick([0, 0.01, 0.05]),
     retryWindow: random.pick([2, 8, NEVER_EVICTING_RETRY_WINDOW_SIZE, NEVER_EVICTING_RETRY_WINDOW_SIZE]),
     batchShare: random.pick([0, 0.1, 0.4]),
     faultsAtOnce: random.pick([1, 4]),
@@ -274,7 +274,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
     maxValueBytes: random.pick([10, 100, 100, 100, 3000]),
     leafKeys: random.pick([2, 3, 6, 128]),
     stepUs: random.pick([0, 1000]),
-    leaseSpeed: random.pick([1, 20, 20]),
+    leaseSpeed: random.pick([1, 20]),
     contenders: random.pick([0, 0, 0, 0, 3]),
     retention: random.chance(0.2) ? random.pick(RETENTION_CHOICES) : null,
     hasSmallThresholds: random.chance(0.6),

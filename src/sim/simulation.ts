@@ -20,20 +20,19 @@ import { FaultCounter } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
 import { RandomFaults } from "./faults/random-faults.ts";
 import { injectTargetedFaults } from "./faults/targeted-faults.ts";
-import { describeOperation, OperationHistory } from "./linearizability/history.ts";
+import { describeOperation } from "./linearizability/history.ts";
 import { checkLinearizability } from "./linearizability/linearizability.ts";
 import {
   enabledFaults,
   settingsFromSeed,
-  NEVER_EVICTING_RETRY_WINDOW_SIZE,
   type SimulationSettings,
 } from "./settings.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "./trace.ts";
 import { runAuthAdministrator } from "./world/clients/administrator.ts";
-import { SimClient, type ClientKind } from "./world/clients/client.ts";
+import { SimClient } from "./world/clients/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
 import { runLockContender } from "./world/clients/contender.ts";
-import { DirectToServerClient } from "./world/clients/direct-client.ts";
+import { startWorkload, type DirectToServerClient, type Workload } from "./world/clients/direct-client.ts";
 import { runHistoryReader } from "./world/clients/historian.ts";
 import { runLeaseWorkload } from "./world/clients/leaseholder.ts";
 import { runRangeWorkload } from "./world/clients/range-client.ts";
@@ -46,6 +45,7 @@ import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
 import type { SimulationResult } from "./result.ts";
 import { awaitDamageDetection } from "./faults/damage/latent-damage.ts";
+import { SimProgram } from "./world/clients/program.ts";
 
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 3_000_000;
@@ -61,30 +61,6 @@ export interface SimulationOptions {
   /** Called after every scheduled action and injected fault, before the checks. It must not change the cluster. */
   readonly afterEachActionOrFault?: (cluster: SimCluster) => void;
 }
-
-/**
- * The client kinds that stay correct when servers remember only a few calls for deduplication. A kind is listed several
- * times to make it more likely.
- */
-const CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW: readonly [ClientKind, ...ClientKind[]] = [
-  "sameRequestId",
-  "throughFrontend",
-  "noIds",
-  "etcd",
-  "etcd",
-  "etcd",
-  "etcdThroughFrontend",
-  "etcdThroughFrontend",
-];
-/**
- * All client kinds. Use this list only with an unlimited retry window. With a smaller one, servers could forget a
- * request id of an "ownRequestIds" client before the retry arrives.
- */
-const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
-  ...CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW,
-  "ownRequestIds",
-  "ownRequestIds",
-];
 
 /** Runs one seed to its end or to the first violation. */
 export function simulate(options: SimulationOptions): SimulationResult {
@@ -102,7 +78,6 @@ class Simulation {
   readonly #timeline = new Timeline();
   readonly #trace: SimTrace;
   readonly #afterEachActionOrFault: SimulationOptions["afterEachActionOrFault"];
-  readonly #operationHistory = new OperationHistory();
   readonly cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
   /** The server in which the last event ran. */
@@ -180,7 +155,7 @@ class Simulation {
   }
 
   result(violation: Violation | null): SimulationResult {
-    const { operations } = this.#operationHistory;
+    const { operations } = this.cluster.history;
     const count = (...kinds: readonly string[]): number =>
       operations.filter(({ outcome }) => kinds.includes(outcome.kind)).length;
     return {
@@ -202,23 +177,19 @@ class Simulation {
   }
 
   #newClients(): readonly SimClient[] {
-    const { random } = this.cluster;
-    const { clients, retryWindow } = this.#settings;
-    const kinds =
-      retryWindow < NEVER_EVICTING_RETRY_WINDOW_SIZE ? CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW : CLIENT_KINDS;
-    return range(clients).map((id) => new SimClient(id, random.pick(kinds), this.cluster, this.#operationHistory));
+    const { clients, thinkTimeUs, frontendRestart } = this.#settings;
+    return range(clients).map((id) => {
+      const client = new SimClient(id, this.cluster, this.cluster.servers, thinkTimeUs);
+      client.frontendRestartChance = frontendRestart;
+      return client;
+    });
   }
 
-  #startWorkloadClients(): readonly DirectToServerClient[] {
+  #startWorkloadClients(): readonly Workload[] {
     const { leaseholders, historians, administrators, rangeClients, contenders } = this.#settings;
-    const begin = (
-      name: string,
-      work: (client: DirectToServerClient) => Promise<void>,
-    ): DirectToServerClient => {
-      const client = new DirectToServerClient(name, this.cluster);
-      work(client).catch(this.cluster.fail);
-      return client;
-    };
+    const { cluster } = this;
+    const begin = (name: string, work: (client: DirectToServerClient) => Promise<void>): Workload =>
+      startWorkload(name, cluster, work);
     return [
       ...range(leaseholders).map((id) =>
         begin(`leaseholder ${id}`, (client) =>
@@ -229,7 +200,8 @@ class Simulation {
       ...range(administrators).map((id) => begin(`administrator ${id}`, runAuthAdministrator)),
       ...range(rangeClients).map((id) => begin(`range client ${id}`, runRangeWorkload)),
       ...range(contenders).map((id) => begin(`contender ${id}`, runLockContender)),
-      ...startTenants(this.cluster),
+      ...startTenants(cluster),
+      new SimProgram("program 0", cluster, [cluster.random.pick(cluster.frontends), ...cluster.random.subset(cluster.servers, 0.3)], 300),
     ];
   }
 
@@ -286,7 +258,7 @@ class Simulation {
       });
     }
     this.#checkWritesAppliedOnce();
-    const verdict = checkLinearizability(this.#operationHistory.operations);
+    const verdict = checkLinearizability(this.cluster.history.operations);
     if (verdict.kind === "linearizable") return;
     const message =
       verdict.kind === "violation" ? verdict.explanation.join("\n") : `key ${verdict.key}: undecided`;
@@ -299,7 +271,7 @@ class Simulation {
    */
   #checkWritesAppliedOnce(): void {
     const { model } = this.cluster.checks.stateMachineChecker;
-    for (const operation of this.#operationHistory.operations) {
+    for (const operation of this.cluster.history.operations) {
       if (operation.kind === "get" || operation.value === null) continue;
       const times = model.countPutsOfValue(operation.value);
       check("Applied once", times <= (operation.outcome.kind === "failed" ? 0 : 1), () => {

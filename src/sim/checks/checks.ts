@@ -37,6 +37,7 @@ import { ReadIndexChecker } from "./raft/read-confirmations.ts";
 import { StateMachineSafetyChecker } from "./state-machine-safety.ts";
 import { TimeoutChecker } from "./raft/timeouts.ts";
 import { check, Violation, type CheckedProperty } from "./violation.ts";
+import { AvailabilityChecker } from "./availability.ts";
 
 interface CheckOptions {
   readonly timeline: Timeline;
@@ -69,6 +70,7 @@ export class InvariantCheckers {
   readonly leaderTransferChecker = new LeadershipTransferChecker(this.expectedDiskOf);
   readonly timeoutChecker: TimeoutChecker;
   readonly leaseChecker: LeaseChecker;
+  readonly availabilityChecker: AvailabilityChecker;
 
   constructor({
     timeline,
@@ -90,6 +92,7 @@ export class InvariantCheckers {
     );
     this.#exactlyOnceChecker = new ExactlyOnceChecker(maxCallsInRetryWindow);
     this.clientResponseChecker = new ClientResponseChecker(this.#exactlyOnceChecker);
+    this.availabilityChecker = new AvailabilityChecker(timeline);
     this.timeoutChecker = new TimeoutChecker(timeline, this.configurationTracker);
     this.leaseChecker = new LeaseChecker(timeline, this.stateMachineChecker.model, leaseClockSpeedup);
     this.#membershipChecker = new MembershipChecker(

@@ -143,13 +143,15 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
     const { checks, fail, timeline } = this.#environment;
     this.#arrivalUsByRequest.set(request, timeline.nowUs);
     const hasLed = this.#isLeader;
+    const termOnArrival = this.#node.currentTerm;
     const { sentRequestCount } = checks.readIndexChecker;
     try {
       const answer = await answered;
       const status = this.#node.status();
       if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null)
         checks.readIndexChecker.checkMajorityConfirmedLeadership(
-          status,
+          // Another message of the same read from the socket may have begun a new term after the answer.
+          request.asker?.term === termOnArrival ? { ...status, currentTerm: termOnArrival } : status,
           sentRequestCount,
           hasLed || this.#isLeader,
           request.asker,

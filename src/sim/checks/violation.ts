@@ -42,6 +42,7 @@ export type CheckedProperty =
   | "Standby catches up"
   | "Source is spared"
   | "Takeover is safe"
+  | "No false error"
   | "Linearizable reads"
   | "Linearizability"
   | "Revisions"

@@ -73,6 +73,7 @@ export const TARGETED_FAULTS = [
   "removeNeededVoter",
   "skipForwardedWrite",
   "fillDiskAtCheckpoint",
+  "serveThroughFailovers",
 ] as const;
 
 export type TargetedFault = (typeof TARGETED_FAULTS)[number];

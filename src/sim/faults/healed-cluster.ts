@@ -9,7 +9,7 @@ import { MIN_CLUSTER_SIZE_TO_REPLACE_SERVER, type DiskSettings, type NetworkSett
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
 import { MAX_ATTEMPT_TIMEOUT_US, type SimClient } from "../world/clients/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import type { DirectToServerClient } from "../world/clients/direct-client.ts";
+import type { Workload } from "../world/clients/direct-client.ts";
 import { MAX_LEASE_TTL_US } from "../world/clients/leaseholder.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/clients/watcher.ts";
@@ -29,7 +29,7 @@ const MEAN_ENTRY_BYTES = 300;
 export interface HealedClusterDependencies {
   readonly cluster: SimCluster;
   readonly clients: readonly SimClient[];
-  readonly directClients: readonly DirectToServerClient[];
+  readonly directClients: readonly Workload[];
   readonly watchers: readonly SimWatcher[];
   readonly randomFaults: RandomFaults;
   /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */

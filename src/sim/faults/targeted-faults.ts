@@ -29,6 +29,7 @@
  *   the only voter restarts with a slow disk                    it leads, although it takes longer to save its vote than an
  *                                                               election timeout
  *   a frontend repeats calls that the servers have forgotten    they do not take effect again (C1)
+ *   members and frontends fail while programs work              see targeted/failovers.ts
  *   clients wait for leases and locks                           see waiting-clients.ts
  *   keys are compacted while a server reads them slowly         see slow-readers.ts
  *   clients reach quotas and rates                              see targeted/limits.ts
@@ -67,6 +68,7 @@ import { fillDisksWithKeys } from "./targeted/full-store.ts";
 import { fillDiskAtCheckpoint, fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
 import { retryEvictedCalls } from "./targeted/forgotten-calls.ts";
 import { forwardPutThenCatchUpBySnapshot } from "./targeted/skipped-write.ts";
+import { serveThroughFailovers } from "./targeted/failovers.ts";
 
 /** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
 const LOST_DISK_CHANCE = 0.2;
@@ -116,6 +118,7 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   removeNeededVoter: tryRemovalThatBreaksQuorum,
   skipForwardedWrite: forwardPutThenCatchUpBySnapshot,
   fillDiskAtCheckpoint,
+  serveThroughFailovers,
 };
 
 /**
@@ -140,6 +143,7 @@ function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
   else yield "killLeader";
   yield "restartOnSlowDisk";
   yield "repeatForgottenCalls";
+  yield "serveThroughFailovers";
   yield "serveWaitingClients";
   yield "compactUnderReaders";
   yield "checkIdleServers";

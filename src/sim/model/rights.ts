@@ -7,7 +7,7 @@ import type { ModelSnapshot } from "./store-model.ts";
 import type { ModelAuthState } from "./users.ts";
 
 /** The lifetime of auth tokens, short enough that some expire during a simulation. */
-export const TOKEN_LIFETIME_MS = 3000;
+export const TOKEN_LIFETIME_MS = 1500;
 
 export type AuthVerdict = "allowed" | "user name is empty" | "invalid auth token" | "permission denied";
 

@@ -12,6 +12,7 @@ import type { HostProcess } from "./os/host-process.ts";
 import { SimDialer } from "./os/sim-dialer.ts";
 import { STUB_CLUSTER_SECRET } from "./os/system.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
+import { OperationHistory } from "../linearizability/history.ts";
 
 /** The simulated cluster, which is shared by the simulated clients, operators and fault injectors. */
 export interface SimCluster extends SimEnvironment {
@@ -25,6 +26,8 @@ export interface SimCluster extends SimEnvironment {
   readonly sharedConnections: Map<object, GrpcClient>;
   /** The metadata that proves the cluster's secret. Changes to users and roles cannot lock out a client that sends it. */
   readonly rootCredentials: Metadata;
+  /** The clients' operations on single keys, for the linearizability check. */
+  readonly history: OperationHistory;
   readonly checks: InvariantCheckers;
   /** The limits on the revision history that each server keeps. Injected faults change these limits during a run. */
   readonly historyLimits: { revisions: number; bytes: number };
@@ -77,6 +80,7 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
     spaceLimits: space,
     servers: [first, ...others],
     frontends: [newFrontend(0), ...range(settings.frontends).slice(1).map(newFrontend)],
+    history: new OperationHistory(),
     clientProcess,
     sharedConnections: new Map(),
     rootCredentials: root.privilegedDialer.credentials(""),

@@ -24,6 +24,10 @@ export class SimFrontend {
     this.#network = network;
   }
 
+  get isServing(): boolean {
+    return this.#running?.isStopping === false;
+  }
+
   /** Starts the process, unless it is running. */
   start(): void {
     if (this.#running !== null) return;

@@ -11,6 +11,7 @@ interface CheckedServer {
   readonly id: MemberId;
   readonly disk: SimDisk;
   readonly isDamaged: boolean;
+  readonly checksPowerLoss: boolean;
   readonly state:
     | { readonly kind: "running"; readonly machine: { pinInvalidationCount: number } }
     | { readonly kind: "empty" | "down" | "starting" | "refused" };
@@ -60,7 +61,7 @@ export function reportNodeEventToChecks(
  * one between two steps of a snapshot installation.
  */
 export function checkSurvivesPowerLoss(server: CheckedServer, { checks, fail }: EnvironmentWithChecks): void {
-  if (server.state.kind !== "running" || server.isDamaged) return;
+  if (server.state.kind !== "running" || server.isDamaged || !server.checksPowerLoss) return;
   const expected = checks.expectedDiskOf(server.id);
   if (!server.disk.isDirty && !expected.isInstallingSnapshot) return;
   openServerStorage(server.disk.filesAfterPowerLoss, STATE_DIRECTORY, server.id)

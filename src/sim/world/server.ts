@@ -93,6 +93,7 @@ interface MemberRun {
 export class SimServer {
   readonly id: MemberId;
   readonly name: string;
+  readonly host: string;
   readonly address: string;
   readonly disk: SimDisk;
   readonly #dependencies: SimServerDependencies;
@@ -100,6 +101,8 @@ export class SimServer {
   readonly monotonicStateChecker = new MonotonicStateChecker();
   #state: ServerState = { kind: "empty" };
   #run: MemberRun | null = null;
+  /** Whether a copy of the disk loses power after each write, and must recover. That is too slow under a heavy load. */
+  checksPowerLoss = true;
   /** If set, each turn of the member's task queue takes this long and runs a single task. */
   taskTurnUs: number | null = null;
   /** Whether a fault has damaged the files since the last start. The server is then allowed to exit, and to refuse to start. */
@@ -124,6 +127,7 @@ export class SimServer {
     this.#dependencies = parts;
     this.#clockRate = clockRate;
     this.name = `server ${id}`;
+    this.host = hostOfServer(id);
     this.address = addressOfServer(id);
     this.disk = new SimDisk(parts, parts.settings.disk, {
       onOperation: (operation) => this.#notifyCrashPoint(crashPointOfOperation(operation)),
@@ -144,6 +148,9 @@ export class SimServer {
   /** Whether a process is trying to get files for this server, by a join, a rebuild or a rejoin. */
   get isGettingFiles(): boolean {
     return this.#run !== null && (this.#state.kind === "refused" || this.#state.kind === "empty");
+  }
+  get isServing(): boolean {
+    return this.node?.hasCaughtUpAfterRestart === true && !this.isStopping;
   }
   get isPaused(): boolean {
     return this.#state.kind === "running" && this.#state.process.isPaused;
@@ -238,7 +245,7 @@ export class SimServer {
     joinsAtIndex: LogIndex | null = null,
   ): MemberRun {
     const { network, settings, afterEachEventLoopCallback } = this.#dependencies;
-    const host = hostOfServer(this.id);
+    const { host } = this;
     if (network.poweredOffHosts.delete(host)) network.tcp.retransmitAll();
     const process = network.tcp.startProcess(host, this.#clockRate, () => {
       afterEachEventLoopCallback(this);
@@ -296,7 +303,7 @@ export class SimServer {
         node: () => checks.nodeViewIncludingEvictedEntries(engine.node),
         faultCounter,
         filePaths: serverPaths(STATE_DIRECTORY, id),
-        filesAfterPowerLoss: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
+        filesAfterPowerLoss: () => (this.isDamaged || !this.checksPowerLoss ? null : this.disk.filesAfterPowerLoss),
         onPersisted: () => this.#onPersisted(),
       }),
       reserve: this.diskReserveUnitBytes === null ? undefined : parts.reserve,
@@ -437,7 +444,7 @@ export class SimServer {
   /** Kills the process and drops a random part of the unsynced writes. */
   losePower(): void {
     this.kill();
-    this.#dependencies.network.poweredOffHosts.add(hostOfServer(this.id));
+    this.#dependencies.network.poweredOffHosts.add(this.host);
     this.disk.losePower();
     this.#trace("loses power");
   }

@@ -3,8 +3,9 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts
 import { commitAtLeader } from "./limits.ts";
 import { DirectToServerClient } from "../../world/clients/direct-client.ts";
 import { fetchAndCheckLimits } from "../../world/clients/tenants/limit-calls.ts";
+import { failOneProcess } from "./failovers.ts";
 
-const WORKLOAD_DURATION_US = 2_500_000;
+const WORKLOAD_DURATION_US = 1_800_000;
 const MAX_THINK_TIME_US = 40_000;
 
 /**
@@ -17,7 +18,7 @@ export function runTenantWorkload(healed: HealedCluster): void {
   const clients = startTenants(
     healed.cluster,
     MAX_THINK_TIME_US,
-    healed.runningMembers.map(({ server }) => server),
+    [...healed.runningMembers.map(({ server }) => server), ...healed.cluster.frontends],
   );
   healed.runFor(WORKLOAD_DURATION_US / 2);
   // Isolate a follower, so that it may have to load users, limits and quota usage from a snapshot.
@@ -25,6 +26,7 @@ export function runTenantWorkload(healed: HealedCluster): void {
   if (picked !== null) healed.isolate(picked.follower.server);
   healed.runFor(WORKLOAD_DURATION_US / 2);
   healed.cluster.network.heal();
+  failOneProcess(healed);
   for (const client of clients) client.stop();
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => clients.every(({ isIdle }) => isIdle));
   healed.runUntilConverged("after the tenants have stopped");

@@ -5,9 +5,8 @@
 import type { ClientAssignedRequestId, KeyValueToPut } from "../../../engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../engine/kv/key-range.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
-import type { MemberId } from "../../../engine/raft/entry.ts";
 import { check } from "../../checks/violation.ts";
-import type { OperationHistory, ObservedPutOutcome, Value } from "../../linearizability/history.ts";
+import type { ObservedPutOutcome, Value } from "../../linearizability/history.ts";
 import type { ModelResponse } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
 import { classifyAnswer, nativeGetRequest, nativePutRequest, valueInGetReply, type ClientAnswer, type NativeService } from "./key-calls.ts";
@@ -16,12 +15,15 @@ import { callEtcdApiWithoutRetry, type SimEndpoint } from "./etcd-call.ts";
 import type { ProtoFields, SimEtcdRequest } from "./etcd-messages.ts";
 import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 import { rangeOperationWithDefaults } from "../../../net/requests/request-format.ts";
+import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
+import { SimServer } from "../server.ts";
+import type { Workload } from "./direct-client.ts";
 
 /**
  * The API that a client uses, and where it calls. Only a client with request ids of its own may repeat a write whose
  * outcome is unknown.
  */
-export type ClientKind =
+type ClientKind =
   /** raft.proto, anywhere. Every write has a request id of its own. */
   | "ownRequestIds"
   /** raft.proto at a frontend. All writes reuse one request id, as some real clients do. */
@@ -32,6 +34,23 @@ export type ClientKind =
   | "noIds"
   | "etcd"
   | "etcdThroughFrontend";
+
+/**
+ * The kinds that stay correct when servers remember only a few calls for deduplication. A kind is listed several times
+ * to make it more likely.
+ */
+const KINDS_FOR_SMALL_RETRY_WINDOW: readonly [ClientKind, ...ClientKind[]] = [
+  "sameRequestId",
+  "throughFrontend",
+  "noIds",
+  "etcd",
+  "etcd",
+  "etcd",
+  "etcdThroughFrontend",
+  "etcdThroughFrontend",
+];
+/** With a small retry window, servers could forget a request id of an "ownRequestIds" client before the retry arrives. */
+const ALL_KINDS = [...KINDS_FOR_SMALL_RETRY_WINDOW, "ownRequestIds", "ownRequestIds"] as const;
 
 const MIN_ATTEMPT_TIMEOUT_US = 200_000;
 /** The longest timeout of an attempt. It is long because members and frontends wait for a leader and retry by themselves. */
@@ -67,18 +86,20 @@ interface ClientOperation extends OperationCallbacks<ProtoFields | null> {
   mayHaveHappened: boolean;
 }
 
-export class SimClient {
+export class SimClient implements Workload {
   readonly #id: number;
   readonly #kind: ClientKind;
   readonly #cluster: SimCluster;
-  readonly #operationHistory: OperationHistory;
+  readonly #members: readonly SimServer[];
   #operationCount = 0;
   /** The value that the client last saw for each key. */
   readonly #lastSeenValues = new Map<string, Value>();
   /** The server that the client calls next. For raft.proto calls, this is the presumed leader. */
-  #targetServerId: MemberId;
+  #targetServer: SimServer;
   #isBusy = false;
   #isStopped = false;
+  /** The probability of restarting a frontend before a call to it. It applies until the first `stop`. */
+  frontendRestartChance = 0;
   #thinkTimeUs: number;
   /**
    * The number of times that `resume` has been called. A scheduled operation is dropped if this count has changed in
@@ -86,22 +107,17 @@ export class SimClient {
    */
   #workloadResumeCount = 0;
 
-  constructor(
-    id: number,
-    kind: ClientKind,
-    cluster: SimCluster,
-    history: OperationHistory,
-  ) {
+  constructor(id: number, cluster: SimCluster, endpoints: readonly SimEndpoint[], thinkTimeUs: number) {
+    const isWindowSmall = cluster.settings.retryWindow < NEVER_EVICTING_RETRY_WINDOW_SIZE;
     this.#id = id;
-    this.#kind = kind;
+    this.#kind = cluster.random.pick(isWindowSmall ? KINDS_FOR_SMALL_RETRY_WINDOW : ALL_KINDS);
     this.#cluster = cluster;
-    this.#operationHistory = history;
-    this.#thinkTimeUs = cluster.settings.thinkTimeUs;
-    this.#targetServerId = cluster.random.int(0, cluster.servers.length - 1);
+    this.#members = endpoints.filter((each) => each instanceof SimServer);
+    this.#thinkTimeUs = thinkTimeUs;
+    this.#targetServer = this.#randomMember();
     this.#scheduleNextOperation();
   }
 
-  /** Whether the client has no operation in progress. */
   get isIdle(): boolean {
     return !this.#isBusy;
   }
@@ -109,6 +125,7 @@ export class SimClient {
   /** Starts no more operations. */
   stop(): void {
     this.#isStopped = true;
+    this.frontendRestartChance = 0;
   }
 
   /** Continues after a stop, with a mean time of `thinkTimeUs` between operations. */
@@ -165,7 +182,7 @@ export class SimClient {
     const [expected, value] = [this.#lastSeenValues.get(key) ?? null, `c${this.#id}-${this.#operationCount}`];
     this.#trace("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
-    const observe = this.#operationHistory.beginCompareAndSwap(invocation, expected, value);
+    const observe = this.#cluster.history.beginCompareAndSwap(invocation, expected, value);
     const range = singleKeyRange(key);
     const comparison: TxnComparison =
       expected === null
@@ -264,7 +281,7 @@ export class SimClient {
   ): OperationCallbacks<unknown> {
     const { timeline } = this.#cluster;
     const observers = writes.map(({ key, value }) =>
-      this.#operationHistory.beginPut({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
+      this.#cluster.history.beginPut({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
     );
     const observe = (observation: ObservedPutOutcome): void => observers.forEach((each) => each(observation));
     return { onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }), onGivenUp: observe };
@@ -278,7 +295,7 @@ export class SimClient {
 
   #get(key: string): void {
     const { timeline } = this.#cluster;
-    const observe = this.#operationHistory.beginGet({
+    const observe = this.#cluster.history.beginGet({
       client: `c${this.#id}`,
       key,
       invokedAt: timeline.nowUs,
@@ -322,14 +339,25 @@ export class SimClient {
   }
 
   #pickEndpoint({ method }: SimEtcdRequest): SimEndpoint {
-    const { random, servers, frontends } = this.#cluster;
+    const { random, frontends } = this.#cluster;
     const needsMember = method.includes("KeyValueStore");
     const mayUseFrontend = this.#kind === "ownRequestIds" && !needsMember;
-    if (FRONTEND_CLIENT_KINDS.has(this.#kind) || (mayUseFrontend && random.chance(0.5))) return random.pick(frontends);
+    if (FRONTEND_CLIENT_KINDS.has(this.#kind) || (mayUseFrontend && random.chance(0.5))) {
+      const frontend = random.pick(frontends);
+      if (random.chance(this.frontendRestartChance)) {
+        frontend[random.pick(["stop", "kill"] as const)]();
+        frontend.start();
+      }
+      return frontend;
+    }
     // Usually stay with the same server, as a client with a connection does. Only the leader takes a write of KeyValueStore.
     const needsLeader = needsMember && method.includes("Put");
-    if (!needsLeader && random.chance(SWITCH_SERVER_CHANCE)) this.#targetServerId = random.pick(servers).id;
-    return servers[this.#targetServerId] ?? servers[0];
+    if (!needsLeader && random.chance(SWITCH_SERVER_CHANCE)) this.#targetServer = this.#randomMember();
+    return this.#targetServer;
+  }
+
+  #randomMember(): SimServer {
+    return this.#cluster.random.shuffle(this.#members)[0] ?? this.#cluster.servers[0];
   }
 
   /** Completes, retries or abandons the operation after an attempt. */
@@ -342,7 +370,7 @@ export class SimClient {
     }
     operation.mayHaveHappened ||= answer.kind === "unknown";
     const hint = answer.kind === "refused" && random.chance(0.8) ? answer.leaderId : null;
-    this.#targetServerId = hint ?? random.pick(servers).id;
+    this.#targetServer = servers[hint ?? -1] ?? this.#randomMember();
     const mustNotRetry = operation.mayHaveHappened && this.#kind !== "ownRequestIds";
     // Sometimes do not retry a write that was definitely refused, so that the checks can verify that it had no effect.
     if (operation.isWrite && (mustNotRetry || random.chance(0.3))) return this.#giveUp(operation);

@@ -8,26 +8,42 @@ import { check } from "../../checks/violation.ts";
 import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
 import type { StoreModel } from "../../model/store-model.ts";
 import type { DirectToServerClient } from "./direct-client.ts";
-import { EtcdCall, errorMessageUnlessFaultInduced } from "./etcd-call.ts";
+import { EtcdCall, errorMessageUnlessFaultInduced, type SimEndpoint, type SingleCallOptions } from "./etcd-call.ts";
 import {
   ProtoFields,
   parseResponseHeader,
   parseKeyValueFields,
   nestedField,
   etcdRequest,
+  leaseRevokeRequest,
   type SimEtcdRequest,
 } from "./etcd-messages.ts";
 import { grantWithAutoId } from "./leaseholder.ts";
+import type { SentCall } from "../../checks/availability.ts";
+import { SimServer } from "../server.ts";
 
 const LOCK_NAME = "queue";
-const LOCK_LEASE_TTL_SECONDS = 2;
+const LOCK_QUEUE = { start: `${LOCK_NAME}/`, end: `${LOCK_NAME}0` };
+const LOCK_LEASE_TTL_SECONDS = 4;
+const MAX_ATTEMPTS_PER_LEASE = 8;
+/** How long a cancellation takes to reach the member of a healthy cluster, also through a frontend. */
+const CANCELLATION_LATENCY_US = 20_000;
+/** How long a healthy cluster may take to remove the key of a failed call. It covers a failover. */
+const KEY_REMOVAL_TIMEOUT_US = 2_000_000;
 const MAX_THINK_TIME_US = 300_000;
-/** The probability that a client never releases the lock, so that its lease must expire. */
-const ABANDON_LOCK_CHANCE = 0.1;
+/** The probability that a client lets its lease expire, with any key that it has left. */
+const ABANDON_LEASE_CHANCE = 0.05;
 const MAX_TIME_OBSERVING_ELECTION_US = 2_000_000;
 
 const LOCK_SERVICE = "v3lockpb.Lock";
 const ELECTION_SERVICE = "v3electionpb.Election";
+
+/** One call of Lock or Campaign that has not got the lock. */
+interface FailedAttempt extends SentCall {
+  readonly revisionAtStart: Revision;
+  /** The store's revision shortly after the client gave up. A server may have granted the lock until then. */
+  readonly revisionAtEnd: Promise<Revision>;
+}
 
 export async function runLockContender(client: DirectToServerClient): Promise<void> {
   const { random, settings } = client.cluster;
@@ -35,21 +51,72 @@ export async function runLockContender(client: DirectToServerClient): Promise<vo
     const lease = await grantWithAutoId(client, LOCK_LEASE_TTL_SECONDS * settings.leaseSpeed);
     if (random.chance(0.3)) observeElection(client);
     if (lease === null) continue;
-    if (random.chance(0.5)) await campaign(client, lease);
-    else {
-      const key = await lock(client, lease);
-      if (key !== null && (await holdThenDecideWhetherToUnlock(client))) await unlock(client, key);
-    }
+    await contend(client, lease);
+    if (!random.chance(ABANDON_LEASE_CHANCE)) await client.call(leaseRevokeRequest(lease), { lease });
   }
+}
+
+/** Tries to get the lock a few times with one lease, with deadlines and cancellations, as programs do. */
+async function contend(client: DirectToServerClient, lease: LeaseId): Promise<void> {
+  const { random, timeline } = client.cluster;
+  const model = referenceModel(client);
+  const isElection = random.chance(0.5);
+  const failed: FailedAttempt[] = [];
+  for (let left = random.intSkewedToMin(1, MAX_ATTEMPTS_PER_LEASE); left > 0; left--) {
+    const attempt = { endpoint: client.pickEndpoint(), sentAtUs: timeline.nowUs, revisionAtStart: model.revision };
+    const response = await callWithLease(client, acquireRequest(lease, isElection), lease, attempt.endpoint, randomPatience(client));
+    if (response !== null) return isElection ? lead(client, response, lease) : hold(client, response, lease);
+    failed.push({ ...attempt, revisionAtEnd: client.sleep(CANCELLATION_LATENCY_US).then(() => model.revision) });
+    if (!(await client.sleep(random.pick([0, 0, 5000])))) break;
+  }
+  await checkNoKeyIsLeft(client, lease, failed);
+}
+
+function acquireRequest(lease: LeaseId, isElection: boolean): SimEtcdRequest {
+  return isElection
+    ? etcdRequest(`${ELECTION_SERVICE}/Campaign`, [1, LOCK_NAME], [2, lease], [3, "first"])
+    : etcdRequest(`${LOCK_SERVICE}/Lock`, [1, LOCK_NAME], [2, lease]);
+}
+
+function randomPatience({ cluster: { random } }: DirectToServerClient): SingleCallOptions {
+  const timeoutUs = random.pick([random.intSkewedToMin(500, 50_000), 100_000, 1_000_000]);
+  return { timeoutUs, cancels: random.chance(0.5) };
+}
+
+/**
+ * Checks that failed calls leave no key in the queue of a healthy cluster. A key may stay if its server has crashed. It
+ * may also stay if it was first when the client gave up, because a server may have reported the lock to nobody.
+ */
+async function checkNoKeyIsLeft(client: DirectToServerClient, lease: LeaseId, failed: readonly FailedAttempt[]): Promise<void> {
+  const { timeline, checks } = client.cluster;
+  const model = referenceModel(client);
+  const [first, last] = [failed[0], failed.at(-1)];
+  if (first === undefined || last === undefined) return;
+  const ownKey = (): KeyValue | undefined =>
+    model.history.keyValuesInRangeAt(LOCK_QUEUE, model.revision).find((pair) => pair.lease === lease);
+  for (const endUs = timeline.nowUs + KEY_REMOVAL_TIMEOUT_US; ; await client.sleep(CANCELLATION_LATENCY_US)) {
+    const [key, disturbances] = [ownKey(), checks.availabilityChecker.disturbancesSince(first.sentAtUs)];
+    if (key === undefined || disturbances === null) return;
+    if (disturbances.some(({ target, isCrash }) => isCrash && failed.some(({ endpoint }) => endpoint === target))) return;
+    // Only the call that has created a key removes it once it is first. A frontend's retry is another call.
+    const isByCreator = key.createRevision > last.revisionAtStart && (last.endpoint instanceof SimServer || disturbances.length === 0);
+    const revision = isByCreator || disturbances.length === 0 ? await last.revisionAtEnd : model.revision;
+    if (lockOwnerAt(client, revision)?.key === key.key) return;
+    check("Locks", timeline.nowUs < endUs, () => {
+      return `${describeKeyValue(key)} stays in the queue, although its last call at ${last.endpoint.name} has ended`;
+    });
+  }
+}
+
+async function hold(client: DirectToServerClient, response: ProtoFields, lease: LeaseId): Promise<void> {
+  const key = checkLockOwnership(client, response, response.byteStringField(2), lease);
+  await holdAndCheckExclusion(client, acquireRequest(lease, false), key, lease);
+  await unlock(client, key);
 }
 
 /** Acquires the lock, and resolves to the key that holds it. Resolves to null if the call fails or times out. */
 export async function lock(client: DirectToServerClient, lease: LeaseId): Promise<string | null> {
-  const response = await callWithLease(
-    client,
-    etcdRequest(`${LOCK_SERVICE}/Lock`, [1, LOCK_NAME], [2, lease]),
-    lease,
-  );
+  const response = await callWithLease(client, acquireRequest(lease, false), lease);
   return response === null ? null : checkLockOwnership(client, response, response.byteStringField(2), lease);
 }
 
@@ -57,14 +124,8 @@ export function unlock(client: DirectToServerClient, key: string): Promise<void>
   return releaseLockAndCheckKeyDeleted(client, etcdRequest(`${LOCK_SERVICE}/Unlock`, [1, key]), key);
 }
 
-async function campaign(client: DirectToServerClient, lease: LeaseId): Promise<void> {
+async function lead(client: DirectToServerClient, response: ProtoFields, lease: LeaseId): Promise<void> {
   const { history } = referenceModel(client);
-  const response = await callWithLease(
-    client,
-    etcdRequest(`${ELECTION_SERVICE}/Campaign`, [1, LOCK_NAME], [2, lease], [3, "first"]),
-    lease,
-  );
-  if (response === null) return queryElectionLeader(client);
   const [told] = response.repeatedMessageField(2);
   const key = checkLockOwnership(client, response, told?.byteStringField(2) ?? "", lease);
   // Copy the revision and lease of the LeaderKey from the Campaign response. This tests that response, because Proclaim
@@ -86,14 +147,26 @@ async function campaign(client: DirectToServerClient, lease: LeaseId): Promise<v
   check("Locks", proclaimed === null || (pair?.value === "second" && pair.lease === lease), () => {
     return `a proclamation is acknowledged, and its key is ${describeKeyValue(pair)}`;
   });
-  if (await holdThenDecideWhetherToUnlock(client))
-    await releaseLockAndCheckKeyDeleted(client, etcdRequest(`${ELECTION_SERVICE}/Resign`, leader), key);
+  await holdAndCheckExclusion(client, null, key, lease);
+  await releaseLockAndCheckKeyDeleted(client, etcdRequest(`${ELECTION_SERVICE}/Resign`, leader), key);
 }
 
-/** Holds the lock for a random time, and resolves to whether the client should release it. */
-async function holdThenDecideWhetherToUnlock(client: DirectToServerClient): Promise<boolean> {
+/** Holds the lock for a random time, and checks that nothing takes it away. The holder sometimes sends `repeated` meanwhile. */
+async function holdAndCheckExclusion(
+  client: DirectToServerClient,
+  repeated: SimEtcdRequest | null,
+  key: string,
+  lease: LeaseId,
+): Promise<void> {
   const { random } = client.cluster;
-  return (await client.sleep(random.int(1, MAX_THINK_TIME_US))) && !random.chance(ABANDON_LOCK_CHANCE);
+  const model = referenceModel(client);
+  if (repeated !== null && random.chance(0.3))
+    await callWithLease(client, repeated, lease, client.pickEndpoint(), { ...randomPatience(client), cancels: true });
+  await client.sleep(random.int(1, MAX_THINK_TIME_US));
+  const owner = lockOwnerAt(client, model.revision);
+  check("Locks", owner?.key === key || !model.leases.has(lease), () => {
+    return `${key} holds the lock with a living lease, and the oldest key is ${describeKeyValue(owner)}`;
+  });
 }
 
 /**
@@ -104,11 +177,13 @@ async function callWithLease(
   client: DirectToServerClient,
   asked: SimEtcdRequest,
   lease: LeaseId,
+  endpoint?: SimEndpoint,
+  options?: SingleCallOptions,
 ): Promise<ProtoFields | null> {
-  const answer = await client.call(asked, { lease });
+  const answer = await client.call(asked, { lease }, endpoint, options);
   if (!(answer instanceof GrpcError)) return answer;
   check(
-    "Locks",
+    "No false error",
     errorMessageUnlessFaultInduced(answer) === null || !referenceModel(client).leases.has(lease),
     () => {
       return `${asked.method} gets "${answer.message}" while its lease ${lease} exists`;
@@ -218,7 +293,7 @@ function checkElectionLeader(client: DirectToServerClient, response: ProtoFields
 
 function lockOwnerAt(client: DirectToServerClient, revision: Revision): KeyValue | null {
   const queue = referenceModel(client).history.keyValuesInRangeAt(
-    { start: `${LOCK_NAME}/`, end: `${LOCK_NAME}0` },
+    LOCK_QUEUE,
     revision,
   );
   return queue.toSorted((a, b) => a.createRevision - b.createRevision)[0] ?? null;

@@ -1,16 +1,34 @@
 import { GrpcError } from "../../../net/grpc/status.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callEtcdApiWithoutRetry, type SimEndpoint, type TokenAuthenticatedCaller } from "./etcd-call.ts";
+import { callEtcdApiWithoutRetry, type SimEndpoint, type SingleCallOptions } from "./etcd-call.ts";
 import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
-import type { SimServer } from "../server.ts";
+import { SimServer } from "../server.ts";
 
 const DEFAULT_CALL_TIMEOUT_US = 1_000_000;
-const FRONTEND_CHANCE = 0.4;
+
+/** A client that works until it is stopped. */
+export interface Workload {
+  /** Whether no call is in progress. */
+  readonly isIdle: boolean;
+  stop(): void;
+}
+
+/** Runs `work` with a new client. */
+export function startWorkload(
+  name: string,
+  cluster: SimCluster,
+  work: (client: DirectToServerClient) => Promise<void>,
+  endpoints?: readonly SimEndpoint[],
+): Workload {
+  const client = new DirectToServerClient(name, cluster, endpoints);
+  work(client).catch(cluster.fail);
+  return client;
+}
 
 /** A client that calls members and frontends with plain gRPC. Its calls time out, and are never retried. */
-export class DirectToServerClient {
+export class DirectToServerClient implements Workload {
   readonly cluster: SimCluster;
-  readonly servers: readonly SimServer[];
+  readonly #endpoints: readonly SimEndpoint[];
   readonly #timeoutUs: number;
   readonly #name: string;
   #inFlightCallCount = 0;
@@ -19,16 +37,15 @@ export class DirectToServerClient {
   constructor(
     name: string,
     cluster: SimCluster,
-    servers: readonly SimServer[] = cluster.servers,
+    endpoints: readonly SimEndpoint[] = [...cluster.servers, ...cluster.frontends],
     timeoutUs: number = DEFAULT_CALL_TIMEOUT_US,
   ) {
-    this.servers = servers;
+    this.#endpoints = endpoints;
     this.#timeoutUs = timeoutUs;
     this.#name = name;
     this.cluster = cluster;
   }
 
-  /** Whether no call is in progress. */
   get isIdle(): boolean {
     return this.#inFlightCallCount === 0;
   }
@@ -51,11 +68,11 @@ export class DirectToServerClient {
     request: SimEtcdRequest,
     detail: object,
     endpoint: SimEndpoint = this.pickEndpoint(),
-    caller?: TokenAuthenticatedCaller,
+    options: Partial<SingleCallOptions> = {},
   ): Promise<ProtoFields | GrpcError | null> {
     this.#inFlightCallCount += 1;
     const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {
-      callEtcdApiWithoutRetry(this.cluster, endpoint, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
+      callEtcdApiWithoutRetry(this.cluster, endpoint, request, { timeoutUs: this.#timeoutUs, ...options }, resolve);
     });
     this.#inFlightCallCount -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
@@ -63,15 +80,19 @@ export class DirectToServerClient {
     return answer;
   }
 
-  /** Picks a running server or a frontend. A client that is bound to some of the servers uses no frontend. */
+  get servers(): readonly SimServer[] {
+    return this.#endpoints.filter((each) => each instanceof SimServer);
+  }
+
+  /** Picks a running member or a frontend. */
   pickEndpoint(): SimEndpoint {
-    const { random, servers, frontends } = this.cluster;
-    return this.servers === servers && random.chance(FRONTEND_CHANCE) ? random.pick(frontends) : this.pickServer();
+    const running = this.#endpoints.filter((each) => !(each instanceof SimServer) || each.node !== null);
+    return this.cluster.random.shuffle(running)[0] ?? this.cluster.servers[0];
   }
 
   pickServer(): SimServer {
-    const [running] = this.cluster.random.shuffle(this.servers.filter(({ node }) => node !== null));
-    return running ?? this.cluster.servers[0];
+    const running = this.servers.filter(({ node }) => node !== null);
+    return this.cluster.random.shuffle(running)[0] ?? this.cluster.servers[0];
   }
 
   recordTraceEvent(what: string, detail: unknown): void {

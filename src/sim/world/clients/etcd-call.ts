@@ -24,6 +24,8 @@ const STREAM_WINDOW_BYTES_CHOICES = [256, 65_535] as const;
 const METHODS_WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
 /** The fields of raft.proto's `KeyValue` in which a Get reports that it has failed. */
 const GET_REPLY_FIELDS = { error: 19, code: 20 } as const;
+/** The field of raft.proto's `Reply` which says that no leader has served the call. The error text follows it. */
+const WRONG_LEADER_FIELD = 1;
 const PERMISSION_DENIED_CODE = 9;
 
 /** A process that clients can call. */
@@ -55,6 +57,7 @@ export class EtcdCall {
   readonly #path: string;
   readonly #process: HostProcess;
   readonly #stream: ClientStream;
+  readonly #sentAtUs: number;
   #readPausedUntilUs = 0;
   #isOpen = true;
 
@@ -62,6 +65,7 @@ export class EtcdCall {
     const { caller, isUnary, timeoutUs = Infinity, routed = null } = options;
     this.#cluster = cluster;
     this.#endpoint = endpoint;
+    this.#sentAtUs = cluster.timeline.nowUs;
     this.#path = grpcPathForMethod(request.method);
     this.#process = caller ? cluster.network.tcp.startProcess(caller.uniqueClientAddress) : cluster.clientProcess;
     const sharesConnection = isUnary && caller === undefined;
@@ -121,6 +125,8 @@ export class EtcdCall {
         }
         const refusal = this.#path === RPC.KeyValueStore.Get.path ? errorInGetReply(response) : null;
         if (refusal !== null) return options.onError(refusal);
+        if (this.#path.startsWith("/raft.FrontEnd/") && response.integerField(WRONG_LEADER_FIELD) !== 0)
+          this.#checkFailureHasCause(response.byteStringField(WRONG_LEADER_FIELD + 1), options);
         if (!METHODS_WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
         options.onResponse(response);
       }
@@ -130,8 +136,16 @@ export class EtcdCall {
       if (!this.#isOpen) return;
       const isFromServer = this.#stream.call.hasReceivedTrailers;
       if (isFromServer && error.status === STATUS.internal) throw error;
+      if (!isFromServer || error.status === STATUS.unavailable || error.status === STATUS.deadlineExceeded)
+        this.#checkFailureHasCause(error.message, options);
       options.onError(isFromServer || this.#stream.outcome?.isUnprocessed === true ? error : null);
     });
+  }
+
+  #checkFailureHasCause(message: string, { timeoutUs = Infinity }: EtcdCallOptions): void {
+    const call = { endpoint: this.#endpoint, sentAtUs: this.#sentAtUs };
+    const mayWait = /\/(?:Lock|Campaign)$/.test(this.#path);
+    this.#cluster.checks.availabilityChecker.checkFailure(call, timeoutUs, mayWait, () => `${this.#path} gets "${message}"`);
   }
 
   #checkHeader(response: ProtoFields): void {
@@ -145,20 +159,32 @@ export class EtcdCall {
   }
 }
 
+export interface SingleCallOptions extends Pick<EtcdCallOptions, "routed" | "caller"> {
+  readonly timeoutUs: number;
+  /** Whether the client cancels the call after `timeoutUs`, instead of sending a deadline. */
+  readonly cancels?: boolean;
+}
+
 /** Sends a request and calls `settle` exactly once: with the first response or error, or with null if neither arrives. */
 export function callEtcdApiWithoutRetry(
   cluster: SimCluster,
   endpoint: SimEndpoint,
   request: SimEtcdRequest,
-  options: Pick<EtcdCallOptions, "routed" | "caller"> & { readonly timeoutUs: number },
+  { cancels = false, ...options }: SingleCallOptions,
   settle: (answer: ProtoFields | GrpcError | null) => void,
-): EtcdCall {
+): void {
   let isSettled = false;
   const once = (answer: ProtoFields | GrpcError | null): void => {
     if (!isSettled) settle(answer);
     isSettled = true;
   };
-  return new EtcdCall(cluster, endpoint, request, { ...options, isUnary: true, onResponse: once, onError: once });
+  const timeoutUs = cancels ? Infinity : options.timeoutUs;
+  const call = new EtcdCall(cluster, endpoint, request, { ...options, timeoutUs, isUnary: true, onResponse: once, onError: once });
+  if (!cancels) return;
+  cluster.timeline.schedule(options.timeoutUs, () => {
+    call.close();
+    once(null);
+  });
 }
 
 /** Returns the failure that a Get of raft.proto reports inside its reply, as a gRPC error. */
@@ -189,7 +215,9 @@ const FAULT_INDUCED_STATUSES: ReadonlySet<number> = new Set([
  * caused.
  */
 export function errorMessageUnlessFaultInduced({ status, message }: GrpcError): string | null {
-  return FAULT_INDUCED_STATUSES.has(status) ? null : message.replace("etcdserver: ", "");
+  // A member refuses to enable authentication while it cannot ask another one whether that would lock it out.
+  const isFaultInduced = FAULT_INDUCED_STATUSES.has(status) || message.includes("authentication could split");
+  return isFaultInduced ? null : message.replace("etcdserver: ", "");
 }
 
 export function grpcPathForMethod(method: string): string {

@@ -146,6 +146,9 @@ export class WatchConnection {
       revision,
       events: events.map(({ keyValue }) => `${keyValue.key}@${keyValue.modRevision}`),
     });
+    // etcd's Go client joins whatever follows a fragment, and so loses the events of another watch in silence.
+    const [unfinished] = this.#watches.entries().find(([, each]) => each.bufferedEvents.length > 0) ?? [watchId];
+    check("Watches", unfinished === watchId, () => `watch ${watchId} gets "${kind}" between two fragments of watch ${unfinished}`);
     if (kind === "refused") {
       this.#unansweredInvalidRequestCount -= 1;
       return check("Watches", this.#unansweredInvalidRequestCount >= 0, () => "a valid watch is refused");

@@ -133,14 +133,14 @@ export class SimWatcher {
   #randomWatchOptions(): SimWatchOptions {
     const { random, settings } = this.#cluster;
     const key = singleKeyRange(`k${random.int(1, settings.keys)}`);
-    const some = settings.rangeClients > 0 ? this.#randomOperations.randomKeyRange() : key;
+    const some = this.#randomOperations.randomKeyRange();
     return {
       range: random.pick([{ start: "\0", end: null }, key, some, some]),
       wantsPuts: random.chance(0.85),
       wantsDeletions: random.chance(0.85),
       wantsFormer: random.chance(0.5),
       wantsProgress: random.chance(0.3),
-      mayBeSplit: random.chance(0.3),
+      mayBeSplit: random.chance(0.5),
     };
   }
 }

@@ -7,7 +7,7 @@ import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { HostProcess } from "./host-process.ts";
 
 /** The possible sizes of the kernel's buffers for one direction. The small one makes short messages meet backpressure. */
-const BUFFER_BYTES_CHOICES = [4096, 256 * 1024, 256 * 1024] as const;
+const BUFFER_BYTES_CHOICES = [1024, 256 * 1024] as const;
 const SPLIT_WRITE_CHANCE = 0.02;
 const RETRANSMIT_BACKOFF: Backoff = { firstMs: 200, maxMs: 120_000 };
 
@@ -23,12 +23,13 @@ export class SimSocket {
   readonly openedAtUs: number;
   peer: SimSocket = this;
   isClosed = false;
+  /** Whether a write has found the buffers full. */
+  isWaitingForDrain = false;
   readonly #handler: SocketHandler<unknown>;
   readonly #inTransit: { readonly segment: Segment; readonly dueUs: number }[] = [];
   readonly #received: Segment[] = [];
   /** How many more bytes may be written before the peer has to read. */
   #freeBytes: number;
-  #isWaitingForDrain = false;
   #isReadingPaused = false;
   #hasSentEnd = false;
   #hasReceivedEnd = false;
@@ -74,7 +75,7 @@ export class SimSocket {
     const { random } = this.process.network.environment;
     const accepted = Buffer.from(bytes.subarray(offset, offset + Math.min(byteLength, this.#freeBytes)));
     this.#freeBytes -= accepted.length;
-    this.#isWaitingForDrain ||= accepted.length < byteLength;
+    this.isWaitingForDrain ||= accepted.length < byteLength;
     const splitAt = random.chance(SPLIT_WRITE_CHANCE) ? random.int(0, accepted.length) : 0;
     if (splitAt > 0) this.#send(accepted.subarray(0, splitAt));
     if (splitAt < accepted.length) this.#send(accepted.subarray(splitAt));
@@ -111,7 +112,8 @@ export class SimSocket {
   #close(): void {
     this.isClosed = true;
     this.process.sockets.delete(this);
-    this.process.scheduleIoCallback(0, () => this.#handler.close?.(this.#asBunSocket));
+    // A connection that ends before it is accepted has no `data` yet, and its process never learns of it.
+    if (this.data !== undefined) this.process.scheduleIoCallback(0, () => this.#handler.close?.(this.#asBunSocket));
   }
 
   get #asBunSocket(): Socket<unknown> {
@@ -182,8 +184,8 @@ export class SimSocket {
 
   #onBytesRead(byteLength: number): void {
     this.#freeBytes += byteLength;
-    if (!this.#isWaitingForDrain) return;
-    this.#isWaitingForDrain = false;
+    if (!this.isWaitingForDrain) return;
+    this.isWaitingForDrain = false;
     this.process.scheduleIoCallback(this.process.network.latencyUs(this), () => {
       if (!this.isClosed) this.#handler.drain?.(this.#asBunSocket);
     });

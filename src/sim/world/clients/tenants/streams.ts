@@ -52,6 +52,13 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
       points.some((point) => !point.authState.isEnabled || !mayGoOn(point))
     )
       return;
+    // Once the stream is open, its token's age does not matter. Only a change of users can end it.
+    if (isOpen && found === "invalid auth token")
+      return check(
+        "No false error",
+        points.some((point) => !mayGoOn(point) || point.authState.tokenEpoch !== loginSession?.tokenEpoch),
+        () => `at ${endpoint.name}, ${asked.method} by ${loginSession?.user} ends because its token has expired`,
+      );
     if (!isOpen) caller.checkAuthorization(asked.method, found, points, rights);
     isOpen = true;
     check(

@@ -8,7 +8,7 @@ import { check } from "../../../checks/violation.ts";
 import type { AuthVerdict } from "../../../model/rights.ts";
 import type { StoreModel } from "../../../model/store-model.ts";
 import { DirectToServerClient } from "../direct-client.ts";
-import { errorMessageUnlessFaultInduced, type SimEndpoint } from "../etcd-call.ts";
+import { errorMessageUnlessFaultInduced, type SimEndpoint, type SingleCallOptions } from "../etcd-call.ts";
 import { ProtoFields, etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { LimitChecker } from "./limit-check.ts";
 import { usesLocalAuthState, requiredRights } from "./required-rights.ts";
@@ -33,7 +33,7 @@ export class Tenant extends DirectToServerClient {
     const [sentUs, { index }] = [timeline.nowUs, this.model.currentState];
     const asked = etcdRequest("Auth/Authenticate", [1, user], [2, password]);
     const endpoint = this.pickEndpoint();
-    const answer = await super.call(asked, { user, password }, endpoint, new TenantCall(this, endpoint));
+    const answer = await super.call(asked, { user, password }, endpoint, { caller: new TenantCall(this, endpoint) });
     const found = answer instanceof GrpcError ? errorMessageUnlessFaultInduced(answer) : answer && "a token";
     const states = this.model.statesFrom(index).map(({ authState }) => authState);
     const possible = states.map(({ isEnabled, passwords }): string => {
@@ -69,11 +69,12 @@ export class Tenant extends DirectToServerClient {
   override async call(
     asked: SimEtcdRequest,
     detail: object,
-    endpoint: SimEndpoint = this.pickServer(),
+    endpoint: SimEndpoint = asked.method.startsWith("raft.") ? this.pickServer() : this.pickEndpoint(),
+    options: Partial<SingleCallOptions> = {},
   ): Promise<ProtoFields | GrpcError | null> {
     const [call, { index }, { method }] = [new TenantCall(this, endpoint), this.model.currentState, asked];
     const checkLimits = this.#limitChecker.createCheckForCall(asked, call);
-    const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, endpoint, call);
+    const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, endpoint, { ...options, caller: call });
     const [, ...entries] = this.model.statesFrom(index);
     const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.uniqueClientAddress);
     checkLimits(answer, own);

@@ -23,7 +23,7 @@ import {
 } from "./limit-calls.ts";
 import { checkStreamAuthorization } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
-import type { SimServer } from "../../server.ts";
+import type { SimEndpoint } from "../etcd-call.ts";
 
 /** The factor by which root's pauses are longer than a tenant's. */
 const ROOT_THINK_TIME_FACTOR = 2;
@@ -49,13 +49,13 @@ const NO_OP_REQUESTS_TO_TEST_AUTH: readonly [SimEtcdRequest, ...SimEtcdRequest[]
 export function startTenants(
   cluster: SimCluster,
   maxPauseUs: number = 300_000,
-  servers: readonly SimServer[] = cluster.servers,
+  endpoints?: readonly SimEndpoint[],
 ): readonly DirectToServerClient[] {
   const { settings, fail } = cluster;
   if (settings.tenants === 0) return [];
-  const root = new DirectToServerClient("root", cluster, servers);
+  const root = new DirectToServerClient("root", cluster, endpoints);
   runRootUser(root, ROOT_THINK_TIME_FACTOR * maxPauseUs).catch(fail);
-  const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster, servers));
+  const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster, endpoints));
   for (const tenant of tenants) {
     runTenant(tenant, maxPauseUs).catch(fail);
     if (cluster.random.chance(0.3)) runLockContender(tenant).catch(fail);

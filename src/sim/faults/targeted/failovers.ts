@@ -1,0 +1,96 @@
+/**
+ * Clients work at full speed in a healthy cluster, while one member or frontend after another fails. Clients that have
+ * not called the failed process must notice nothing but a pause (checks/availability.ts).
+ */
+import { SimClient } from "../../world/clients/client.ts";
+import { runLockContender } from "../../world/clients/contender.ts";
+import { startWorkload, type Workload } from "../../world/clients/direct-client.ts";
+import { SimProgram } from "../../world/clients/program.ts";
+import { runRangeWorkload } from "../../world/clients/range-client.ts";
+import { SimWatcher } from "../../world/clients/watcher.ts";
+import { range } from "../../world/cluster.ts";
+import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
+import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
+import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../../../engine/kv/cluster-version.ts";
+
+/** The phase goes on until the history has this many operations. */
+const MIN_HISTORY_LENGTH = 550;
+const FAILURES_PER_RUN = 2;
+/** How long a process stays away. A killed leader is replaced much sooner. */
+const ABSENCE_US = 700_000;
+/** The time after a process has returned in which calls to it may still fail. */
+const RECOVERY_US = 400_000;
+const THINK_TIME_US = 10_000;
+/** Latencies at which no load of this phase delays a call for long. */
+const FAST_LATENCIES = { latencyMinUs: 50, latencyMaxUs: 500 };
+/** The clients of this phase are numbered from here on, apart from those of the random faults. */
+const FIRST_CLIENT_ID = 1000;
+
+export function serveThroughFailovers(healed: HealedCluster): void {
+  const { cluster } = healed;
+  const { random, network, frontends, history, checks, settings } = cluster;
+  if (healed.leader === null) return;
+  healed.beginPhase("members and frontends fail one at a time: clients must get no false errors");
+  const [networkSettings, diskSettings] = [network.settings, cluster.servers[0].disk.settings];
+  network.settings = { ...networkSettings, ...FAST_LATENCIES };
+  for (const { disk } of cluster.servers) disk.settings = { ...diskSettings, ...FAST_LATENCIES };
+  for (const server of cluster.servers) server.checksPowerLoss = false;
+  // A connection to a machine that has lost power fails at its next use.
+  cluster.sharedConnections.clear();
+  const endpoints = [...healed.runningMembers.map(({ server }) => server), ...frontends];
+  const programs = [
+    new SimProgram("program a", cluster, [random.pick(frontends)], 50),
+    new SimProgram("program b", cluster, [healed.leader.server, ...random.subset(endpoints, 0.7)], 50),
+  ];
+  const clients = range(2).map((id) => new SimClient(FIRST_CLIENT_ID + id, cluster, endpoints, THINK_TIME_US));
+  const watcher = new SimWatcher(FIRST_CLIENT_ID, cluster, [...frontends, ...endpoints]);
+  const workloads: readonly Workload[] = [
+    ...programs,
+    ...clients,
+    ...range(3).map((id) => startWorkload(`contender ${id}`, cluster, runLockContender, endpoints)),
+    startWorkload("range client", cluster, runRangeWorkload, endpoints),
+  ];
+  const recogniseRetries =
+    settings.retryWindow >= NEVER_EVICTING_RETRY_WINDOW_SIZE && healed.leader.node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS;
+  checks.availabilityChecker.promise([...endpoints, ...programs], recogniseRetries);
+  for (let left = FAILURES_PER_RUN; left > 0; left--) {
+    healed.runFor(random.int(100_000, 500_000));
+    failOneProcess(healed);
+  }
+  for (const client of clients) client.resume(1);
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => history.operations.length >= MIN_HISTORY_LENGTH);
+  for (const each of [...workloads, watcher]) each.stop();
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => workloads.every(({ isIdle }) => isIdle));
+  checks.availabilityChecker.promise([]);
+  healed.runUntilConverged("after the failovers");
+  healed.awaitLeaseExpiry();
+  for (const server of cluster.servers) server.checksPowerLoss = true;
+  network.settings = networkSettings;
+  for (const { disk } of cluster.servers) disk.settings = diskSettings;
+}
+
+/** Takes away a frontend, or a member that the cluster can spare, and runs until it is back. */
+export function failOneProcess(healed: HealedCluster): void {
+  const { random, network, frontends, timeline, checks } = healed.cluster;
+  const picked = healed.pickLeaderAndSpareFollower();
+  const server = picked && (random.chance(0.7) ? picked.leader : picked.follower).server;
+  const target = server === null || random.chance(0.15) ? random.pick(frontends) : server;
+  // A failure does the most harm in the middle of a long response.
+  healed.runUntil(random.int(0, 500_000), () => network.tcp.hasBackedUpSocketAt(target.host));
+  const how = random.pick<"stop" | "kill" | "losePower" | "pause" | "cut">(target === server ? ["stop", "stop", "kill", "losePower", "pause", "cut"] : ["stop", "kill"]);
+  const isCrash = how === "kill" || how === "losePower";
+  checks.availabilityChecker.recordDisturbance({ target, isCrash, untilUs: Infinity });
+  if (how === "stop" || how === "kill") target[how]();
+  else if (server !== null && how === "cut") healed.isolate(server);
+  else if (how !== "cut") server?.[how]();
+  healed.runFor(ABSENCE_US);
+  network.heal();
+  server?.resume();
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
+    target.start();
+    return target.isServing;
+  });
+  healed.cluster.sharedConnections.delete(target);
+  checks.availabilityChecker.recordRecovery(timeline.nowUs + RECOVERY_US);
+  healed.runFor(RECOVERY_US);
+}
