@@ -45,6 +45,7 @@ import { reportFailuresForLackOfLeader } from "./unsent-calls.ts";
 import type { CallerRights } from "../../proto/raft.ts";
 import type { ForceNewClusterIntent } from "../server/lifecycle/model/intent.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import { flushConnections } from "../net/grpc/http2/flush-queue.ts";
 
 /** The interval at which the cluster's member list is refreshed in the background. */
 const MEMBER_REFRESH_INTERVAL_MS = 2000;
@@ -283,10 +284,13 @@ async function startFrontendServices(
   );
   return {
     drain: () => rpcServer.drain(),
-    close: () => {
+    close: async () => {
       clearInterval(refreshing);
       unwatchCertificates();
-      return rpcServer.close();
+      await rpcServer.close();
+      // Send the cancellations of the relayed calls before the process exits. A member that only loses its connection
+      // keeps a client's key in the queue of a lock, and waits for a retry.
+      flushConnections();
     },
   };
 }

@@ -87,6 +87,8 @@ export interface ServingMember {
 
 /** How long a stopping leader waits for the new leader's first log entry. */
 const WAIT_FOR_NEW_LEADER_TO_COMMIT_MS = 300;
+/** How long a stopping member waits for its clients' keys to leave the queues of locks. Without a leader, they cannot. */
+const LEAVE_LOCK_QUEUES_TIMEOUT_MS = 500;
 /** The longest that a starting member queues client calls while it looks for a leader. */
 const MAX_WAIT_FOR_LEADER_AT_STARTUP_MS = 5000;
 const POLL_FOR_REPLACED_DIRECTORY_MS = 1000;
@@ -181,6 +183,8 @@ export async function startServer(
     recorder.recordStop(null);
     stopping.abort();
     unwatchCertificates();
+    // A call that waits for a lock removes its key with a write, so it must end while the node still runs.
+    await Promise.race([services.etcd.waitingCalls.endAll(), pause(clock, LEAVE_LOCK_QUEUES_TIMEOUT_MS)]);
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
       // After a transfer, this member needs the new leader's entries to finish its pending calls. So keep the ports

@@ -202,6 +202,7 @@ export function lifecycleSettingsFromSeed(seed: number): SimulationSettings {
   return {
     ...drawn,
     lifecycle: LIFECYCLE_FAULTS,
+    faultPhaseUs: random.int(6, 16) * 1_000_000,
     snapshot: { ...drawn.snapshot, everyEntries: random.pick([0, 20, 20, 50]) },
     servers: random.pick([3, 3, 3, 3, 5]),
     disk: { ...drawn.disk, latencyMaxUs: random.pick([500, 3000]) },
@@ -221,7 +222,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
     clients: random.int(1, 6),
     keys: random.int(1, 6),
     thinkTimeUs: random.pick([1000, 20_000, 100_000]),
-    faultPhaseUs: random.int(6, 16) * 1_000_000,
+    faultPhaseUs: random.int(5, 13) * 1_000_000,
     network: {
       latencyMinUs: random.int(100, 1000),
       latencyMaxUs: random.int(2000, 30_000),

@@ -11,6 +11,7 @@ import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StoreAccess } from "./store-access.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
 import { etcdError, STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
+import type { WaitingLockCalls } from "./locks/waiting-calls.ts";
 
 export interface EtcdContext extends LeaderRequirementContext {
   /** Returns a cryptographically random string. */
@@ -26,6 +27,7 @@ export interface EtcdContext extends LeaderRequirementContext {
   readonly leaseExpiryManager: LeaseExpiryManager;
   /** The size limits for writes and transactions. */
   readonly requestLimits: RequestLimits;
+  readonly waitingCalls: WaitingLockCalls;
   /** The queue that spreads client calls over event loop turns, so that they do not delay heartbeats. */
   readonly queue: FairScheduler;
 }

@@ -39,6 +39,7 @@ import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
 import { standbyService } from "../native/standby-service.ts";
+import { WaitingLockCalls } from "./locks/waiting-calls.ts";
 
 export interface EtcdServicesOptions {
   readonly node: Node;
@@ -81,6 +82,7 @@ export class EtcdServices {
   readonly methods: readonly ServedMethod[];
   readonly access: StoreAccess;
   readonly watchHub: WatchHub;
+  readonly waitingCalls: WaitingLockCalls = new WaitingLockCalls();
   readonly leaseExpiryManager: LeaseExpiryManager;
   readonly limitViolationTracker: LimitViolationTracker;
 
@@ -120,6 +122,7 @@ export class EtcdServices {
       access,
       headerEncoder: headers,
       watchHub: hub,
+      waitingCalls: this.waitingCalls,
       leaseExpiryManager: leaseClock,
       clusterId,
     };

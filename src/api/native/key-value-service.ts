@@ -6,7 +6,6 @@ import { isUtf8ByteString, type ByteString } from "../../base/byte-string.ts";
 import type { WriteLimits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import { READ_APPLY_TIMEOUT_MS } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
@@ -138,7 +137,7 @@ export function serverStatus({
     ...incarnationField(identity.incarnation),
     version,
     clusterVersion: node.clusterVersion,
-    supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
+    supportedVersion: node.maxSupportedClusterVersion,
     snapshotIndex: more.snapshotIndex,
     snapshotBytes: node.health.snapshotBytes,
     firstLogIndex: more.firstLogIndex,

@@ -254,6 +254,10 @@ export class Node {
     return this.#context.machine.clusterInfo.version;
   }
 
+  get maxSupportedClusterVersion(): number {
+    return this.#clusterVersionMonitor.maxSupportedClusterVersion;
+  }
+
   /**
    * Resolves to "ready" when this server has applied every write that any member acknowledged before the call. A
    * following `get` is then linearizable, even on a follower (dissertation §6.4).

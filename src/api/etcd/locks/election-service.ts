@@ -35,8 +35,8 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
   const campaign = serveCancellableUnaryCall(
     context,
     RPC.Election.Campaign,
-    async ({ name, lease, value }, stream) => {
-      const place = await joinLockQueueAndWaitUntilFirst(context, stream, name, lease, value);
+    async ({ name, lease, value }, waiting) => {
+      const place = await joinLockQueueAndWaitUntilFirst(context, waiting, name, lease, value);
       if (place === null) throw electionError("verdict", "session is expired");
       const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
       return headerEncoder.encodeResponse(place.enqueuedAtRevision, "CampaignResponse", { leader });

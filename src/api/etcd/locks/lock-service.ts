@@ -11,8 +11,8 @@ import { singleKeyDeleteOperation } from "../../../net/requests/request-format.t
 
 export function lockService(context: EtcdContext): readonly ServedMethod[] {
   const { headerEncoder, machine } = context;
-  const lock = serveCancellableUnaryCall(context, RPC.Lock.Lock, async ({ name, lease }, stream) => {
-    const place = await joinLockQueueAndWaitUntilFirst(context, stream, name, lease, "");
+  const lock = serveCancellableUnaryCall(context, RPC.Lock.Lock, async ({ name, lease }, waiting) => {
+    const place = await joinLockQueueAndWaitUntilFirst(context, waiting, name, lease, "");
     if (place === null) throw grpcErrorWithReason("verdict", STATUS.unknown, "mutex: session is expired");
     return headerEncoder.encodeResponse(machine.revision, "LockResponse", { key: place.key });
   });

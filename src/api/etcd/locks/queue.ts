@@ -8,7 +8,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { singleKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import {
   NO_LEASE,
@@ -25,7 +25,7 @@ import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { revisionInResponseHeader } from "../header.ts";
-import { rejectOnLeaderLoss } from "../leader-requirement.ts";
+import { checkHasLeaderIfRequired, rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import type { EtcdContext } from "../context.ts";
@@ -51,6 +51,8 @@ export const DEFAULT_LOCK_TTL_SECONDS = 60;
  */
 export const FRONTEND_WILL_RETRY_HEADER = "raftkv-calls-again";
 
+const CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "context canceled");
+
 /** The caller for operations that the server performs on its own behalf. */
 const INTERNAL_CALLER: StoreCaller = {
   connection: null,
@@ -59,11 +61,18 @@ const INTERNAL_CALLER: StoreCaller = {
   record: new CallRecord(),
 };
 
+/** A call that waits in a queue. */
+export interface WaitingCall {
+  readonly call: ServerCall;
+  /** Aborted when the call will not be answered with the lock. The reason is the GrpcError that its client gets. */
+  readonly signal: AbortSignal;
+}
+
 /**
- * Returns the stream's caller without its deadline. With a deadline, a write could time out and still commit, which
+ * Returns the call's caller without its deadline. With a deadline, a write could time out and still commit, which
  * would leave a key that blocks the queue.
  */
-function callerForLockQueueWrites({ call }: ServerStream): StoreCaller {
+function callerForLockQueueWrites({ call }: WaitingCall): StoreCaller {
   const { connection, record } = call;
   // Hide the call's retry ids. One Lock or Campaign call makes several writes, and with the same ids the later writes
   // would be dropped as retries.
@@ -84,84 +93,119 @@ export interface LockQueueEntry {
 export function serveCancellableUnaryCall<Request>(
   context: EtcdContext,
   rpc: MethodDeclaration<Request>,
-  serve: (request: Request, stream: ServerStream) => Promise<Buffer>,
+  serve: (request: Request, waiting: WaitingCall) => Promise<Buffer>,
 ): ServedMethod {
   return serveStream(context, rpc, async (request, stream) => {
-    const response = await Promise.race([serve(request, stream), rejectOnLeaderLoss(context, stream.call)]);
+    const { call } = stream;
+    checkHasLeaderIfRequired(context, call);
+    const ended = new AbortController();
+    void stream.whenAborted().then(() => ended.abort(CANCELLED_ERROR));
+    const leaderLoss = rejectOnLeaderLoss(context, call);
+    leaderLoss.catch((error: unknown) => ended.abort(error));
+    const served = context.waitingCalls.run(ended, () => serve(request, { call, signal: ended.signal }));
+    const response = await Promise.race([served, leaderLoss]);
     await stream.send(frameMessage(response));
   });
 }
 
 /**
- * Adds the client's key to the queue, and resolves when that key is first. Resolves to null if the key disappears, for
- * example because its lease has ended. If the call is cancelled, the key is removed as queue-writes.ts
- * describes. Rejects with GrpcError.
+ * Adds the client's key to the queue, and resolves when that key is first. Resolves to null if the lease ends. If the
+ * call fails, the key is removed as queue-writes.ts describes. Rejects with GrpcError.
  */
 export async function joinLockQueueAndWaitUntilFirst(
   context: EtcdContext,
-  stream: ServerStream,
+  waiting: WaitingCall,
   name: ByteString,
   givenLease: LeaseId,
   value: ByteString,
 ): Promise<LockQueueEntry | null> {
-  const { machine, access, authorizer } = context;
-  const caller = callerForLockQueueWrites(stream);
-  const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: authorizer.authorOf(caller) };
+  const caller = callerForLockQueueWrites(waiting);
   const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
   const key = lockOrElectionKeyForLease(name, lease);
-  const enqueued = await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
-  const enteredRevision = revisionInResponseHeader(enqueued);
-  let hasClaimedKey = false;
-  let hasWaited = false;
-  let createRevision: Revision | undefined;
-  for (;;) {
-    // Catch up first: a lagging member may not have applied the expiry of the client's lease.
-    await access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS_REQUIRED);
-    const present = machine.store.get(key)?.createRevision;
-    createRevision ??= present;
-    if (createRevision === undefined || present !== createRevision) {
-      // A prompt retry can find the key of the failed call before it, just before that call removes the key.
-      const shouldJoinAgain = !hasTxnSucceeded(enqueued) && !hasWaited && !stream.signal.aborted;
-      return shouldJoinAgain ? joinLockQueueAndWaitUntilFirst(context, stream, name, lease, value) : null;
-    }
-    const isCreatedByThisCall = hasTxnSucceeded(enqueued) && createRevision === enteredRevision;
-    const queuedKey = { name, key, createRevision, isCreatedByThisCall };
-    if (stream.signal.aborted) {
-      if (!frontendWillRetry(stream)) await removeKeyOfFailedCall(context, forCaller, queuedKey);
-      throw new GrpcError(STATUS.cancelled, "context canceled");
-    }
-    const before = await runStepsOnQueue(
-      context.queue,
-      null,
-      findPreviousKeyInLockQueue(machine.store, keyRangeOfLockOrElection(name), createRevision),
-    );
-    // The queue may have changed while it was read.
-    if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
-    if (before !== null && machine.store.get(before.key)?.createRevision !== before.createRevision) continue;
-    if (before !== null) {
-      await waitForKeyChange(context, stream, [key, before.key]);
-      hasWaited = true;
-      continue;
-    }
-    try {
+  const join = (): Promise<Buffer> =>
+    commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
+  const hasLeaseEnded = (): boolean => !context.machine.store.leases.has(lease);
+  for (let enqueued: Buffer | null = await join(); enqueued !== null; ) {
+    const createRevision = await waitUntilFirst(context, waiting, name, key, enqueued);
+    if (createRevision !== null)
+      return { key, createRevision, lease, enqueuedAtRevision: revisionInResponseHeader(enqueued) };
+    if (hasLeaseEnded()) return null;
+    // Another call with this lease has removed the key. The client may have made that call because it gave up on this
+    // connection. This call must then not join again, or it would take the lock for nobody.
+    await waitForSignOfLife(waiting);
+    enqueued = await join().catch((error: unknown) => (hasLeaseEnded() ? null : Promise.reject(error)));
+  }
+  return null;
+}
+
+/**
+ * Waits until the key that the transaction `enqueued` has created or found is first, and resolves to its create
+ * revision. Resolves to null if the key disappears.
+ */
+async function waitUntilFirst(
+  context: EtcdContext,
+  waiting: WaitingCall,
+  name: ByteString,
+  key: ByteString,
+  enqueued: Buffer,
+): Promise<Revision | null> {
+  const { machine, access, authorizer } = context;
+  const { signal } = waiting;
+  const caller = callerForLockQueueWrites(waiting);
+  const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: authorizer.authorOf(caller) };
+  const presentRevision = (): Revision | undefined => machine.store.get(key)?.createRevision;
+  // Catch up before each look at the queue: a lagging member may not have applied the expiry of the client's lease.
+  const catchUp = (): Promise<unknown> => access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS_REQUIRED);
+  await catchUp();
+  const createRevision = presentRevision();
+  if (createRevision === undefined) return null;
+  const isCreatedByThisCall = hasTxnSucceeded(enqueued) && createRevision === revisionInResponseHeader(enqueued);
+  try {
+    for (let hasClaimedKey = false; presentRevision() === createRevision; await catchUp()) {
+      signal.throwIfAborted();
+      const before = await runStepsOnQueue(
+        context.queue,
+        null,
+        findPreviousKeyInLockQueue(machine.store, keyRangeOfLockOrElection(name), createRevision),
+      );
+      // The queue may have changed while it was read.
+      if (signal.aborted || presentRevision() !== createRevision) continue;
+      if (before !== null) {
+        if (machine.store.get(before.key)?.createRevision === before.createRevision)
+          await waitForKeyChange(context, signal, [key, before.key]);
+        continue;
+      }
       authorizer.check(caller, () => [{ access: "write", range: singleKeyRange(key) }]);
-    } catch (error) {
-      await removeKeyOfFailedCall(context, forCaller, queuedKey);
-      throw error;
+      if (isCreatedByThisCall || hasClaimedKey) return createRevision;
+      await claimKey(context, forCaller, createRevision);
+      hasClaimedKey = true;
     }
-    if (isCreatedByThisCall || hasClaimedKey)
-      return { key, createRevision, lease, enqueuedAtRevision: enteredRevision };
-    await claimKey(context, forCaller, createRevision);
-    hasClaimedKey = true;
+    return null;
+  } catch (error) {
+    if (error instanceof GrpcError && !frontendWillRetry(waiting, error))
+      await removeKeyOfFailedCall(context, forCaller, { name, key, createRevision, isCreatedByThisCall });
+    throw error;
   }
 }
 
 /**
- * Returns whether the call ended only because a frontend lost its connection. The frontend's client is then still
- * waiting for the lock.
+ * Returns whether a frontend will repeat the failed call, because it has lost its connection or this member cannot
+ * serve. The frontend's client is then still waiting for the lock.
  */
-function frontendWillRetry({ call }: ServerStream): boolean {
-  return call.isConnectionLost && call.header(FRONTEND_WILL_RETRY_HEADER) !== null;
+function frontendWillRetry({ call }: WaitingCall, error: GrpcError): boolean {
+  const isRepeated = call.isConnectionLost || error.status === STATUS.unavailable;
+  return isRepeated && call.header(FRONTEND_WILL_RETRY_HEADER) !== null;
+}
+
+/** Resolves when the client has answered a PING. A cancellation that it has sent earlier has then arrived, too. */
+async function waitForSignOfLife({ call, signal }: WaitingCall): Promise<void> {
+  signal.throwIfAborted();
+  const { promise, resolve } = Promise.withResolvers<unknown>();
+  signal.addEventListener("abort", resolve);
+  call.pingClient(() => resolve(null));
+  await promise;
+  signal.removeEventListener("abort", resolve);
+  signal.throwIfAborted();
 }
 
 /** Returns the key in the range with the highest create revision below `before`, or null if there is none. */
@@ -207,7 +251,7 @@ export function* findKeyWithLowestScore<R>(
 /** Resolves when one of the keys changes, or the client gives up. */
 function waitForKeyChange(
   { watchHub }: EtcdContext,
-  { signal }: ServerStream,
+  signal: AbortSignal,
   keys: readonly ByteString[],
 ): Promise<void> {
   return new Promise((resolve) => {

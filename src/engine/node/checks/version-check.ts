@@ -38,7 +38,7 @@ export class ClusterVersionMonitor {
     this.#lastSeenClusterVersion = node.machine.clusterInfo.version;
   }
 
-  get #maxSupportedClusterVersion(): number {
+  get maxSupportedClusterVersion(): number {
     return this.#node.maxSupportedClusterVersion?.() ?? MAX_SUPPORTED_CLUSTER_VERSION;
   }
 
@@ -47,14 +47,14 @@ export class ClusterVersionMonitor {
     return {
       kind: "versionsReply",
       clusterVersion: clusterInfo.version,
-      maxSupportedClusterVersion: this.#maxSupportedClusterVersion,
+      maxSupportedClusterVersion: this.maxSupportedClusterVersion,
       appliedIndex,
     };
   }
 
   /** Stops the node, and returns true, if this program does not support the cluster version. */
   stopIfUnsupported(version: number): boolean {
-    const error = programTooOldError(version, this.#maxSupportedClusterVersion);
+    const error = programTooOldError(version, this.maxSupportedClusterVersion);
     if (error !== null) this.#node.fail(error);
     return error !== null;
   }
@@ -73,7 +73,7 @@ export class ClusterVersionMonitor {
       if (!this.#hasCheckedVersionWithLeader && leaderId !== null)
         this.#runPollIfDue(() => this.#fetchVersionAndStopIfUnsupported(leaderId));
     } else if (
-      version < this.#maxSupportedClusterVersion &&
+      version < this.maxSupportedClusterVersion &&
       noopIndex !== null &&
       machine.appliedIndex >= noopIndex
     ) {
@@ -108,7 +108,7 @@ export class ClusterVersionMonitor {
     const sinceMs = clock.nowMs();
     const replies = await Promise.all(configuration.map(({ id }) => this.#requestClusterVersionInfo(id)));
     const version = Math.min(
-      this.#maxSupportedClusterVersion,
+      this.maxSupportedClusterVersion,
       ...replies.map((reply) =>
         reply !== null && reply.appliedIndex >= needed ? reply.maxSupportedClusterVersion : 0,
       ),

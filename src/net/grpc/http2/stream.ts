@@ -86,6 +86,7 @@ export interface StreamOwner {
     ): void;
     trySendData(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean;
     scheduleStream(stream: Stream): void;
+    ping(onAnswer: () => void): void;
   };
   readonly memory: MemoryAccount;
   reset(stream: Stream, code: number, reason: string): void;
@@ -140,6 +141,11 @@ export class Stream {
     this.id = id;
     this.sendWindowBytes = sendWindowBytes;
     this.receiveWindowBytes = owner.receiveWindow.streamWindowBytes;
+  }
+
+  /** Sends a PING on the stream's connection. */
+  ping(onAnswer: () => void): void {
+    this.#owner.outbox.ping(onAnswer);
   }
 
   /** The memory account of the stream's connection. */

@@ -153,6 +153,11 @@ export class ServerCall implements StreamListener {
     return this.#isConnectionLost;
   }
 
+  /** Calls `onAnswer` when the client has answered a PING. It is never called if the connection ends first. */
+  pingClient(onAnswer: () => void): void {
+    this.#stream.ping(onAnswer);
+  }
+
   /** Whether the call has been answered or cancelled. */
   get isOver(): boolean {
     return this.#isOver;

@@ -6,21 +6,24 @@ import { SimClient } from "../../world/clients/client.ts";
 import { runLockContender } from "../../world/clients/contender.ts";
 import { startWorkload, type Workload } from "../../world/clients/direct-client.ts";
 import { SimProgram } from "../../world/clients/program.ts";
-import { runRangeWorkload } from "../../world/clients/range-client.ts";
+import { runBulkWorkload, runRangeWorkload } from "../../world/clients/range-client.ts";
 import { SimWatcher } from "../../world/clients/watcher.ts";
 import { range } from "../../world/cluster.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
 import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
 import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../../../engine/kv/cluster-version.ts";
+import type { SimServer } from "../../world/server.ts";
 
 /** The phase goes on until the history has this many operations. */
-const MIN_HISTORY_LENGTH = 550;
+const MIN_HISTORY_LENGTH = 520;
 const FAILURES_PER_RUN = 2;
 /** How long a process stays away. A killed leader is replaced much sooner. */
 const ABSENCE_US = 700_000;
 /** The time after a process has returned in which calls to it may still fail. */
 const RECOVERY_US = 400_000;
-const THINK_TIME_US = 10_000;
+const WATCHES_PER_STREAM = 3;
+const NARROW_BUFFER_BYTES = 300;
+const THINK_TIME_US = 25_000;
 /** Latencies at which no load of this phase delays a call for long. */
 const FAST_LATENCIES = { latencyMinUs: 50, latencyMaxUs: 500 };
 /** The clients of this phase are numbered from here on, apart from those of the random faults. */
@@ -39,27 +42,28 @@ export function serveThroughFailovers(healed: HealedCluster): void {
   cluster.sharedConnections.clear();
   const endpoints = [...healed.runningMembers.map(({ server }) => server), ...frontends];
   const programs = [
-    new SimProgram("program a", cluster, [random.pick(frontends)], 50),
-    new SimProgram("program b", cluster, [healed.leader.server, ...random.subset(endpoints, 0.7)], 50),
+    new SimProgram("program a", cluster, [random.pick(frontends)], 150),
+    new SimProgram("program b", cluster, [healed.leader.server, ...random.subset(endpoints, 0.7)], 150),
   ];
   const clients = range(2).map((id) => new SimClient(FIRST_CLIENT_ID + id, cluster, endpoints, THINK_TIME_US));
-  const watcher = new SimWatcher(FIRST_CLIENT_ID, cluster, [...frontends, ...endpoints]);
+  const watchers = range(2).map((id) => new SimWatcher(FIRST_CLIENT_ID + id, cluster, frontends, WATCHES_PER_STREAM));
   const workloads: readonly Workload[] = [
     ...programs,
     ...clients,
     ...range(3).map((id) => startWorkload(`contender ${id}`, cluster, runLockContender, endpoints)),
     startWorkload("range client", cluster, runRangeWorkload, endpoints),
+    startWorkload("bulk client", cluster, runBulkWorkload, endpoints),
   ];
   const recogniseRetries =
     settings.retryWindow >= NEVER_EVICTING_RETRY_WINDOW_SIZE && healed.leader.node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS;
   checks.availabilityChecker.promise([...endpoints, ...programs], recogniseRetries);
   for (let left = FAILURES_PER_RUN; left > 0; left--) {
-    healed.runFor(random.int(100_000, 500_000));
+    healed.runFor(random.int(50_000, 300_000));
     failOneProcess(healed);
   }
   for (const client of clients) client.resume(1);
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => history.operations.length >= MIN_HISTORY_LENGTH);
-  for (const each of [...workloads, watcher]) each.stop();
+  for (const each of [...workloads, ...watchers]) each.stop();
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => workloads.every(({ isIdle }) => isIdle));
   checks.availabilityChecker.promise([]);
   healed.runUntilConverged("after the failovers");
@@ -75,9 +79,8 @@ export function failOneProcess(healed: HealedCluster): void {
   const picked = healed.pickLeaderAndSpareFollower();
   const server = picked && (random.chance(0.7) ? picked.leader : picked.follower).server;
   const target = server === null || random.chance(0.15) ? random.pick(frontends) : server;
-  // A failure does the most harm in the middle of a long response.
-  healed.runUntil(random.int(0, 500_000), () => network.tcp.hasBackedUpSocketAt(target.host));
-  const how = random.pick<"stop" | "kill" | "losePower" | "pause" | "cut">(target === server ? ["stop", "stop", "kill", "losePower", "pause", "cut"] : ["stop", "kill"]);
+  if (target === server) runUntilWithinResponse(healed, server);
+  const how = random.pick<"stop" | "kill" | "losePower" | "pause" | "cut">(target === server ? ["stop", "stop", "kill", "kill", "losePower", "pause", "cut"] : ["stop", "kill"]);
   const isCrash = how === "kill" || how === "losePower";
   checks.availabilityChecker.recordDisturbance({ target, isCrash, untilUs: Infinity });
   if (how === "stop" || how === "kill") target[how]();
@@ -93,4 +96,13 @@ export function failOneProcess(healed: HealedCluster): void {
   healed.cluster.sharedConnections.delete(target);
   checks.availabilityChecker.recordRecovery(timeline.nowUs + RECOVERY_US);
   healed.runFor(RECOVERY_US);
+}
+
+/** Narrows the server's connections to the frontends, and waits until one is in the middle of a response. A failure does the most harm there. */
+function runUntilWithinResponse(healed: HealedCluster, server: SimServer): void {
+  const { random, frontends } = healed.cluster;
+  const toFrontends = [...server.process.sockets].filter(({ peer }) => frontends.some(({ host }) => host === peer.process.host));
+  for (const socket of toFrontends) socket.bufferBytes = NARROW_BUFFER_BYTES;
+  const minBytes = random.int(1, 5 * NARROW_BUFFER_BYTES);
+  healed.runUntil(500_000, () => toFrontends.some(({ refusedBytes }) => refusedBytes >= minBytes));
 }

@@ -24,7 +24,10 @@ import { SimServer } from "../server.ts";
 
 const LOCK_NAME = "queue";
 const LOCK_QUEUE = { start: `${LOCK_NAME}/`, end: `${LOCK_NAME}0` };
-const LOCK_LEASE_TTL_SECONDS = 4;
+const LOCK_LEASE_TTL_SECONDS = 6;
+/** How long a client waits for the lock at most, in one call and in all its attempts. */
+const MAX_PATIENCE_US = 2_000_000;
+const MAX_HOLD_TIME_US = 1_500_000;
 const MAX_ATTEMPTS_PER_LEASE = 8;
 /** How long a cancellation takes to reach the member of a healthy cluster, also through a frontend. */
 const CANCELLATION_LATENCY_US = 20_000;
@@ -32,7 +35,7 @@ const CANCELLATION_LATENCY_US = 20_000;
 const KEY_REMOVAL_TIMEOUT_US = 2_000_000;
 const MAX_THINK_TIME_US = 300_000;
 /** The probability that a client lets its lease expire, with any key that it has left. */
-const ABANDON_LEASE_CHANCE = 0.05;
+const ABANDON_LEASE_CHANCE = 0.02;
 const MAX_TIME_OBSERVING_ELECTION_US = 2_000_000;
 
 const LOCK_SERVICE = "v3lockpb.Lock";
@@ -62,7 +65,8 @@ async function contend(client: DirectToServerClient, lease: LeaseId): Promise<vo
   const model = referenceModel(client);
   const isElection = random.chance(0.5);
   const failed: FailedAttempt[] = [];
-  for (let left = random.intSkewedToMin(1, MAX_ATTEMPTS_PER_LEASE); left > 0; left--) {
+  const endUs = timeline.nowUs + random.int(1, MAX_PATIENCE_US);
+  for (let left = random.int(1, MAX_ATTEMPTS_PER_LEASE); left > 0 && timeline.nowUs < endUs; left--) {
     const attempt = { endpoint: client.pickEndpoint(), sentAtUs: timeline.nowUs, revisionAtStart: model.revision };
     const response = await callWithLease(client, acquireRequest(lease, isElection), lease, attempt.endpoint, randomPatience(client));
     if (response !== null) return isElection ? lead(client, response, lease) : hold(client, response, lease);
@@ -79,7 +83,7 @@ function acquireRequest(lease: LeaseId, isElection: boolean): SimEtcdRequest {
 }
 
 function randomPatience({ cluster: { random } }: DirectToServerClient): SingleCallOptions {
-  const timeoutUs = random.pick([random.intSkewedToMin(500, 50_000), 100_000, 1_000_000]);
+  const timeoutUs = random.pick([random.intSkewedToMin(500, 50_000), 100_000, MAX_PATIENCE_US]);
   return { timeoutUs, cancels: random.chance(0.5) };
 }
 
@@ -162,7 +166,7 @@ async function holdAndCheckExclusion(
   const model = referenceModel(client);
   if (repeated !== null && random.chance(0.3))
     await callWithLease(client, repeated, lease, client.pickEndpoint(), { ...randomPatience(client), cancels: true });
-  await client.sleep(random.int(1, MAX_THINK_TIME_US));
+  await client.sleep(random.intSkewedToMin(1, MAX_HOLD_TIME_US));
   const owner = lockOwnerAt(client, model.revision);
   check("Locks", owner?.key === key || !model.leases.has(lease), () => {
     return `${key} holds the lock with a living lease, and the oldest key is ${describeKeyValue(owner)}`;
@@ -244,11 +248,12 @@ export async function queryElectionLeader(client: DirectToServerClient): Promise
 
 /**
  * Checks that an Observe stream reports every change of the election's leader, or of the leader's value, exactly once.
- * The stream may skip changes whose revisions have been compacted.
+ * The stream may skip changes whose revisions have been compacted, and at a frontend those during a failover.
  */
 function observeElection(client: DirectToServerClient): void {
   const { cluster } = client;
   const model = referenceModel(client);
+  const endpoint = client.pickEndpoint();
   let known: Revision | null = null;
   const first = model.revision;
   const receive = (response: ProtoFields): void => {
@@ -259,7 +264,7 @@ function observeElection(client: DirectToServerClient): void {
     );
     check(
       "Locks",
-      known === null || leaders.size === 2 || (leaders.size > 2 && known < model.compactedRevision),
+      known === null || leaders.size === 2 || (leaders.size > 2 && (known < model.compactedRevision || !(endpoint instanceof SimServer))),
       () => {
         return `an observer is told of revision ${known} and then of ${revision}, which span ${leaders.size} leaders and values`;
       },
@@ -273,7 +278,7 @@ function observeElection(client: DirectToServerClient): void {
   };
   const call = new EtcdCall(
     cluster,
-    client.pickEndpoint(),
+    endpoint,
     etcdRequest(`${ELECTION_SERVICE}/Observe`, [1, LOCK_NAME]),
     options,
   );

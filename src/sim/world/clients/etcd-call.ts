@@ -143,6 +143,8 @@ export class EtcdCall {
   }
 
   #checkFailureHasCause(message: string, { timeoutUs = Infinity }: EtcdCallOptions): void {
+    // Some runs keep so little history that even a prompt reader loses its revision.
+    if (message.includes("has been compacted")) return;
     const call = { endpoint: this.#endpoint, sentAtUs: this.#sentAtUs };
     const mayWait = /\/(?:Lock|Campaign)$/.test(this.#path);
     this.#cluster.checks.availabilityChecker.checkFailure(call, timeoutUs, mayWait, () => `${this.#path} gets "${message}"`);

@@ -22,8 +22,8 @@ const LEASE_TTL_SECONDS = 3;
 const MAX_HOLD_MS = 1500;
 const LOCK_NAME = "job";
 const WATCHED = { range: prefixKeyRange("k"), wantsPuts: true, wantsDeletions: true, wantsFormer: false };
-/** The errors of a cluster that does not serve. Other clients cause the remaining ones, for example by compacting. */
-const OUTAGE_CODES = new Set<KvErrorCode>(["unknownOutcome", "unavailable"]);
+/** The errors of a cluster that does not serve, or whose authentication is being switched. Other clients cause the remaining ones, for example by compacting. */
+const OUTAGE_CODES = new Set<KvErrorCode>(["unknownOutcome", "unavailable", "unauthenticated"]);
 const EXPECTED_CODES = new Set<KvErrorCode>(["aborted", "compacted", "conflict", "noSpace", "overloaded", "dataLoss", "leaseExpired", "lockLost"]);
 
 export class SimProgram implements Workload {
@@ -92,7 +92,7 @@ export class SimProgram implements Workload {
 
   /** Repeats `step` until the program stops, and checks that each of its errors has a cause. */
   async #repeat(maxPauseMs: number, step: () => Promise<void>, isDone = (): boolean => false): Promise<void> {
-    const { random, timeline, checks, recordTraceEvent } = this.#cluster;
+    const { random, timeline, checks, settings, recordTraceEvent } = this.#cluster;
     while (!isDone()) {
       await pause(this.#process, random.int(1, maxPauseMs));
       if (this.#stop.signal.aborted) return;
@@ -102,7 +102,8 @@ export class SimProgram implements Workload {
         if (!(error instanceof KvError)) throw error;
         const { code, message } = error;
         recordTraceEvent({ subject: this.name, what: `fails: ${code}`, detail: message });
-        if (EXPECTED_CODES.has(code)) return;
+        // A token is no longer valid once a member's clock has jumped.
+        if (EXPECTED_CODES.has(code) || (code === "unauthenticated" && settings.clockDrift > 0)) return;
         check("No false error", OUTAGE_CODES.has(code), () => `${this.name} gets "${message}"`);
         // With several endpoints, the client must get around any one of them.
         const endpoint = this.#endpoints.length > 1 ? this : this.#endpoints[0];

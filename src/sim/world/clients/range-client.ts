@@ -2,6 +2,8 @@ import type { DirectToServerClient } from "./direct-client.ts";
 import { sendAndCheckOperation, sendAndCheckRead, sendAndCheckWrite } from "./checked-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
 import { NO_REVISION_FILTERS, RandomOperations } from "./random-operations.ts";
+import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
+import { rangeOperationWithDefaults } from "../../../net/requests/request-format.ts";
 
 const MAX_THINK_TIME_US = 300_000;
 /**
@@ -29,6 +31,18 @@ export async function runRangeWorkload(client: DirectToServerClient): Promise<vo
       soon(change),
       soon(() => sendRandomRead(client, operations)),
       soon(() => sendRandomRead(client, operations)),
+    ]);
+  }
+}
+
+/** Rewrites many keys at once while it streams all of them. That makes long watch responses, and reads of several pages. */
+export async function runBulkWorkload(client: DirectToServerClient): Promise<void> {
+  const operations = new RandomOperations(client.cluster);
+  const all = rangeOperationWithDefaults(prefixKeyRange("r/"));
+  while (await client.sleep(client.cluster.random.int(1, MAX_THINK_TIME_US))) {
+    await Promise.all([
+      sendAndCheckOperation(client, operations.randomBulkPutTxn(0.5)),
+      client.cluster.random.chance(0.3) && sendAndCheckRead(client, all, { ...operationRequest(all), method: "KV/RangeStream" }),
     ]);
   }
 }

@@ -6,7 +6,7 @@ import { isEmptyRange, singleKeyRange } from "../../../engine/kv/key-range.ts";
 import { WatchEventChecker } from "../../checks/expected-events.ts";
 import { range, type SimCluster } from "../cluster.ts";
 import { RandomOperations } from "./random-operations.ts";
-import type { SimServer } from "../server.ts";
+import { SimServer } from "../server.ts";
 import { WatchConnection, type ClientWatch } from "./watch-connection.ts";
 import { WATCH_PROGRESS_REQUEST, type SimWatchOptions } from "./watch-messages.ts";
 import type { SimEndpoint } from "./etcd-call.ts";
@@ -83,9 +83,10 @@ export class SimWatcher {
       }),
     );
     const { call } = connection;
-    const lastsUs = random.intSkewedToMin(MIN_CONNECTION_LIFETIME_US, MAX_CONNECTION_LIFETIME_US);
+    // A stream at a frontend lasts longer, so that it often lives through a failover.
+    const lastsUs = random[server instanceof SimServer ? "intSkewedToMin" : "int"](MIN_CONNECTION_LIFETIME_US, MAX_CONNECTION_LIFETIME_US);
     const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
-    for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
+    for (const watch of others) timeline.schedule(random.intSkewedToMin(0, lastsUs), () => connection.add(watch));
     // Request progress notifications. Each one claims that all events up to its revision were sent, so the client can
     // detect dropped events. Without notifications, the next reconnect would replay those events and hide the bug.
     for (const share of [0.2, 0.8])
@@ -135,7 +136,7 @@ export class SimWatcher {
     const key = singleKeyRange(`k${random.int(1, settings.keys)}`);
     const some = this.#randomOperations.randomKeyRange();
     return {
-      range: random.pick([{ start: "\0", end: null }, key, some, some]),
+      range: random.pick([{ start: "\0", end: null }, { start: "\0", end: null }, key, some, some]),
       wantsPuts: random.chance(0.85),
       wantsDeletions: random.chance(0.85),
       wantsFormer: random.chance(0.5),

@@ -7,7 +7,7 @@ import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { HostProcess } from "./host-process.ts";
 
 /** The possible sizes of the kernel's buffers for one direction. The small one makes short messages meet backpressure. */
-const BUFFER_BYTES_CHOICES = [1024, 256 * 1024] as const;
+const BUFFER_BYTES_CHOICES = [2048, 256 * 1024, 256 * 1024] as const;
 const SPLIT_WRITE_CHANCE = 0.02;
 const RETRANSMIT_BACKOFF: Backoff = { firstMs: 200, maxMs: 120_000 };
 
@@ -23,13 +23,14 @@ export class SimSocket {
   readonly openedAtUs: number;
   peer: SimSocket = this;
   isClosed = false;
-  /** Whether a write has found the buffers full. */
-  isWaitingForDrain = false;
+  /** How many bytes may be written before the peer has to read. */
+  bufferBytes: number;
+  /** How many bytes of the last write did not fit into the buffers, if the peer has read nothing since. */
+  refusedBytes = 0;
   readonly #handler: SocketHandler<unknown>;
   readonly #inTransit: { readonly segment: Segment; readonly dueUs: number }[] = [];
   readonly #received: Segment[] = [];
-  /** How many more bytes may be written before the peer has to read. */
-  #freeBytes: number;
+  #unreadBytes = 0;
   #isReadingPaused = false;
   #hasSentEnd = false;
   #hasReceivedEnd = false;
@@ -45,7 +46,7 @@ export class SimSocket {
     this.openedAtUs = environment.timeline.nowUs;
     this.#handler = handler;
     this.data = data;
-    this.#freeBytes = environment.random.pick(BUFFER_BYTES_CHOICES);
+    this.bufferBytes = environment.random.pick(BUFFER_BYTES_CHOICES);
     process.sockets.add(this);
   }
 
@@ -73,9 +74,10 @@ export class SimSocket {
   write(bytes: Uint8Array, offset: number, byteLength: number): number {
     if (this.isClosed || this.#hasSentEnd) return -1;
     const { random } = this.process.network.environment;
-    const accepted = Buffer.from(bytes.subarray(offset, offset + Math.min(byteLength, this.#freeBytes)));
-    this.#freeBytes -= accepted.length;
-    this.isWaitingForDrain ||= accepted.length < byteLength;
+    const freeBytes = Math.max(0, this.bufferBytes - this.#unreadBytes);
+    const accepted = Buffer.from(bytes.subarray(offset, offset + Math.min(byteLength, freeBytes)));
+    this.#unreadBytes += accepted.length;
+    this.refusedBytes = byteLength - accepted.length;
     const splitAt = random.chance(SPLIT_WRITE_CHANCE) ? random.int(0, accepted.length) : 0;
     if (splitAt > 0) this.#send(accepted.subarray(0, splitAt));
     if (splitAt < accepted.length) this.#send(accepted.subarray(splitAt));
@@ -183,9 +185,9 @@ export class SimSocket {
   }
 
   #onBytesRead(byteLength: number): void {
-    this.#freeBytes += byteLength;
-    if (!this.isWaitingForDrain) return;
-    this.isWaitingForDrain = false;
+    this.#unreadBytes -= byteLength;
+    if (this.refusedBytes === 0) return;
+    this.refusedBytes = 0;
     this.process.scheduleIoCallback(this.process.network.latencyUs(this), () => {
       if (!this.isClosed) this.#handler.drain?.(this.#asBunSocket);
     });

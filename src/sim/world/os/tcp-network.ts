@@ -70,11 +70,6 @@ export class TcpNetwork {
     return [...this.#processes].flatMap(({ sockets }) => [...sockets]);
   }
 
-  /** Returns whether a process on this machine has more to send than its peer has taken. */
-  hasBackedUpSocketAt(host: string): boolean {
-    return this.#processes.values().some((each) => each.host === host && each.sockets.values().some(({ isWaitingForDrain }) => isWaitingForDrain));
-  }
-
   /** Serves `Bun.listen`. A real IPv4 address, such as 0.0.0.0, stands for the process's machine, which has no IPv6. */
   listen(
     process: HostProcess,
