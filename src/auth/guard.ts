@@ -19,7 +19,7 @@ export interface UserAuthView {
   /** Returns whether a user has the role root. */
   isRoot(user: ByteString): boolean;
   /** Returns the name of the user to whom a token was issued. Throws GrpcError if the token is invalid. */
-  userForToken(token: string): ByteString;
+  userForToken(token: string, mayHaveExpired?: boolean): ByteString;
 }
 
 /** The authentication state of a process that belongs to no cluster yet, or has no users. */
@@ -145,7 +145,9 @@ export class AuthGuard {
     }
     const identity = this.authenticator.identify(
       call,
-      isEnabled ? authority.userForToken.bind(authority) : null,
+      isEnabled
+        ? (token) => authority.userForToken(token, this.authenticator.resumedStreamCountOf(call) > 0)
+        : null,
     );
     if (!isAllowed(needed, identity, authority)) throw accessDeniedError(path, needed, identity);
     return identity;

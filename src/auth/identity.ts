@@ -51,6 +51,11 @@ const CLUSTER_SECRET_PROOF_HEADER = "raftkv-proof";
 const CLIENT_ADDRESS_HEADER = "raftkv-from";
 const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
 /**
+ * A frontend says with this header that a call continues so many watches or observers, which another member has
+ * authorized. Like those that stay at one member, they outlive their client's token.
+ */
+export const RESUMED_STREAMS_HEADER = "raftkv-resumes";
+/**
  * Methods that are forwarded with the client's address. The member needs the address to throttle logins, to account for
  * load, and to record who caused a revision or an event.
  */
@@ -180,6 +185,13 @@ export class Authenticator {
         : this.#clusterSecretProofHeaders(address);
       return [...named, [CLIENT_ADDRESS_HEADER, from], [CLIENT_SOURCE_PORT_HEADER, port], ...proof];
     };
+  }
+
+  /** Returns the count in RESUMED_STREAMS_HEADER, or 0 unless it comes from a trusted proxy. */
+  resumedStreamCountOf(call: CallWithCallerInfo): number {
+    const count = call.header(RESUMED_STREAMS_HEADER);
+    if (count === null || !this.#isTrustedProxy(call, this.#connectionCredentials(call.connection))) return 0;
+    return Number(count) || 0;
   }
 
   /**

@@ -60,7 +60,7 @@ export interface AuthStateSource {
 /** Adapts the replicated users to the interface that the guard needs. */
 export function createUserAuthView(
   users: AuthStateSource,
-  userOf: (token: string) => ByteString,
+  userOf: UserAuthView["userForToken"],
 ): UserAuthView {
   return {
     get isEnabled() {

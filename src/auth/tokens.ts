@@ -99,8 +99,11 @@ export class Tokens {
     return `${claim}.${signatureOf(claim, key)}`;
   }
 
-  /** Returns the user to whom the token was issued. Throws GrpcError if the token is invalid or has expired. */
-  userForToken(token: string): ByteString {
+  /**
+   * Returns the user to whom the token was issued. Throws GrpcError if the token is invalid, or if it has expired and
+   * `mayHaveExpired` is false.
+   */
+  userForToken(token: string, mayHaveExpired: boolean = false): ByteString {
     const { tokenKey, users } = this.#authAndStore.auth;
     const hasNoKey = tokenKey === DUMMY_TOKEN_SIGNING_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
@@ -111,8 +114,9 @@ export class Tokens {
     const claim = this.#verifiedTokens.get(token) ?? this.#verifyAndCache(token, tokenKey);
     const nowMs = this.#nowMs();
     const passwordRevision = claim === null ? undefined : users.get(claim.user)?.passwordRevision;
-    if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
-      throw etcdError("invalid auth token");
+    if (claim === null || passwordRevision === undefined) throw etcdError("invalid auth token");
+    const hasExpired = claim.expiresMs <= nowMs;
+    if (hasExpired && !mayHaveExpired) throw etcdError("invalid auth token");
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
     if (aheadMs > MAX_CLOCK_SKEW_MS || wasClockSetBack(claim, this.#authAndStore))
       claim.isRejectedForClockSkew = true;
@@ -125,7 +129,7 @@ export class Tokens {
         ? claim.authRevision === passwordRevision
         : claim.authRevision >= passwordRevision;
     if (!isCurrent) throw etcdError("invalid auth token");
-    if (this.#options.isRenewedByUse === true) {
+    if (this.#options.isRenewedByUse === true && !hasExpired) {
       claim.issuedMs = nowMs;
       claim.expiresMs = nowMs + this.#lifetimeMs;
     }

@@ -15,6 +15,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { UpstreamStream } from "./upstream.ts";
+import { RESUMED_STREAMS_HEADER } from "../auth/identity.ts";
 
 /** How long a stream waits for a leader. After that, a call with etcd's "hasleader" metadata fails with "no leader". */
 const LEADER_WAIT_MS = 5000;
@@ -47,7 +48,10 @@ interface UpstreamConnection {
   openStreamCount: number;
 }
 
-type DownstreamCall = Pick<ServerStream, "call" | "signal">;
+interface DownstreamCall extends Pick<ServerStream, "call" | "signal"> {
+  /** Returns how many watches or observers the next upstream call resumes. By default it resumes none. */
+  readonly countResumed?: () => number;
+}
 
 /**
  * Passes messages between a client and `upstream`, a call to one member. Rejects with GrpcError, for example if
@@ -75,7 +79,8 @@ export class LeaderStreamRelay {
    * Opens a call to the leader, and runs `relay` on it. If that call breaks, does the same at the next leader. Resolves
    * when `relay` resolves, or when the client cancels while there is no leader. Rejects with GrpcError.
    */
-  async relayToLeader({ call, signal }: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
+  async relayToLeader(downstream: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
+    const { call, signal } = downstream;
     const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = call.header("hasleader") === "true";
@@ -90,7 +95,7 @@ export class LeaderStreamRelay {
         continue;
       }
       const begunAtMs = performance.now();
-      if (await this.#tryRelayToMember({ call, signal }, client, path, relay)) return;
+      if (await this.#tryRelayToMember(downstream, client, path, relay)) return;
       cluster.forgetLeader(leader);
       shortCalls = performance.now() - begunAtMs > BACKOFF_RESET_AFTER_MS ? 0 : shortCalls + 1;
       await Bun.sleep(backoffMs(RELAY_RETRY_BACKOFF, shortCalls + 1));
@@ -117,7 +122,7 @@ export class LeaderStreamRelay {
 
   /** Relays the call to one member. Resolves to false if the upstream call broke off and should be retried. */
   async #tryRelayToMember(
-    { call, signal }: DownstreamCall,
+    { call, signal, countResumed }: DownstreamCall,
     member: MemberRpcClient,
     path: string,
     relay: RelayFunction,
@@ -128,12 +133,14 @@ export class LeaderStreamRelay {
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
     if (isShared) this.#adjustSharedStreamCount(call.connection, 1);
     connection.openStreamCount += 1;
+    const resumedCount = countResumed?.() ?? 0;
     // "hasleader" makes a member end the call when it loses its leader. Otherwise the call could hang on a partitioned
     // member.
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [FRONTEND_WILL_RETRY_HEADER, "1"],
       ...this.#currentCluster.authenticator.forwardingCredentialsOf(call)(member.address),
+      ...(resumedCount > 0 ? [[RESUMED_STREAMS_HEADER, `${resumedCount}`] as const] : []),
     ];
     const options = { timeoutMs: Infinity, metadata };
     const upstream = new UpstreamStream(connection.streamClient, path, options, call);

@@ -7,8 +7,9 @@ import type { ResumableStreamState } from "./stream-relay.ts";
 export class RelayedLeaseKeepAlives implements ResumableStreamState {
   readonly #unansweredRequests: Buffer[] = [];
 
-  trackClientRequest(request: Buffer): void {
+  trackClientRequest(request: Buffer): Buffer {
     this.#unansweredRequests.push(request);
+    return request;
   }
 
   prepareRequestsForResume(): readonly Buffer[] {

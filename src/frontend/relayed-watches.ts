@@ -12,18 +12,25 @@ import {
   WATCH_RESPONSE_FIELDS,
 } from "../engine/kv/txn/etcd-fields.ts";
 import type { ResumableStreamState } from "./stream-relay.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
 const EVENTS_FIELD_TAG = bytesTag(WATCH_RESPONSE_FIELDS.events);
 
 /** An encoded WatchProgressRequest. Its response has the revision that all watches of the stream have reached. */
 const PROGRESS_REQUEST = Buffer.from([bytesTag(WATCH_REQUEST_FIELDS.progress_request), 0]);
 
+/** etcd's clients react to this status as to the loss of a member: they log in if necessary, and watch again. */
+const CANNOT_RESUME_ERROR = new GrpcError(
+  STATUS.unavailable,
+  "the leader has changed, and cannot continue this stream: watch again",
+);
+
 interface RelayedWatch {
-  /** The client's original create request. */
-  readonly encodedCreateRequest: Buffer;
+  /** The client's create request. */
+  encodedCreateRequest: Buffer;
   readonly startRevision: Revision;
-  /** The watch id that the client chose, or 0 to let the server choose. */
-  readonly clientChosenId: WatchId;
+  /** The watch id in the create request, or 0 to let the server choose. */
+  clientChosenId: WatchId;
   /** The client has all events before this revision. */
   resumeRevision: Revision;
   /** How many events of `resumeRevision` the client already has. A fragmented response can end within a revision. */
@@ -39,7 +46,8 @@ interface RelayedWatch {
  * Does no I/O.
  *
  * Example: revision 42 has five events, and the leader fails after the client has received two of them. The watch is
- * recreated at revision 42, and the first two events from the new leader are dropped.
+ * recreated at revision 42, and the first two events from the new leader are dropped. The stream's other watches are
+ * recreated only after the last three, because clients expect the fragments of a response to follow each other.
  */
 export class RelayedWatches implements ResumableStreamState {
   /**
@@ -53,8 +61,24 @@ export class RelayedWatches implements ResumableStreamState {
   /** The ids of resumed watches that the new server has not confirmed yet. */
   #idsOfWatchesBeingResumed: WatchId[] = [];
   #hasClientRequestedProgress = false;
+  /** The watch whose last response to the client was a fragment. */
+  #fragmentedWatchId: WatchId | null = null;
+  /** The watch that `beginResume` has recreated at the present server. */
+  #watchResumedFirst: WatchId | null = null;
+  /** No watch of this stream has been given this id or a higher one. */
+  #nextAssignedId = 0;
+  /** Whether the frontend assigns the ids. A new server would begin again at 0, and reuse those of ended watches. */
+  #assignsIds = false;
 
-  trackClientRequest(request: Buffer): void {
+  get resumedCount(): number {
+    return this.#activeWatches.size;
+  }
+
+  get isWithinResponse(): boolean {
+    return this.#fragmentedWatchId !== null;
+  }
+
+  trackClientRequest(request: Buffer): Buffer {
     const content = tryDecodeWatchRequest(request);
     switch (content?.kind) {
       case "create": {
@@ -69,7 +93,7 @@ export class RelayedWatches implements ResumableStreamState {
           encodedCancelRequest: null,
         };
         this.#pendingCreates.push(watch);
-        return;
+        return this.#createRequestOf(watch);
       }
       case "cancel": {
         const { watchId } = content;
@@ -78,25 +102,30 @@ export class RelayedWatches implements ResumableStreamState {
         );
         const watch = this.#activeWatches.get(watchId) ?? asked;
         if (watch !== undefined) watch.encodedCancelRequest = request;
-        return;
+        return request;
       }
       case "progress":
         this.#hasClientRequestedProgress = true;
-        return;
+        return request;
       case undefined:
+        return request;
     }
+  }
+
+  beginResume(): Buffer | null {
+    this.#assignsIds = this.#nextAssignedId > 0;
+    this.#idsOfWatchesBeingResumed = [];
+    const id = (this.#watchResumedFirst = this.#fragmentedWatchId);
+    const watch = id === null ? undefined : this.#activeWatches.get(id);
+    return id === null || watch === undefined ? null : this.#resumeRequestOf(id, watch);
   }
 
   /** Returns the requests that recreate the client's watches on a new server, starting where they left off. */
   prepareRequestsForResume(): readonly Buffer[] {
-    this.#idsOfWatchesBeingResumed = [...this.#activeWatches.keys()];
     const requests: Buffer[] = [];
-    for (const [id, watch] of this.#activeWatches) {
-      watch.duplicateEventsToSkip += watch.eventsDeliveredInRevision;
-      watch.eventsDeliveredInRevision = 0;
-      requests.push(encodeResumeRequest(id, watch));
-    }
-    for (const { encodedCreateRequest } of this.#pendingCreates) requests.push(encodedCreateRequest);
+    for (const [id, watch] of this.#activeWatches)
+      if (id !== this.#watchResumedFirst) requests.push(this.#resumeRequestOf(id, watch));
+    for (const watch of this.#pendingCreates) requests.push(this.#createRequestOf(watch));
     for (const { encodedCancelRequest } of [...this.#activeWatches.values(), ...this.#pendingCreates]) {
       if (encodedCancelRequest !== null) requests.push(encodedCancelRequest);
     }
@@ -104,14 +133,33 @@ export class RelayedWatches implements ResumableStreamState {
     return requests;
   }
 
-  /** Records a server response. Returns the part to forward to the client, or null for none. */
-  trackAndFilterResponse(response: Buffer): Buffer | null {
+  #resumeRequestOf(id: WatchId, watch: RelayedWatch): Buffer {
+    this.#idsOfWatchesBeingResumed.push(id);
+    watch.duplicateEventsToSkip += watch.eventsDeliveredInRevision;
+    watch.eventsDeliveredInRevision = 0;
+    return overrideCreateRequest(watch.encodedCreateRequest, id, watch.resumeRevision);
+  }
+
+  #createRequestOf(watch: RelayedWatch): Buffer {
+    if (!this.#assignsIds || watch.clientChosenId !== 0) return watch.encodedCreateRequest;
+    const isTaken = (id: WatchId): boolean =>
+      this.#activeWatches.has(id) || this.#pendingCreates.some(({ clientChosenId }) => clientChosenId === id);
+    while (isTaken(this.#nextAssignedId)) this.#nextAssignedId += 1;
+    watch.clientChosenId = this.#nextAssignedId++;
+    watch.encodedCreateRequest = overrideCreateRequest(watch.encodedCreateRequest, watch.clientChosenId, 0);
+    return watch.encodedCreateRequest;
+  }
+
+  trackAndFilterResponse(response: Buffer): Buffer | GrpcError | null {
     const summary = summarizeWatchResponse(response);
     const { id, isCreated, isCanceled, headerRevision, eventCount } = summary;
+    if (isCanceled && this.isWithinResponse) return CANNOT_RESUME_ERROR;
     if (isCreated) {
       const resumed = this.#idsOfWatchesBeingResumed.shift();
       if (resumed !== undefined) {
         if (!isCanceled) return null;
+        // Only a frontend with the cluster's secret or certificate can resume a watch whose token has expired.
+        if (response.includes("invalid auth token")) return CANNOT_RESUME_ERROR;
         // The new server refused to resume the watch, because the client has lost its permission.
         this.#activeWatches.delete(resumed);
         return toCancelResponse(response, resumed);
@@ -120,9 +168,11 @@ export class RelayedWatches implements ResumableStreamState {
       if (watch === undefined || isCanceled) return response;
       watch.resumeRevision = watch.startRevision === 0 ? headerRevision + 1 : watch.startRevision;
       this.#activeWatches.set(id, watch);
+      if (watch.clientChosenId === 0) this.#nextAssignedId = Number(id) + 1;
       return response;
     }
     const watch = this.#activeWatches.get(id);
+    if (eventCount > 0) this.#fragmentedWatchId = summary.isFragment ? id : null;
     if (isCanceled) this.#activeWatches.delete(id);
     else if (eventCount > 0)
       return watch === undefined ? response : advanceWatchAndDropDuplicates(watch, response, summary);
@@ -154,13 +204,13 @@ function tryDecodeWatchRequest(request: Buffer): WatchRequest | null {
   }
 }
 
-/** Returns the request with which another server continues a watch. */
-function encodeResumeRequest(id: WatchId, { encodedCreateRequest, resumeRevision }: RelayedWatch): Buffer {
-  const cursor = new MessageCursor(encodedCreateRequest);
+/** Returns a create request with another watch id and start revision. A field for which 0 is passed stays as it is. */
+function overrideCreateRequest(request: Buffer, id: WatchId, startRevision: Revision): Buffer {
+  const cursor = new MessageCursor(request);
   cursor.seekToTag(bytesTag(WATCH_REQUEST_FIELDS.create_request));
   // Appended fields override the original ones, because protobuf uses a field's last occurrence.
   const changes = encodeMessage([
-    [WATCH_CREATE_REQUEST_FIELDS.start_revision, resumeRevision],
+    [WATCH_CREATE_REQUEST_FIELDS.start_revision, startRevision],
     [WATCH_CREATE_REQUEST_FIELDS.watch_id, id],
   ]);
   return encodeMessage([[WATCH_REQUEST_FIELDS.create_request, Buffer.concat([cursor.readBytes(), changes])]]);

@@ -3,17 +3,27 @@ import { frameMessage, sendMessage } from "../net/grpc/message.ts";
 import type { GrpcMethodImplementation } from "../net/grpc/server/server-call.ts";
 import { createStreamingMethod } from "../net/grpc/server/streaming-method.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
+import { GrpcError } from "../net/grpc/status.ts";
 
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
 export interface ResumableStreamState {
   /** A request that the frontend sends to the server every 10 s. Watches use it to keep their resume revision up to date. */
   readonly periodicRequest?: Buffer;
-  /** Records a client request, so that it can be replayed at the next leader. */
-  trackClientRequest(request: Buffer): void;
-  /** Returns the requests to send to a new leader so that the stream resumes where it left off. */
+  /** How many of the requests for a new leader continue something that a member has already authorized. */
+  readonly resumedCount?: number;
+  /** Whether the client has only a part of a response. Nothing else may reach it before the rest. */
+  readonly isWithinResponse?: boolean;
+  /** Records a client request, so that it can be replayed at the next leader. Returns the request to send on. */
+  trackClientRequest(request: Buffer): Buffer;
+  /** Begins a new leader's stream. Returns the request that completes the client's partial response, if there is one. */
+  beginResume?(): Buffer | null;
+  /** Returns the other requests to send to a new leader, so that the stream resumes where it left off. */
   prepareRequestsForResume(): readonly Buffer[];
-  /** Records a server response. Returns the part to forward to the client, or null for none. */
-  trackAndFilterResponse(response: Buffer): Buffer | null;
+  /**
+   * Records a server response. Returns the part to forward to the client, or null for none. Returns an error if the
+   * stream cannot be resumed, so that the client must open a new one.
+   */
+  trackAndFilterResponse(response: Buffer): Buffer | GrpcError | null;
 }
 
 const PROGRESS_REQUEST_INTERVAL_MS = 10_000;
@@ -33,8 +43,8 @@ export function relayStream(
         // Backpressure: accept no more requests while the client is not reading responses. Each request stays in memory
         // until it is answered.
         await stream.waitUntilDrained();
-        relayed.trackClientRequest(request);
-        server?.call.send(frameMessage(request));
+        const tracked = relayed.trackClientRequest(request);
+        server?.call.send(frameMessage(tracked));
         // Backpressure: read no further request until a server is connected and can accept it.
         await (server?.waitUntilDrained().catch(() => hasServer.promise) ?? hasServer.promise);
       }
@@ -42,21 +52,31 @@ export function relayStream(
       server?.call.halfClose();
     };
     passRequests().catch(ignoreGrpcError);
-    await leaders.relayToLeader(stream, path, async (next) => {
+    const resumeAt = (next: ClientStream): void => {
       server = next;
       hasServer.resolve();
       hasServer = Promise.withResolvers();
       for (const request of relayed.prepareRequestsForResume()) next.call.send(frameMessage(request));
       if (hasEnded) next.call.halfClose();
+    };
+    const { call, signal } = stream;
+    const countResumed = (): number => relayed.resumedCount ?? 0;
+    await leaders.relayToLeader({ call, signal, countResumed }, path, async (next) => {
+      server = null;
+      const unfinished = relayed.beginResume?.() ?? null;
+      if (unfinished === null) resumeAt(next);
+      else next.call.send(frameMessage(unfinished));
       const timer = setInterval(() => {
         if (relayed.periodicRequest !== undefined && !hasEnded)
-          next.call.send(frameMessage(relayed.periodicRequest));
+          server?.call.send(frameMessage(relayed.periodicRequest));
       }, PROGRESS_REQUEST_INTERVAL_MS);
       try {
         for await (const response of next) {
           const passed = relayed.trackAndFilterResponse(response);
+          if (passed instanceof GrpcError) return call.fail(passed);
+          if (server === null && relayed.isWithinResponse !== true) resumeAt(next);
           if (passed === null) continue;
-          sendMessage(stream.call, passed);
+          sendMessage(call, passed);
           await stream.waitUntilDrained();
         }
       } finally {

@@ -60,17 +60,25 @@ export function relayBlockingCall(
       const request = frameMessage((await prepare?.(message, stream.call)) ?? message);
       let last: Buffer | null = null;
       let attempts = 0;
-      const relayed = leaders.relayToLeader(stream, path, async (upstream) => {
-        attempts += 1;
-        upstream.call.send(request, true);
-        for await (const response of upstream) {
-          // Drop a duplicate: after a failover, Observe starts by repeating the value that the client already has.
-          const cursor = new MessageCursor(response);
-          const content = cursor.seekToTag(RESPONSE_PAYLOAD_TAG) ? cursor.readBytes() : response;
-          if (last?.equals(content) !== true) await stream.send(frameMessage(response));
-          last = content;
-        }
-      });
+      let isObserving = false;
+      const { call } = stream;
+      const countResumed = (): number => Number(isObserving);
+      const relayed = leaders.relayToLeader(
+        { call, signal: stream.signal, countResumed },
+        path,
+        async (upstream) => {
+          attempts += 1;
+          upstream.call.send(request, true);
+          for await (const response of upstream) {
+            // Drop a duplicate: after a failover, Observe starts by repeating the value that the client already has.
+            const cursor = new MessageCursor(response);
+            const content = cursor.seekToTag(RESPONSE_PAYLOAD_TAG) ? cursor.readBytes() : response;
+            if (last?.equals(content) !== true) await stream.send(frameMessage(response));
+            last = content;
+            isObserving = prepare === undefined;
+          }
+        },
+      );
       await relayed.catch((error: unknown) => {
         // An earlier attempt may have added the client to the lock's queue, so a rejected retry leaves the outcome
         // unknown.
@@ -84,7 +92,7 @@ export function relayBlockingCall(
       // and cancel it.
       const signal = AbortSignal.timeout(LEAVE_LOCK_QUEUE_TIMEOUT_MS);
       leaders
-        .relayToLeader({ call: stream.call, signal }, path, (upstream) => upstream.send(request))
+        .relayToLeader({ call, signal }, path, (upstream) => upstream.send(request))
         .catch(ignoreGrpcError);
       return;
     }

@@ -10,7 +10,10 @@ import type { dialSettingsFor } from "./dialing.ts";
 const ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
 
 /** Implements `connect`. The simulator passes its own `dialing`, which opens simulated connections. */
-export async function connectThrough(dialing: typeof dialSettingsFor, options: ConnectOptions): Promise<Client> {
+export async function connectThrough(
+  dialing: typeof dialSettingsFor,
+  options: ConnectOptions,
+): Promise<Client> {
   rejectUnknownOptions(options, "endpoints", "tls", "user", "password");
   const { endpoints = "127.0.0.1:8001", tls, user, password, timeoutMs = 10_000 } = options;
   if (typeof user !== typeof password) throw invalidArgument("give both user and password");

@@ -57,7 +57,12 @@ export async function openMemberFiles(
       : fsyncMonitor.addFsyncMonitoringToMeter(path, metrics.engineMetrics.meterForFile(path)),
   );
   const fs = guardAgainstReplacedDirectories(plainFs, [stateDirectory, files.directory]);
-  const reserve = new DiskReserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory), system.tuning.reserveUnitBytes);
+  const reserve = new DiskReserve(
+    fs,
+    files.directory,
+    () => freeDiskBytes(system, stateDirectory),
+    system.tuning.reserveUnitBytes,
+  );
   const damaged = {
     ...server,
     ...peerListenOptions,
@@ -98,7 +103,9 @@ async function openStorageFiles(
     whenFull: (error) => diskSpace.waitToRetryWrite(error),
     reserve,
     windowBytes: 0,
-    maxLogFileBytes: system.tuning.maxLogFileBytes ?? bytesPerLogFileOnSmallDisk((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
+    maxLogFileBytes:
+      system.tuning.maxLogFileBytes ??
+      bytesPerLogFileOnSmallDisk((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
   const mark = new ForcedStartMarker(fs, stateDirectory, id);
   if (intent.kind === "automatic" || intent.forceNewCluster === null) await mark.clear();

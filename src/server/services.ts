@@ -210,7 +210,7 @@ function buildAuthComponents(
     options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
     options.tokens,
   );
-  const authority = createUserAuthView(users, (token) => tokens.userForToken(token));
+  const authority = createUserAuthView(users, tokens.userForToken.bind(tokens));
 
   const needsSecret =
     !requiresClientCertificates(options.peerListenOptions) && !options.allowsRemotePlaintext;

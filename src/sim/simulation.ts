@@ -22,11 +22,7 @@ import { RandomFaults } from "./faults/random-faults.ts";
 import { injectTargetedFaults } from "./faults/targeted-faults.ts";
 import { describeOperation } from "./linearizability/history.ts";
 import { checkLinearizability } from "./linearizability/linearizability.ts";
-import {
-  enabledFaults,
-  settingsFromSeed,
-  type SimulationSettings,
-} from "./settings.ts";
+import { enabledFaults, settingsFromSeed, type SimulationSettings } from "./settings.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "./trace.ts";
 import { runAuthAdministrator } from "./world/clients/administrator.ts";
 import { SimClient } from "./world/clients/client.ts";
@@ -201,7 +197,12 @@ class Simulation {
       ...range(rangeClients).map((id) => begin(`range client ${id}`, runRangeWorkload)),
       ...range(contenders).map((id) => begin(`contender ${id}`, runLockContender)),
       ...startTenants(cluster),
-      new SimProgram("program 0", cluster, [cluster.random.pick(cluster.frontends), ...cluster.random.subset(cluster.servers, 0.3)], 300),
+      new SimProgram(
+        "program 0",
+        cluster,
+        [cluster.random.pick(cluster.frontends), ...cluster.random.subset(cluster.servers, 0.3)],
+        300,
+      ),
     ];
   }
 
@@ -240,7 +241,11 @@ class Simulation {
     this.#trace.addToHash(status.currentTerm);
     this.#trace.addToHash(status.commitIndex * 4096 + status.lastLogIndex);
     if (!server.isStopping)
-      checks.timeoutChecker.checkAfterEvent(state.observer, status, checks.electionChecker.abstains(server.id));
+      checks.timeoutChecker.checkAfterEvent(
+        state.observer,
+        status,
+        checks.electionChecker.abstains(server.id),
+      );
   }
 
   #checkFinalState(): void {

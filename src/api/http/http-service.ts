@@ -66,7 +66,8 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
 }
 
 function overloadMetrics(): readonly Metric[] {
-  const { connectionCountWithoutOverflow, maxConnections, refusedConnectionCount } = sharedConnectionLimit.get();
+  const { connectionCountWithoutOverflow, maxConnections, refusedConnectionCount } =
+    sharedConnectionLimit.get();
   return [
     gauge("raftkv_connections", "The open connections of all ports.", connectionCountWithoutOverflow),
     gauge("raftkv_connections_limit", "The connections that all ports together serve.", maxConnections),

@@ -137,12 +137,18 @@ export class Dial {
             },
       );
     const socket = openByteStream(route, ip);
-    const connection: ClientConnection = new SocketConnection(socket, route.address, settings, timeoutMs, (failure) => {
-      readyAtMs = clock.nowMs();
-      if (failure !== null || expectedMember === null || !connection.canOpenStream)
-        settle(failure ?? { processId: null });
-      else verifyPeerIdentity(connection, expectedMember, timeoutMs, settle);
-    });
+    const connection: ClientConnection = new SocketConnection(
+      socket,
+      route.address,
+      settings,
+      timeoutMs,
+      (failure) => {
+        readyAtMs = clock.nowMs();
+        if (failure !== null || expectedMember === null || !connection.canOpenStream)
+          settle(failure ?? { processId: null });
+        else verifyPeerIdentity(connection, expectedMember, timeoutMs, settle);
+      },
+    );
     this.#outcomeByIp.set(ip, null);
     this.#connections.push(connection);
   }

@@ -808,9 +808,28 @@ var FIXED_PAYLOAD_SIZES = new Map([
   [FRAME_TYPE.windowUpdate, 4]
 ]);
 
+// src/base/process/process-local.ts
+var valuesOfSimulatedProcess = null;
+class ProcessLocal {
+  #create;
+  #value = null;
+  constructor(create) {
+    this.#create = create;
+  }
+  get() {
+    const simulated = valuesOfSimulatedProcess?.();
+    if (simulated !== undefined)
+      return simulated.getOrInsertComputed(this, this.#create);
+    return this.#value ??= this.#create();
+  }
+}
+
 // src/net/grpc/spare-buffers.ts
 var MAX_POOL_BYTES = 8 * 1024 * 1024;
-var buffersBySizeClass = new Map;
+var spareBuffers = new ProcessLocal(() => ({
+  buffersBySizeClass: new Map,
+  pooledBytes: 0
+}));
 
 // src/net/grpc/status.ts
 var STATUS = {
@@ -4050,9 +4069,8 @@ class ClusterReplacementDetector {
 }
 
 // src/client-core/write-ids.ts
-var import_node_crypto = require("node:crypto");
 class WriteIdAllocator {
-  #sessionSecret = import_node_crypto.randomBytes(16).toString("hex");
+  #sessionSecret = crypto.getRandomValues(Buffer.alloc(16)).toString("hex");
   #pendingWriteNumbers = new Set;
   #lastWriteNumber = 0;
   #oldestPendingWriteNumber = 1;
@@ -4408,6 +4426,58 @@ class FailoverConnection {
   }
 }
 
+// src/sdk/connect.ts
+var ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
+async function connectThrough(dialing, options) {
+  rejectUnknownOptions(options, "endpoints", "tls", "user", "password");
+  const { endpoints = "127.0.0.1:8001", tls, user, password, timeoutMs = 1e4 } = options;
+  if (typeof user !== typeof password)
+    throw invalidArgument("give both user and password");
+  const parsed = String(endpoints).split(",").map(parseEndpoint);
+  const isTls = tls !== undefined || parsed.some(({ scheme }) => scheme === "https");
+  if (isTls && parsed.some(({ scheme }) => scheme === "http"))
+    throw invalidArgument("an endpoint has http://, but TLS is asked for");
+  const addresses = parsed.map(({ address }) => address);
+  const tlsFailures = new Map;
+  let isConnecting = true;
+  const connection = new FailoverConnection({
+    ...dialing(isTls ? tls ?? {} : null),
+    addresses,
+    onTlsFailure(address, error) {
+      tlsFailures.set(address, error);
+      if (isConnecting && addresses.every((each) => tlsFailures.has(each)))
+        connection.close();
+    },
+    metadataFor: () => ({ hasleader: "true" }),
+    account: user === undefined || password === undefined ? null : { name: user, password },
+    timeoutMs
+  });
+  try {
+    const budget = connection.newTimeBudget(options);
+    await raceAgainstDeadline(connection.logIn(), { ...budget, deadline: Infinity });
+    await connection.read(RPCS.members, {}, budget);
+    isConnecting = false;
+    await raceAgainstDeadline(connection.requireOneCluster(), budget);
+    return newClient(connection);
+  } catch (error) {
+    connection.close();
+    throw withTlsFailures(error, [...tlsFailures.values()]);
+  }
+}
+function withTlsFailures(error, failures) {
+  if (failures.length === 0 || !hasCode(error, "closed", "unavailable"))
+    return error;
+  const problems = failures.map(({ message }) => message).join("; ");
+  const cause = failures[0]?.cause;
+  return error.code === "closed" ? new KvError("unauthenticated", problems, { cause }) : new KvError("unavailable", `timed out: ${problems}; no other endpoint serves calls`, { cause });
+}
+function parseEndpoint(text) {
+  const [, scheme, address, port] = ENDPOINT_PATTERN.exec(text.trim()) ?? [];
+  if (address !== undefined && Number(port) >= 1 && Number(port) <= 65535)
+    return { scheme: scheme?.toLowerCase(), address };
+  throw invalidArgument(`an endpoint must be host:port or a URL with a port, not ${JSON.stringify(text)}`);
+}
+
 // src/sdk/dialing.ts
 var import_promises = require("node:dns/promises");
 var import_node_events = require("node:events");
@@ -4628,55 +4698,8 @@ async function startTls(plain, host, secureContext) {
 }
 
 // src/sdk/index.ts
-var ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
 async function connect2(options = {}) {
-  rejectUnknownOptions(options, "endpoints", "tls", "user", "password");
-  const { endpoints = "127.0.0.1:8001", tls, user, password, timeoutMs = 1e4 } = options;
-  if (typeof user !== typeof password)
-    throw invalidArgument("give both user and password");
-  const parsed = String(endpoints).split(",").map(parseEndpoint);
-  const isTls = tls !== undefined || parsed.some(({ scheme }) => scheme === "https");
-  if (isTls && parsed.some(({ scheme }) => scheme === "http"))
-    throw invalidArgument("an endpoint has http://, but TLS is asked for");
-  const addresses = parsed.map(({ address }) => address);
-  const tlsFailures = new Map;
-  let isConnecting = true;
-  const connection = new FailoverConnection({
-    ...dialSettingsFor(isTls ? tls ?? {} : null),
-    addresses,
-    onTlsFailure(address, error) {
-      tlsFailures.set(address, error);
-      if (isConnecting && addresses.every((each) => tlsFailures.has(each)))
-        connection.close();
-    },
-    metadataFor: () => ({ hasleader: "true" }),
-    account: user === undefined || password === undefined ? null : { name: user, password },
-    timeoutMs
-  });
-  try {
-    const budget = connection.newTimeBudget(options);
-    await raceAgainstDeadline(connection.logIn(), { ...budget, deadline: Infinity });
-    await connection.read(RPCS.members, {}, budget);
-    isConnecting = false;
-    await raceAgainstDeadline(connection.requireOneCluster(), budget);
-    return newClient(connection);
-  } catch (error) {
-    connection.close();
-    throw withTlsFailures(error, [...tlsFailures.values()]);
-  }
-}
-function withTlsFailures(error, failures) {
-  if (failures.length === 0 || !hasCode(error, "closed", "unavailable"))
-    return error;
-  const problems = failures.map(({ message }) => message).join("; ");
-  const cause = failures[0]?.cause;
-  return error.code === "closed" ? new KvError("unauthenticated", problems, { cause }) : new KvError("unavailable", `timed out: ${problems}; no other endpoint serves calls`, { cause });
-}
-function parseEndpoint(text) {
-  const [, scheme, address, port] = ENDPOINT_PATTERN.exec(text.trim()) ?? [];
-  if (address !== undefined && Number(port) >= 1 && Number(port) <= 65535)
-    return { scheme: scheme?.toLowerCase(), address };
-  throw invalidArgument(`an endpoint must be host:port or a URL with a port, not ${JSON.stringify(text)}`);
+  return connectThrough(dialSettingsFor, options);
 }
 // Annotate the CommonJS export names for ESM import in node:
 0 && (module.exports = { KvError: null, connect: null });

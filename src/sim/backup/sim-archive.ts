@@ -97,7 +97,10 @@ export class SimArchive {
     this.#agents.set(agent, clock);
     this.retentionMsOfRunningAgents.push(keepMs);
     this.noAgentSinceMs = Infinity;
-    clock.run(() => agent.run()).catch(nullIfRaftKvError).catch(fail);
+    clock
+      .run(() => agent.run())
+      .catch(nullIfRaftKvError)
+      .catch(fail);
   }
 
   /** Stops all backup agents. Resolves to whether one of them reported that the archive has every write. */

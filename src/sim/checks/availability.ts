@@ -60,16 +60,24 @@ export class AvailabilityChecker {
 
   /** Returns the disturbances since `sinceUs`, or null if the cluster has not been promised to be healthy all that time. */
   disturbancesSince(sinceUs: number): readonly Disturbance[] | null {
-    return sinceUs < this.#healthySinceUs ? null : this.#disturbances.filter(({ untilUs }) => untilUs > sinceUs);
+    return sinceUs < this.#healthySinceUs
+      ? null
+      : this.#disturbances.filter(({ untilUs }) => untilUs > sinceUs);
   }
 
   /** Checks a call that was not served. `timeoutUs` is Infinity for a stream. A call that `mayWait` may use up any timeout. */
-  checkFailure({ endpoint, sentAtUs }: SentCall, timeoutUs: number, mayWait: boolean, describe: () => string): void {
+  checkFailure(
+    { endpoint, sentAtUs }: SentCall,
+    timeoutUs: number,
+    mayWait: boolean,
+    describe: () => string,
+  ): void {
     const disturbances = this.disturbancesSince(sentAtUs);
     if (disturbances === null || !this.#healthy.has(endpoint)) return;
     if (disturbances.some(({ target }) => target === endpoint || !this.#serversRecogniseRetries)) return;
     const tookUs = this.#timeline.nowUs - sentAtUs;
-    const hasTimedOut = tookUs + EARLY_TIMEOUT_US >= timeoutUs && (mayWait || timeoutUs < FAILOVER_TIMEOUT_US);
+    const hasTimedOut =
+      tookUs + EARLY_TIMEOUT_US >= timeoutUs && (mayWait || timeoutUs < FAILOVER_TIMEOUT_US);
     check("No false error", hasTimedOut, () => {
       const failed = disturbances.map(({ target }) => target.name).join(" and ") || "nothing";
       return `at ${endpoint.name}, ${describe()} after ${Math.round(tookUs / 1000)} ms, although ${failed} has failed`;

@@ -24,7 +24,12 @@ export class ClientResponseChecker {
   checkWriteAck(id: MemberId, command: Command, result: ApplyResult, appliedIndex: LogIndex): void {
     const { kind } = result;
     // An alarm has refused the write or its first attempt, or the servers have forgotten its result.
-    if (kind === "refused" || kind === "expired" || (kind === "repeated" && typeof result.answer === "string")) return;
+    if (
+      kind === "refused" ||
+      kind === "expired" ||
+      (kind === "repeated" && typeof result.answer === "string")
+    )
+      return;
     for (const { key, value } of nativePutsOf(command)) {
       const index = this.#exactlyOnceChecker.indexOfEntryThatWrote(value);
       // A call can arrive after its client has given up on it. The state machine no longer tracks the call, and cannot

@@ -29,7 +29,12 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
   readonly #pendingCalls = new Set<PendingCall>();
 
   /** Wraps methods of the engine, so that the member's own handlers call the checks. */
-  constructor({ node, routing }: Engine, server: ObservedServer, parts: EnvironmentWithChecks, onVoted: () => void) {
+  constructor(
+    { node, routing }: Engine,
+    server: ObservedServer,
+    parts: EnvironmentWithChecks,
+    onVoted: () => void,
+  ) {
     this.id = server.id;
     this.#node = node;
     this.#server = server;
@@ -53,7 +58,8 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
       const outcome = write(command, writer);
       outcome
         .then((ended) => {
-          if (ended.kind === "done") responses.checkWriteAck(this.id, command, ended.result, node.appliedIndex);
+          if (ended.kind === "done")
+            responses.checkWriteAck(this.id, command, ended.result, node.appliedIndex);
         })
         .catch(fail);
       return outcome;
@@ -113,7 +119,11 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
     return count;
   }
 
-  #observeRequest(request: PeerRequest, handle: () => Promise<PeerReply>, onVoted: () => void): Promise<PeerReply> {
+  #observeRequest(
+    request: PeerRequest,
+    handle: () => Promise<PeerReply>,
+    onVoted: () => void,
+  ): Promise<PeerReply> {
     const node = this.#node;
     const { checks, fail } = this.#environment;
     const before = node.status();
@@ -130,8 +140,12 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
       const isKeptOut = isFromLeader && !node.divergenceGuard.isFromVerifiedLeader(request);
       // Also skip `checkTermAdopted` if the member is stopping. The request itself can cause the stop, by revealing that
       // the member's files are outdated. In that case the member exits without adopting the request's term.
-      if (!this.#server.isStopping && !isKeptOut) checks.checkTermAdopted(termToAdoptFromRequest(request), after);
-      if (checks.timeoutChecker.recordElectionTimerResetIfAny(request, after) && request.kind === "requestVote")
+      if (!this.#server.isStopping && !isKeptOut)
+        checks.checkTermAdopted(termToAdoptFromRequest(request), after);
+      if (
+        checks.timeoutChecker.recordElectionTimerResetIfAny(request, after) &&
+        request.kind === "requestVote"
+      )
         onVoted();
     } catch (error) {
       fail(error);

@@ -209,12 +209,7 @@ export class SimMachine {
       createFileSystem: () => drive.createFileSystem(host, simProcess),
       freeBytes: () => drive.disk.freeBytes,
     };
-    const simulated = simulatedServerOptions(
-      simProcess,
-      storage,
-      urls,
-      this.onLog,
-    );
+    const simulated = simulatedServerOptions(simProcess, storage, urls, this.onLog);
     const system = { ...simulated.system, ...this.serverDependencyOverrides };
     const createEngine: typeof system.createEngine = (parts) => {
       if (this.isDurabilityCheckEnabled)

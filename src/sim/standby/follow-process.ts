@@ -27,7 +27,8 @@ export class FollowCommandProcess {
     this.#simProcess = source.network.startProcess(STANDBY_AGENT_HOST);
     const parts = createStandbySyncDependencies(source, standby, name, this.#simProcess);
     parts.log.info("starts");
-    this.#simProcess.run(() => command(parts))
+    this.#simProcess
+      .run(() => command(parts))
       .then(
         () => (this.hasSucceeded = true),
         (error: unknown) => parts.log.error(`exits: ${raftKvErrorOrRethrow(error).message}`),

@@ -71,7 +71,10 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
   for (const { id } of members) servers.get(id)?.createBootstrapFiles(members);
   const newFrontend = (id: number): SimFrontend => new SimFrontend(id, network.tcp);
   const clientProcess = network.tcp.startProcess(OPERATOR_HOST);
-  const root = new Authenticator({ dialer: new SimDialer(clientProcess), clusterSecretPath: null }, STUB_CLUSTER_SECRET);
+  const root = new Authenticator(
+    { dialer: new SimDialer(clientProcess), clusterSecretPath: null },
+    STUB_CLUSTER_SECRET,
+  );
   return {
     ...environment,
     network,

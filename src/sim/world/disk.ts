@@ -215,7 +215,9 @@ export class SimDisk {
  * - segments. Recovery needs only the bytes that the checkpoint refers to, and those bytes are checked separately.
  */
 function isNeededForRecovery(name: string): boolean {
-  return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.jsonl$|^peer-hint|^users|^reserve$|\.tmp$|\.part$/.test(name);
+  return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.jsonl$|^peer-hint|^users|^reserve$|\.tmp$|\.part$/.test(
+    name,
+  );
 }
 
 /**

@@ -14,8 +14,11 @@ export class SimFrontend {
   readonly host: string;
   readonly address: string;
   readonly #network: TcpNetwork;
-  #running: { readonly process: HostProcess; readonly frontend: Promise<Frontend>; isStopping: boolean } | null =
-    null;
+  #running: {
+    readonly process: HostProcess;
+    readonly frontend: Promise<Frontend>;
+    isStopping: boolean;
+  } | null = null;
 
   constructor(id: number, network: TcpNetwork) {
     this.name = `frontend ${id}`;

@@ -90,7 +90,8 @@ function clockWithCpuCost(server: SimServer, process: HostProcess, random: Rando
   let cpuMs = 0;
   return {
     nowMs() {
-      cpuMs += server.taskTurnUs === null ? random.intSkewedToMin(0, MAX_TASK_DURATION_MS) : MAX_TASK_DURATION_MS;
+      cpuMs +=
+        server.taskTurnUs === null ? random.intSkewedToMin(0, MAX_TASK_DURATION_MS) : MAX_TASK_DURATION_MS;
       return process.nowMs() + cpuMs;
     },
     setTimer: (delayMs, action) => process.setTimer(delayMs, action),

@@ -1,7 +1,12 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import { entryByteLength, type MemberId } from "../../engine/raft/entry.ts";
-import type { ForwardReply, LeaderLink, NoReplyCause, ReplyToLeaderOnlyRequest } from "../../routing/leader-link.ts";
+import type {
+  ForwardReply,
+  LeaderLink,
+  NoReplyCause,
+  ReplyToLeaderOnlyRequest,
+} from "../../routing/leader-link.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
 import type { SimSocket } from "./os/socket.ts";
@@ -113,7 +118,8 @@ export class SimNetwork {
    */
   cut(from: MemberId, to: MemberId): void {
     this.#cutLinks.add(`${from}>${to}`);
-    if (from === to || this.isLinkUp(to, from) || !this.#environment.random.chance(FIREWALL_REJECT_CHANCE)) return;
+    if (from === to || this.isLinkUp(to, from) || !this.#environment.random.chance(FIREWALL_REJECT_CHANCE))
+      return;
     const [a, b] = [hostOfServer(from), hostOfServer(to)];
     this.#rejectingLinks.add(`${a}>${b}`).add(`${b}>${a}`);
     this.tcp.resetConnections((host, otherHost) => this.tcp.rejectsConnections(host, otherHost));
@@ -168,7 +174,10 @@ export class SimNetwork {
 
   /** Whether any message that a partition or a stalled connection has delayed has yet to arrive. */
   get hasDelayedMessages(): boolean {
-    return this.#partitionDelayedMessageCount > 0 || this.#environment.timeline.nowUs < this.#connectionsStallUntilUs;
+    return (
+      this.#partitionDelayedMessageCount > 0 ||
+      this.#environment.timeline.nowUs < this.#connectionsStallUntilUs
+    );
   }
 
   /** Returns whether messages from one server reach the other. */
@@ -224,9 +233,19 @@ export class SimNetwork {
     };
     return {
       forward: (to, request, settle) =>
-        call(to, settle, (onReply) => real.forward(to, request, onReply), ({ accepted }) => accepted === request.commands.length),
+        call(
+          to,
+          settle,
+          (onReply) => real.forward(to, request, onReply),
+          ({ accepted }) => accepted === request.commands.length,
+        ),
       askLeader: (to, request, settle) =>
-        call(to, settle, (onReply) => real.askLeader(to, request, onReply), ({ refusal }) => refusal === null),
+        call(
+          to,
+          settle,
+          (onReply) => real.askLeader(to, request, onReply),
+          ({ refusal }) => refusal === null,
+        ),
       close: () => real.close(),
     };
   }

@@ -223,7 +223,8 @@ export class SimServer {
       .filter((id) => id !== this.id)
       .map(addressOfServer);
     const committed = checks.clientResponseChecker.highestIndexAckedToClients;
-    return this.#startProcess(async () => ({ kind: "join", id: this.id, contacts }), committed).hasStarted.promise;
+    return this.#startProcess(async () => ({ kind: "join", id: this.id, contacts }), committed).hasStarted
+      .promise;
   }
 
   /** Starts the process, if the server is down. With files that need a repair, the server waits for `repair` instead. */
@@ -232,7 +233,8 @@ export class SimServer {
     this.#state = { kind: "starting" };
     this.#startProcess(async () => {
       const [fs, paths] = [this.disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, this.id)];
-      if (isMarkedAsEarlierIncarnation(fs, paths)) throw new NeedsRebuildError(new EarlierIncarnationError(this.id));
+      if (isMarkedAsEarlierIncarnation(fs, paths))
+        throw new NeedsRebuildError(new EarlierIncarnationError(this.id));
       const damage = await findDamage(fs, paths, this.id);
       if (damage !== null) throw damage.error;
       return null;
@@ -252,7 +254,13 @@ export class SimServer {
       this.monotonicStateChecker.checkAfterEvent(this.node);
     });
     const stopController = new AbortController();
-    const run: MemberRun = { process, stopController, hasStarted: Promise.withResolvers(), joinsAtIndex, member: null };
+    const run: MemberRun = {
+      process,
+      stopController,
+      hasStarted: Promise.withResolvers(),
+      joinsAtIndex,
+      member: null,
+    };
     this.#run = run;
     this.#trace("starts");
     const nowEpochMs = (): number => {
@@ -303,7 +311,8 @@ export class SimServer {
         node: () => checks.nodeViewIncludingEvictedEntries(engine.node),
         faultCounter,
         filePaths: serverPaths(STATE_DIRECTORY, id),
-        filesAfterPowerLoss: () => (this.isDamaged || !this.checksPowerLoss ? null : this.disk.filesAfterPowerLoss),
+        filesAfterPowerLoss: () =>
+          this.isDamaged || !this.checksPowerLoss ? null : this.disk.filesAfterPowerLoss,
         onPersisted: () => this.#onPersisted(),
       }),
       reserve: this.diskReserveUnitBytes === null ? undefined : parts.reserve,
@@ -383,7 +392,9 @@ export class SimServer {
     // 3. The next repair fixes those files instead of rejoining, and the server starts with them.
     if (error instanceof EarlierIncarnationError) this.isDamaged = true;
     else if (code === "diskFull")
-      this.#dependencies.fail(new Violation("Full disk", `${this.name} ends because its disk is full: ${String(error)}`));
+      this.#dependencies.fail(
+        new Violation("Full disk", `${this.name} ends because its disk is full: ${String(error)}`),
+      );
     else if (code !== "io" && !(code === "corruption" && this.isDamaged)) this.#dependencies.fail(error);
   }
 
@@ -405,7 +416,8 @@ export class SimServer {
     } else if (this.isDamaged) {
       this.#state = { kind: "refused" };
       onServerRefusedToStart(this);
-    } else fail(new Violation("Recovery", `${this.name} exits although its files are intact: ${String(error)}`));
+    } else
+      fail(new Violation("Recovery", `${this.name} exits although its files are intact: ${String(error)}`));
   }
 
   #restartLater(): void {

@@ -27,7 +27,7 @@ export async function atSite(
     },
     members,
   );
-  story(site).then(resolve, fail);
+  site.clock.run(() => story(site)).then(resolve, fail);
   for (drainMicrotasks(); Bun.peek.status(promise) === "pending"; drainMicrotasks())
     requireDefined(timeline.advanceToNextAction(), "the test always has a timer")();
   site.close();

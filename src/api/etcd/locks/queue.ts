@@ -125,7 +125,7 @@ export async function joinLockQueueAndWaitUntilFirst(
   const join = (): Promise<Buffer> =>
     commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
   const hasLeaseEnded = (): boolean => !context.machine.store.leases.has(lease);
-  for (let enqueued: Buffer | null = await join(); enqueued !== null; ) {
+  for (let enqueued: Buffer | null = await join(); enqueued !== null;) {
     const createRevision = await waitUntilFirst(context, waiting, name, key, enqueued);
     if (createRevision !== null)
       return { key, createRevision, lease, enqueuedAtRevision: revisionInResponseHeader(enqueued) };
@@ -155,11 +155,13 @@ async function waitUntilFirst(
   const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: authorizer.authorOf(caller) };
   const presentRevision = (): Revision | undefined => machine.store.get(key)?.createRevision;
   // Catch up before each look at the queue: a lagging member may not have applied the expiry of the client's lease.
-  const catchUp = (): Promise<unknown> => access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS_REQUIRED);
+  const catchUp = (): Promise<unknown> =>
+    access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS_REQUIRED);
   await catchUp();
   const createRevision = presentRevision();
   if (createRevision === undefined) return null;
-  const isCreatedByThisCall = hasTxnSucceeded(enqueued) && createRevision === revisionInResponseHeader(enqueued);
+  const isCreatedByThisCall =
+    hasTxnSucceeded(enqueued) && createRevision === revisionInResponseHeader(enqueued);
   try {
     for (let hasClaimedKey = false; presentRevision() === createRevision; await catchUp()) {
       signal.throwIfAborted();

@@ -26,6 +26,7 @@ import {
 } from "./watch-messages.ts";
 import { WatchOutbox } from "./watch-outbox.ts";
 import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
+import { RESUMED_STREAMS_HEADER, type CallWithCallerInfo } from "../../../auth/identity.ts";
 
 export interface WatchContext extends LeaderRequirementContext {
   readonly access: Pick<StoreAccess, "prepareLinearizableRead" | "waitForRestartCatchUp">;
@@ -81,6 +82,7 @@ class WatchStream implements ParentWatchStream {
   readonly #stream: ServerStream;
   readonly #watches = new Map<WatchId, WatchOnStream>();
   /** The next id to try when a client creates a watch without choosing an id. */
+  #requestedWatchCount = 0;
   #nextWatchId = 0;
   /** Counts how often queued events were dropped. A progress notification queued before a drop must not be sent. */
   #timesEventsWereDropped = 0;
@@ -177,13 +179,26 @@ class WatchStream implements ParentWatchStream {
       this.#notifyProgress(INVALID_WATCH_ID);
   }
 
+  /** Returns the caller of the next watch. A frontend's resumed watches come first, and only they may have an expired token. */
+  #callerOfNextWatch(): CallWithCallerInfo {
+    const { call } = this.#stream;
+    this.#requestedWatchCount += 1;
+    const resumedCount = Number(call.header(RESUMED_STREAMS_HEADER) ?? Infinity);
+    if (this.#requestedWatchCount <= resumedCount) return call;
+    return {
+      connection: call.connection,
+      header: (name) => (name === RESUMED_STREAMS_HEADER ? null : call.header(name)),
+    };
+  }
+
   #createWatch(creation: CreateWatchRequest): void {
+    const caller = this.#callerOfNextWatch();
     const refuse = (cancelReason: string): void => {
       this.#sendControlResponse({ watchId: INVALID_WATCH_ID, created: true, canceled: true, cancelReason });
     };
     if (creation.startRevision < 0) return refuse("etcdserver: mvcc: required revision has been compacted");
     try {
-      this.#authorizedCaller = this.#context.authorizer.check(this.#stream.call, () =>
+      this.#authorizedCaller = this.#context.authorizer.check(caller, () =>
         permissionsNeededToRead(creation.range),
       );
     } catch (error) {

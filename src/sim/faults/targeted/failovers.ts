@@ -45,8 +45,12 @@ export function serveThroughFailovers(healed: HealedCluster): void {
     new SimProgram("program a", cluster, [random.pick(frontends)], 150),
     new SimProgram("program b", cluster, [healed.leader.server, ...random.subset(endpoints, 0.7)], 150),
   ];
-  const clients = range(2).map((id) => new SimClient(FIRST_CLIENT_ID + id, cluster, endpoints, THINK_TIME_US));
-  const watchers = range(2).map((id) => new SimWatcher(FIRST_CLIENT_ID + id, cluster, frontends, WATCHES_PER_STREAM));
+  const clients = range(2).map(
+    (id) => new SimClient(FIRST_CLIENT_ID + id, cluster, endpoints, THINK_TIME_US),
+  );
+  const watchers = range(2).map(
+    (id) => new SimWatcher(FIRST_CLIENT_ID + id, cluster, frontends, WATCHES_PER_STREAM),
+  );
   const workloads: readonly Workload[] = [
     ...programs,
     ...clients,
@@ -55,7 +59,8 @@ export function serveThroughFailovers(healed: HealedCluster): void {
     startWorkload("bulk client", cluster, runBulkWorkload, endpoints),
   ];
   const recogniseRetries =
-    settings.retryWindow >= NEVER_EVICTING_RETRY_WINDOW_SIZE && healed.leader.node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS;
+    settings.retryWindow >= NEVER_EVICTING_RETRY_WINDOW_SIZE &&
+    healed.leader.node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS;
   checks.availabilityChecker.promise([...endpoints, ...programs], recogniseRetries);
   for (let left = FAILURES_PER_RUN; left > 0; left--) {
     healed.runFor(random.int(50_000, 300_000));
@@ -80,7 +85,9 @@ export function failOneProcess(healed: HealedCluster): void {
   const server = picked && (random.chance(0.7) ? picked.leader : picked.follower).server;
   const target = server === null || random.chance(0.15) ? random.pick(frontends) : server;
   if (target === server) runUntilWithinResponse(healed, server);
-  const how = random.pick<"stop" | "kill" | "losePower" | "pause" | "cut">(target === server ? ["stop", "stop", "kill", "kill", "losePower", "pause", "cut"] : ["stop", "kill"]);
+  const how = random.pick<"stop" | "kill" | "losePower" | "pause" | "cut">(
+    target === server ? ["stop", "stop", "kill", "kill", "losePower", "pause", "cut"] : ["stop", "kill"],
+  );
   const isCrash = how === "kill" || how === "losePower";
   checks.availabilityChecker.recordDisturbance({ target, isCrash, untilUs: Infinity });
   if (how === "stop" || how === "kill") target[how]();
@@ -101,7 +108,9 @@ export function failOneProcess(healed: HealedCluster): void {
 /** Narrows the server's connections to the frontends, and waits until one is in the middle of a response. A failure does the most harm there. */
 function runUntilWithinResponse(healed: HealedCluster, server: SimServer): void {
   const { random, frontends } = healed.cluster;
-  const toFrontends = [...server.process.sockets].filter(({ peer }) => frontends.some(({ host }) => host === peer.process.host));
+  const toFrontends = [...server.process.sockets].filter(({ peer }) =>
+    frontends.some(({ host }) => host === peer.process.host),
+  );
   for (const socket of toFrontends) socket.bufferBytes = NARROW_BUFFER_BYTES;
   const minBytes = random.int(1, 5 * NARROW_BUFFER_BYTES);
   healed.runUntil(500_000, () => toFrontends.some(({ refusedBytes }) => refusedBytes >= minBytes));

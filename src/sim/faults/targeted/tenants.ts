@@ -15,11 +15,10 @@ const MAX_THINK_TIME_US = 40_000;
 export function runTenantWorkload(healed: HealedCluster): void {
   if (healed.cluster.settings.tenants === 0) return;
   healed.beginPhase("tenants work while root changes their rights and limits");
-  const clients = startTenants(
-    healed.cluster,
-    MAX_THINK_TIME_US,
-    [...healed.runningMembers.map(({ server }) => server), ...healed.cluster.frontends],
-  );
+  const clients = startTenants(healed.cluster, MAX_THINK_TIME_US, [
+    ...healed.runningMembers.map(({ server }) => server),
+    ...healed.cluster.frontends,
+  ]);
   healed.runFor(WORKLOAD_DURATION_US / 2);
   // Isolate a follower, so that it may have to load users, limits and quota usage from a snapshot.
   const picked = healed.pickLeaderAndSpareFollower();

@@ -9,7 +9,14 @@ import { check } from "../../checks/violation.ts";
 import type { ObservedPutOutcome, Value } from "../../linearizability/history.ts";
 import type { ModelResponse } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import { classifyAnswer, nativeGetRequest, nativePutRequest, valueInGetReply, type ClientAnswer, type NativeService } from "./key-calls.ts";
+import {
+  classifyAnswer,
+  nativeGetRequest,
+  nativePutRequest,
+  valueInGetReply,
+  type ClientAnswer,
+  type NativeService,
+} from "./key-calls.ts";
 import type { SimCluster } from "../cluster.ts";
 import { callEtcdApiWithoutRetry, type SimEndpoint } from "./etcd-call.ts";
 import type { ProtoFields, SimEtcdRequest } from "./etcd-messages.ts";
@@ -265,11 +272,18 @@ export class SimClient implements Workload {
   #write(writes: readonly KeyValueToPut[]): void {
     if (this.#usesEtcdApi) return this.#writeViaEtcdApi(writes);
     const request = nativePutRequest(this.#pickService(), writes, this.#requestId());
-    this.#callWithRetries(joinKeys(writes), true, request, this.#recordWriteInvocations(lastWritePerKey(writes)));
+    this.#callWithRetries(
+      joinKeys(writes),
+      true,
+      request,
+      this.#recordWriteInvocations(lastWritePerKey(writes)),
+    );
   }
 
   #pickService(): NativeService {
-    return FRONTEND_CLIENT_KINDS.has(this.#kind) ? "FrontEnd" : this.#cluster.random.pick(["KeyValueStore", "FrontEnd"]);
+    return FRONTEND_CLIENT_KINDS.has(this.#kind)
+      ? "FrontEnd"
+      : this.#cluster.random.pick(["KeyValueStore", "FrontEnd"]);
   }
 
   /**

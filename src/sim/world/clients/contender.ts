@@ -8,7 +8,12 @@ import { check } from "../../checks/violation.ts";
 import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
 import type { StoreModel } from "../../model/store-model.ts";
 import type { DirectToServerClient } from "./direct-client.ts";
-import { EtcdCall, errorMessageUnlessFaultInduced, type SimEndpoint, type SingleCallOptions } from "./etcd-call.ts";
+import {
+  EtcdCall,
+  errorMessageUnlessFaultInduced,
+  type SimEndpoint,
+  type SingleCallOptions,
+} from "./etcd-call.ts";
 import {
   ProtoFields,
   parseResponseHeader,
@@ -67,10 +72,23 @@ async function contend(client: DirectToServerClient, lease: LeaseId): Promise<vo
   const failed: FailedAttempt[] = [];
   const endUs = timeline.nowUs + random.int(1, MAX_PATIENCE_US);
   for (let left = random.int(1, MAX_ATTEMPTS_PER_LEASE); left > 0 && timeline.nowUs < endUs; left--) {
-    const attempt = { endpoint: client.pickEndpoint(), sentAtUs: timeline.nowUs, revisionAtStart: model.revision };
-    const response = await callWithLease(client, acquireRequest(lease, isElection), lease, attempt.endpoint, randomPatience(client));
+    const attempt = {
+      endpoint: client.pickEndpoint(),
+      sentAtUs: timeline.nowUs,
+      revisionAtStart: model.revision,
+    };
+    const response = await callWithLease(
+      client,
+      acquireRequest(lease, isElection),
+      lease,
+      attempt.endpoint,
+      randomPatience(client),
+    );
     if (response !== null) return isElection ? lead(client, response, lease) : hold(client, response, lease);
-    failed.push({ ...attempt, revisionAtEnd: client.sleep(CANCELLATION_LATENCY_US).then(() => model.revision) });
+    failed.push({
+      ...attempt,
+      revisionAtEnd: client.sleep(CANCELLATION_LATENCY_US).then(() => model.revision),
+    });
     if (!(await client.sleep(random.pick([0, 0, 5000])))) break;
   }
   await checkNoKeyIsLeft(client, lease, failed);
@@ -91,7 +109,11 @@ function randomPatience({ cluster: { random } }: DirectToServerClient): SingleCa
  * Checks that failed calls leave no key in the queue of a healthy cluster. A key may stay if its server has crashed. It
  * may also stay if it was first when the client gave up, because a server may have reported the lock to nobody.
  */
-async function checkNoKeyIsLeft(client: DirectToServerClient, lease: LeaseId, failed: readonly FailedAttempt[]): Promise<void> {
+async function checkNoKeyIsLeft(
+  client: DirectToServerClient,
+  lease: LeaseId,
+  failed: readonly FailedAttempt[],
+): Promise<void> {
   const { timeline, checks } = client.cluster;
   const model = referenceModel(client);
   const [first, last] = [failed[0], failed.at(-1)];
@@ -101,9 +123,16 @@ async function checkNoKeyIsLeft(client: DirectToServerClient, lease: LeaseId, fa
   for (const endUs = timeline.nowUs + KEY_REMOVAL_TIMEOUT_US; ; await client.sleep(CANCELLATION_LATENCY_US)) {
     const [key, disturbances] = [ownKey(), checks.availabilityChecker.disturbancesSince(first.sentAtUs)];
     if (key === undefined || disturbances === null) return;
-    if (disturbances.some(({ target, isCrash }) => isCrash && failed.some(({ endpoint }) => endpoint === target))) return;
+    if (
+      disturbances.some(
+        ({ target, isCrash }) => isCrash && failed.some(({ endpoint }) => endpoint === target),
+      )
+    )
+      return;
     // Only the call that has created a key removes it once it is first. A frontend's retry is another call.
-    const isByCreator = key.createRevision > last.revisionAtStart && (last.endpoint instanceof SimServer || disturbances.length === 0);
+    const isByCreator =
+      key.createRevision > last.revisionAtStart &&
+      (last.endpoint instanceof SimServer || disturbances.length === 0);
     const revision = isByCreator || disturbances.length === 0 ? await last.revisionAtEnd : model.revision;
     if (lockOwnerAt(client, revision)?.key === key.key) return;
     check("Locks", timeline.nowUs < endUs, () => {
@@ -165,7 +194,10 @@ async function holdAndCheckExclusion(
   const { random } = client.cluster;
   const model = referenceModel(client);
   if (repeated !== null && random.chance(0.3))
-    await callWithLease(client, repeated, lease, client.pickEndpoint(), { ...randomPatience(client), cancels: true });
+    await callWithLease(client, repeated, lease, client.pickEndpoint(), {
+      ...randomPatience(client),
+      cancels: true,
+    });
   await client.sleep(random.intSkewedToMin(1, MAX_HOLD_TIME_US));
   const owner = lockOwnerAt(client, model.revision);
   check("Locks", owner?.key === key || !model.leases.has(lease), () => {
@@ -264,7 +296,9 @@ function observeElection(client: DirectToServerClient): void {
     );
     check(
       "Locks",
-      known === null || leaders.size === 2 || (leaders.size > 2 && (known < model.compactedRevision || !(endpoint instanceof SimServer))),
+      known === null ||
+        leaders.size === 2 ||
+        (leaders.size > 2 && (known < model.compactedRevision || !(endpoint instanceof SimServer))),
       () => {
         return `an observer is told of revision ${known} and then of ${revision}, which span ${leaders.size} leaders and values`;
       },
@@ -297,10 +331,7 @@ function checkElectionLeader(client: DirectToServerClient, response: ProtoFields
 }
 
 function lockOwnerAt(client: DirectToServerClient, revision: Revision): KeyValue | null {
-  const queue = referenceModel(client).history.keyValuesInRangeAt(
-    LOCK_QUEUE,
-    revision,
-  );
+  const queue = referenceModel(client).history.keyValuesInRangeAt(LOCK_QUEUE, revision);
   return queue.toSorted((a, b) => a.createRevision - b.createRevision)[0] ?? null;
 }
 

@@ -72,7 +72,13 @@ export class DirectToServerClient implements Workload {
   ): Promise<ProtoFields | GrpcError | null> {
     this.#inFlightCallCount += 1;
     const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {
-      callEtcdApiWithoutRetry(this.cluster, endpoint, request, { timeoutUs: this.#timeoutUs, ...options }, resolve);
+      callEtcdApiWithoutRetry(
+        this.cluster,
+        endpoint,
+        request,
+        { timeoutUs: this.#timeoutUs, ...options },
+        resolve,
+      );
     });
     this.#inFlightCallCount -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";

@@ -67,14 +67,18 @@ export class EtcdCall {
     this.#endpoint = endpoint;
     this.#sentAtUs = cluster.timeline.nowUs;
     this.#path = grpcPathForMethod(request.method);
-    this.#process = caller ? cluster.network.tcp.startProcess(caller.uniqueClientAddress) : cluster.clientProcess;
+    this.#process = caller
+      ? cluster.network.tcp.startProcess(caller.uniqueClientAddress)
+      : cluster.clientProcess;
     const sharesConnection = isUnary && caller === undefined;
     const connect = (): GrpcClient =>
       new SimDialer(this.#process).newClient(endpoint.address, {
         maxMessageBytes: Infinity,
         streamWindowBytes: cluster.random.pick(STREAM_WINDOW_BYTES_CHOICES),
       });
-    const client = sharesConnection ? cluster.sharedConnections.getOrInsertComputed(endpoint, connect) : connect();
+    const client = sharesConnection
+      ? cluster.sharedConnections.getOrInsertComputed(endpoint, connect)
+      : connect();
     const metadata: Metadata = [
       ...(caller ? [] : cluster.rootCredentials),
       ...(caller?.token ? [["token", caller.token] as const] : []),
@@ -143,11 +147,16 @@ export class EtcdCall {
   }
 
   #checkFailureHasCause(message: string, { timeoutUs = Infinity }: EtcdCallOptions): void {
-    // Some runs keep so little history that even a prompt reader loses its revision.
-    if (message.includes("has been compacted")) return;
+    // Some runs keep so little history that even a prompt reader loses its revision, also in the middle of a response.
+    if (/has been compacted|cannot continue this stream/.test(message)) return;
     const call = { endpoint: this.#endpoint, sentAtUs: this.#sentAtUs };
     const mayWait = /\/(?:Lock|Campaign)$/.test(this.#path);
-    this.#cluster.checks.availabilityChecker.checkFailure(call, timeoutUs, mayWait, () => `${this.#path} gets "${message}"`);
+    this.#cluster.checks.availabilityChecker.checkFailure(
+      call,
+      timeoutUs,
+      mayWait,
+      () => `${this.#path} gets "${message}"`,
+    );
   }
 
   #checkHeader(response: ProtoFields): void {
@@ -181,7 +190,13 @@ export function callEtcdApiWithoutRetry(
     isSettled = true;
   };
   const timeoutUs = cancels ? Infinity : options.timeoutUs;
-  const call = new EtcdCall(cluster, endpoint, request, { ...options, timeoutUs, isUnary: true, onResponse: once, onError: once });
+  const call = new EtcdCall(cluster, endpoint, request, {
+    ...options,
+    timeoutUs,
+    isUnary: true,
+    onResponse: once,
+    onError: once,
+  });
   if (!cancels) return;
   cluster.timeline.schedule(options.timeoutUs, () => {
     call.close();

@@ -26,10 +26,18 @@ export function nativePutRequest(
   ids: ClientAssignedRequestId | null,
 ): SimEtcdRequest {
   const { clientId = 0, requestId = 0 } = ids ?? {};
-  const pairs = writes.map(({ key, value }): readonly Field[] => [[1, key], [2, value]]);
+  const pairs = writes.map(({ key, value }): readonly Field[] => [
+    [1, key],
+    [2, value],
+  ]);
   const [only] = pairs.length === 1 ? pairs : [];
   return only === undefined
-    ? etcdRequest(`raft.${service}/PutMany`, ...pairs.map((pair) => nestedField(1, ...pair)), [2, clientId], [3, requestId])
+    ? etcdRequest(
+        `raft.${service}/PutMany`,
+        ...pairs.map((pair) => nestedField(1, ...pair)),
+        [2, clientId],
+        [3, requestId],
+      )
     : etcdRequest(`raft.${service}/Put`, ...only, [3, clientId], [4, requestId]);
 }
 
@@ -43,7 +51,10 @@ export function valueInGetReply(service: NativeService, reply: ProtoFields): str
   return reply.integerField(found) === 0 ? null : reply.byteStringField(value);
 }
 
-export function classifyAnswer({ method }: SimEtcdRequest, answer: ProtoFields | GrpcError | null): ClientAnswer {
+export function classifyAnswer(
+  { method }: SimEtcdRequest,
+  answer: ProtoFields | GrpcError | null,
+): ClientAnswer {
   if (answer === null) return { kind: "unknown" };
   if (answer instanceof GrpcError) {
     if (answer.message.endsWith("key not found")) return { kind: "done", response: null };

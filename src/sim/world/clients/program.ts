@@ -24,7 +24,16 @@ const LOCK_NAME = "job";
 const WATCHED = { range: prefixKeyRange("k"), wantsPuts: true, wantsDeletions: true, wantsFormer: false };
 /** The errors of a cluster that does not serve, or whose authentication is being switched. Other clients cause the remaining ones, for example by compacting. */
 const OUTAGE_CODES = new Set<KvErrorCode>(["unknownOutcome", "unavailable", "unauthenticated"]);
-const EXPECTED_CODES = new Set<KvErrorCode>(["aborted", "compacted", "conflict", "noSpace", "overloaded", "dataLoss", "leaseExpired", "lockLost"]);
+const EXPECTED_CODES = new Set<KvErrorCode>([
+  "aborted",
+  "compacted",
+  "conflict",
+  "noSpace",
+  "overloaded",
+  "dataLoss",
+  "leaseExpired",
+  "lockLost",
+]);
 
 export class SimProgram implements Workload {
   isIdle = false;
@@ -38,7 +47,12 @@ export class SimProgram implements Workload {
   /** When the newest grant or renewal that has succeeded was sent. */
   #leaseRequestSentAtMs = -Infinity;
 
-  constructor(name: string, cluster: SimCluster, endpoints: readonly [SimEndpoint, ...SimEndpoint[]], maxThinkTimeMs: number) {
+  constructor(
+    name: string,
+    cluster: SimCluster,
+    endpoints: readonly [SimEndpoint, ...SimEndpoint[]],
+    maxThinkTimeMs: number,
+  ) {
     this.name = name;
     this.#cluster = cluster;
     this.#model = cluster.checks.stateMachineChecker.model;
@@ -54,7 +68,11 @@ export class SimProgram implements Workload {
   async #main(maxThinkTimeMs: number): Promise<void> {
     const { settings } = this.#cluster;
     let client: Client | undefined;
-    await this.#repeat(100, async () => void (client = await this.#connect()), () => client !== undefined);
+    await this.#repeat(
+      100,
+      async () => void (client = await this.#connect()),
+      () => client !== undefined,
+    );
     if (client !== undefined) {
       const kv = client;
       // Tenants revoke the leases of others, and the client cannot know of a lease clock that runs fast.
@@ -128,7 +146,11 @@ export class SimProgram implements Workload {
     // Some programs give up early. The outcome is then unknown, unless the client reports that nothing was written.
     const options = random.chance(0.05) ? { signal: AbortSignal.timeout(random.int(1, 50)) } : {};
     const write =
-      value === null ? kv.delete(key, options) : random.chance(0.1) ? kv.update(key, () => value, options) : kv.put(key, value, options);
+      value === null
+        ? kv.delete(key, options)
+        : random.chance(0.1)
+          ? kv.update(key, () => value, options)
+          : kv.put(key, value, options);
     try {
       await write;
       observe({ kind: "ok", completedAt: timeline.nowUs });
@@ -144,7 +166,10 @@ export class SimProgram implements Workload {
     const listing = kv.list({ prefix: "k" });
     const found = (await Array.fromAsync(listing)).map(keyValueOf).map(describeKeyValue).join();
     const revision = await listing.revision();
-    const expected = this.#model.history.keyValuesInRangeAt(WATCHED.range, revision).map(describeKeyValue).join();
+    const expected = this.#model.history
+      .keyValuesInRangeAt(WATCHED.range, revision)
+      .map(describeKeyValue)
+      .join();
     check("Revisions", revision >= oldest && found === expected, () => {
       return `${this.name} lists ${found} at revision ${revision}, which has ${expected}. It began at ${oldest}`;
     });
@@ -157,7 +182,14 @@ export class SimProgram implements Workload {
     const events: ReceivedWatchEvent[] = [];
     for await (const event of kv.watch({ prefix: "k", fromRevision, signal: this.#stop.signal })) {
       const isDeletion = event.type === "delete";
-      const deletion = { key: event.key, value: "", createRevision: 0, modRevision: event.revision, version: 0, lease: NO_LEASE };
+      const deletion = {
+        key: event.key,
+        value: "",
+        createRevision: 0,
+        modRevision: event.revision,
+        version: 0,
+        lease: NO_LEASE,
+      };
       events.push({ isDeletion, keyValue: isDeletion ? deletion : keyValueOf(event), prevKv: null });
       if (event.isLastOfRevision) checker.checkEvents(events.splice(0), event.revision);
     }
@@ -178,10 +210,15 @@ export class SimProgram implements Workload {
   /** Checks mutual exclusion: while a lock's signal is not aborted, its key is the oldest in the queue. */
   async #holdLock(kv: Client): Promise<void> {
     const options = { ttl: LEASE_TTL_SECONDS, signal: this.#stop.signal };
-    await using lock = await (this.#cluster.random.chance(0.5) ? kv.lock(LOCK_NAME, options) : kv.tryLock(LOCK_NAME, options));
+    await using lock = await (this.#cluster.random.chance(0.5)
+      ? kv.lock(LOCK_NAME, options)
+      : kv.tryLock(LOCK_NAME, options));
     if (lock === undefined) return;
     await this.#holdWhileChecking(lock.signal, () => {
-      const queue = this.#model.history.keyValuesInRangeAt(prefixKeyRange(`${LOCK_NAME}/`), this.#model.revision);
+      const queue = this.#model.history.keyValuesInRangeAt(
+        prefixKeyRange(`${LOCK_NAME}/`),
+        this.#model.revision,
+      );
       const oldest = Math.min(...queue.map(({ createRevision }) => createRevision));
       check("Locks", oldest === lock.fencingToken, () => {
         return `${this.name} holds the lock with the key of revision ${lock.fencingToken}, and the oldest is of ${oldest}`;
@@ -191,11 +228,22 @@ export class SimProgram implements Workload {
 
   async #holdWhileChecking(lost: AbortSignal, checkNow: () => void): Promise<void> {
     const endMs = performance.now() + this.#cluster.random.intSkewedToMin(1, 2 * MAX_HOLD_MS);
-    for (; !lost.aborted && !this.#stop.signal.aborted && performance.now() < endMs; await pause(this.#process, 50))
+    for (
+      ;
+      !lost.aborted && !this.#stop.signal.aborted && performance.now() < endMs;
+      await pause(this.#process, 50)
+    )
       checkNow();
   }
 }
 
-function keyValueOf({ key, value, createRevision, modRevision, version, lease = NO_LEASE }: Entry<string>): KeyValue {
+function keyValueOf({
+  key,
+  value,
+  createRevision,
+  modRevision,
+  version,
+  lease = NO_LEASE,
+}: Entry<string>): KeyValue {
   return { key, value, createRevision, modRevision, version, lease };
 }

@@ -42,7 +42,8 @@ export async function runBulkWorkload(client: DirectToServerClient): Promise<voi
   while (await client.sleep(client.cluster.random.int(1, MAX_THINK_TIME_US))) {
     await Promise.all([
       sendAndCheckOperation(client, operations.randomBulkPutTxn(0.5)),
-      client.cluster.random.chance(0.3) && sendAndCheckRead(client, all, { ...operationRequest(all), method: "KV/RangeStream" }),
+      client.cluster.random.chance(0.3) &&
+        sendAndCheckRead(client, all, { ...operationRequest(all), method: "KV/RangeStream" }),
     ]);
   }
 }

@@ -29,10 +29,14 @@ export class SdkChannel implements Channel {
   /** `onServed` is called when a call has succeeded, before the client learns of that. */
   constructor(address: string, onServed: (path: string, sentAtMs: number) => void) {
     this.#onServed = onServed;
-    this.#connection = new GrpcClient(address, { maxMessageBytes: Infinity, open: () => this.#open(address) });
+    this.#connection = new GrpcClient(address, {
+      maxMessageBytes: Infinity,
+      open: () => this.#open(address),
+    });
     const channel = {
       createCall: (path: string, deadlineMs: number) => this.#createUnaryCall(path, deadlineMs - Date.now()),
-      getConnectivityState: () => grpc.connectivityState[this.#socket?.destroyed === false ? "READY" : "SHUTDOWN"],
+      getConnectivityState: () =>
+        grpc.connectivityState[this.#socket?.destroyed === false ? "READY" : "SHUTDOWN"],
     };
     const client = { getChannel: () => channel, makeBidiStreamRequest: this.#openStream.bind(this) };
     this.client = client as unknown as grpc.Client;
@@ -57,23 +61,32 @@ export class SdkChannel implements Channel {
   #start(path: string, timeoutMs: number, metadata: grpc.Metadata, listener: CallListener): ClientCall {
     const sentAtMs = performance.now();
     const headers = Object.entries(metadata.getMap()).map(([name, value]) => [name, String(value)] as const);
-    return this.#connection.call(path, { timeoutMs, metadata: headers }, {
-      onMessage: (message) => listener.onReceiveMessage(Buffer.from(message)),
-      onDrained: () => {},
-      onCallEnded: ({ error }) => {
-        const trailers = new grpc.Metadata();
-        if (error === null) this.#onServed(path, sentAtMs);
-        else if (error.reason !== "") trailers.set(REASON_TRAILER, error.reason);
-        const status = { code: error?.status ?? STATUS.ok, details: error?.message ?? "", metadata: trailers };
-        queueMicrotask(() => listener.onReceiveStatus(status));
+    return this.#connection.call(
+      path,
+      { timeoutMs, metadata: headers },
+      {
+        onMessage: (message) => listener.onReceiveMessage(Buffer.from(message)),
+        onDrained: () => {},
+        onCallEnded: ({ error }) => {
+          const trailers = new grpc.Metadata();
+          if (error === null) this.#onServed(path, sentAtMs);
+          else if (error.reason !== "") trailers.set(REASON_TRAILER, error.reason);
+          const status = {
+            code: error?.status ?? STATUS.ok,
+            details: error?.message ?? "",
+            metadata: trailers,
+          };
+          queueMicrotask(() => listener.onReceiveStatus(status));
+        },
       },
-    });
+    );
   }
 
   #createUnaryCall(path: string, timeoutMs: number): object {
     let call: ClientCall | null = null;
     return {
-      start: (metadata: grpc.Metadata, listener: CallListener) => (call = this.#start(path, timeoutMs, metadata, listener)),
+      start: (metadata: grpc.Metadata, listener: CallListener) =>
+        (call = this.#start(path, timeoutMs, metadata, listener)),
       startRead: () => {},
       sendMessageWithContext: (_: unknown, message: Buffer) => call?.send(frameMessage(message), true),
       halfClose: () => {},

@@ -60,7 +60,9 @@ export class WatchConnection {
     this.#trace = record;
     // A frontend may resume a watch at a member that has compacted more.
     const timesHistoryWasLost = (): number =>
-      endpoint instanceof SimServer && endpoint.state.kind === "running" ? endpoint.state.machine.pinInvalidationCount : NaN;
+      endpoint instanceof SimServer && endpoint.state.kind === "running"
+        ? endpoint.state.machine.pinInvalidationCount
+        : NaN;
     const before = timesHistoryWasLost();
     this.call = new EtcdCall(
       cluster,
@@ -147,8 +149,14 @@ export class WatchConnection {
       events: events.map(({ keyValue }) => `${keyValue.key}@${keyValue.modRevision}`),
     });
     // etcd's Go client joins whatever follows a fragment, and so loses the events of another watch in silence.
-    const [unfinished] = this.#watches.entries().find(([, each]) => each.bufferedEvents.length > 0) ?? [watchId];
-    check("Watches", unfinished === watchId, () => `watch ${watchId} gets "${kind}" between two fragments of watch ${unfinished}`);
+    const [unfinished] = this.#watches.entries().find(([, each]) => each.bufferedEvents.length > 0) ?? [
+      watchId,
+    ];
+    check(
+      "Watches",
+      unfinished === watchId,
+      () => `watch ${watchId} gets "${kind}" between two fragments of watch ${unfinished}`,
+    );
     if (kind === "refused") {
       this.#unansweredInvalidRequestCount -= 1;
       return check("Watches", this.#unansweredInvalidRequestCount >= 0, () => "a valid watch is refused");

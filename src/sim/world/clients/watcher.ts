@@ -84,9 +84,13 @@ export class SimWatcher {
     );
     const { call } = connection;
     // A stream at a frontend lasts longer, so that it often lives through a failover.
-    const lastsUs = random[server instanceof SimServer ? "intSkewedToMin" : "int"](MIN_CONNECTION_LIFETIME_US, MAX_CONNECTION_LIFETIME_US);
+    const lastsUs = random[server instanceof SimServer ? "intSkewedToMin" : "int"](
+      MIN_CONNECTION_LIFETIME_US,
+      MAX_CONNECTION_LIFETIME_US,
+    );
     const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
-    for (const watch of others) timeline.schedule(random.intSkewedToMin(0, lastsUs), () => connection.add(watch));
+    for (const watch of others)
+      timeline.schedule(random.intSkewedToMin(0, lastsUs), () => connection.add(watch));
     // Request progress notifications. Each one claims that all events up to its revision were sent, so the client can
     // detect dropped events. Without notifications, the next reconnect would replay those events and hide the bug.
     for (const share of [0.2, 0.8])

@@ -68,7 +68,9 @@ export function installSimulatedGlobals(): void {
     return password.toString("latin1") === hash;
   });
   const { pid } = process;
-  Object.defineProperty(process, "pid", { get: () => (currentProcess() === undefined ? pid : SIMULATED_PID) });
+  Object.defineProperty(process, "pid", {
+    get: () => (currentProcess() === undefined ? pid : SIMULATED_PID),
+  });
 }
 
 function replaceTime(): void {

@@ -115,7 +115,8 @@ export class SimSocket {
     this.isClosed = true;
     this.process.sockets.delete(this);
     // A connection that ends before it is accepted has no `data` yet, and its process never learns of it.
-    if (this.data !== undefined) this.process.scheduleIoCallback(0, () => this.#handler.close?.(this.#asBunSocket));
+    if (this.data !== undefined)
+      this.process.scheduleIoCallback(0, () => this.#handler.close?.(this.#asBunSocket));
   }
 
   get #asBunSocket(): Socket<unknown> {

@@ -87,11 +87,18 @@ export class TcpNetwork {
 
   closePortsOf(process: HostProcess): void {
     this.#processes.delete(process);
-    for (const [address, listener] of this.ports) if (listener.process === process) this.ports.delete(address);
+    for (const [address, listener] of this.ports)
+      if (listener.process === process) this.ports.delete(address);
   }
 
   /** Serves `Bun.connect`. */
-  connect(process: HostProcess, ip: string, port: number, handler: SocketHandler<unknown>, data: unknown): void {
+  connect(
+    process: HostProcess,
+    ip: string,
+    port: number,
+    handler: SocketHandler<unknown>,
+    data: unknown,
+  ): void {
     const fail = (code: string, delayUs: number): void =>
       process.scheduleIoCallback(delayUs, () =>
         handler.connectError?.({ data } as Socket<unknown>, systemError(code)),

@@ -57,7 +57,8 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
       return check(
         "No false error",
         points.some((point) => !mayGoOn(point) || point.authState.tokenEpoch !== loginSession?.tokenEpoch),
-        () => `at ${endpoint.name}, ${asked.method} by ${loginSession?.user} ends because its token has expired`,
+        () =>
+          `at ${endpoint.name}, ${asked.method} by ${loginSession?.user} ends because its token has expired`,
       );
     if (!isOpen) caller.checkAuthorization(asked.method, found, points, rights);
     isOpen = true;
@@ -85,6 +86,8 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
     onResponse: receive,
     onError: (error) => {
       if (error !== null && authVerdictFromError(error.message) !== "allowed") judge(error.message, 0);
+      // A frontend ends a stream in this way if it cannot resume a watch. Without fragments, only the token can be the cause.
+      else if (error?.message.includes("cannot continue this stream")) judge("invalid auth token", 0);
     },
   });
   cluster.timeline.schedule(cluster.random.int(1, MAX_STREAM_DURATION_US), () => call.close());

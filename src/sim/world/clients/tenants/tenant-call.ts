@@ -32,19 +32,24 @@ export class TenantCall implements TokenAuthenticatedCaller {
   readonly #cluster: SimCluster;
   readonly #sentAtUs: number;
 
-  constructor({
-    cluster,
-    loginSession,
-  }: {
-    readonly cluster: SimCluster;
-    readonly loginSession: LoginSession | null;
-  }, endpoint: SimEndpoint) {
+  constructor(
+    {
+      cluster,
+      loginSession,
+    }: {
+      readonly cluster: SimCluster;
+      readonly loginSession: LoginSession | null;
+    },
+    endpoint: SimEndpoint,
+  ) {
     this.uniqueClientAddress = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
     this.token = loginSession?.token ?? null;
     this.loginSession = loginSession;
     this.#cluster = cluster;
     const servers = endpoint instanceof SimServer ? [endpoint] : cluster.servers;
-    this.oldestServableIndex = Math.min(...servers.map((each) => each.monotonicStateChecker.highestServedIndex));
+    this.oldestServableIndex = Math.min(
+      ...servers.map((each) => each.monotonicStateChecker.highestServedIndex),
+    );
     this.#sentAtUs = cluster.timeline.nowUs;
   }
 

@@ -33,7 +33,9 @@ export class Tenant extends DirectToServerClient {
     const [sentUs, { index }] = [timeline.nowUs, this.model.currentState];
     const asked = etcdRequest("Auth/Authenticate", [1, user], [2, password]);
     const endpoint = this.pickEndpoint();
-    const answer = await super.call(asked, { user, password }, endpoint, { caller: new TenantCall(this, endpoint) });
+    const answer = await super.call(asked, { user, password }, endpoint, {
+      caller: new TenantCall(this, endpoint),
+    });
     const found = answer instanceof GrpcError ? errorMessageUnlessFaultInduced(answer) : answer && "a token";
     const states = this.model.statesFrom(index).map(({ authState }) => authState);
     const possible = states.map(({ isEnabled, passwords }): string => {
@@ -74,7 +76,10 @@ export class Tenant extends DirectToServerClient {
   ): Promise<ProtoFields | GrpcError | null> {
     const [call, { index }, { method }] = [new TenantCall(this, endpoint), this.model.currentState, asked];
     const checkLimits = this.#limitChecker.createCheckForCall(asked, call);
-    const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, endpoint, { ...options, caller: call });
+    const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, endpoint, {
+      ...options,
+      caller: call,
+    });
     const [, ...entries] = this.model.statesFrom(index);
     const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.uniqueClientAddress);
     checkLimits(answer, own);
