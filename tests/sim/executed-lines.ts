@@ -1,17 +1,20 @@
 /**
- * Measures which lines of the engine, the routing and etcd's services the simulator executes:
+ * Measures which lines the simulator executes, from the TypeScript client down to the engine:
  *
  *   [SEEDS=300] bun tests/sim/executed-lines.ts
  *
  * Prints the lines that no seed executes, and then the share of each folder. A line counts if a statement or the body of an arrow
- * function begins on it, and as executed if all of those on it have run. Files that are never loaded count, too.
+ * function begins on it, and as executed if all of those on it have run. Files that are never loaded count, too,
+ * but the frontend's supervisor and `raftkv/testing` do not: they start real processes.
  */
 import { readFileSync } from "node:fs";
 import { dirname, relative, resolve } from "node:path";
 import { parseSync, Visitor, type Span } from "oxc-parser";
 
 const SEEDS = Number(Bun.env["SEEDS"] ?? 300);
-const FOLDERS = ["src/engine", "src/routing", "src/api/etcd"];
+const FOLDERS = ["engine", "routing", "api", "leader-proxy", "frontend", "client-core", "sdk"].map(
+  (name) => `src/${name}`,
+);
 const ROOT = resolve(import.meta.dir, "../..");
 
 interface Probe {
@@ -54,7 +57,9 @@ function instrument(file: string): string {
   return lastFirst.reduce((all, { at, text }) => all.slice(0, at) + text + all.slice(at), source);
 }
 
-const files = FOLDERS.flatMap((folder) => [...new Bun.Glob(`${folder}/**/*.ts`).scanSync(ROOT)].toSorted());
+const files = FOLDERS.flatMap((folder) =>
+  [...new Bun.Glob(`${folder}/**/*.ts`).scanSync(ROOT)].toSorted(),
+).filter((file) => !/supervisor\/|sdk\/testing\//.test(file));
 const instrumented = new Map(files.map((file) => [file, instrument(file)]));
 const executed = new Uint8Array(probes.length);
 Object.assign(globalThis, { executed });
@@ -63,7 +68,7 @@ Bun.plugin({
   name: "probes",
   setup(build) {
     build.onLoad({ filter: new RegExp(`^${ROOT}/(${FOLDERS.join("|")})/.*\\.ts$`) }, ({ path }) => {
-      return { contents: instrumented.get(relative(ROOT, path)) ?? "", loader: "ts" };
+      return { contents: instrumented.get(relative(ROOT, path)) ?? readFileSync(path, "utf8"), loader: "ts" };
     });
   },
 });

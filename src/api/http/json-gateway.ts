@@ -27,6 +27,7 @@ import { jsonRequestTimeoutMs } from "./json-deadline.ts";
 import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponseConverter } from "./json-response.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
+import { ProcessLocal } from "../../base/process/process-local.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
 const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
@@ -71,15 +72,18 @@ const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
  * Spreads JSON decoding and encoding over event loop turns. Converting many large requests in one turn could delay
  * heartbeats and cause an election.
  */
-const jsonConversionQueue = new FairScheduler();
+const jsonConversionQueue = new ProcessLocal(() => new FairScheduler());
 
 /** A call whose response may be large reserves this much of `responseMemorySemaphore`, until the response's first chunk is encoded. */
 const BYTES_RESERVED_PER_LARGE_RESPONSE = 1024 * 1024;
-const responseMemorySemaphore = new MemorySemaphore({
-  totalBytes: 64 * BYTES_RESERVED_PER_LARGE_RESPONSE,
-  perClientBytes: 32 * BYTES_RESERVED_PER_LARGE_RESPONSE,
-  reservationTimeoutMs: 1000,
-});
+const responseMemorySemaphore = new ProcessLocal(
+  () =>
+    new MemorySemaphore({
+      totalBytes: 64 * BYTES_RESERVED_PER_LARGE_RESPONSE,
+      perClientBytes: 32 * BYTES_RESERVED_PER_LARGE_RESPONSE,
+      reservationTimeoutMs: 1000,
+    }),
+);
 const memoryBudgetByConnection = new WeakMap<ByteStream, ClientMemoryQuota>();
 
 /** Cached protobuf method definitions, keyed by "package.Service/Method". */
@@ -117,7 +121,8 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
 
 /** Resolves when memory for the request's response has been reserved. */
 async function reserveResponseMemory({ connection }: HttpRequest): Promise<MemoryReservation> {
-  const share = memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemorySemaphore);
+  const share =
+    memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemorySemaphore.get());
   memoryBudgetByConnection.set(connection, share);
   const granted = Promise.withResolvers<void>();
   const claim = share.reserve(BYTES_RESERVED_PER_LARGE_RESPONSE, granted.resolve);
@@ -138,7 +143,11 @@ async function callGrpcMethod(
   throwIfDisconnected(request);
   const type = requireDefined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
-  const { client, release } = acquireGatewayClient(request.connection, serve, jsonConversionQueue.clock);
+  const { client, release } = acquireGatewayClient(
+    request.connection,
+    serve,
+    jsonConversionQueue.get().clock,
+  );
   const token = request.header("authorization");
   const metadata = token === null ? [] : ([["authorization", token]] as const);
   const responses = new JsonResponseConverter(type, form, {
@@ -185,7 +194,9 @@ async function runOnScheduler<R>(request: HttpRequest, work: () => R): Promise<R
     throwIfDisconnected(request);
     return work();
   };
-  return jsonConversionQueue.canRunNow ? checked() : jsonConversionQueue.run(checked, request.connection);
+  return jsonConversionQueue.get().canRunNow
+    ? checked()
+    : jsonConversionQueue.get().run(checked, request.connection);
 }
 
 function throwIfDisconnected({ responseEvents }: HttpRequest): void {

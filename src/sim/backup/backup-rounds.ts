@@ -5,7 +5,7 @@
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { createEngine } from "../../server/engine.ts";
-import { check } from "../checks/violation.ts";
+import { check, Violation } from "../checks/violation.ts";
 import type { BackupFault } from "../faults/fault-kinds.ts";
 import { WorkloadClients, type OutcomeCounts } from "../lifecycle/clients.ts";
 import {
@@ -51,6 +51,17 @@ export class BackupRounds {
           createEngine({
             ...parts,
             machine: this.#auditor.observedStates.createRecordingStateMachine(site.environment),
+            onEvent: (event) => {
+              // These runs stay far below the budget for held files, and their disks have room.
+              if (event.kind === "holdDropped" && event.holder.startsWith("archive"))
+                site.environment.fail(
+                  new Violation(
+                    "Log is kept for archives",
+                    `${machine.host} deletes log files that the ${event.holder} needs`,
+                  ),
+                );
+              parts.onEvent?.(event);
+            },
           }),
       };
     }
@@ -159,6 +170,9 @@ export class BackupRounds {
     },
     agentDown: async (archive) => {
       await archive.stopAgents(this.#site.environment.random.pick(["SIGTERM", "SIGKILL"]));
+      // Sometimes the archive falls so far behind that a follower would get a snapshot instead of the log.
+      for (let left = this.#site.environment.random.pick([0, 0, 18]); left > 0; left--)
+        await this.#writeRandomKeys();
       return () => archive.startAgent();
     },
     secondAgent: (archive) => {

@@ -36,6 +36,7 @@ export type CheckedProperty =
   | "Histories stay apart"
   | "Green means proven"
   | "Gaps are reported"
+  | "Log is kept for archives"
   | "Check passes again"
   | "Standby is true"
   | "Standby is passive"

@@ -8,6 +8,7 @@ import { lifecycleMutants } from "./lifecycle.ts";
 import { membershipMutants } from "./membership.ts";
 import type { Mutant } from "./mutant.ts";
 import { outageMutants } from "./outages.ts";
+import { programMutants } from "./programs.ts";
 import { readMutants } from "./reads.ts";
 import { rejoinMutants } from "./replaced-servers.ts";
 import { replicationMutants } from "./replication.ts";
@@ -45,6 +46,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...damagedValueMutants,
   ...routingMutants,
   ...tenantMutants,
+  ...programMutants,
 ];
 
 /** Throws TypeError for a name that no mutant has. */

@@ -13,6 +13,7 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts
 import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
 import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../../../engine/kv/cluster-version.ts";
 import type { SimServer } from "../../world/server.ts";
+import { runMonitor } from "../../world/clients/monitor.ts";
 
 /** The phase goes on until the history has this many operations. */
 const MIN_HISTORY_LENGTH = 520;
@@ -56,6 +57,7 @@ export function serveThroughFailovers(healed: HealedCluster): void {
     ...clients,
     ...range(3).map((id) => startWorkload(`contender ${id}`, cluster, runLockContender, endpoints)),
     startWorkload("range client", cluster, runRangeWorkload, endpoints),
+    startWorkload("monitor", cluster, runMonitor, endpoints),
     startWorkload("bulk client", cluster, runBulkWorkload, endpoints),
   ];
   const recogniseRetries =

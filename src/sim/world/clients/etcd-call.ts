@@ -21,7 +21,7 @@ import { ProtoFields, parseResponseHeader, type SimEtcdRequest } from "./etcd-me
 const STREAM_WINDOW_BYTES_CHOICES = [256, 65_535] as const;
 
 /** The responses of these methods have no header with a revision. */
-const METHODS_WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
+const METHODS_WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment|Snapshot/;
 /** The fields of raft.proto's `KeyValue` in which a Get reports that it has failed. */
 const GET_REPLY_FIELDS = { error: 19, code: 20 } as const;
 /** The field of raft.proto's `Reply` which says that no leader has served the call. The error text follows it. */
@@ -45,6 +45,8 @@ export interface EtcdCallOptions {
   readonly timeoutUs?: number;
   /** The ids by which servers recognise a retry of this call. */
   readonly routed?: RetryIds | null;
+  /** Whether the failure of any member may end the call, because it cannot be resumed. */
+  readonly mayBreakOff?: boolean;
   readonly onResponse: (response: ProtoFields) => void;
   /** Called with null if the call ends without a status from the server, which may have served it. */
   readonly onError: (error: GrpcError | null) => void;
@@ -58,6 +60,7 @@ export class EtcdCall {
   readonly #process: HostProcess;
   readonly #stream: ClientStream;
   readonly #sentAtUs: number;
+  readonly #compactedRevisionAtStart: number;
   #readPausedUntilUs = 0;
   #isOpen = true;
 
@@ -65,6 +68,7 @@ export class EtcdCall {
     const { caller, isUnary, timeoutUs = Infinity, routed = null } = options;
     this.#cluster = cluster;
     this.#endpoint = endpoint;
+    this.#compactedRevisionAtStart = cluster.checks.stateMachineChecker.model.compactedRevision;
     this.#sentAtUs = cluster.timeline.nowUs;
     this.#path = grpcPathForMethod(request.method);
     this.#process = caller
@@ -146,17 +150,16 @@ export class EtcdCall {
     });
   }
 
-  #checkFailureHasCause(message: string, { timeoutUs = Infinity }: EtcdCallOptions): void {
+  #checkFailureHasCause(message: string, { timeoutUs = Infinity, mayBreakOff }: EtcdCallOptions): void {
     // Some runs keep so little history that even a prompt reader loses its revision, also in the middle of a response.
-    if (/has been compacted|cannot continue this stream/.test(message)) return;
+    const { stateMachineChecker, availabilityChecker } = this.#cluster.checks;
+    const hasCompacted = stateMachineChecker.model.compactedRevision > this.#compactedRevisionAtStart;
+    if (hasCompacted && /has been compacted|cannot continue this stream|reset the stream/.test(message))
+      return;
+    if (mayBreakOff === true && availabilityChecker.disturbancesSince(this.#sentAtUs)?.length !== 0) return;
     const call = { endpoint: this.#endpoint, sentAtUs: this.#sentAtUs };
     const mayWait = /\/(?:Lock|Campaign)$/.test(this.#path);
-    this.#cluster.checks.availabilityChecker.checkFailure(
-      call,
-      timeoutUs,
-      mayWait,
-      () => `${this.#path} gets "${message}"`,
-    );
+    availabilityChecker.checkFailure(call, timeoutUs, mayWait, () => `${this.#path} gets "${message}"`);
   }
 
   #checkHeader(response: ProtoFields): void {

@@ -6,7 +6,7 @@ import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../engine/kv/key-version.ts";
 import { connectThrough } from "../../../sdk/connect.ts";
 import type { HeldLease } from "../../../sdk/lease.ts";
-import type { Client, Entry } from "../../../sdk/types.ts";
+import type { CallOptions, Client, Entry } from "../../../sdk/types.ts";
 import { WatchEventChecker, type ReceivedWatchEvent } from "../../checks/expected-events.ts";
 import { check } from "../../checks/violation.ts";
 import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
@@ -19,7 +19,7 @@ import { SdkChannel } from "./sdk-channel.ts";
 
 const CALL_TIMEOUT_MS = 3000;
 const LEASE_TTL_SECONDS = 3;
-const MAX_HOLD_MS = 1500;
+const MAX_HOLD_MS = 3000;
 const LOCK_NAME = "job";
 const WATCHED = { range: prefixKeyRange("k"), wantsPuts: true, wantsDeletions: true, wantsFormer: false };
 /** The errors of a cluster that does not serve, or whose authentication is being switched. Other clients cause the remaining ones, for example by compacting. */
@@ -66,7 +66,7 @@ export class SimProgram implements Workload {
   }
 
   async #main(maxThinkTimeMs: number): Promise<void> {
-    const { settings } = this.#cluster;
+    const { random, settings } = this.#cluster;
     let client: Client | undefined;
     await this.#repeat(
       100,
@@ -81,7 +81,7 @@ export class SimProgram implements Workload {
         this.#repeat(maxThinkTimeMs, () => this.#useKey(kv)),
         this.#repeat(maxThinkTimeMs, () => this.#useKey(kv)),
         this.#repeat(300, () => this.#list(kv)),
-        this.#repeat(100, () => this.#watch(kv)),
+        this.#repeat(100, () => (random.chance(0.7) ? this.#watch(kv) : this.#mirror(kv))),
         canKeepLeases && this.#repeat(300, () => this.#holdLease(kv)),
         canKeepLeases && this.#repeat(300, () => this.#holdLock(kv)),
       ]);
@@ -149,7 +149,7 @@ export class SimProgram implements Workload {
       value === null
         ? kv.delete(key, options)
         : random.chance(0.1)
-          ? kv.update(key, () => value, options)
+          ? this.#update(kv, key, value, options)
           : kv.put(key, value, options);
     try {
       await write;
@@ -157,6 +157,38 @@ export class SimProgram implements Workload {
     } catch (error) {
       if (!hasCode(error, "unknownOutcome")) observe({ kind: "failed" });
       if (options.signal?.aborted !== true) throw error;
+    }
+  }
+
+  /** Checks that `update` loses no write: its callback has last seen the value that it replaces. */
+  async #update(kv: Client, key: string, value: string, options: CallOptions): Promise<void> {
+    let seen: string | undefined;
+    const change = (old: string | undefined): string => {
+      seen = old;
+      return value;
+    };
+    const { revision } = await kv.update(key, change, options);
+    const replaced = this.#model.history.versionAt(key, revision - 1)?.value;
+    check(
+      "Linearizability",
+      seen === replaced,
+      () => `${this.name} updates ${key} from ${seen}, and replaces ${replaced}`,
+    );
+  }
+
+  /** Checks that a mirror has the keys of the revision that it reports, and catches up when it is asked to. */
+  async #mirror(kv: Client): Promise<void> {
+    const { signal } = this.#stop;
+    await using mirror = await kv.mirror({ prefix: "k", signal });
+    for (; !signal.aborted && mirror.error === undefined; await pause(this.#process, 200)) {
+      const wanted = this.#model.revision;
+      await mirror.reach(wanted, { signal });
+      const pairs = this.#model.history.keyValuesInRangeAt(WATCHED.range, mirror.revision);
+      const isEqual =
+        pairs.length === mirror.size && pairs.every(({ key, value }) => mirror.get(key) === value);
+      check("Watches", isEqual && mirror.revision >= wanted, () => {
+        return `the mirror of ${this.name} has ${[...mirror].join(" ")} at revision ${mirror.revision}, after waiting for ${wanted}`;
+      });
     }
   }
 
@@ -227,7 +259,7 @@ export class SimProgram implements Workload {
   }
 
   async #holdWhileChecking(lost: AbortSignal, checkNow: () => void): Promise<void> {
-    const endMs = performance.now() + this.#cluster.random.intSkewedToMin(1, 2 * MAX_HOLD_MS);
+    const endMs = performance.now() + this.#cluster.random.int(1, MAX_HOLD_MS);
     for (
       ;
       !lost.aborted && !this.#stop.signal.aborted && performance.now() < endMs;

@@ -67,6 +67,9 @@ export function installSimulatedGlobals(): void {
   replace(Bun.password, "verify", async (_, password: Buffer, hash: string) => {
     return password.toString("latin1") === hash;
   });
+  replace(process, "emitWarning", ({ network, host }, what: string) =>
+    network.environment.recordTraceEvent({ subject: host, what }),
+  );
   const { pid } = process;
   Object.defineProperty(process, "pid", {
     get: () => (currentProcess() === undefined ? pid : SIMULATED_PID),

@@ -1,0 +1,93 @@
+import { among, PLAIN, targeting } from "./focus.ts";
+import type { Mutant } from "./mutant.ts";
+
+/** Only the phase in which members and frontends fail one at a time, with a history that no resumed watch outruns. */
+const FAILOVERS: Mutant["focus"] = {
+  ...PLAIN,
+  ...targeting("serveThroughFailovers"),
+  faultPhaseUs: 1,
+  frontends: 1,
+  leaseSpeed: 1,
+  upgradeAtUs: 0,
+  retention: null,
+  history: { revisions: 1000, bytes: 1_000_000 },
+};
+
+/** Rules W9, W10 and K9: what a program sees of locks, watches and leases, at a member, a frontend or the client. */
+export const programMutants: readonly Mutant[] = [
+  {
+    name: "vanished-key-ends-lock-call",
+    rule: "W9",
+    violates: "No false error",
+    caughtBy: "session is expired",
+    what: "A lock call whose key an earlier call has removed reports that its lease has ended.",
+    file: "src/api/etcd/locks/queue.ts",
+    find: "if (hasLeaseEnded()) return null;",
+    replace: "return null;",
+    focus: FAILOVERS,
+  },
+  {
+    name: "stopping-member-leaves-lock-keys",
+    rule: "W9",
+    violates: "Locks",
+    caughtBy: "stays in the queue",
+    what: "A member stops without removing the keys of the calls that wait for a lock.",
+    file: "src/server/server.ts",
+    find: "services.etcd.waitingCalls.endAll(),",
+    replace: "Promise.resolve(),",
+    focus: FAILOVERS,
+  },
+  {
+    name: "resumed-watch-needs-fresh-token",
+    rule: "W10",
+    violates: "No false error",
+    caughtBy: "its token has expired",
+    what: "A frontend cannot resume a watch that is older than its token.",
+    file: "src/frontend/leader-streams.ts",
+    find: "countResumed?.() ?? 0",
+    replace: "0",
+    focus: { ...PLAIN, ...targeting(), tenants: 6, frontends: 3, clockDrift: 0, faultPhaseUs: 1 },
+  },
+  {
+    name: "resume-splits-fragments",
+    rule: "W10",
+    violates: "Watches",
+    caughtBy: "between two fragments",
+    what: "After a failover, a frontend lets another watch's events come between the fragments of a response.",
+    file: "src/frontend/relayed-watches.ts",
+    find: "(this.#watchResumedFirst = this.#fragmentedWatchId)",
+    replace: "(this.#fragmentedWatchId = null)",
+    focus: FAILOVERS,
+  },
+  {
+    name: "pages-of-several-revisions",
+    rule: "L1",
+    violates: "Revisions",
+    what: "A frontend reads each page of a RangeStream at the newest revision.",
+    file: "src/frontend/paged-range.ts",
+    find: "if (revision <= 0) revision = revisionInResponseHeader(response);",
+    replace: "",
+    focus: FAILOVERS,
+  },
+  {
+    name: "lease-counted-from-answer",
+    rule: "W5",
+    violates: "Leases",
+    caughtBy: "relies on lease",
+    what: "The TypeScript client counts a lease's TTL from the answer to a renewal, instead of the request.",
+    file: "src/sdk/lease.ts",
+    find: "TTL > 0n ? sentMs : -Infinity",
+    replace: "TTL > 0n ? performance.now() : -Infinity",
+    focus: FAILOVERS,
+  },
+  {
+    name: "archive-gets-limit-of-follower",
+    rule: "K9",
+    violates: "Log is kept for archives",
+    what: "A member keeps only as much log for an archive as for a follower, which could get a snapshot instead.",
+    file: "src/engine/node/maintenance/file-retention.ts",
+    find: "`archive ${name}`, from, Infinity,",
+    replace: "`archive ${name}`, from, maxCatchUpBytes(this.#node, from),",
+    focus: { ...among(3, "agentDown"), snapshot: { everyEntries: 10, keepEntries: 0, maxChunkBytes: 4000 } },
+  },
+];
