@@ -1,6 +1,6 @@
 /** The event trace of a simulated run. All events feed one hash, which shows whether two runs behaved identically. */
 import type { PeerReply, PeerRequest } from "../engine/node/peer-message.ts";
-import { outsideSimulation } from "./world/os/host-process.ts";
+import { outsideSimulation } from "./world/os/running-process.ts";
 
 export interface TraceEvent {
   readonly atUs: number;

@@ -6,7 +6,7 @@ import { RPC } from "../../net/methods.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { ProtoFields } from "../world/clients/etcd-messages.ts";
-import type { ArrivedCall } from "../world/os/tcp-network.ts";
+import type { ArrivedCall } from "../world/os/host-process.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 

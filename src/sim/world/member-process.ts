@@ -11,11 +11,10 @@ import type { ManualMembershipIntent } from "../../server/lifecycle/model/intent
 import type { ServerOptionsWithoutId } from "../../server/options.ts";
 import type { OperatingSystem } from "../../server/system.ts";
 import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
-import { STATE_DIRECTORY } from "./disk.ts";
+import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import { addressOfServer } from "./network.ts";
 import type { HostProcess } from "./os/host-process.ts";
 import { simulatedServerOptions } from "./os/system.ts";
-import type { SimServer } from "./server.ts";
 
 /** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
 const WATCH_RESPONSE_BYTES_CHOICES = [100, 100, 3000] as const;
@@ -32,13 +31,22 @@ const MAX_TASK_DURATION_MS = 10;
 /** The settings of `config.ini` for simulated members and frontends. */
 export const SIMULATED_CONFIG: Config = { ...defaultConfig(), tokenLifetimeMs: TOKEN_LIFETIME_MS };
 
+/** The parts of `SimServer` that the options depend on. */
+interface MemberMachine {
+  readonly id: MemberId;
+  readonly address: string;
+  readonly disk: SimDisk;
+  readonly diskReserveUnitBytes: number | null;
+  readonly taskTurnUs: number | null;
+}
+
 export interface MemberStart extends Pick<OperatingSystem, "createEngine" | "nowEpochMs"> {
   readonly process: HostProcess;
   readonly howToCreateFiles: ManualMembershipIntent["howToCreateFiles"];
   readonly stop: AbortSignal;
 }
 
-export function memberOptions(server: SimServer, start: MemberStart): ServerOptionsWithoutId {
+export function memberOptions(server: MemberMachine, start: MemberStart): ServerOptionsWithoutId {
   const { process, howToCreateFiles, stop, createEngine, nowEpochMs } = start;
   const { random, settings } = process.network.environment;
   const { id, disk, diskReserveUnitBytes } = server;
@@ -86,7 +94,7 @@ export function memberOptions(server: SimServer, start: MemberStart): ServerOpti
  * Returns a clock that advances whenever it is read, to simulate CPU time. Work otherwise takes no virtual time, so the
  * task queue would finish every long read without yielding.
  */
-function clockWithCpuCost(server: SimServer, process: HostProcess, random: Random): EventLoopClock {
+function clockWithCpuCost(server: MemberMachine, process: HostProcess, random: Random): EventLoopClock {
   let cpuMs = 0;
   return {
     nowMs() {

@@ -1,21 +1,38 @@
-import { AsyncLocalStorage } from "node:async_hooks";
+import type { SocketHandler } from "bun";
+import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { SimProcess } from "../process.ts";
-import type { SimSocket } from "./socket.ts";
-import type { TcpNetwork } from "./tcp-network.ts";
+import { runningProcess } from "./running-process.ts";
+import type { SimSocket, SocketNetwork } from "./socket.ts";
 
 const START_WALL_TIME_MS = 1_700_000_000_000;
 
-/** Follows a process through its promises. A plain variable would not, because one process can resolve another's promise. */
-const runningProcess = new AsyncLocalStorage<HostProcess | undefined>();
+/** A gRPC call whose first message has reached a member. */
+export interface ArrivedCall {
+  /** The caller's end of the connection. */
+  readonly callerSocket: SimSocket;
+  readonly serverHost: string;
+  readonly path: string;
+  readonly message: Buffer;
+  readonly call: Pick<ServerCall, "isOver">;
+}
+
+/** The parts of `TcpNetwork` that a process uses. */
+interface ProcessNetwork extends SocketNetwork {
+  readonly onCallArrived: ((arrived: ArrivedCall) => void) | null;
+  listen(process: HostProcess, hostname: string, port: number, handler: SocketHandler<unknown>): object;
+  connect(
+    process: HostProcess,
+    ip: string,
+    port: number,
+    handler: SocketHandler<unknown>,
+    data: unknown,
+  ): void;
+  closePortsOf(process: HostProcess): void;
+}
 
 /** Returns the simulated process whose code is running, or undefined outside the simulation. */
 export function currentProcess(): HostProcess | undefined {
-  return runningProcess.getStore();
-}
-
-/** Runs `action` with the real timers, clocks and sockets. */
-export function outsideSimulation(action: () => void): void {
-  runningProcess.run(undefined, action);
+  return runningProcess.getStore() as HostProcess | undefined;
 }
 
 /** Returns the simulated wall-clock time, without any machine's clock drift. */
@@ -29,12 +46,12 @@ export function wallTimeWithoutDriftMs({ nowUs }: { readonly nowUs: number }): n
  */
 export class HostProcess extends SimProcess {
   readonly host: string;
-  readonly network: TcpNetwork;
+  readonly network: ProcessNetwork;
   readonly sockets: Set<SimSocket> = new Set();
   /** This process's value of each `ProcessLocal`. */
   readonly localValues: Map<object, unknown> = new Map();
 
-  constructor(network: TcpNetwork, host: string, clockRate: number, onRan: () => void) {
+  constructor(network: ProcessNetwork, host: string, clockRate: number, onRan: () => void) {
     super(network.environment.timeline, clockRate, onRan);
     this.network = network;
     this.host = host;

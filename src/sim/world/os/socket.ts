@@ -4,7 +4,9 @@
  */
 import type { Socket, SocketHandler } from "bun";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
-import type { HostProcess } from "./host-process.ts";
+import type { SimEnvironment } from "../../environment.ts";
+import type { SimProcess } from "../process.ts";
+import type { SimDns } from "./address-plan.ts";
 
 /** The possible sizes of the kernel's buffers for one direction. The small one makes short messages meet backpressure. */
 const BUFFER_BYTES_CHOICES = [2048, 256 * 1024, 256 * 1024] as const;
@@ -14,10 +16,25 @@ const RETRANSMIT_BACKOFF: Backoff = { firstMs: 200, maxMs: 120_000 };
 /** What travels over a connection. "open" is the handshake, "end" a FIN, and "reset" an RST. */
 type Segment = Buffer | "open" | "end" | "reset";
 
+/** The parts of `TcpNetwork` that a socket uses. */
+export interface SocketNetwork {
+  readonly environment: SimEnvironment;
+  readonly simDns: SimDns;
+  latencyUs(sender: SimSocket): number;
+  dropsPackets(sender: SimSocket): boolean;
+}
+
+/** The parts of `HostProcess` that a socket uses. */
+interface SocketOwner extends SimProcess {
+  readonly host: string;
+  readonly network: SocketNetwork;
+  readonly sockets: Set<SimSocket>;
+}
+
 export class SimSocket {
   /** Production code keeps its `TcpSocket` here. */
   data: unknown;
-  readonly process: HostProcess;
+  readonly process: SocketOwner;
   readonly localAddress: string;
   readonly localPort: number;
   readonly openedAtUs: number;
@@ -38,7 +55,7 @@ export class SimSocket {
   /** Identifies the latest scheduled delivery. Earlier ones do nothing. */
   #deliveryNumber = 0;
 
-  constructor(process: HostProcess, port: number, handler: SocketHandler<unknown>, data: unknown) {
+  constructor(process: SocketOwner, port: number, handler: SocketHandler<unknown>, data: unknown) {
     const { simDns, environment } = process.network;
     this.process = process;
     this.localAddress = simDns.ipOf(process.host);

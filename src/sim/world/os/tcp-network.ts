@@ -1,11 +1,10 @@
 /** The machines' ports, and the paths between them. socket.ts has the connections. */
 import { isIP } from "node:net";
 import type { Socket, SocketHandler } from "bun";
-import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { SimEnvironment } from "../../environment.ts";
 import { SimDns } from "./address-plan.ts";
 import { installSimulatedGlobals } from "./globals.ts";
-import { HostProcess } from "./host-process.ts";
+import { HostProcess, type ArrivedCall } from "./host-process.ts";
 import { SimSocket } from "./socket.ts";
 
 /** When an unanswered SYN is sent again, as on Linux. After the last attempt, the connect fails. */
@@ -15,16 +14,6 @@ const FIRST_CLIENT_PORT = 32_768;
 interface Listener {
   readonly process: HostProcess;
   readonly handler: SocketHandler<unknown>;
-}
-
-/** A gRPC call whose first message has reached a member. */
-export interface ArrivedCall {
-  /** The caller's end of the connection. */
-  readonly callerSocket: SimSocket;
-  readonly serverHost: string;
-  readonly path: string;
-  readonly message: Buffer;
-  readonly call: Pick<ServerCall, "isOver">;
 }
 
 export class TcpNetwork {
@@ -67,7 +56,7 @@ export class TcpNetwork {
 
   /** The open sockets of all processes. */
   get sockets(): readonly SimSocket[] {
-    return [...this.#processes].flatMap(({ sockets }) => [...sockets]);
+    return [...this.#processes].flatMap(({ sockets }) => Array.from(sockets));
   }
 
   /** Serves `Bun.listen`. A real IPv4 address, such as 0.0.0.0, stands for the process's machine, which has no IPv6. */
