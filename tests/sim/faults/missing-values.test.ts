@@ -47,6 +47,8 @@ async function loseLastCopy(site: ClusterSite): Promise<void> {
     for (const { parent, name } of heldLogFilesOf(machine)) parent.remove(name);
     machine.start();
   }
+  // A former leader may hold log files, too, and would repair its values from them.
+  for (const { parent, name } of heldLogFilesOf(behind)) parent.remove(name);
   await site.requireEventually("a write", () => clients.put(others[0] ?? behind));
   loseOldestValues(site, behind, "file");
   expect(site.ledgerOfWrites.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
