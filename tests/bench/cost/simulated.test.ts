@@ -3,11 +3,11 @@ import { COUNTS, simulatedCosts } from "./simulated.ts";
 
 /** Turns, chores, timers, messages, fsyncs and file writes, as print-simulated.ts prints them. A change that saves work lowers them. */
 const BOUNDS: Readonly<Record<string, readonly number[]>> = {
-  "idle second": [33, 3, 92.1, 44.8, 0, 0.3],
-  "lone put": [10.95, 2.9, 1.4, 6.4, 2.9, 6.1],
-  "lone get": [2.15, 2, 1.1, 2.2, 0, 0.15],
-  "lock handover": [24.95, 9.65, 2.9, 16.1, 5.55, 11.55],
-  "put under load": [0.45, 0.12, 0.01, 0.2, 0.09, 0.22],
+  "idle second": [33, 3, 98.1, 53.6, 0, 0.3],
+  "lone put": [11.3, 2.95, 1.8, 6.7, 3, 6.3],
+  "lone get": [2.25, 2.1, 0.25, 2.4, 0, 0],
+  "lock handover": [25.1, 9.65, 3.7, 16.7, 5.6, 11.65],
+  "put under load": [0.41, 0.09, 0.01, 0.21, 0.08, 0.2],
 };
 
 test("no operation takes more work than its bounds", async () => {

@@ -32,8 +32,10 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
   const story = async (site: ClusterSite): Promise<void> => {
     const counts = startCountedMembers(site);
     await site.learnClusterIdFrom(site.machines[0]);
+    // A member saves its metrics after an interval with a call, so this call must be well before the idle load.
+    const follower = await followerOf(site);
     await site.sleep(5000);
-    await runLoads(site, async (name, operations, load) => {
+    await runLoads(site, follower, async (name, operations, load) => {
       await site.sleep(SETTLE_MS);
       for (const count of COUNTS) counts[count] = 0;
       await load();
@@ -52,8 +54,14 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
 
 function startCountedMembers({ machines, network }: ClusterSite): Counts {
   const counts: Counts = { turns: 0, chores: 0, timers: 0, messages: 0, fsyncs: 0, "file writes": 0 };
-  network.onRequestOrResponse = (caller) => {
-    if (machines.some(({ host }) => host === caller)) counts.messages += 1;
+  const hosts = new Set(machines.map(({ host }) => host));
+  // The network asks for the latency of each TCP segment.
+  network.latencyUs = (sender) => {
+    const { process, peer } = sender;
+    // Some simulated sockets have tiny buffers, which would split the writes.
+    sender.bufferBytes = Infinity;
+    if (hosts.has(process.host) && hosts.has(peer.process.host)) counts.messages += 1;
+    return network.randomLatencyUs();
   };
   for (const machine of machines) {
     // Warnings of slowness depend on the real time.
@@ -81,8 +89,7 @@ function startCountedMembers({ machines, network }: ClusterSite): Counts {
 
 type Measure = (name: string, operations: number, load: () => Promise<unknown>) => Promise<void>;
 
-async function runLoads(site: ClusterSite, measure: Measure): Promise<void> {
-  const follower = await followerOf(site);
+async function runLoads(site: ClusterSite, follower: SimMachine, measure: Measure): Promise<void> {
   const call = (query: SimEtcdRequest): Promise<ProtoFields> => succeed(site, follower, query);
   const alone = (operation: () => Promise<unknown>) => async (): Promise<void> => {
     for (let done = 0; done < LONE_CALLS; done++) {
