@@ -91,6 +91,9 @@ const EDGES: Readonly<Record<string, string>> = {
   "backup/": "progress",
   "frontend/": "real processes, deadlines and names of calls",
   "sim/campaign/": "progress and speed of a campaign, worker processes",
+  "sim/world/os/": "replaces the global timers, clocks, random numbers and sockets with simulated ones",
+  "sim/world/clients/program.ts": "runs the real client, on the simulated globals",
+  "sim/world/clients/sdk-channel.ts": "the real client's deadlines, on the simulated globals",
   "web/": "polling, animations",
   "cli/": "progress",
   "base/observability/": "log lines tell the time",
@@ -100,9 +103,12 @@ const EDGES: Readonly<Record<string, string>> = {
 /** These run in virtual time, so that one seed decides everything. */
 const SIMULATED = /^(base|engine|etcd-files|routing|sim)\/(?!config|observability|scenario|playback)/;
 
-/** The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges. */
+/**
+ * The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges.
+ * The exceptions after `process.` are members of a simulated process.
+ */
 const MACHINE =
-  /\bBun\b|(?<![.#])\bprocess\.(?!scheduleIoCallback\b|setTimer\b|kill\(\))|\bconsole\b|\bfetch\b|\bWorker\b/;
+  /\bBun\b|(?<![.#])\bprocess\.(?!(?:scheduleIoCallback|setTimer|defer|extraTurnDelayUs|handleIo|isAlive|network|nowMs|run)\b|kill\(\))|\bconsole\b|\bfetch\b|\bWorker\b/;
 
 /** The modules from outside that may be used in virtual time: the same input, the same answer. */
 const TIMELESS_MODULES: Readonly<Record<string, string>> = {

@@ -10,6 +10,7 @@ import {
   writeEvent,
   type WatchControlResponse,
 } from "../../src/api/etcd/watch/watch-messages.ts";
+import { GrpcError } from "../../src/net/grpc/status.ts";
 import { versionOf } from "../engine/kv/stores.ts";
 import { longTest } from "../long-test.ts";
 
@@ -54,9 +55,15 @@ function namesIn(response: Buffer): readonly string[] {
   return Array.from(response.toString("latin1").matchAll(/\d+\.\d+/g), ([name]) => name);
 }
 
+/** Begins the stream of another server. Returns its requests, in the order in which the relay sends them. */
+function resumeRequests(watches: RelayedWatches): readonly Buffer[] {
+  const first = watches.beginResume();
+  return [...(first === null ? [] : [first]), ...watches.prepareRequestsForResume()];
+}
+
 /** Shows the requests with which another server continues. */
 function resumed(watches: RelayedWatches): readonly string[] {
-  return watches.prepareRequestsForResume().map((request) => {
+  return resumeRequests(watches).map((request) => {
     const content = decodeWatchRequest(request);
     if (content?.kind === "create") return `${content.watchId} from ${content.startRevision}`;
     return content?.kind === "cancel" ? `cancel ${content.watchId}` : `${content?.kind}`;
@@ -69,14 +76,14 @@ test("a watch that the next server refuses ends for the client", () => {
     watches.trackClientRequest(creation({ id }));
     watches.trackAndFilterResponse(notice(9, { watchId: id, created: true }));
   }
-  watches.prepareRequestsForResume();
+  resumeRequests(watches);
   const why = { created: true, canceled: true, cancelReason: "permission denied" };
   const responses = [0, 7].map(() => watches.trackAndFilterResponse(notice(9, { watchId: -1, ...why })));
-  expect(responses.map((response) => response && decodedNotice(response))).toEqual([
+  expect(responses.map((response) => response instanceof Buffer && decodedNotice(response))).toEqual([
     { id: 0, created: 0, canceled: 1, reason: "permission denied" },
     { id: 7, created: 0, canceled: 1, reason: "permission denied" },
   ]);
-  expect(watches.prepareRequestsForResume()).toEqual([]);
+  expect(resumeRequests(watches)).toEqual([]);
 });
 
 /** Returns fields of a WatchResponse as clients see them: the last value counts. */
@@ -102,7 +109,7 @@ test("watches keep their ids and continue after what the client has", () => {
     expect(watches.trackAndFilterResponse(created)).toBe(created);
   }
   // The events before revision 9 are still to come for watch 7.
-  expect(resumed(watches)).toEqual(["0 from 10", "7 from 4", "1 from 20", "0 from 0"]);
+  expect(resumed(watches)).toEqual(["0 from 10", "7 from 4", "1 from 20", "2 from 0"]);
 
   for (const watchId of [0, 7, 1])
     expect(watches.trackAndFilterResponse(notice(9, { watchId, created: true }))).toBeNull();
@@ -195,7 +202,7 @@ longTest("W1: a client gets each event once and in order, wherever its servers a
     /** Events of a response whose last part has not arrived. */
     const parts: string[] = [];
     for (const { responses, sizes } of [...before, { responses: Infinity, sizes: [3] }]) {
-      const content = decodeWatchRequest(watches.prepareRequestsForResume()[0] ?? PROGRESS);
+      const content = decodeWatchRequest(resumeRequests(watches)[0] ?? PROGRESS);
       const start = content?.kind === "create" ? content.startRevision : Infinity;
       watches.trackAndFilterResponse(notice(99, { watchId: 0, created: true }));
       const rest = all.filter((name) => revisionOf(name) >= start);
@@ -206,6 +213,7 @@ longTest("W1: a client gets each event once and in order, wherever its servers a
         const isPart = mayBeSplit && size < rest.length && (size < whole || n % 2 === 0);
         const names = rest.splice(0, isPart ? size : whole);
         const passed = watches.trackAndFilterResponse(events(99, 0, names, isPart));
+        if (passed instanceof GrpcError) throw passed;
         if (passed !== null) parts.push(...namesIn(passed));
         if (passed !== null && !isPart) received.push(...parts.splice(0));
       }

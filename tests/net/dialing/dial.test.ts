@@ -1,5 +1,9 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { MemberRpcClients } from "../../../src/leader-proxy/server-clients.ts";
+import * as dialing from "../../../src/net/dialing/network.ts";
+import { openPlaintextSocket } from "../../../src/net/grpc/client/client-socket.ts";
+import { TlsError } from "../../../src/net/grpc/socket-problem.ts";
+import type { TcpSocket } from "../../../src/net/grpc/tcp-socket.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { listPeerDialFailures, PeerConnectionMonitor } from "../../../src/server/peer-watch.ts";
 import { watchOwnAddress } from "../../../src/server/membership/own-address.ts";
@@ -37,7 +41,7 @@ test("N2: the member is found behind addresses that are dead, closed, empty or o
 
 test.each([
   ["m2", "wrongMember", "at m2, server 2 of this cluster answers"],
-  ["m9", "refused", "at m9, connection refused"],
+  ["m9", "refused", "at m9, the port is closed"],
   ["ip1", "silent", "at ip1, no handshake in time"],
   ["", "noAddress", "the DNS lookup of m1.test fails: the name does not exist"],
 ])(
@@ -83,7 +87,7 @@ test("N3: a forgotten connection ends within a second, and the others before the
   const other = clientOf(1);
   expect([await call(10), await call(10, other)]).toEqual(["m1", "m1"]);
   peers.network.blackholeConnections("m1");
-  expect(await call(1000)).toEndWith("the connection was closed");
+  expect(await call(1000)).toEndWith("the connection has gone silent");
   await peers.pass(260);
   expect([await call(2), await call(2, other)]).toEqual(["m1", "m1"]);
   peers.network.blackholeConnections("m1");
@@ -160,12 +164,11 @@ test("N2: a member of the same cluster behind a stale name is not reported as a 
 test("N5: members that have swapped their IP addresses are found although their certificates stop the greeting", async () => {
   const { peers, records, clientOf, call } = named("m2");
   records.set("m2", ["m1"]);
-  const { network } = peers.server.authenticator.dialer;
-  const connect = network.connect.bind(network);
-  network.connect = (route, ip, settings, timeoutMs, done) =>
-    connect(route, ip, settings, timeoutMs, (failure) =>
-      done(route.address.startsWith(ip) ? failure : { cause: "tls", detail: "another name" }),
-    );
+  using _ = spyOn(dialing, "openByteStream").mockImplementation(({ address }, ip) => {
+    const socket = openPlaintextSocket(address, ip) as TcpSocket;
+    if (!address.startsWith(ip)) setImmediate(() => socket.onError(new TlsError("another name")));
+    return socket;
+  });
   const second = clientOf(2);
   expect(await call(500)).toEndWith("another name");
   await call(500, second);

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { FaultCounter } from "../../../src/sim/faults/fault-kinds.ts";
 import { Random } from "../../../src/base/random.ts";
 import { SimNetwork } from "../../../src/sim/world/network.ts";
-import type { NetworkSettings } from "../../../src/sim/settings.ts";
+import { settingsFromSeed, type NetworkSettings } from "../../../src/sim/settings.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 
 const RELIABLE: NetworkSettings = {
@@ -20,9 +20,15 @@ function network(settings: Partial<NetworkSettings> = {}) {
   const timeline = new Timeline();
   const faults = new FaultCounter(timeline);
   const network = new SimNetwork(
-    { timeline, random: new Random(1), faultCounter: faults, recordTraceEvent: () => {} },
+    {
+      timeline,
+      random: new Random(1),
+      faultCounter: faults,
+      recordTraceEvent: () => {},
+      settings: settingsFromSeed(1),
+      fail: (error) => expect.unreachable(String(error)),
+    },
     { ...RELIABLE, ...settings },
-    () => null,
   );
   /** Sends `count` messages from server 0 to server 1 and returns how many arrive. */
   const arrivals = (count: number): number => {
@@ -60,7 +66,7 @@ test("a cut link holds messages back until it works again, even if it is cut onc
   };
   holding.cut(0, 1);
   expect(arrivals(5)).toBe(0);
-  expect(holding.hasMessagesDelayedByPartition).toBe(true);
+  expect(holding.hasDelayedMessages).toBe(true);
   holding.heal();
   // The link is cut again before they arrive.
   holding.cut(0, 1);
@@ -69,7 +75,7 @@ test("a cut link holds messages back until it works again, even if it is cut onc
   holding.heal();
   runAll();
   expect(faults.countOf("messageLate")).toBe(5);
-  expect(holding.hasMessagesDelayedByPartition).toBe(false);
+  expect(holding.hasDelayedMessages).toBe(false);
 });
 
 test("messages are lost and duplicated as often as the settings say, and counted", () => {

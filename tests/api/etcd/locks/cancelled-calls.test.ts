@@ -1,7 +1,7 @@
 /** All calls with one lease share one key. So the cleanup after a cancelled call must not take the lock from another call. */
 import { expect, test } from "bun:test";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
-import { joinLockQueueAndWaitUntilFirst } from "../../../../src/api/etcd/locks/queue.ts";
+import { joinLockQueueAndWaitUntilFirst, type WaitingCall } from "../../../../src/api/etcd/locks/queue.ts";
 import type { StoreCaller } from "../../../../src/api/etcd/store-access.ts";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
@@ -9,7 +9,9 @@ import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import type { CachedResponse } from "../../../../src/engine/kv/retries/remembered-calls.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
-import type { ServerStream } from "../../../../src/net/grpc/server/streaming-method.ts";
+import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
+
+const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
 
 /** Lets every call run until it waits. */
 const settle = () => new Promise((resolve) => setImmediate(resolve));
@@ -45,7 +47,7 @@ function newMember() {
   const authorizer = {
     authorOf: () => "",
     check: ({ header }: StoreCaller) => {
-      if (header("token") === "expired") throw new Error("invalid auth token");
+      if (header("token") === "expired") throw new GrpcError(STATUS.unauthenticated, "invalid auth token");
     },
   };
   const context = { machine, watchHub, access, authorizer } as unknown as EtcdContext;
@@ -53,9 +55,15 @@ function newMember() {
     machine,
     access,
     hasKey: (lease: bigint) => Boolean(machine.store.get(`lock/${lease}`)),
-    lock(lease: bigint, signal = new AbortController().signal, token = "valid") {
-      const stream = { signal, call: { header: () => token } } as unknown as ServerStream;
-      return joinLockQueueAndWaitUntilFirst(context, stream, "lock", lease, "").then(
+    lock(
+      lease: bigint,
+      signal = new AbortController().signal,
+      token = "valid",
+      pingClient = (onAnswer: () => void) => onAnswer(),
+    ) {
+      const header = (name: string) => (name === "token" ? token : null);
+      const waiting = { signal, call: { header, pingClient } } as unknown as WaitingCall;
+      return joinLockQueueAndWaitUntilFirst(context, waiting, "lock", lease, "").then(
         (entry) => entry?.key ?? "no key",
         (error: Error) => error.message,
       );
@@ -76,7 +84,7 @@ function newMember() {
 test("a holder keeps the lock when its repeated call is cancelled", async () => {
   const member = newMember();
   expect(await member.lock(1n)).toBe("lock/1");
-  expect(await member.lock(1n, AbortSignal.abort())).toBe("context canceled");
+  expect(await member.lock(1n, AbortSignal.abort(CANCELLED))).toBe("context canceled");
   expect(member.hasKey(1n)).toBe(true);
 });
 
@@ -87,7 +95,7 @@ test("a retry keeps the lock when it overtakes the cleanup of the call before it
   const first = member.lock(2n, abort.signal);
   await settle();
   const finishCleanup = member.delayWrite();
-  abort.abort();
+  abort.abort(CANCELLED);
   await settle();
   member.unlock(1n);
   expect(await member.lock(2n)).toBe("lock/2");
@@ -103,14 +111,14 @@ test.each(["before", "after"])(
     const abort = new AbortController();
     const waiter = member.lock(2n, abort.signal);
     if (when === "after") await settle();
-    abort.abort();
+    abort.abort(CANCELLED);
     expect([await waiter, member.hasKey(1n), member.hasKey(2n)]).toEqual(["context canceled", true, false]);
   },
 );
 
 test("a cancelled call leaves no key on a free lock", async () => {
   const member = newMember();
-  expect([await member.lock(1n, AbortSignal.abort()), member.hasKey(1n)]).toEqual([
+  expect([await member.lock(1n, AbortSignal.abort(CANCELLED)), member.hasKey(1n)]).toEqual([
     "context canceled",
     false,
   ]);
@@ -122,7 +130,7 @@ test("a waiter leaves no key if its turn comes just after it is cancelled", asyn
   const abort = new AbortController();
   const waiter = member.lock(2n, abort.signal);
   await settle();
-  abort.abort();
+  abort.abort(CANCELLED);
   member.unlock(1n);
   expect([await waiter, member.hasKey(2n)]).toEqual(["context canceled", false]);
 });
@@ -132,7 +140,7 @@ test.each([0, 1, 2, 3, 4])(
   async (late) => {
     const member = newMember();
     const finishWrite = member.delayWrite(late);
-    const cancelled = member.lock(1n, AbortSignal.abort());
+    const cancelled = member.lock(1n, AbortSignal.abort(CANCELLED));
     const retry = member.lock(1n);
     await settle();
     finishWrite();

@@ -37,6 +37,7 @@ afterEach(() => mock.restore());
 
 /** The other voters wait with the same data. They are the servers 1 and 2 of `peers`, in the order of their ids. */
 async function converting(name: "a" | "b", own: Partial<Member> = {}) {
+  const peers = new ScriptedPeers();
   const directory = await temporaryDirectory();
   await (await archiveOf("3.5.21")).extract(directory.path, { glob: `${name}/**` });
   const stateDirectory = `${directory.path}/${name}`;
@@ -50,7 +51,6 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
     await etcd.readState(() => {}),
     () => {},
   );
-  const peers = new ScriptedPeers();
   const via = [id, 1 - id, 2].map((each, host) => ({ id: each, address: `m${host}:2380` }));
   const server = {
     ...peers.server,

@@ -9,6 +9,7 @@ import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 import { ALONE, IDENTITY, serve, startsWithoutServing } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 import { longTest } from "../../../long-test.ts";
+import { VirtualTime } from "../../../virtual-time.ts";
 
 const start = startsWithoutServing();
 const FORCE = { forceNewCluster: { revisionBump: 0 } };
@@ -73,7 +74,7 @@ longTest("B6: a force heeds a member that leaves its first connections unanswere
     sockets.push(socket.on("error", () => {}));
     accepted.resolve();
   }).listen(basePort + 2, "127.0.0.1");
-  const server = { ...newServer(basePort, 0), log: new ScriptedPeers().log };
+  const server = { ...newServer(basePort, 0), log: new VirtualTime().log };
   const members = initialConfiguration([0, 1, 2], (id) => `127.0.0.1:${basePort + id}`);
   await createServerStorage(server.fs, STATE_DIR, { clusterId: "old", serverId: 0, members });
   const outcome = forceNewCluster(

@@ -2,6 +2,7 @@
 import { expect } from "bun:test";
 import { RpcServer, type Handlers } from "../../../../src/api/rpc-server.ts";
 import { Authenticator } from "../../../../src/auth/identity.ts";
+import { assert } from "../../../../src/base/assert.ts";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { MemberAddressBook } from "../../../../src/net/member-addresses.ts";
@@ -17,6 +18,7 @@ import type { FileRepairContext } from "../../../../src/server/lifecycle/steps/r
 import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
 import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { currentProcess, type HostProcess } from "../../../../src/sim/world/os/host-process.ts";
 import { TcpNetwork } from "../../../../src/sim/world/os/tcp-network.ts";
 import {
   PEER_PORT,
@@ -64,6 +66,7 @@ export class ScriptedPeers extends VirtualTime {
   readonly node = { status: () => this.own, appliedIndex: 1 } as unknown as Node;
   readonly server: FileRepairContext;
   readonly #calls: { readonly host: number; readonly method: string; readonly request: object }[] = [];
+  readonly #closersByHost = new Map<number, () => void>();
   readonly network = new TcpNetwork(
     {
       timeline: this.timeline,
@@ -79,9 +82,15 @@ export class ScriptedPeers extends VirtualTime {
     () => false,
   );
 
+  /**
+   * From here to its end, the calling test runs as the process of member 0. An asynchronous helper must call this before
+   * its first `await`, or its caller keeps the real timers and sockets.
+   */
   constructor(given: Partial<ServerOptions> = {}) {
     super();
-    const simulated = this.#optionsAt(0);
+    const ownProcess = this.network.startProcess("m0");
+    ownProcess.enter();
+    const simulated = this.#optionsIn(ownProcess);
     const system = { ...simulated.system, createLogger: () => this.log };
     const options = {
       ...simulated,
@@ -119,6 +128,11 @@ export class ScriptedPeers extends VirtualTime {
     this.set(2, {});
   }
 
+  override outcomeOf<T>(promise: Promise<T>, maxMs?: number): Promise<T | string> {
+    assert(currentProcess()?.network === this.network, "the test runs as the process of member 0");
+    return super.outcomeOf(promise, maxMs);
+  }
+
   get stop(): AbortSignal {
     return this.stopping.signal;
   }
@@ -147,8 +161,9 @@ export class ScriptedPeers extends VirtualTime {
     for (const host of [1, 2]) this.set(host, status);
   }
 
+  /** Closes the ports. Calls in flight still get their answers. */
   down(...hosts: readonly number[]): void {
-    for (const host of hosts) this.network.ports.delete(`m${host}:${PEER_PORT}`);
+    for (const host of hosts) this.#closersByHost.get(host)?.();
   }
 
   /** Returns the requests, each with the number of its `host`. */
@@ -158,9 +173,9 @@ export class ScriptedPeers extends VirtualTime {
     );
   }
 
-  #optionsAt(host: number): ReturnType<typeof simulatedServerOptions> {
+  #optionsIn(process: HostProcess): ReturnType<typeof simulatedServerOptions> {
     const storage = { createFileSystem: () => this.disk.mount(), freeBytes: () => this.disk.freeBytes };
-    return simulatedServerOptions(this.network, { host: `m${host}`, clock: this.clock }, storage, null);
+    return simulatedServerOptions(process, storage, null);
   }
 
   #listen(host: number): void {
@@ -170,10 +185,13 @@ export class ScriptedPeers extends VirtualTime {
         this.#calls.push({ host, method, request });
         return this.answers[method as keyof PeerHandlers]?.(request, host) ?? {};
       };
-    const { system } = this.#optionsAt(host);
-    const server = new RpcServer({ transport: system.newGrpcServer, queue: system.newFairScheduler() });
     const handlers = Object.keys(services.KeyValueStore).map((method) => [method, handlerOf(method)]);
-    server.addService("KeyValueStore", Object.fromEntries(handlers));
-    void server.listen([`m${host}`], PEER_PORT);
+    const process = this.network.startProcess(`m${host}`);
+    process.run(() => {
+      const server = new RpcServer({ transport: this.#optionsIn(process).system.newGrpcServer });
+      server.addService("KeyValueStore", Object.fromEntries(handlers));
+      void server.listen([process.host], PEER_PORT);
+      this.#closersByHost.set(host, () => void process.run(() => server.close()));
+    });
   }
 }
