@@ -2,7 +2,6 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { isServingAndHasLeader } from "../../src/api/http/probes.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { Router } from "../../src/frontend/router.ts";
@@ -188,13 +187,6 @@ test("C7: a follower does not relay the 'leader changed' of an earlier release",
   const outcome = await leader.call(caller, [PUT, Buffer.alloc(0)], 7000);
   leader.close();
   expect(outcome).toBe("lost");
-});
-
-test("an idle frontend stays healthy when another server takes the leadership", async () => {
-  expect(await isServingAndHasLeader(current)).toBe(true);
-  fakes.store(0).role = "follower";
-  fakes.store(1).lead(2);
-  await waitFor("the frontend finds the next leader", () => isServingAndHasLeader(current));
 });
 
 longTest("I4: a put is answered while more than a thousand watches on its connection stay open", async () => {

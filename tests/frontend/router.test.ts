@@ -176,20 +176,6 @@ describe("calls to the leader", () => {
 describe("reads with consistency LOCAL", () => {
   const local = getOf({ consistency: "LOCAL" });
 
-  test("are served without a leader, by each server in turn", async () => {
-    await using fakes = await FakeCluster.start(3);
-    for (const { id } of fakes.stores) {
-      fakes.store(id).onGet = async ({ consistency }) => ({
-        value: Buffer.from(`${consistency} ${id}`),
-        found: true,
-      });
-    }
-    const router = routerTo(fakes);
-    const values = new Set<string | undefined>();
-    for (let i = 0; i < 6; i++) values.add((await router.get(local, PATIENT_MS)).value?.toString());
-    expect([...values].toSorted()).toEqual(["LOCAL 0", "LOCAL 1", "LOCAL 2"]);
-  });
-
   test("are served while any server answers", async () => {
     await using fakes = await FakeCluster.start(3);
     await fakes.store(0).close();

@@ -293,7 +293,7 @@ export class WatchStream {
 }
 
 /** Returns texts such as "0 created" or "0: put a=1 @5, delete b @5". The number in front is the watch's id. */
-function shown(response: WatchResponse): string {
+export function shown(response: WatchResponse): string {
   const { watch_id: id, created, canceled, compact_revision: compacted, cancel_reason: reason } = response;
   const events = response.events.map(shownEvent).join(", ");
   const words = [
@@ -337,7 +337,7 @@ export function prefix(text: string): { readonly key: Buffer; readonly range_end
   return { key: bytes(text), range_end: end };
 }
 
-function methodOf(method: string): ServiceDefinition[string] {
+export function methodOf(method: string): ServiceDefinition[string] {
   const [service = "", name = ""] = method.split("/");
   const definition = definitions[`${PACKAGES[service] ?? "etcdserverpb"}.${service}`] as ServiceDefinition;
   return requireDefined(definition[name], method);

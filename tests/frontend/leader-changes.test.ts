@@ -1,0 +1,56 @@
+/** A frontend while its cluster changes or lacks a leader. On a busy machine, real probes would time out. */
+import { expect, test } from "bun:test";
+import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
+import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
+import { frameMessage } from "../../src/net/grpc/message.ts";
+import { RPC } from "../../src/net/methods.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import { bytes } from "../conformance/any-etcd/etcd-api.ts";
+import { leaderFirst, SimEtcdApi, startFrontend, withCluster } from "./simulated-cluster.ts";
+
+/** An encoded HealthCheckResponse. */
+const SERVING = "\x08\x01";
+
+/** Returns the first response of Health/Watch, which the frontend answers itself. */
+async function healthOf(grpc: GrpcClient): Promise<string> {
+  const stream = new ClientStream(grpc, RPC.Health.Watch.path, { timeoutMs: 1000 });
+  stream.call.send(frameMessage(Buffer.alloc(0)), true);
+  const { value } = await stream[Symbol.asyncIterator]().next();
+  stream.call.cancel();
+  return String(value);
+}
+
+test("an idle frontend stays healthy when another server takes the leadership", () =>
+  withCluster(async (site) => {
+    const [leader, next = leader] = await leaderFirst(site);
+    const { grpc } = new SimEtcdApi(await startFrontend(site));
+    await site.sleep(100);
+    expect(await healthOf(grpc)).toBe(SERVING);
+    const { header } = await new SimEtcdApi(next).call("Maintenance/Status");
+    await new SimEtcdApi(leader).call("Maintenance/MoveLeader", { targetID: header.member_id });
+    expect((await leaderFirst(site))[0].host).toBe(next.host);
+    expect(await healthOf(grpc)).toBe(SERVING);
+  }));
+
+test("reads with consistency LOCAL are served without a leader, by each server in turn", () =>
+  withCluster(async (site) => {
+    const { machines, network } = site;
+    const frontend = await startFrontend(site);
+    await new SimEtcdApi(frontend).call("KV/Put", { key: bytes("k"), value: bytes("v") });
+    await site.sleep(500);
+    const hosts = machines.map(({ host }) => host);
+    for (const host of hosts) network.unreachableHostsBySender.set(host, hosts);
+    await site.sleep(3000);
+    for (const machine of machines) expect((await site.statusOf(machine))?.role).not.toBe("leader");
+
+    const readers = new Set<string>();
+    network.onCallArrived = ({ path, serverHost }) => {
+      if (path === RPC.KeyValueStore.Get.path) readers.add(serverHost);
+    };
+    const client = new RpcClient("FrontEnd", frontend.address, site.authenticator.dialer);
+    for (const _ of machines) {
+      const { value } = await client.call("Get", { key: bytes("k"), consistency: "LOCAL" }, 1000);
+      expect(String(value)).toBe("v");
+    }
+    expect([...readers].toSorted()).toEqual(hosts);
+  }));
