@@ -1,0 +1,44 @@
+/** A waiter whose call fails must leave the queue. Its key would otherwise hold the lock until its lease ends. */
+import { expect, test } from "bun:test";
+import { failure } from "../../../conformance/any-etcd/etcd-api.ts";
+import { leaderFirst, SimEtcdApi, startFrontend, withCluster } from "../../../frontend/simulated-cluster.ts";
+import { holdLock, queueAt, WAITER } from "./held-lock.ts";
+
+test.each(["leader", "follower"])("a %s that stops removes the keys of its waiters", (role) =>
+  withCluster(async (site) => {
+    const [leader, follower = leader] = await leaderFirst(site);
+    const [stopping, other] = role === "leader" ? [leader, follower] : [follower, leader];
+    const waiting = (await holdLock(stopping)).start("Lock/Lock", WAITER);
+    await site.sleep(100);
+    expect(await queueAt(other)).toEqual(["lock/1", "lock/2"]);
+    await stopping.stop();
+    expect(await queueAt(other)).toEqual(["lock/1"]);
+    expect(await failure(waiting.next())).toBe("14 etcdserver: server stopped");
+  }),
+);
+
+test("a frontend that stops cancels the calls of its waiters", () =>
+  withCluster(async (site) => {
+    const frontend = await startFrontend(site);
+    (await holdLock(frontend)).start("Lock/Lock", WAITER);
+    await site.sleep(100);
+    expect(await queueAt(site.machines[0])).toEqual(["lock/1", "lock/2"]);
+    await frontend.stop();
+    await site.sleep(100);
+    expect(await queueAt(site.machines[0])).toEqual(["lock/1"]);
+  }));
+
+test("a waiter that has failed with 'no leader' leaves the queue when the leader is back", () =>
+  withCluster(async (site) => {
+    const [leader, follower = leader] = await leaderFirst(site);
+    await holdLock(leader);
+    const waiting = new SimEtcdApi(follower, { hasleader: "true" }).start("Lock/Lock", WAITER);
+    await site.sleep(100);
+    const { unreachableHostsBySender } = site.network;
+    for (const { host } of site.machines) unreachableHostsBySender.set(host, [follower.host]);
+    expect(await failure(waiting.next())).toBe("14 etcdserver: no leader");
+    expect(await queueAt(leader)).toEqual(["lock/1", "lock/2"]);
+    unreachableHostsBySender.clear();
+    await site.sleep(5000);
+    expect(await queueAt(leader)).toEqual(["lock/1"]);
+  }));
