@@ -252,7 +252,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
       keepEntries: random.pick([0, 0, 3, 20]),
       maxChunkBytes: random.pick([300, 1000, 4000]),
     },
-    frontends: random.int(1, 3),
+    frontends: random.pick([1, 1, 2, 3]),
     frontendRestart: random.pick([0, 0.01, 0.05]),
     retryWindow: random.pick([2, 8, NEVER_EVICTING_RETRY_WINDOW_SIZE, NEVER_EVICTING_RETRY_WINDOW_SIZE]),
     batchShare: random.pick([0, 0.1, 0.4]),

@@ -47,6 +47,9 @@ import { SimProgram } from "./world/clients/program.ts";
 const MAX_EVENTS = 3_000_000;
 /** The size of each client's range of lease ids, far more than it can use. */
 const LEASE_IDS_PER_CLIENT = 1_000_000;
+/** The probability that a program with the TypeScript client works during the random faults, too. */
+const PROGRAM_CHANCE = 0.5;
+const PROGRAM_THINK_TIME_MS = 300;
 
 export interface SimulationOptions {
   readonly seed: number;
@@ -197,13 +200,14 @@ class Simulation {
       ...range(rangeClients).map((id) => begin(`range client ${id}`, runRangeWorkload)),
       ...range(contenders).map((id) => begin(`contender ${id}`, runLockContender)),
       ...startTenants(cluster),
-      new SimProgram(
-        "program 0",
-        cluster,
-        [cluster.random.pick(cluster.frontends), ...cluster.random.subset(cluster.servers, 0.3)],
-        300,
-      ),
+      ...(cluster.random.chance(PROGRAM_CHANCE) ? [this.#newProgram()] : []),
     ];
+  }
+
+  #newProgram(): SimProgram {
+    const { random, frontends, servers } = this.cluster;
+    const endpoints = [random.pick(frontends), ...random.subset(servers, 0.3)] as const;
+    return new SimProgram("program 0", this.cluster, endpoints, PROGRAM_THINK_TIME_MS);
   }
 
   /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */

@@ -3,6 +3,12 @@ import type { Timeline } from "./timeline.ts";
 
 /** How long a turn of the event loop takes. */
 const EVENT_LOOP_TURN_US = 20;
+/**
+ * Work takes no virtual time, so a loop that polls until its time slice is over would never end. After this many reads
+ * of the clock in one callback, each further read takes `BUSY_CLOCK_READ_US`.
+ */
+const MAX_FREE_CLOCK_READS = 2000;
+const BUSY_CLOCK_READ_US = 500;
 
 /**
  * The event loop and clock of one simulated server process. A killed process runs nothing, and a paused process
@@ -21,6 +27,7 @@ export class SimProcess implements Clock {
   #isAlive = true;
   #isPaused = false;
   #blockedUntilUs = 0;
+  #clockReadsInCallback = -Infinity;
   #lastDeferredDueUs = 0;
   readonly #queuedTimers: (() => void)[] = [];
   readonly #queuedInput: (() => void)[] = [];
@@ -55,6 +62,7 @@ export class SimProcess implements Clock {
   }
 
   nowMs(): number {
+    if ((this.#clockReadsInCallback += 1) > MAX_FREE_CLOCK_READS) this.block(BUSY_CLOCK_READ_US);
     return ((this.#timeline.nowUs + this.#remainingBlockedUs) / 1000) * this.#clockRate;
   }
 
@@ -119,7 +127,9 @@ export class SimProcess implements Clock {
       queue.push(action);
       return;
     }
+    this.#clockReadsInCallback = 0;
     this.run(action);
+    this.#clockReadsInCallback = -Infinity;
     this.#onCallbackRan();
   }
 }

@@ -41,6 +41,8 @@ export function serveThroughFailovers(healed: HealedCluster): void {
   for (const server of cluster.servers) server.checksPowerLoss = false;
   // A connection to a machine that has lost power fails at its next use.
   cluster.sharedConnections.clear();
+  // A starting frontend waits a second for a silent machine, also for one that is no member.
+  network.poweredOffHosts.clear();
   const endpoints = [...healed.runningMembers.map(({ server }) => server), ...frontends];
   const programs = [
     new SimProgram("program a", cluster, [random.pick(frontends)], 150),

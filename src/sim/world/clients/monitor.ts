@@ -82,9 +82,9 @@ async function fetchOverHttp(
   const isComplete = await promise;
   socket.destroy();
   if (isComplete && response.startsWith("HTTP/1.1 200")) return response;
-  // A probe rightly reports a failover.
-  const mayFail =
-    json === undefined && checks.availabilityChecker.disturbancesSince(call.sentAtUs)?.length !== 0;
+  // A probe rightly reports a failover, and that a learner is not ready.
+  const isDisturbed = checks.availabilityChecker.disturbancesSince(call.sentAtUs)?.length !== 0;
+  const mayFail = json === undefined && (isDisturbed || response.includes("[-]non_learner"));
   if (!mayFail)
     checks.availabilityChecker.checkFailure(call, HTTP_TIMEOUT_US, false, () => `${path} gets "${response}"`);
   return null;
