@@ -97,14 +97,7 @@ interface InFlightPasswordCheck {
 
 const LOGIN_CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
-/** Computes bcrypt and Argon2 hashes. The simulator substitutes a hasher that takes no real time. */
-export interface PasswordHasher {
-  hash(password: Buffer, algorithm: Parameters<typeof Bun.password.hash>[1]): Promise<string>;
-  verify(password: Buffer, hash: string): Promise<boolean>;
-}
-
 export class PasswordService {
-  readonly #hasher: PasswordHasher;
   readonly #clock: Clock;
   readonly #hmacKeyForCache: string;
   readonly #bcryptCost: number;
@@ -120,13 +113,7 @@ export class PasswordService {
   readonly #inFlightChecks = new Map<string, InFlightPasswordCheck>();
 
   /** `processKey` is a random HMAC key for the password cache. `cost` is the bcrypt cost of new hashes, from 4 to 31. */
-  constructor(
-    clock: Clock,
-    processKey: string,
-    cost: number = DEFAULT_BCRYPT_COST,
-    hasher: PasswordHasher = Bun.password,
-  ) {
-    this.#hasher = hasher;
+  constructor(clock: Clock, processKey: string, cost: number = DEFAULT_BCRYPT_COST) {
     this.#bcryptCost = cost;
     this.#clock = clock;
     this.#hmacKeyForCache = processKey;
@@ -138,7 +125,7 @@ export class PasswordService {
       password.length > MAX_BCRYPT_PASSWORD_BYTES
         ? ARGON2_OPTIONS
         : ({ algorithm: "bcrypt", cost: this.#bcryptCost } as const);
-    return this.#enqueueHash("", () => this.#hasher.hash(Buffer.from(password, "latin1"), algorithm));
+    return this.#enqueueHash("", () => Bun.password.hash(Buffer.from(password, "latin1"), algorithm));
   }
 
   /**
@@ -169,7 +156,7 @@ export class PasswordService {
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
           ? Promise.reject(LOGIN_CANCELLED_ERROR)
-          : passwordMatchesHash(this.#hasher, password, hash, this.#bcryptCost);
+          : passwordMatchesHash(password, hash, this.#bcryptCost);
       check = {
         logins,
         result: this.#verifyWithThrottling(user, address, verify).finally(() =>
@@ -216,7 +203,6 @@ export class PasswordService {
 }
 
 async function passwordMatchesHash(
-  hasher: PasswordHasher,
   password: ByteString,
   hash: string | null,
   cost: number,
@@ -228,6 +214,6 @@ async function passwordMatchesHash(
   // hashing it first. Truncate it here, so that etcd's hashes match.
   const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_PASSWORD_BYTES;
   // Treat a malformed hash, on which Bun throws, as a mismatch. Data imported from etcd can contain such hashes.
-  const isSame = await hasher.verify(given.subarray(0, length), checked).catch(() => false);
+  const isSame = await Bun.password.verify(given.subarray(0, length), checked).catch(() => false);
   return isSame && hash !== null && password !== "";
 }

@@ -1,6 +1,6 @@
 /**
- * A member's interface to the operating system. Outgoing connections have a separate interface, `Dialer`. The simulator
- * has its own implementation of each.
+ * A member's interface to the operating system. The simulator replaces the files and the measurements here, and the
+ * timers and sockets below (sim/world/os/).
  */
 import { randomBytes, randomUUID } from "node:crypto";
 import { readdir, stat, statfs } from "node:fs/promises";

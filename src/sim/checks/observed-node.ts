@@ -56,12 +56,10 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
     const write = routing.writeRouting.write.bind(routing.writeRouting);
     routing.writeRouting.write = (command, writer) => {
       const outcome = write(command, writer);
-      outcome
-        .then((ended) => {
-          if (ended.kind === "done")
-            responses.checkWriteAck(this.id, command, ended.result, node.appliedIndex);
-        })
-        .catch(fail);
+      const checkOutcome = (ended: Awaited<typeof outcome>): void => {
+        if (ended.kind === "done") responses.checkWriteAck(this.id, command, ended.result, node.appliedIndex);
+      };
+      outcome.then(checkOutcome).catch(fail);
       return outcome;
     };
 
@@ -71,12 +69,11 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
       const outcome = read();
       // A leader must answer all pending reads when it steps down, whereas a follower's read may keep waiting.
       const onAnswered = this.#isLeader ? this.addPendingCall("get") : null;
-      outcome
-        .then(({ kind }) => {
-          onAnswered?.();
-          if (kind === "ready") responses.checkRead(this.id, acknowledgedBefore, node.appliedIndex);
-        })
-        .catch(fail);
+      const checkOutcome = ({ kind }: Awaited<typeof outcome>): void => {
+        onAnswered?.();
+        if (kind === "ready") responses.checkRead(this.id, acknowledgedBefore, node.appliedIndex);
+      };
+      outcome.then(checkOutcome).catch(fail);
       return outcome;
     };
   }

@@ -59,9 +59,9 @@ export const LONG_PARTS: readonly Part[] = [
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=08ae288b" },
   // npm can loop without end while the registry has only a part of a new release of a dependency.
   { name: "package", minutes: 4, command: "timeout --kill-after 5s 25m make npm" },
-  { name: "simulation/all-kinds", minutes: 1, command: "dist/raftkv simulate --seeds 100 --from 1" },
+  { name: "simulation/all-kinds", minutes: 4, command: "dist/raftkv simulate --seeds 100 --from 1" },
   { name: "simulation/resizing", minutes: 1, command: simulateEvery32nd(114, 21) },
-  { name: "simulation/standby", minutes: 1, command: simulateEvery32nd(118, 21) },
+  { name: "simulation/standby", minutes: 2, command: simulateEvery32nd(118, 21) },
   {
     name: "compiler",
     minutes: 1,
@@ -112,7 +112,7 @@ const COMPATIBILITY: readonly Part[] = [
 const COMPILER: readonly Part[] = [
   {
     name: "compiler/traces",
-    minutes: 40,
+    minutes: 100,
     command: "bun tests/system/compiler/traces.ts --seeds 1000 aot jit",
   },
   {
@@ -234,16 +234,16 @@ const RANDOM_INPUTS: readonly Part[] = [
   { name: "http2-frames", minutes: 5, command: "bun tests/net/grpc/http2/fuzz.ts 10000000 $(date +%s)" },
   {
     name: "planted-bugs",
-    minutes: 4,
+    minutes: 20,
     command: `grep -rl ' name: "' tests/sim/mutants | xargs -P 2 -n 1 bun tests/sim/mutant-campaign.ts --read-only`,
   },
   { name: "mutants", minutes: 60, command: "make mutants" },
-  { name: "executed-lines", minutes: 10, command: "bun tests/sim/executed-lines.ts" },
-  { name: "determinism", minutes: 30, command: "dist/raftkv simulate --seeds 500 --from random --replay" },
+  { name: "executed-lines", minutes: 60, command: "bun tests/sim/executed-lines.ts" },
+  { name: "determinism", minutes: 45, command: "dist/raftkv simulate --seeds 500 --from random --replay" },
   // In ten parts, so that an interruption loses little.
   ...Array.from({ length: 10 }, (_, at) => ({
     name: `simulation/${at + 1}`,
-    minutes: 30,
+    minutes: 45,
     command: "dist/raftkv simulate --seeds 1000 --from random",
   })),
 ];
