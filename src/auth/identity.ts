@@ -51,7 +51,7 @@ const CLUSTER_SECRET_PROOF_HEADER = "raftkv-proof";
 const CLIENT_ADDRESS_HEADER = "raftkv-from";
 const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
 /**
- * A frontend says with this header that a call continues so many watches or observers, which another member has
+ * A frontend says with this header that a call continues so many watches or waiting calls, which another member has
  * authorized. Like those that stay at one member, they outlive their client's token.
  */
 export const RESUMED_STREAMS_HEADER = "raftkv-resumes";

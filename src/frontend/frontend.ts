@@ -49,6 +49,8 @@ import { flushConnections } from "../net/grpc/http2/flush-queue.ts";
 
 /** The interval at which the cluster's member list is refreshed in the background. */
 const MEMBER_REFRESH_INTERVAL_MS = 2000;
+/** The pause between closing the port and stopping the servers. */
+const LEAVE_LOCK_QUEUES_MS = 50;
 /** How long to wait for the servers of an existing cluster to restart. */
 const MEMBER_START_TIMEOUT_MS = 10_000;
 
@@ -159,7 +161,8 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
       try {
         await serving.drain();
         await agent?.stop();
-        await Promise.all([serving.close(), supervisor.stopAll()]);
+        // Closing cancels the calls that wait for a lock. The servers need a moment to remove their keys.
+        await serving.close().finally(() => Bun.sleep(LEAVE_LOCK_QUEUES_MS).then(() => supervisor.stopAll()));
       } finally {
         await supervisor.releaseLock();
       }

@@ -1,7 +1,6 @@
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
-import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 import type { ServerStream } from "../net/grpc/server/streaming-method.ts";
@@ -49,15 +48,17 @@ interface UpstreamConnection {
 }
 
 interface DownstreamCall extends Pick<ServerStream, "call" | "signal"> {
-  /** Returns how many watches or observers the next upstream call resumes. By default it resumes none. */
+  /** Returns how many watches or waiting calls the next upstream call resumes. By default it resumes none. */
   readonly countResumed?: () => number;
+  /** Whether to wait for a leader although the client has asked to fail without one. */
+  readonly outlastsLeaderLoss?: boolean;
 }
 
 /**
  * Passes messages between a client and `upstream`, a call to one member. Rejects with GrpcError, for example if
  * `upstream` fails.
  */
-export type RelayFunction = (upstream: ClientStream) => Promise<void>;
+export type RelayFunction = (upstream: UpstreamStream) => Promise<void>;
 
 /**
  * Relays long-lived calls, such as watches and locks, to the leader. Any member could serve them, but a follower may
@@ -83,7 +84,7 @@ export class LeaderStreamRelay {
     const { call, signal } = downstream;
     const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
-    const needsLeader = call.header("hasleader") === "true";
+    const needsLeader = call.header("hasleader") === "true" && downstream.outlastsLeaderLoss !== true;
     let shortCalls = 0;
     while (!signal.aborted) {
       if (cluster.closed) throw etcdError("server stopped");

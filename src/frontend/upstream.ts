@@ -15,6 +15,8 @@ const MIN_BYTES_NEEDING_RESERVATION = 64 * 1024;
  * requested.
  */
 export class UpstreamStream extends ClientStream {
+  /** Called when the response headers arrive. */
+  onResponseHeaders?: () => void;
   readonly #downstream: ServerCall;
   /** The memory reservation for the message that is being received. */
   #memoryForIncomingMessage: MemoryReservation | null = null;

@@ -5,8 +5,8 @@
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { GrpcMethodImplementation, ServerCall } from "../net/grpc/server/server-call.ts";
-import { GrpcError } from "../net/grpc/status.ts";
-import { createStreamingMethod } from "../net/grpc/server/streaming-method.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import { createStreamingMethod, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import { NO_LEASE } from "../engine/kv/key-version.ts";
 import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
@@ -14,6 +14,9 @@ import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { DEFAULT_LOCK_TTL_SECONDS } from "../api/etcd/locks/queue.ts";
 import { isStateMachineError, shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
+import { waitForSignOfLife } from "../api/etcd/locks/rejoining.ts";
+import { reasonOf } from "../net/wire/error-codes.ts";
+import type { UpstreamStream } from "./upstream.ts";
 import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
 /** Sends a LeaseGrantRequest. */
@@ -55,46 +58,108 @@ export function relayBlockingCall(
   path: string,
   prepare?: (request: Buffer, call: ServerCall) => Promise<Buffer>,
 ): GrpcMethodImplementation {
+  const isWrite = prepare !== undefined;
   return createStreamingMethod(async (stream) => {
     for await (const message of stream) {
       const request = frameMessage((await prepare?.(message, stream.call)) ?? message);
-      let last: Buffer | null = null;
-      let attempts = 0;
-      let isObserving = false;
-      const { call } = stream;
-      const countResumed = (): number => Number(isObserving);
-      const relayed = leaders.relayToLeader(
-        { call, signal: stream.signal, countResumed },
-        path,
-        async (upstream) => {
-          attempts += 1;
-          upstream.call.send(request, true);
-          for await (const response of upstream) {
-            // Drop a duplicate: after a failover, Observe starts by repeating the value that the client already has.
-            const cursor = new MessageCursor(response);
-            const content = cursor.seekToTag(RESPONSE_PAYLOAD_TAG) ? cursor.readBytes() : response;
-            if (last?.equals(content) !== true) await stream.send(frameMessage(response));
-            last = content;
-            isObserving = prepare === undefined;
-          }
-        },
-      );
-      await relayed.catch((error: unknown) => {
-        // An earlier attempt may have added the client to the lock's queue, so a rejected retry leaves the outcome
-        // unknown.
-        const isDoubtful = prepare !== undefined && attempts > 1;
-        const isRefusal = error instanceof GrpcError && !shouldRetryForwardedCall(error);
-        throw isDoubtful && isRefusal && !isStateMachineError(error) ? ANSWER_LOST_ERROR : error;
-      });
-      if (!stream.signal.aborted) return;
-      // A leader removes a client's key from the lock's queue when it sees the call cancelled. This client cancelled
-      // while there was no leader, so its key may remain. To get the key removed, repeat the call at the next leader
-      // and cancel it.
-      const signal = AbortSignal.timeout(LEAVE_LOCK_QUEUE_TIMEOUT_MS);
-      leaders
-        .relayToLeader({ call, signal }, path, (upstream) => upstream.send(request))
-        .catch(ignoreGrpcError);
-      return;
+      return new BlockingCall(leaders, path, stream, request, isWrite).relay();
     }
   });
+}
+
+class BlockingCall {
+  readonly #leaders: LeaderStreamRelay;
+  readonly #path: string;
+  readonly #stream: ServerStream;
+  readonly #request: Buffer;
+  readonly #isWrite: boolean;
+  readonly #receivedAtMs = performance.now();
+  #attempts = 0;
+  /** Whether a member has authorized the call. Later attempts then need no valid token. */
+  #isAccepted = false;
+  /** Whether the latest attempt has found its key removed. */
+  #isKeyRemoved = false;
+  #lastContent: Buffer | null = null;
+
+  constructor(
+    leaders: LeaderStreamRelay,
+    path: string,
+    stream: ServerStream,
+    request: Buffer,
+    isWrite: boolean,
+  ) {
+    this.#leaders = leaders;
+    this.#path = path;
+    this.#stream = stream;
+    this.#request = request;
+    this.#isWrite = isWrite;
+  }
+
+  async relay(): Promise<void> {
+    const { call, signal } = this.#stream;
+    for (;;) {
+      await this.#relayToLeaders();
+      if (!this.#isKeyRemoved) return;
+      await waitForSignOfLife({ call, signal, ageMs: () => performance.now() - this.#receivedAtMs });
+      if (signal.aborted) return;
+    }
+  }
+
+  async #relayToLeaders(): Promise<void> {
+    const { call, signal } = this.#stream;
+    const downstream = { call, signal, countResumed: this.#countResumed };
+    const relayed = this.#leaders.relayToLeader(downstream, this.#path, (upstream) =>
+      this.#attempt(upstream),
+    );
+    await relayed.catch((error: unknown) => {
+      if (!this.#isWrite || !(error instanceof GrpcError)) throw error;
+      if (error.status === STATUS.unavailable) this.#leaveQueueAtNextLeader();
+      // An earlier attempt may have added the client to the lock's queue, so a rejected retry leaves the outcome
+      // unknown.
+      const isRefusal = !shouldRetryForwardedCall(error) && !isStateMachineError(error);
+      throw this.#attempts > 1 && isRefusal ? ANSWER_LOST_ERROR : error;
+    });
+    if (this.#isWrite && signal.aborted) this.#leaveQueueAtNextLeader();
+  }
+
+  readonly #countResumed = (): number => Number(this.#isAccepted);
+
+  async #attempt(upstream: UpstreamStream): Promise<void> {
+    this.#attempts += 1;
+    this.#isKeyRemoved = false;
+    upstream.onResponseHeaders = () => (this.#isAccepted = true);
+    upstream.call.send(this.#request, true);
+    try {
+      for await (const response of upstream) await this.#sendUnlessRepeated(response);
+    } catch (error) {
+      this.#isKeyRemoved = error instanceof GrpcError && reasonOf(error) === "lockKeyRemoved";
+      if (!this.#isKeyRemoved) throw error;
+    }
+  }
+
+  /** After a failover, Observe starts by repeating the value that the client already has. */
+  async #sendUnlessRepeated(response: Buffer): Promise<void> {
+    const cursor = new MessageCursor(response);
+    const content = cursor.seekToTag(RESPONSE_PAYLOAD_TAG) ? cursor.readBytes() : response;
+    if (this.#lastContent?.equals(content) !== true) await this.#stream.send(frameMessage(response));
+    this.#lastContent = content;
+  }
+
+  /**
+   * A leader removes a client's key from the lock's queue when it sees the call cancelled. This call has ended while
+   * there was no leader, so its key may remain. To get the key removed, repeat the call at the next leader and cancel it.
+   */
+  #leaveQueueAtNextLeader(): void {
+    if (this.#attempts === 0 || this.#isKeyRemoved) return;
+    const signal = AbortSignal.timeout(LEAVE_LOCK_QUEUE_TIMEOUT_MS);
+    const downstream = {
+      call: this.#stream.call,
+      signal,
+      countResumed: this.#countResumed,
+      outlastsLeaderLoss: true,
+    };
+    this.#leaders
+      .relayToLeader(downstream, this.#path, (upstream) => upstream.send(this.#request))
+      .catch(ignoreGrpcError);
+  }
 }

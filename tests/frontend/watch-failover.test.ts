@@ -124,6 +124,20 @@ describe("with an expired token", () => {
       expect((await observer.next()).kv.value.toString()).toBe("after");
     }));
 
+  test("a waiter for a lock, and an observer of an election without a leader, go on", () =>
+    withCluster(async (site) => {
+      const client = new SimEtcdApi(await startFrontend(site), { token: await logIn(site) });
+      await administer(site, "KV/Put", [1, "lock/1"]);
+      const waiter = client.start("Lock/Lock", { name: bytes("lock") });
+      const observer = client.start("Election/Observe", { name: bytes("election") });
+      await site.sleep(TOKEN_LIFETIME_MS + 1000);
+      await killLeader(site);
+      await administer(site, "KV/DeleteRange", [1, "lock/1"]);
+      await administer(site, "KV/Put", [1, "election/1"], [2, "first"]);
+      expect((await waiter.next()).key.toString()).toStartWith("lock/");
+      expect((await observer.next()).kv.value.toString()).toBe("first");
+    }));
+
   test.each(["member", "frontend"])("a new watch on the same stream is refused at a %s", (kind) =>
     withCluster(async (site) => {
       const [leader, follower = leader] = await leaderFirst(site);

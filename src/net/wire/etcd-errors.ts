@@ -19,6 +19,8 @@ export type ErrorReason =
   | "notProposed"
   /** A file of the member is damaged. */
   | "damaged"
+  /** The key of a waiting Lock or Campaign was removed, although its lease lives. */
+  | "lockKeyRemoved"
   | "noUser"
   | "invalidToken"
   | "overloaded"

@@ -21,6 +21,7 @@ import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
   findKeyWithLowestScore,
   joinLockQueueAndWaitUntilFirst,
+  reportAcceptanceToFrontend,
   serveCancellableUnaryCall,
 } from "./queue.ts";
 import { buildTxnToLeaveLockQueue, commitLockQueueTransaction, hasTxnSucceeded } from "./queue-writes.ts";
@@ -94,6 +95,7 @@ function createObserveMethod(context: EtcdContext): ServedMethod {
     await context.access.prepareLinearizableRead(stream.call, needs);
     requireNotStandby(context);
     const holder = authorizer.check(stream.call, needs);
+    reportAcceptanceToFrontend(stream.call);
     const loss = Promise.withResolvers<never>();
     const observer = new ElectionObserver(context, stream, range);
     const forget = authorizer.onPermissionsChanged(() => {

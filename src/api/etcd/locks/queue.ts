@@ -42,6 +42,7 @@ import {
   hasTxnSucceeded,
   removeKeyOfFailedCall,
 } from "./queue-writes.ts";
+import { KEY_REMOVED_ERROR, waitForSignOfLife, type WaitingCall } from "./rejoining.ts";
 
 /** The TTL of the lease that is granted when the client supplies none. */
 export const DEFAULT_LOCK_TTL_SECONDS = 60;
@@ -60,13 +61,6 @@ const INTERNAL_CALLER: StoreCaller = {
   remainingMs: null,
   record: new CallRecord(),
 };
-
-/** A call that waits in a queue. */
-export interface WaitingCall {
-  readonly call: ServerCall;
-  /** Aborted when the call will not be answered with the lock. The reason is the GrpcError that its client gets. */
-  readonly signal: AbortSignal;
-}
 
 /**
  * Returns the call's caller without its deadline. With a deadline, a write could time out and still commit, which
@@ -102,7 +96,9 @@ export function serveCancellableUnaryCall<Request>(
     void stream.whenAborted().then(() => ended.abort(CANCELLED_ERROR));
     const leaderLoss = rejectOnLeaderLoss(context, call);
     leaderLoss.catch((error: unknown) => ended.abort(error));
-    const served = context.waitingCalls.run(ended, () => serve(request, { call, signal: ended.signal }));
+    const receivedAtMs = context.clock.nowMs();
+    const waiting = { call, signal: ended.signal, ageMs: () => context.clock.nowMs() - receivedAtMs };
+    const served = context.waitingCalls.run(ended, () => serve(request, waiting));
     const response = await Promise.race([served, leaderLoss]);
     await stream.send(frameMessage(response));
   });
@@ -126,13 +122,15 @@ export async function joinLockQueueAndWaitUntilFirst(
     commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
   const hasLeaseEnded = (): boolean => !context.machine.store.leases.has(lease);
   for (let enqueued: Buffer | null = await join(); enqueued !== null;) {
+    reportAcceptanceToFrontend(waiting.call);
     const createRevision = await waitUntilFirst(context, waiting, name, key, enqueued);
     if (createRevision !== null)
       return { key, createRevision, lease, enqueuedAtRevision: revisionInResponseHeader(enqueued) };
     if (hasLeaseEnded()) return null;
-    // Another call with this lease has removed the key. The client may have made that call because it gave up on this
-    // connection. This call must then not join again, or it would take the lock for nobody.
+    // A PING would reach only the frontend, which must ask its own client.
+    if (isFromFrontend(waiting.call)) throw KEY_REMOVED_ERROR;
     await waitForSignOfLife(waiting);
+    waiting.signal.throwIfAborted();
     enqueued = await join().catch((error: unknown) => (hasLeaseEnded() ? null : Promise.reject(error)));
   }
   return null;
@@ -196,18 +194,16 @@ async function waitUntilFirst(
  */
 function frontendWillRetry({ call }: WaitingCall, error: GrpcError): boolean {
   const isRepeated = call.isConnectionLost || error.status === STATUS.unavailable;
-  return isRepeated && call.header(FRONTEND_WILL_RETRY_HEADER) !== null;
+  return isRepeated && isFromFrontend(call);
 }
 
-/** Resolves when the client has answered a PING. A cancellation that it has sent earlier has then arrived, too. */
-async function waitForSignOfLife({ call, signal }: WaitingCall): Promise<void> {
-  signal.throwIfAborted();
-  const { promise, resolve } = Promise.withResolvers<unknown>();
-  signal.addEventListener("abort", resolve);
-  call.pingClient(() => resolve(null));
-  await promise;
-  signal.removeEventListener("abort", resolve);
-  signal.throwIfAborted();
+function isFromFrontend(call: ServerCall): boolean {
+  return call.header(FRONTEND_WILL_RETRY_HEADER) !== null;
+}
+
+/** Tells a frontend, by the response headers, that a call is authorized. The frontend may then resume it at another member. */
+export function reportAcceptanceToFrontend(call: ServerCall): void {
+  if (isFromFrontend(call)) call.sendHeaders();
 }
 
 /** Returns the key in the range with the highest create revision below `before`, or null if there is none. */

@@ -81,8 +81,8 @@ class WatchStream implements ParentWatchStream {
   readonly #context: WatchContext;
   readonly #stream: ServerStream;
   readonly #watches = new Map<WatchId, WatchOnStream>();
-  /** The next id to try when a client creates a watch without choosing an id. */
   #requestedWatchCount = 0;
+  /** The next id to try when a client creates a watch without choosing an id. */
   #nextWatchId = 0;
   /** Counts how often queued events were dropped. A progress notification queued before a drop must not be sent. */
   #timesEventsWereDropped = 0;

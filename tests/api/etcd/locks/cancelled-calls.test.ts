@@ -1,7 +1,8 @@
 /** All calls with one lease share one key. So the cleanup after a cancelled call must not take the lock from another call. */
 import { expect, test } from "bun:test";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
-import { joinLockQueueAndWaitUntilFirst, type WaitingCall } from "../../../../src/api/etcd/locks/queue.ts";
+import { joinLockQueueAndWaitUntilFirst } from "../../../../src/api/etcd/locks/queue.ts";
+import type { WaitingCall } from "../../../../src/api/etcd/locks/rejoining.ts";
 import type { StoreCaller } from "../../../../src/api/etcd/store-access.ts";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
@@ -62,7 +63,7 @@ function newMember() {
       pingClient = (onAnswer: () => void) => onAnswer(),
     ) {
       const header = (name: string) => (name === "token" ? token : null);
-      const waiting = { signal, call: { header, pingClient } } as unknown as WaitingCall;
+      const waiting = { signal, call: { header, pingClient, connection: {} } } as unknown as WaitingCall;
       return joinLockQueueAndWaitUntilFirst(context, waiting, "lock", lease, "").then(
         (entry) => entry?.key ?? "no key",
         (error: Error) => error.message,

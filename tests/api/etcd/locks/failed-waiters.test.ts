@@ -42,3 +42,19 @@ test("a waiter that has failed with 'no leader' leaves the queue when the leader
     await site.sleep(5000);
     expect(await queueAt(leader)).toEqual(["lock/1"]);
   }));
+
+test("a waiter that has failed with 'no leader' at a frontend leaves the queue when the leader is back", () =>
+  withCluster(async (site) => {
+    const frontend = await startFrontend(site);
+    await holdLock(frontend);
+    const waiting = new SimEtcdApi(frontend, { hasleader: "true" }).start("Lock/Lock", WAITER);
+    await site.sleep(100);
+    const { unreachableHostsBySender } = site.network;
+    const hosts = site.machines.map(({ host }) => host);
+    for (const host of hosts) unreachableHostsBySender.set(host, hosts);
+    expect(await failure(waiting.next())).toBe("14 etcdserver: no leader");
+    await site.sleep(10_000);
+    unreachableHostsBySender.clear();
+    await site.sleep(10_000);
+    expect(await queueAt(frontend)).toEqual(["lock/1"]);
+  }));

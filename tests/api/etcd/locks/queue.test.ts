@@ -5,7 +5,8 @@ import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
-import { joinLockQueueAndWaitUntilFirst, type WaitingCall } from "../../../../src/api/etcd/locks/queue.ts";
+import { joinLockQueueAndWaitUntilFirst } from "../../../../src/api/etcd/locks/queue.ts";
+import type { WaitingCall } from "../../../../src/api/etcd/locks/rejoining.ts";
 
 test("L4: a server that is behind gives no lock to a client whose lease has ended meanwhile", async () => {
   const machine = new KvStateMachine();
@@ -26,7 +27,10 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
   const put = { kind: "put", key: "lock/1", value: "", lease: NO_LEASE, wantsFormer: false } as const;
   apply({ kind: "operation", operation: put });
   apply({ kind: "grantLease", lease: 2n, ttlSeconds: 10 });
-  const waiting = { signal: new AbortController().signal, call: {} } as WaitingCall;
+  const waiting = {
+    signal: new AbortController().signal,
+    call: { header: () => null },
+  } as unknown as WaitingCall;
   const rights = { authorOf: () => "" };
   const turn = joinLockQueueAndWaitUntilFirst(
     { machine, watchHub: hub, access, authorizer: rights } as unknown as EtcdContext,
