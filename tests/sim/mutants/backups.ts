@@ -50,7 +50,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "first-history-chosen",
-    seed: 2,
+    seed: 3,
     rule: "K3",
     violates: "Histories stay apart",
     what: "A point that several histories have is restored from the first of them.",

@@ -22,7 +22,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "denied-vote-counts",
-    seed: 1,
+    seed: 5,
     rule: "E1",
     violates: "Election Safety",
     what: "A candidate counts every reply as a vote.",
@@ -108,7 +108,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "half-is-a-majority",
-    seed: 7,
+    seed: 21,
     rule: "E1",
     violates: "Election Safety",
     what: "Half of an even number of votes wins an election.",

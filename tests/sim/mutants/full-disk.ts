@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const fullDiskMutants: readonly Mutant[] = [
   {
     name: "vote-acknowledged-while-full",
-    seed: 1,
+    seed: 3,
     rule: "P6",
     violates: "No crash",
     what: "A write that a full disk refused is reported as done.",
@@ -49,7 +49,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "unfinished-snapshot-left",
-    seed: 1,
+    seed: 2,
     rule: "P6",
     violates: "Bounded files",
     what: "A snapshot for which there was no disk space stays open, and on the disk.",

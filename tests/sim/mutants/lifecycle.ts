@@ -68,7 +68,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "copy-taken-for-damage",
-    seed: 2,
+    seed: 3,
     rule: "P20",
     violates: "Everything is served again",
     what: "The log of a copy must reach its mark.",

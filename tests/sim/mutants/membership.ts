@@ -38,7 +38,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "non-voter-commits",
-    seed: 5141,
+    seed: 3,
     rule: "M5",
     violates: "Durable on a majority before committed",
     what: "Entries on non-voters count as those on voters do.",

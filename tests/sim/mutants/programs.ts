@@ -17,6 +17,7 @@ const FAILOVERS: Mutant["focus"] = {
 export const programMutants: readonly Mutant[] = [
   {
     name: "vanished-key-ends-lock-call",
+    seed: 1,
     rule: "W9",
     violates: "No false error",
     caughtBy: "session is expired",
@@ -28,6 +29,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "stopping-member-leaves-lock-keys",
+    seed: 30,
     rule: "W9",
     violates: "Locks",
     caughtBy: "stays in the queue",
@@ -39,6 +41,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "resumed-watch-needs-fresh-token",
+    seed: 11,
     rule: "W10",
     violates: "No false error",
     caughtBy: "its token has expired",
@@ -50,6 +53,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "resume-splits-fragments",
+    seed: 2,
     rule: "W10",
     violates: "Watches",
     caughtBy: "between two fragments",
@@ -61,6 +65,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "pages-of-several-revisions",
+    seed: 2,
     rule: "L1",
     violates: "Revisions",
     what: "A frontend reads each page of a RangeStream at the newest revision.",
@@ -71,6 +76,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "lease-counted-from-answer",
+    seed: 1,
     rule: "W5",
     violates: "Leases",
     caughtBy: "relies on lease",
@@ -82,6 +88,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "archive-gets-limit-of-follower",
+    seed: 2,
     rule: "K9",
     violates: "Log is kept for archives",
     what: "A member keeps only as much log for an archive as for a follower, which could get a snapshot instead.",

@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const readMutants: readonly Mutant[] = [
   {
     name: "read-without-round",
-    seed: 2,
+    seed: 5,
     rule: "L1",
     violates: "Linearizable reads",
     what: "A leader answers a read without confirming that it still leads.",
@@ -16,7 +16,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "reads-before-noop",
-    seed: 1,
+    seed: 4,
     rule: "L2",
     violates: "Recovery",
     what: "A read at a new leader does not wait for the leader's no-op.",
@@ -37,7 +37,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "reads-not-answered-on-step-down",
-    seed: 3914,
+    seed: 2,
     rule: "C5",
     violates: "Pending requests are answered",
     what: "Pending reads get no answer when the leader steps down.",
@@ -48,7 +48,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "read-when-committed",
-    seed: 5,
+    seed: 4,
     rule: "L4",
     violates: "Linearizable reads",
     what: "A read is answered when its index is committed, not when it is applied.",

@@ -16,7 +16,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "truncates-matching-entries",
-    seed: 1,
+    seed: 7,
     rule: "R3",
     violates: "Durable on a majority before committed",
     what: "A follower replaces matching entries, and so drops those after an old, reordered request.",
@@ -87,7 +87,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "leader-drops-last-entry",
-    seed: 1,
+    seed: 3,
     rule: "R3",
     violates: "Leader Append-Only",
     what: "A leader removes the last of its uncommitted entries.",
@@ -99,7 +99,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "follower-stores-other-entry",
-    seed: 1,
+    seed: 3,
     rule: "R6",
     violates: "Log Matching",
     what: "A follower stores every entry as a no-op.",

@@ -43,7 +43,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "leaderless-member-restarts",
-    seed: 1,
+    seed: 2,
     rule: "B9",
     violates: "No exit loop",
     what: "A member starts again whenever it has no leader.",

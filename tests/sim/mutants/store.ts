@@ -16,7 +16,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "watch-splits-revision",
-    seed: 1,
+    seed: 5,
     rule: "W2",
     violates: "Watches",
     what: "A watch that catches up gets a part of a revision.",
@@ -49,7 +49,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "lease-shortened-by-next-leader",
-    seed: 3914,
+    seed: 3,
     rule: "W5",
     violates: "Leases",
     what: "A server that leads again uses the times of its earlier term.",

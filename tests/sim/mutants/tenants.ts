@@ -25,7 +25,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "write-only-sees-history",
-    seed: 1,
+    seed: 8,
     rule: "H4",
     violates: "Rights",
     what: "A right to write shows the history of the keys.",
