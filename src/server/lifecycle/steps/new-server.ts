@@ -112,7 +112,9 @@ export async function serveRpcsDuringStartup(
   const refusals = (service: ServiceName) =>
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = system.createLogger("server", String(id));
-  const retriedPaths = [...methodPathsWhere(({ isNative, service }) => !isNative || service === "Standby")];
+  const retriedPaths = [
+    ...methodPathsWhere(({ service }) => service !== "FrontEnd" && service !== "KeyValueStore"),
+  ];
   const guard = new AuthGuard({
     ...portAccessRules(newServer, options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false }),
     authenticator,
