@@ -142,7 +142,9 @@ export class EtcdCall {
     return this.#process.run(read).catch((error: unknown) => {
       if (!(error instanceof GrpcError)) throw error;
       if (!this.#isOpen) return;
-      const isFromServer = this.#stream.call.hasReceivedTrailers;
+      // A frontend passes on a member's reset as a status. It is judged like a reset from the member itself.
+      const isFromServer =
+        this.#stream.call.hasReceivedTrailers && !error.message.includes("reset the stream");
       if (isFromServer && error.status === STATUS.internal) throw error;
       if (!isFromServer || error.status === STATUS.unavailable || error.status === STATUS.deadlineExceeded)
         this.#checkFailureHasCause(error.message, options);
