@@ -16,6 +16,7 @@ import {
   guardAgainstReplacedDirectories,
   type DirectoryBoundFileSystem,
 } from "../engine/storage/fs/pinned-file-system.ts";
+import { syncDirectoryUntilFailure } from "../engine/storage/fs/failed-syncs.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
@@ -56,7 +57,8 @@ export async function openMemberFiles(
       ? null
       : fsyncMonitor.addFsyncMonitoringToMeter(path, metrics.engineMetrics.meterForFile(path)),
   );
-  const fs = guardAgainstReplacedDirectories(plainFs, [stateDirectory, files.directory]);
+  const guardedFs = guardAgainstReplacedDirectories(plainFs, [stateDirectory, files.directory]);
+  const fs = { ...guardedFs, syncDirectory: syncDirectoryUntilFailure(guardedFs) };
   const reserve = new DiskReserve(
     fs,
     files.directory,
@@ -117,7 +119,10 @@ async function openStorageFiles(
   const saved = await loadStartupAuthState(server, reserve.wrapToUseReserveWhenFull(fs), recovered);
   createSecret(server);
   const pinned = [stateDirectory, serverPaths(stateDirectory, id).directory];
-  const unmeteredFs = guardAgainstReplacedDirectories(system.createFileSystem(), pinned);
+  const unmeteredFs = {
+    ...guardAgainstReplacedDirectories(system.createFileSystem(), pinned),
+    syncDirectory: (path: string) => fs.syncDirectory(path),
+  };
   unmeteredFs.throwIfDirectoryReplaced();
   return {
     fs,

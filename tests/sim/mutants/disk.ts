@@ -47,6 +47,16 @@ export const diskMutants: readonly Mutant[] = [
     focus: BIT_FLIPS,
   },
   {
+    name: "failed-fsync-of-directory-forgotten",
+    seed: 95,
+    rule: "P5",
+    violates: "Recovery",
+    what: "After the fsync of a directory has failed for an optional file, a later one counts as a success.",
+    file: "src/server/files.ts",
+    find: ", syncDirectory: syncDirectoryUntilFailure(guardedFs) }",
+    replace: " }",
+  },
+  {
     name: "fsync-retried",
     seed: 1,
     rule: "P5",
