@@ -100,7 +100,7 @@ export class Tokens {
   }
 
   /**
-   * Returns the user to whom the token was issued. Throws GrpcError if the token is invalid, or if it has expired and
+   * Returns the user to whom the token was issued. Throws GrpcError if the token is invalid, or if this clock rejects it and
    * `mayHaveExpired` is false.
    */
   userForToken(token: string, mayHaveExpired: boolean = false): ByteString {
@@ -120,7 +120,7 @@ export class Tokens {
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
     if (aheadMs > MAX_CLOCK_SKEW_MS || wasClockSetBack(claim, this.#authAndStore))
       claim.isRejectedForClockSkew = true;
-    if (claim.isRejectedForClockSkew === true) throw etcdError("invalid auth token");
+    if (claim.isRejectedForClockSkew === true && !mayHaveExpired) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
     // RaftKV's own tokens carry the auth revision at which the password was set. An external JWT issuer uses the
     // current auth revision instead, which may be higher.

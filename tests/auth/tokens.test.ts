@@ -64,6 +64,13 @@ test("a token ends after a day", () => {
   expect(() => tokens.userForToken(token)).toThrow("invalid auth token");
 });
 
+test("a resumed stream keeps its token at a member whose clock is far behind", () => {
+  const { time, tokens, token } = loggedIn();
+  time.nowMs -= 1000 * DAY_MS;
+  expect(tokens.userForToken(token, true)).toBe("ann");
+  expect(() => tokens.userForToken(token)).toThrow("invalid auth token");
+});
+
 test("a token with any other character is refused", () => {
   const { tokens, token } = loggedIn();
   for (let at = 0; at < token.length; at += 1) {
