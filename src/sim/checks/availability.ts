@@ -2,6 +2,7 @@
  * Checks that clients get no false errors. While the simulator promises a healthy cluster, every call must be served,
  * also across the failure of one member or frontend, unless the client has called that very process.
  */
+import { ANSWER_LOST_ERROR } from "../../net/wire/etcd-errors.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { check } from "./violation.ts";
 
@@ -75,6 +76,12 @@ export class AvailabilityChecker {
     const disturbances = this.disturbancesSince(sentAtUs);
     if (disturbances === null || !this.#healthy.has(endpoint)) return;
     if (disturbances.some(({ target }) => target === endpoint || !this.#serversRecogniseRetries)) return;
+    // Servers that remember only a few calls may forget one before they have applied it.
+    if (
+      !this.#serversRecogniseRetries &&
+      describe().includes(ANSWER_LOST_ERROR.message.replace("etcdserver: ", ""))
+    )
+      return;
     const tookUs = this.#timeline.nowUs - sentAtUs;
     const hasTimedOut =
       tookUs + EARLY_TIMEOUT_US >= timeoutUs && (mayWait || timeoutUs < FAILOVER_TIMEOUT_US);
