@@ -3,6 +3,7 @@
  * see (rules H1 to H4).
  */
 import type { HistoryChange, ChangesPage } from "../../../engine/kv/history/history-types.ts";
+import { CLOCK_SKEW_TOLERANCE_MS } from "../../../engine/kv/history/time-search.ts";
 import { intersection, isEmptyRange, prefixKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../../../net/wire/history-codec.ts";
@@ -159,6 +160,10 @@ async function checkRevisionTimeLookup(client: DirectToServerClient): Promise<vo
   if (found === null || stampChecker.mayHaveLostStamps) return;
   const isRight = model.statesFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
+    // A member whose clock is far behind the newest revision cannot tell whether all clocks have jumped back (rule H7).
+    const isClockBehind =
+      (found.clockMs ?? Infinity) + CLOCK_SKEW_TOLERANCE_MS < stampChecker.revisionTimeMs(point.revision);
+    if (isClockBehind && found.outcome === "ambiguous") return true;
     if ("timeMs" in query && stampChecker.hasClockSteppedBack) {
       // After clocks have jumped back, a lookup by time may fail. If it returns revision R, the requested time must lie
       // between the timestamps of R and R + 1.
