@@ -39,9 +39,9 @@ export async function runMonitor(client: DirectToServerClient): Promise<void> {
 
 /** Puts or gets a key through the JSON gateway, as part of the linearizability check. */
 async function useKeyWithJson(cluster: SimCluster, endpoint: SimEndpoint, value: string): Promise<void> {
-  const { random, settings, timeline, history } = cluster;
+  const { random, settings, timeline, history, checks } = cluster;
   // The gateway takes no proof of the cluster's secret.
-  if (settings.tenants > 0) return;
+  if (settings.tenants > 0 || checks.stateMachineChecker.model.currentState.authState.isEnabled) return;
   const key = `k${random.int(1, settings.keys)}`;
   const invocation = { client: "json", key, invokedAt: timeline.nowUs };
   if (random.chance(0.5)) {
