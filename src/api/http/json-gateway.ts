@@ -28,6 +28,7 @@ import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponseConverter } from "./json-response.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
+import { metadataOfJsonRequest } from "./json-metadata.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
 const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
@@ -139,6 +140,7 @@ async function callGrpcMethod(
   const method = methodDefinitionCache.getOrInsertComputed(name, lookUpMethodDefinition);
   const { requestStream, responseStream } = method;
   const timeoutMs = jsonRequestTimeoutMs(request);
+  const metadata = metadataOfJsonRequest(request);
   const requests = await runOnScheduler(request, () => encodeGrpcRequests(method, request.body));
   throwIfDisconnected(request);
   const type = requireDefined(method.resolvedResponseType, "the method has a response");
@@ -148,8 +150,6 @@ async function callGrpcMethod(
     serve,
     jsonConversionQueue.get().clock,
   );
-  const token = request.header("authorization");
-  const metadata = token === null ? [] : ([["authorization", token]] as const);
   const responses = new JsonResponseConverter(type, form, {
     startCall: (handler) => client.call(`/${name}`, { timeoutMs, metadata }, handler),
     adjustBufferedBytes: request.chargeMemory,

@@ -11,7 +11,7 @@ export type MetadataValue = string | Uint8Array;
 export type Metadata = readonly (readonly [name: string, value: MetadataValue])[];
 
 /** Headers that belong to the protocol, not to the caller. */
-const PROTOCOL_HEADERS: ReadonlySet<string> = new Set([
+export const PROTOCOL_HEADERS: ReadonlySet<string> = new Set([
   "te",
   "content-type",
   "grpc-timeout",

@@ -22,6 +22,7 @@ async function putWithDeadline(serve: (call: ServerCall) => void, onHangUp = (_l
   return jsonGateway((each) => server.serve(each))({
     method: "POST",
     target: "/v3/kv/put",
+    headerNames: () => ["grpc-timeout"],
     header: (name) => (name === "grpc-timeout" ? `${TIMEOUT_MS}m` : null),
     body: Buffer.alloc(0),
     connection,

@@ -58,6 +58,7 @@ test.each([
     for (const method of ["GET", "OPTIONS"]) {
       const response = await handle({
         method,
+        headerNames: () => ["host", "origin"],
         target: "/version",
         header,
         body: Buffer.alloc(0),

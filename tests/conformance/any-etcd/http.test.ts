@@ -254,6 +254,7 @@ test("P11: a server whose disk hangs is alive, but neither healthy nor ready", a
   const request = {
     method: "GET",
     header: () => null,
+    headerNames: () => [],
     body: bytes(""),
     connection,
     responseEvents: connection,
@@ -279,6 +280,7 @@ test("properties that every object has are not paths", async () => {
       method: "GET",
       target,
       header: () => null,
+      headerNames: () => [],
       body,
       connection,
       responseEvents: exchange,
@@ -322,6 +324,7 @@ test("requests for metrics that arrive together are answered in separate turns o
     method: "GET",
     target: "/metrics",
     header: () => null,
+    headerNames: () => [],
     body: bytes(""),
     connection,
     responseEvents: connection,

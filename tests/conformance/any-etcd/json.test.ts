@@ -154,7 +154,14 @@ longTest("requests that arrive together do not delay everything else until all a
   const { server: connection } = createMemorySocketPair({});
   const compare = Array.from({ length: 9000 }, () => ({}));
   const body = Buffer.from(JSON.stringify({ compare, success: 1 }));
-  const request = { method: "POST", target: "/v3/kv/txn", header: () => null, body, connection };
+  const request = {
+    method: "POST",
+    target: "/v3/kv/txn",
+    header: () => null,
+    headerNames: () => [],
+    body,
+    connection,
+  };
   let turns = 0;
   const timer = setInterval(() => (turns += 1), 0);
   await Promise.all(
@@ -364,7 +371,13 @@ test("a response counts as held by its client until it is encoded", async () => 
   const server = new GrpcServer(serverOptions({ "/etcdserverpb.KV/Range": range }));
   const handle = jsonGateway((connection) => server.serve(connection));
   const { server: connection } = createMemorySocketPair({});
-  const request = { method: "POST", target: "/v3/kv/range", header: () => null, body: Buffer.alloc(0) };
+  const request = {
+    method: "POST",
+    target: "/v3/kv/range",
+    header: () => null,
+    headerNames: () => [],
+    body: Buffer.alloc(0),
+  };
   const held: number[] = [];
   await handle({
     ...request,

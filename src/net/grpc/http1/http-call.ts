@@ -85,6 +85,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       method,
       target,
       header,
+      headerNames: () => new Set(fields.map(({ name }) => name)),
       body: Buffer.concat(this.#body),
       connection: this.#connection,
       responseEvents: this,

@@ -27,6 +27,7 @@ export interface Http1RequestHead {
   readonly target: string;
   /** Returns a header's value, or null. `name` must be in lower case. */
   readonly header: (name: string) => string | null;
+  readonly headerNames: () => Iterable<string>;
   /** Whether the request uses HTTP/1.0, which has no chunked encoding. */
   readonly isHttp10: boolean;
 }
@@ -185,5 +186,11 @@ function parseHead(text: string): Http1RequestHead {
     const earlier = fields.get(name);
     fields.set(name, earlier === undefined ? value.trim() : `${earlier}, ${value.trim()}`);
   }
-  return { method, target, header: (name) => fields.get(name) ?? null, isHttp10: minor === "0" };
+  return {
+    method,
+    target,
+    header: (name) => fields.get(name) ?? null,
+    headerNames: () => fields.keys(),
+    isHttp10: minor === "0",
+  };
 }

@@ -17,6 +17,7 @@ export interface HttpRequest {
   readonly target: string;
   /** Returns a header's value, or null. `name` must be in lower case. */
   readonly header: (name: string) => string | null;
+  readonly headerNames: () => Iterable<string>;
   readonly body: Buffer;
   readonly connection: ByteStream;
   /** Emits "close" when the response is complete or the client cancels the request. */
