@@ -13,6 +13,7 @@ import { STATUS } from "../../net/grpc/status.ts";
 import { isPeerOnlyMethod, METHODS, RPC } from "../../net/methods.ts";
 import type { MethodDeclaration } from "../../net/declaration.ts";
 import type { FinishedCallPublisher } from "../load/finished-calls.ts";
+import { ClientVersionCounts } from "./client-versions.ts";
 
 /** The status names used in the `grpc_code` label, spelled as other gRPC servers spell them. */
 const GRPC_CODE_NAMES: ReadonlyMap<number, string> = new Map(
@@ -110,6 +111,7 @@ export class CallMetrics {
   finishedCallListener: Pick<FinishedCallPublisher, "reportCallEnded"> | null = null;
   readonly #peerTrafficOf: ((method: string) => TrafficCounters) | undefined;
   readonly #clientTraffic: TrafficCounters = { sentBytes: 0, receivedBytes: 0 };
+  readonly #clientVersions = new ClientVersionCounts();
   readonly #countersByPath = new Map<string, MethodCounters>();
   readonly #nowMs: () => number;
 
@@ -123,6 +125,8 @@ export class CallMetrics {
   begin(path: string, call: ServerCall): (status: number) => void {
     const calls = this.#getOrCreateCounters(path);
     calls.startedCount += 1;
+    if (calls.nameIfPeerMethod === null)
+      this.#clientVersions.count(call, calls.labels["grpc_type"] === "unary");
     const peerTraffic =
       calls.nameIfPeerMethod === null ? undefined : this.#peerTrafficOf?.(calls.nameIfPeerMethod);
     call.attachTrafficCounters(peerTraffic ?? this.#clientTraffic, calls.messageCounts);
@@ -244,8 +248,6 @@ export class CallMetrics {
     const duration = (name: string, method: string): Metric =>
       histogram(name, `How long ${method} takes.`, of(method)?.successLatency ?? new Histogram());
     const unary = all.filter(({ labels }) => labels["grpc_type"] === "unary");
-    const started = (calls: readonly MethodCounters[]): number =>
-      calls.reduce((sum, each) => sum + each.startedCount, 0);
     const durations = unary.filter(exportsLatency).flatMap(({ labels, successLatency, failureLatency }) => {
       const type = labels["grpc_method"] === "Compact" ? "Compaction" : (labels["grpc_method"] ?? "");
       return [successLatency, failureLatency].map(
@@ -257,10 +259,7 @@ export class CallMetrics {
       ([status]) => status !== STATUS.ok,
     );
     return [
-      counter("etcd_server_client_requests_total", "Calls of clients.", [
-        [{ client_api_version: "unknown", type: "unary" }, started(unary)],
-        [{ client_api_version: "unknown", type: "stream" }, started(all) - started(unary)],
-      ]),
+      counter("etcd_server_client_requests_total", "Calls of clients.", this.#clientVersions.samples()),
       histogram(
         "etcd_server_request_duration_seconds",
         "How long calls of clients take.",

@@ -15,7 +15,11 @@ function valuesOf(metrics: readonly Metric[], name: string, labels: object = {})
 
 function finish(metrics: CallMetrics, path: string, status: number, replyError: string | null = null): void {
   const record = Object.assign(new CallRecord(), { replyError });
-  metrics.begin(path, { record, attachTrafficCounters: () => {} } as unknown as ServerCall)(status);
+  metrics.begin(path, {
+    record,
+    header: () => null,
+    attachTrafficCounters: () => {},
+  } as unknown as ServerCall)(status);
 }
 
 test.each([
