@@ -361,9 +361,10 @@ export class ServerCall implements StreamListener {
     this.#markHandlerFinished();
   }
 
-  /** Ends the call with an error. */
+  /** Ends the call with an error. After the deadline, UNAVAILABLE becomes DEADLINE_EXCEEDED, because no retry can help. */
   fail(error: GrpcError): void {
-    this.#endWithError(error);
+    if (error.status === STATUS.unavailable && this.remainingMs === 0) this.failWithDeadlineExceeded();
+    else this.#endWithError(error);
     this.#markHandlerFinished();
   }
 
