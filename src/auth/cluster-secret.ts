@@ -157,9 +157,8 @@ export class ClusterSecret {
       return this.#cachedProofOfSecret.proof;
     const { host, port } = splitAddress(localhostToIpv4(address));
     const key = this.#readSecret();
-    if (key === null) return null;
     const isValidForHost = this.isGiven || isLoopback(host) || isSocketPath(host);
-    const proof = isValidForHost ? computeHmacProof(key, host, port, timeMs) : null;
+    const proof = key !== null && isValidForHost ? computeHmacProof(key, host, port, timeMs) : null;
     this.#cachedProofOfSecret = { address, timeMs, proof };
     return proof;
   }
@@ -192,6 +191,8 @@ export class ClusterSecret {
   /** Returns the secret, reading its file on first use. Returns null if the file is unreadable or too short. */
   #readSecret(): string | null {
     if (this.#secret !== null || this.#path === null) return this.#secret;
+    // A frontend on another machine never gets the file, and a failed read is slow.
+    if (!existsSync(this.#path)) return null;
     try {
       const text = parseClusterSecret(readFileSync(this.#path));
       if (text.length >= MIN_SECRET_LENGTH) this.#secret = text;

@@ -33,7 +33,7 @@ export class HeaderEncoder {
    */
   encode(fixed: CacheableHeaders, others: readonly HeaderField[] = []): Buffer {
     const block = this.#cachedBlocks.get(fixed) ?? this.#encodeCacheable(fixed);
-    return others.length === 0 ? block : Buffer.concat([block, encodeWithoutTable(others)]);
+    return others.length === 0 ? block : appendLiterals(block, others);
   }
 
   #encodeCacheable(fields: CacheableHeaders): Buffer {
@@ -68,14 +68,31 @@ export class HeaderEncoder {
   }
 }
 
-function encodeWithoutTable(fields: readonly HeaderField[]): Buffer {
-  const bytes: number[] = [];
+/** Returns `block`, followed by the fields as literals that are not added to the table. */
+function appendLiterals(block: Buffer, fields: readonly HeaderField[]): Buffer {
+  let maxBytes = block.length;
+  // The size that HPACK assigns to a field has ample room for its type and both lengths.
+  for (const field of fields) maxBytes += field.hpackSizeBytes;
+  const bytes = Buffer.allocUnsafe(maxBytes);
+  bytes.set(block);
+  let at = block.length;
   for (const { name, value } of fields) {
-    writeInteger(bytes, 0x00, 4, 0);
-    writeString(bytes, name);
-    writeString(bytes, value);
+    bytes[at] = 0;
+    at = copyString(bytes, copyString(bytes, at + 1, name), value);
   }
-  return Buffer.from(bytes);
+  return bytes.subarray(0, at);
+}
+
+/** Writes a string with its length, and returns the offset after it. */
+function copyString(bytes: Buffer, offset: number, text: string): number {
+  let at = offset;
+  if (text.length < 0x7f) bytes[at++] = text.length;
+  else {
+    const length: number[] = [];
+    writeInteger(length, 0x00, 7, text.length);
+    for (const byte of length) bytes[at++] = byte;
+  }
+  return at + bytes.write(text, at, "latin1");
 }
 
 function writeInteger(bytes: number[], pattern: number, prefixBits: number, value: number): void {
