@@ -4,10 +4,11 @@ import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import type { RpcClient } from "../net/rpc-client.ts";
 import { services, type ServiceName } from "../net/wire/definition.ts";
 import type { CallContext } from "./rpc-server.ts";
+import { frameMessage } from "../net/grpc/message.ts";
 
 /**
  * Calls a member with the credentials of the client that made `call`. Rejects with the member's GrpcError, so that its
- * status reaches that client.
+ * status reaches that client. An encoded request gets an encoded response.
  */
 export async function callMemberOnBehalfOfClient(
   {
@@ -25,9 +26,13 @@ export async function callMemberOnBehalfOfClient(
   );
   const options = { timeoutMs, metadata: authenticator.forwardingCredentialsOf(call)(member.address) };
   const answer = await new Promise<Buffer>((resolve, reject) => {
-    sendUnaryRequest(member.grpc, path, frameRequest(args), options, (bytes, { error }) =>
-      bytes === null ? reject(error) : resolve(bytes),
+    sendUnaryRequest(
+      member.grpc,
+      path,
+      args instanceof Uint8Array ? frameMessage(args) : frameRequest(args),
+      options,
+      (bytes, { error }) => (bytes === null ? reject(error) : resolve(bytes)),
     );
   });
-  return responseDeserialize(answer);
+  return args instanceof Uint8Array ? answer : responseDeserialize(answer);
 }

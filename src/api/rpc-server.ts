@@ -171,7 +171,7 @@ export class RpcServer {
     });
   }
 
-  addService<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
+  addService<S extends ServiceName>(name: S, handlers: Partial<Handlers<S>>): void {
     const declared: Readonly<Record<string, MethodDeclaration>> = RPC[name];
     for (const [method, handler] of Object.entries(handlers)) {
       const rpc = requireDefined(declared[method], `no RPC ${name}.${method}`);

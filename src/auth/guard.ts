@@ -6,6 +6,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import {
   cachedIdentityOf,
   isUntrustedClient,
+  TOKEN_RENEWAL_HEADER,
   type CallWithCallerInfo,
   type CallerIdentity,
   type Authenticator,
@@ -19,7 +20,7 @@ export interface UserAuthView {
   /** Returns whether a user has the role root. */
   isRoot(user: ByteString): boolean;
   /** Returns the name of the user to whom a token was issued. Throws GrpcError if the token is invalid. */
-  userForToken(token: string, mayHaveExpired?: boolean): ByteString;
+  userForToken(token: string, mayHaveExpired?: boolean, proofOfRenewal?: string | null): ByteString;
 }
 
 /** The authentication state of a process that belongs to no cluster yet, or has no users. */
@@ -146,7 +147,12 @@ export class AuthGuard {
     const identity = this.authenticator.identify(
       call,
       isEnabled
-        ? (token) => authority.userForToken(token, this.authenticator.resumedStreamCountOf(call) > 0)
+        ? (token) =>
+            authority.userForToken(
+              token,
+              this.authenticator.resumedStreamCountOf(call) > 0,
+              call.header(TOKEN_RENEWAL_HEADER),
+            )
         : null,
     );
     if (!isAllowed(needed, identity, authority)) throw accessDeniedError(path, needed, identity);

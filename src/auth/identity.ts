@@ -56,6 +56,11 @@ const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
  */
 export const RESUMED_STREAMS_HEADER = "raftkv-resumes";
 /**
+ * Carries a proof that the call's token was renewed (tokens.ts). If a request to WhoAmI has this header, the response has
+ * it too, with a new proof.
+ */
+export const TOKEN_RENEWAL_HEADER = "raftkv-renewal";
+/**
  * Methods that are forwarded with the client's address. The member needs the address to throttle logins, to account for
  * load, and to record who caused a revision or an event.
  */
@@ -124,6 +129,11 @@ export class Authenticator {
   /** The dialer for calls that this process makes on its own behalf, with server privileges. */
   readonly privilegedDialer: Dialer;
   readonly secretProverAndVerifier: SecretProverAndVerifier;
+  /**
+   * Called when a call's token is used to forward a request. Returns a proof of the token's renewal, or null. The member
+   * or frontend sets it once it can obtain such proofs.
+   */
+  recordTokenUse: (call: CallWithCallerInfo) => string | null = () => null;
   readonly #ownCertificate: X509Certificate | null;
   /** The metadata attached to forwarded calls of unauthenticated clients. */
   readonly #anonymousMetadata: Metadata;
@@ -229,7 +239,9 @@ export class Authenticator {
     const named = this.#claimedIdentity(call) ?? ANONYMOUS;
     if (named.kind === "server") return this.privilegedDialer.credentials;
     const token = tokenOf(call);
-    const tokens: Metadata = token === null ? NO_METADATA : [["token", token]];
+    const proof = token === null ? null : this.recordTokenUse(call);
+    let tokens: Metadata = token === null ? NO_METADATA : [["token", token]];
+    if (proof !== null) tokens = [...tokens, [TOKEN_RENEWAL_HEADER, proof]];
     if (named.kind === "user")
       return (address) => [
         ...this.#identityClaimHeaders(address, `${ACT_AS_USER_PREFIX}${named.name}`),

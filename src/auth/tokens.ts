@@ -3,6 +3,9 @@
  * signing key is replicated, so every member can verify every token. Tokens therefore survive restarts, failovers and role
  * changes, but a password change invalidates them. If JWT keys are configured (jwt.ts), a token is a JWT with etcd's
  * claims.
+ *
+ * As in etcd, each use restarts the lifetime of a token, unless it is a JWT. Only the member that sees the use knows of
+ * it. That member can sign a proof of the renewal, with which the token stays valid at the others.
  */
 import { createHmac, hash, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
@@ -17,6 +20,9 @@ import type { JwtSignerAndVerifier } from "./jwt.ts";
 
 /** The size of the token cache. Verifying a signature takes 5 µs, and clients send the same token with each call. */
 const TOKEN_CACHE_SIZE = 1024;
+
+/** A full cache may forget an extension of less than this share of a token's lifetime. */
+const MIN_KEPT_EXTENSION_SHARE = 0.01;
 
 /** The tolerated clock skew: how far in the future a token's issue time may lie. */
 const MAX_CLOCK_SKEW_MS = 60_000;
@@ -35,6 +41,8 @@ interface TokenClaims {
   /** The auth revision in the token. A password change after this revision invalidates the token. */
   readonly authRevision: number;
   expiresMs: number;
+  /** How much later than its signed expiry the token expires, because it has been used. */
+  extensionMs?: number;
   /** When the token was issued or renewed. Null in tokens from release 0.3. */
   issuedMs: number | null;
   /**
@@ -49,8 +57,6 @@ interface TokenClaims {
 }
 
 export interface TokenOptions {
-  /** Whether each use of a token restarts its lifetime. Other servers do not learn of the renewal. */
-  readonly isRenewedByUse?: boolean;
   readonly jwt?: JwtSignerAndVerifier;
 }
 
@@ -101,9 +107,9 @@ export class Tokens {
 
   /**
    * Returns the user to whom the token was issued. Throws GrpcError if the token is invalid, or if this clock rejects it and
-   * `mayHaveExpired` is false.
+   * `mayHaveExpired` is false. `proof` is a result of `proofOfRenewal` at any member.
    */
-  userForToken(token: string, mayHaveExpired: boolean = false): ByteString {
+  userForToken(token: string, mayHaveExpired: boolean = false, proof: string | null = null): ByteString {
     const { tokenKey, users } = this.#authAndStore.auth;
     const hasNoKey = tokenKey === DUMMY_TOKEN_SIGNING_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
@@ -115,6 +121,7 @@ export class Tokens {
     const nowMs = this.#nowMs();
     const passwordRevision = claim === null ? undefined : users.get(claim.user)?.passwordRevision;
     if (claim === null || passwordRevision === undefined) throw etcdError("invalid auth token");
+    if (claim.expiresMs <= nowMs && proof !== null) this.#renewByProof(claim, token, proof, tokenKey);
     const hasExpired = claim.expiresMs <= nowMs;
     if (hasExpired && !mayHaveExpired) throw etcdError("invalid auth token");
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
@@ -129,11 +136,36 @@ export class Tokens {
         ? claim.authRevision === passwordRevision
         : claim.authRevision >= passwordRevision;
     if (!isCurrent) throw etcdError("invalid auth token");
-    if (this.#options.isRenewedByUse === true && !hasExpired) {
-      claim.issuedMs = nowMs;
-      claim.expiresMs = nowMs + this.#lifetimeMs;
-    }
+    if (this.#options.jwt === undefined && !hasExpired) this.#renew(claim, nowMs);
     return claim.user;
+  }
+
+  /**
+   * Returns "LIFETIME.TIME.SIGNATURE", which proves when this member last accepted the token. Returns null if the token
+   * is not valid here, or cannot be renewed.
+   */
+  proofOfRenewal(token: string): string | null {
+    const claim = this.#verifiedTokens.get(token);
+    if (claim?.extensionMs === undefined || claim.isRejectedForClockSkew || claim.expiresMs <= this.#nowMs())
+      return null;
+    const usedMs = Math.floor(claim.issuedMs ?? 0);
+    return `${this.#lifetimeMs}.${usedMs}.${signatureOf(`${token}.${usedMs}`, this.#cachedSigningKey ?? "")}`;
+  }
+
+  #renewByProof(claim: TokenClaims, token: string, proof: string, key: string): void {
+    const [, usedMs = "", signature = ""] = proof.split(".");
+    const nowMs = this.#nowMs();
+    const isCurrent =
+      Number(usedMs) + this.#lifetimeMs > nowMs && Number(usedMs) <= nowMs + MAX_CLOCK_SKEW_MS;
+    if (isCurrent && this.#options.jwt === undefined && hasSignature(`${token}.${usedMs}`, signature, key))
+      this.#renew(claim, Number(usedMs));
+  }
+
+  #renew(claim: TokenClaims, usedMs: number): void {
+    const expiresMs = usedMs + this.#lifetimeMs;
+    claim.extensionMs = (claim.extensionMs ?? 0) + expiresMs - claim.expiresMs;
+    claim.issuedMs = usedMs;
+    claim.expiresMs = expiresMs;
   }
 
   #verifyAndCache(token: string, key: string): TokenClaims | null {
@@ -147,13 +179,15 @@ export class Tokens {
 
   /**
    * Evicts cached tokens. Two kinds of tokens stay until they expire, because only the cache knows their state:
-   * - With `isRenewedByUse`, each use extends a token's lifetime. Eviction would lose the extension.
+   * - A token that use has extended. Eviction would lose the extension. A tiny one may be lost, because the tokens of
+   *   short-lived programs would otherwise fill the memory.
    * - A token that was rejected for clock skew must stay rejected. After eviction, it could be accepted again.
    */
   #evictTokens(): void {
     const nowMs = this.#nowMs();
-    for (const [token, { expiresMs, isRejectedForClockSkew }] of this.#verifiedTokens)
-      if (expiresMs <= nowMs || !(isRejectedForClockSkew || this.#options.isRenewedByUse))
+    const minExtensionMs = MIN_KEPT_EXTENSION_SHARE * this.#lifetimeMs;
+    for (const [token, { expiresMs, isRejectedForClockSkew, extensionMs = 0 }] of this.#verifiedTokens)
+      if (expiresMs <= nowMs || !(isRejectedForClockSkew || extensionMs > minExtensionMs))
         this.#verifiedTokens.delete(token);
     this.#cacheSizeAtNextEviction = Math.max(TOKEN_CACHE_SIZE, 2 * this.#verifiedTokens.size);
   }
@@ -186,9 +220,7 @@ function parseLoginClaim(revision: unknown, timeMs: number | null): StoreRevisio
 
 function verifyNativeToken(token: string, key: string): TokenClaims | null {
   const [content = "", signature = "", ...more] = token.split(".");
-  const expected = Buffer.from(signatureOf(content, key));
-  const given = Buffer.from(signature);
-  if (more.length > 0 || given.length !== expected.length || !timingSafeEqual(given, expected)) return null;
+  if (more.length > 0 || !hasSignature(content, signature, key)) return null;
   return decodeTokenClaims(Buffer.from(content, "base64url"));
 }
 
@@ -247,6 +279,17 @@ function verifyJwt(jwt: JwtSignerAndVerifier, token: string, key: string): Token
  */
 function deriveJwtClusterClaim(key: string): string {
   return hash("sha256", `cluster ${key}`, "base64url").slice(0, 16);
+}
+
+/** Returns how long the member that has signed a proof of renewal keeps an unused token valid. */
+export function tokenLifetimeMsOfProof(proof: string): number {
+  return Number.parseInt(proof, 10);
+}
+
+function hasSignature(content: string, signature: string, key: string): boolean {
+  const expected = Buffer.from(signatureOf(content, key));
+  const given = Buffer.from(signature);
+  return given.length === expected.length && timingSafeEqual(given, expected);
 }
 
 function signatureOf(content: string, key: string): string {

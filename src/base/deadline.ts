@@ -24,20 +24,18 @@ export function remainingMs(deadline: Deadline): number {
   return Math.max(0, deadline - performance.now());
 }
 
-/** Returns the server-side timeout of a call (see `serverSideTimeoutMs`), and the resulting deadline if the call starts now. */
-export function callTimeLimitFromNow(callerMs: number | null, defaultMs: number): CallTimeLimit {
-  const ms = serverSideTimeoutMs(callerMs, defaultMs);
-  return { timeoutMs: ms, deadline: deadlineIn(ms) };
-}
-
 /**
- * Returns the server-side timeout for a caller whose own timeout is `callerMs` (null if none). It is slightly shorter,
- * so that the error reaches the caller in time: 5,000 ms becomes 4,900 ms, and 50 ms becomes 40 ms.
+ * Returns the server-side time limit of a call that starts now, for a caller whose own timeout is `callerMs` (null if
+ * none). It is shorter by `marginMs`, so that an error reaches the caller in time: 5,000 ms becomes 4,900 ms, and 10 ms
+ * becomes 9 ms.
  */
-export function serverSideTimeoutMs(callerMs: number | null, defaultMs: number): number {
-  if (callerMs === null) return Math.min(defaultMs, MAX_CALL_TIMEOUT_MS);
-  const marginMs = Math.min(100, Math.max(10, callerMs / 10));
-  return Math.min(Math.max(0, callerMs - marginMs), MAX_CALL_TIMEOUT_MS);
+export function callTimeLimitFromNow(
+  callerMs: number | null,
+  defaultMs: number,
+): CallTimeLimit & { readonly marginMs: number } {
+  const marginMs = Math.min(100, (callerMs ?? 0) / 10);
+  const timeoutMs = Math.min((callerMs ?? defaultMs) - marginMs, MAX_CALL_TIMEOUT_MS);
+  return { timeoutMs, deadline: deadlineIn(timeoutMs), marginMs };
 }
 
 /**

@@ -1,5 +1,5 @@
 /**
- * Relays a member's response to an etcd client within the client's memory budget (net/grpc/http2/memory-semaphore.ts).
+ * Relays a member's response to a client within the client's memory budget (net/grpc/http2/memory-semaphore.ts).
  * The response's first bytes give its size, which decides how it is relayed:
  *
  *   up to 4 MiB   The response is buffered, so the call can be retried if the member fails.
@@ -16,15 +16,16 @@
 import { crc32 } from "node:zlib";
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
-import { lengthPrefixOf, sendMessage } from "../net/grpc/message.ts";
+import { lengthPrefixOf } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
-import { GrpcError, STATUS, isDataLoss } from "../net/grpc/status.ts";
+import { GrpcError, isDataLoss } from "../net/grpc/status.ts";
 import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
 import { revisionInResponseHeader } from "../api/etcd/header.ts";
-import type { ReadRevisionRewriter } from "../api/etcd/kv/repeated-read.ts";
-import type { StreamedResponse } from "./streamed-response.ts";
-import { LARGE_RESPONSE_HTTP2_WINDOW_BYTES, type ResponseTransferPolicy } from "./router.ts";
+import { isReadOnlyTxn, REVISION_REWRITERS_BY_RPC_PATH } from "../api/etcd/kv/repeated-read.ts";
+import { RPC } from "../net/methods.ts";
+import { LARGE_RESPONSE_HTTP2_WINDOW_BYTES, type StreamedResponse } from "./streamed-response.ts";
+import type { ForwardedCallReply, RoutedCall, Router } from "./router.ts";
 
 const MAX_BUFFERED_BYTES = 4 * 1024 * 1024;
 const MAX_BUFFERED_NON_RESUMABLE_BYTES = 64 * 1024 * 1024;
@@ -32,73 +33,59 @@ const MAX_BUFFERED_NON_RESUMABLE_BYTES = 64 * 1024 * 1024;
 /** How many times one response may be resumed from another member. */
 const MAX_RESUMES_PER_RESPONSE = 5;
 
-const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
-
-export interface RelayedCall {
-  readonly call: ServerCall;
-  readonly request: Buffer;
-  /** Sends a request to the cluster. Rejects with GrpcError. */
-  readonly sendUpstream: (
-    request: Buffer,
-    buffering: ResponseTransferPolicy,
-  ) => Promise<Buffer | StreamedResponse>;
-  /** Returns whether the call is read-only. Called only for large responses. */
-  readonly isReadOnly: () => boolean;
-  /**
-   * If a member fails in the middle of a response, this function builds the request for the next member. The new
-   * request asks for the revision of the interrupted response. Null if the method cannot resume.
-   */
-  readonly rewriteRequestToResume: ReadRevisionRewriter | null;
+/**
+ * Forwards the request, and relays the response to the client. If there is none, `answerOtherwise` must end the call. Any
+ * error other than GrpcError is a bug, and ends the process.
+ */
+export async function relayAnswer(
+  router: Router,
+  routed: RoutedCall,
+  answerOtherwise: (reply: ForwardedCallReply) => void,
+): Promise<void> {
+  const { call, request } = routed;
+  const shouldBuffer = (bytes: number): boolean =>
+    bytes <= SMALL_RESPONSE_BYTES ||
+    (isBuffered(routed, bytes) &&
+      (!isReadOnly(routed) || call.memory.reserveForProxiedResponse(bytes, request.length)));
+  for (let usesDedicatedConnection = false; ;) {
+    const reply = await router.forward(routed, { shouldBuffer, usesDedicatedConnection });
+    const { value, arriving } = reply;
+    if (value !== undefined) return call.reply(value);
+    if (arriving === undefined) return answerOtherwise(reply);
+    const isLong = !isBuffered(routed, arriving.totalMessageBytes);
+    // The reservation for the response may not be granted at once. A read can drop its response and fetch it again
+    // later. A write cannot, so its stream's buffer takes memory even without the grant. Add that buffer to the
+    // handler's reservation, so that it counts against the client's budget right away.
+    if (isLong)
+      call.memory.reserveForProxiedResponse(
+        LARGE_RESPONSE_HTTP2_WINDOW_BYTES,
+        request.length + (isReadOnly(routed) ? 0 : LARGE_RESPONSE_HTTP2_WINDOW_BYTES),
+      );
+    if (isLong && (usesDedicatedConnection || !isReadOnly(routed)))
+      return streamResponseToClient(router, routed, arriving).then(
+        () => call.end(),
+        (error: unknown) => {
+          if (!(error instanceof GrpcError)) throw error;
+          if (isDataLoss(error)) call.abortMidMessage(error, isReadOnly(routed));
+          call.fail(error);
+        },
+      );
+    arriving.upstreamCall.cancel();
+    await call.memory.waitForResponseMemory(0);
+    usesDedicatedConnection = isLong;
+  }
 }
 
-/**
- * Forwards the request and relays the response, or a GrpcError, to the client. Any other error is a bug, and ends the
- * process.
- */
-export async function relayAnswer(relayed: RelayedCall): Promise<void> {
-  const { call, request, sendUpstream, isReadOnly, rewriteRequestToResume } = relayed;
-  const isBuffered = (bytes: number): boolean =>
+function isReadOnly({ route, kind, request }: RoutedCall): boolean {
+  return kind !== "write" || (route.path === RPC.KV.Txn.path && isReadOnlyTxn(new MessageCursor(request)));
+}
+
+function isBuffered(routed: RoutedCall, bytes: number): boolean {
+  const cannotResume = !REVISION_REWRITERS_BY_RPC_PATH.has(routed.route.path);
+  return (
     bytes <= MAX_BUFFERED_BYTES ||
-    (bytes <= MAX_BUFFERED_NON_RESUMABLE_BYTES && rewriteRequestToResume === null && isReadOnly());
-  const takesWhole = (bytes: number): boolean =>
-    bytes <= SMALL_RESPONSE_BYTES ||
-    (isBuffered(bytes) && (!isReadOnly() || call.memory.reserveForProxiedResponse(bytes, request.length)));
-  try {
-    for (let hasOwnConnection = false; ;) {
-      const answer = await sendUpstream(request, {
-        shouldBuffer: takesWhole,
-        usesDedicatedConnection: hasOwnConnection,
-      });
-      if (answer instanceof Uint8Array) {
-        sendMessage(call, answer);
-        break;
-      }
-      const isLong = !isBuffered(answer.totalMessageBytes);
-      // The reservation for the response may not be granted at once. A read can drop its response and fetch it again
-      // later. A write cannot, so its stream's buffer takes memory even without the grant. Add that buffer to the
-      // handler's reservation, so that it counts against the client's budget right away.
-      if (isLong)
-        call.memory.reserveForProxiedResponse(
-          LARGE_RESPONSE_HTTP2_WINDOW_BYTES,
-          request.length + (isReadOnly() ? 0 : LARGE_RESPONSE_HTTP2_WINDOW_BYTES),
-        );
-      if (isLong && (hasOwnConnection || !isReadOnly())) {
-        await streamResponseToClient(relayed, answer).catch((error: unknown) => {
-          if (error instanceof GrpcError && isDataLoss(error)) call.abortMidMessage(error, isReadOnly());
-          throw error;
-        });
-        break;
-      }
-      answer.upstreamCall.cancel();
-      await call.memory.waitForResponseMemory(0);
-      if (call.isOver) throw CANCELLED;
-      hasOwnConnection = isLong;
-    }
-    call.end();
-  } catch (error) {
-    if (!(error instanceof GrpcError)) throw error;
-    call.fail(error);
-  }
+    (bytes <= MAX_BUFFERED_NON_RESUMABLE_BYTES && cannotResume && isReadOnly(routed))
+  );
 }
 
 /** The length and checksum of the response bytes sent so far, excluding the header, which differs between members. */
@@ -108,9 +95,12 @@ interface RelayProgress {
 }
 
 async function streamResponseToClient(
-  { call, request, sendUpstream, isReadOnly, rewriteRequestToResume }: RelayedCall,
+  router: Router,
+  routed: RoutedCall,
   first: StreamedResponse,
 ): Promise<void> {
+  const { call, route } = routed;
+  const atRevision = REVISION_REWRITERS_BY_RPC_PATH.get(route.path);
   const header = encodedHeaderField(first);
   const sent: RelayProgress = { relayedBytes: 0, checksumOfRelayedBytes: 0 };
   call.send(Buffer.concat([lengthPrefixOf(first.totalMessageBytes), header]));
@@ -121,21 +111,17 @@ async function streamResponseToClient(
   ) {
     if (
       call.isOver ||
-      rewriteRequestToResume === null ||
-      !isReadOnly() ||
+      atRevision === undefined ||
+      !isReadOnly(routed) ||
       continuations === MAX_RESUMES_PER_RESPONSE
     )
       throw ANSWER_LOST_ERROR;
-    const again = rewriteRequestToResume(request, revisionInResponseHeader(header));
-    const next = await sendUpstream(again, {
-      shouldBuffer: () => false,
-      usesDedicatedConnection: true,
-    }).catch((error: unknown) => {
-      // The resent request asks for a specific revision, so it can fail with errors such as "compacted". The frontend
-      // chose that revision, not the client, so tell the client only that the answer was lost.
-      throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST_ERROR : error;
-    });
-    if (next instanceof Uint8Array) throw ANSWER_LOST_ERROR;
+    const request = atRevision(routed.request, revisionInResponseHeader(header));
+    const transfer = { shouldBuffer: () => false, usesDedicatedConnection: true };
+    const { arriving: next, status } = await router.forward({ ...routed, request }, transfer);
+    // The resent request asks for a specific revision, so it can fail with errors such as "compacted". The frontend
+    // chose that revision, not the client, so tell the client only that the answer was lost.
+    if (next === undefined) throw status !== undefined && isDataLoss(status) ? status : ANSWER_LOST_ERROR;
     answer = next;
     if (next.totalMessageBytes - encodedHeaderField(next).length === first.totalMessageBytes - header.length)
       continue;

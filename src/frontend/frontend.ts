@@ -37,7 +37,9 @@ import {
   type ServerProcessManager,
 } from "../api/native/frontend-service.ts";
 import { MembershipProxy } from "../leader-proxy/membership.ts";
-import { createGetAndPutHandlers, Router } from "./router.ts";
+import { nativeRoutes } from "./native-routes.ts";
+import { Router } from "./router.ts";
+import { TokenRenewals } from "./token-renewals.ts";
 import { createCompareMembersHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";
 import { journalService } from "../api/journal/journal-service.ts";
@@ -218,6 +220,8 @@ async function startFrontendServices(
   servers: ServerProcessManager,
 ): Promise<Pick<RpcServer, "drain" | "close">> {
   const router = new Router({ currentCluster: current, limits: config.limits, ...config.frontEnd });
+  const renewals = new TokenRenewals(current);
+  authenticator.recordTokenUse = (call) => renewals.recordUse(call);
   const membership = new MembershipProxy(current);
   const calls = new CallMetrics();
   const log = createLogger("frontend");
@@ -237,7 +241,9 @@ async function startFrontendServices(
   // users that the servers have saved on disk.
   const users = { auth: new AuthState() };
   const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
-  const authority = createUserAuthView(users, (token) => tokens.userForToken(token));
+  const authority = createUserAuthView(users, (token) =>
+    tokens.userForToken(token, false, renewals.proofFor(token)),
+  );
   const guard = new AuthGuard({
     isEncrypted,
     authenticator,
@@ -265,7 +271,6 @@ async function startFrontendServices(
   const service = frontEndService({
     handleTimelineRpc: journalService(current, null).Timeline,
     currentCluster: current,
-    keyHandlers: createGetAndPutHandlers(router),
     handleCompareMembersRpc: createCompareMembersHandler(current, systemClock, null),
     membership,
     serverManager: servers,
@@ -278,7 +283,8 @@ async function startFrontendServices(
   rpcServer.addService("Journal", journalService(current, null));
   rpcServer.addService("Load", createLoadServiceHandlers(current, null));
   rpcServer.addService("Backup", backupRelayService(current));
-  rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
+  rpcServer.addMethods(nativeRoutes(router, rpcServer.queue));
+  rpcServer.addMethods(etcdRoutes(router, rpcServer.queue, { port: config.frontEnd.port, isEncrypted }));
   await rpcServer.listen(hosts, config.frontEnd.port);
   const unwatchCertificates = certificates.start();
   const refreshing = setInterval(

@@ -9,12 +9,12 @@ import { GUARANTEED_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import { FRONTEND_WILL_RETRY_HEADER } from "../api/etcd/locks/queue.ts";
 import { shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
-import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
-import type { MemberId } from "../engine/raft/entry.ts";
+import { requiresLeader } from "../api/etcd/leader-requirement.ts";
 import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { UpstreamStream } from "./upstream.ts";
 import { RESUMED_STREAMS_HEADER } from "../auth/identity.ts";
+import { withClientVersionOf } from "../api/metrics/client-versions.ts";
 
 /** How long a stream waits for a leader. After that, a call with etcd's "hasleader" metadata fails with "no leader". */
 const LEADER_WAIT_MS = 5000;
@@ -50,6 +50,7 @@ interface UpstreamConnection {
 interface DownstreamCall extends Pick<ServerStream, "call" | "signal"> {
   /** Returns how many watches or waiting calls the next upstream call resumes. By default it resumes none. */
   readonly countResumed?: () => number;
+  readonly moreMetadata?: () => Metadata;
   /** Whether to wait for a leader although the client has asked to fail without one. */
   readonly outlastsLeaderLoss?: boolean;
 }
@@ -67,13 +68,13 @@ export type RelayFunction = (upstream: UpstreamStream) => Promise<void>;
  * These calls use separate connections, so that watches cannot use up the HTTP/2 streams that puts need.
  */
 export class LeaderStreamRelay {
-  readonly #currentCluster: CurrentCluster;
+  readonly currentCluster: CurrentCluster;
   readonly #connections = new Set<UpstreamConnection>();
   /** For each client connection, the number of its streams on shared upstream connections. */
   readonly #streamCountsOnSharedConnections = new WeakMap<ByteStream, number>();
 
   constructor(current: CurrentCluster) {
-    this.#currentCluster = current;
+    this.currentCluster = current;
   }
 
   /**
@@ -82,9 +83,9 @@ export class LeaderStreamRelay {
    */
   async relayToLeader(downstream: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
     const { call, signal } = downstream;
-    const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
+    const cluster = await this.currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
-    const needsLeader = call.header("hasleader") === "true" && downstream.outlastsLeaderLoss !== true;
+    const needsLeader = requiresLeader(call) && downstream.outlastsLeaderLoss !== true;
     let shortCalls = 0;
     while (!signal.aborted) {
       if (cluster.closed) throw etcdError("server stopped");
@@ -96,7 +97,7 @@ export class LeaderStreamRelay {
         continue;
       }
       const begunAtMs = performance.now();
-      if (await this.#tryRelayToMember(downstream, client, path, relay)) return;
+      if ((await this.#tryRelayToMember(downstream, client, path, relay)) === null) return;
       cluster.forgetLeader(leader);
       shortCalls = performance.now() - begunAtMs > BACKOFF_RESET_AFTER_MS ? 0 : shortCalls + 1;
       await Bun.sleep(backoffMs(RELAY_RETRY_BACKOFF, shortCalls + 1));
@@ -108,27 +109,33 @@ export class LeaderStreamRelay {
    * the highest applied index. Rejects with GrpcError if a few attempts all fail.
    */
   async relayToAnyMember(client: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
-    const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
+    const cluster = await this.currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
-    const needsLeader = client.call.header("hasleader") === "true";
-    for (let attempt = 0; attempt < MAX_RELAY_ATTEMPTS && !client.signal.aborted; attempt++) {
-      const leader = await cluster.waitForLeader(deadlineIn(FALL_BACK_TO_FOLLOWER_AFTER_MS));
-      const id = leader?.id ?? (await findMostUpToDateMember(cluster));
-      const member = id === null ? null : cluster.clientForMember(id);
-      if (member !== null && (await this.#tryRelayToMember(client, member, path, relay, needsLeader))) return;
-      if (leader !== null) cluster.forgetLeader(leader);
+    let error: GrpcError | null = etcdError("no leader");
+    for (
+      let attempt = 0;
+      attempt < MAX_RELAY_ATTEMPTS && error !== null && !client.signal.aborted;
+      attempt++
+    ) {
+      const target =
+        (await cluster.waitForLeader(deadlineIn(FALL_BACK_TO_FOLLOWER_AFTER_MS))) ??
+        cluster.answeringMember(0);
+      const member = cluster.clientForMember(target?.id ?? -1);
+      if (target === null || member === null) continue;
+      error = await this.#tryRelayToMember(client, member, path, relay, requiresLeader(client.call));
+      if (error !== null) cluster.forgetLeader(target);
     }
-    throw etcdError("no leader");
+    if (error !== null) throw error;
   }
 
-  /** Relays the call to one member. Resolves to false if the upstream call broke off and should be retried. */
+  /** Relays the call to one member. Resolves to null, or to the error if the upstream call broke off and should be retried. */
   async #tryRelayToMember(
-    { call, signal, countResumed }: DownstreamCall,
+    { call, signal, countResumed, moreMetadata }: DownstreamCall,
     member: MemberRpcClient,
     path: string,
     relay: RelayFunction,
     needsLeader = true,
-  ): Promise<boolean> {
+  ): Promise<GrpcError | null> {
     const isShared =
       (this.#streamCountsOnSharedConnections.get(call.connection) ?? 0) < MAX_SHARED_STREAMS_PER_CLIENT;
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
@@ -140,18 +147,19 @@ export class LeaderStreamRelay {
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [FRONTEND_WILL_RETRY_HEADER, "1"],
-      ...this.#currentCluster.authenticator.forwardingCredentialsOf(call)(member.address),
+      ...this.currentCluster.authenticator.forwardingCredentialsOf(call)(member.address),
       ...(resumedCount > 0 ? [[RESUMED_STREAMS_HEADER, `${resumedCount}`] as const] : []),
+      ...(moreMetadata?.() ?? []),
     ];
-    const options = { timeoutMs: Infinity, metadata };
+    const options = { timeoutMs: Infinity, metadata: withClientVersionOf(call, metadata) };
     const upstream = new UpstreamStream(connection.streamClient, path, options, call);
     const cancel = (): void => upstream.call.cancel();
     signal.addEventListener("abort", cancel);
     try {
       await relay(upstream);
-      return true;
+      return null;
     } catch (error) {
-      if (error instanceof GrpcError && shouldRetryForwardedCall(error) && !signal.aborted) return false;
+      if (error instanceof GrpcError && shouldRetryForwardedCall(error) && !signal.aborted) return error;
       throw error;
     } finally {
       signal.removeEventListener("abort", cancel);
@@ -204,14 +212,6 @@ export class LeaderStreamRelay {
     this.#connections.delete(connection);
     connection.streamClient.close();
   }
-}
-
-/** Resolves to the member with the highest applied index, or to null if none responds. */
-async function findMostUpToDateMember(cluster: ClusterConnection): Promise<MemberId | null> {
-  const answers = (await cluster.fetchAllStatuses(FALL_BACK_TO_FOLLOWER_AFTER_MS)).flatMap(
-    ({ status }) => status ?? [],
-  );
-  return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }
 
 /** Ignores any GrpcError. Use it where no client is left to receive the error. Any other error is a bug, and is rethrown. */

@@ -43,6 +43,7 @@ export function relayStream(
         // Backpressure: accept no more requests while the client is not reading responses. Each request stays in memory
         // until it is answered.
         await stream.waitUntilDrained();
+        leaders.currentCluster.authenticator.recordTokenUse(stream.call);
         const tracked = relayed.trackClientRequest(request);
         server?.call.send(frameMessage(tracked));
         // Backpressure: read no further request until a server is connected and can accept it.

@@ -9,9 +9,26 @@ import type { HeaderField } from "../net/grpc/http2/hpack/header-table.ts";
 import { hasDelayedByRateLimitHeader } from "../api/limits/delay-notice.ts";
 import { LENGTH_PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
 
-/** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */
-export type ShouldBuffer = (byteLength: number) => boolean;
+export interface ResponseTransferPolicy {
+  /** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */
+  readonly shouldBuffer: (byteLength: number) => boolean;
+  /** Whether the call gets a connection of its own, so that a slow client delays no other. */
+  readonly usesDedicatedConnection: boolean;
+}
+
+/**
+ * The flow-control window of a dedicated connection. It limits how much of a large response the frontend buffers.
+ */
+export const LARGE_RESPONSE_HTTP2_WINDOW_BYTES = 1024 * 1024;
+
+const DEDICATED_CONNECTION_OPTIONS = {
+  maxMessageBytes: Infinity,
+  /** After this long without data, the frontend sends a PING, and waits equally long for the reply. */
+  keepaliveIntervalMs: 2000,
+  streamWindowBytes: LARGE_RESPONSE_HTTP2_WINDOW_BYTES,
+};
 
 /** Called with the buffered response, with a StreamedResponse that is still arriving, or with null if the call failed. */
 export type ResponseCallback = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
@@ -29,16 +46,15 @@ const RESPONSE_STALLED_ERROR = new GrpcError(STATUS.unavailable, "the server has
 const CALL_END_WITHOUT_ERROR: CallEnd = { error: null, isUnprocessed: false };
 const NOT_EXACTLY_ONE_MESSAGE_ERROR = new GrpcError(STATUS.internal, "the answer is not one message");
 
-/** A unary call whose response is either buffered whole or streamed in chunks. `ShouldBuffer` chooses by the response's size. */
+/** A unary call whose response is either buffered whole or streamed in chunks. `shouldBuffer` chooses by the response's size. */
 export class StreamedResponse implements ResponseHandler {
   readonly upstreamCall: ClientCall;
-  /** Called when the call has ended for any reason. */
-  onEnded: (() => void) | null = null;
   /** Called when a rate limit at the member starts to delay the call. */
   onRateLimitDelay: (() => void) | null = null;
   /** The size of the response message, or 0 until it is known. */
   totalMessageBytes = 0;
-  readonly #shouldBuffer: ShouldBuffer;
+  readonly #transfer: ResponseTransferPolicy;
+  readonly #ownClient: GrpcClient | null;
   readonly #onResponse: ResponseCallback;
   #state: "beginning" | "gathering" | "passing" = "beginning";
   #chunks: Buffer[] = [];
@@ -47,15 +63,18 @@ export class StreamedResponse implements ResponseHandler {
   #wakeReader: (() => void) | null = null;
 
   constructor(
-    client: GrpcClient,
+    { grpc, dialer, address }: MemberRpcClient,
     path: string,
     options: GrpcCallOptions,
-    takesWhole: ShouldBuffer,
+    transfer: ResponseTransferPolicy,
     done: ResponseCallback,
   ) {
-    this.#shouldBuffer = takesWhole;
+    this.#transfer = transfer;
+    this.#ownClient = transfer.usesDedicatedConnection
+      ? dialer.newClient(address, DEDICATED_CONNECTION_OPTIONS)
+      : null;
     this.#onResponse = done;
-    this.upstreamCall = client.call(path, options, this);
+    this.upstreamCall = (this.#ownClient ?? grpc).call(path, options, this);
   }
 
   /** The first bytes of the message. Read this before iterating over `chunks()`, which consumes them. */
@@ -98,7 +117,7 @@ export class StreamedResponse implements ResponseHandler {
 
   onCallEnded(end: CallEnd): void {
     this.#callOutcome = end;
-    this.onEnded?.();
+    this.#ownClient?.close();
     if (this.#state === "passing") return this.#wakeReader?.();
     if (end.error !== null) return this.#onResponse(null, end);
     if (this.#state === "beginning" && this.#receivedBytes >= LENGTH_PREFIX_BYTES) this.#readLengthPrefix();
@@ -113,7 +132,7 @@ export class StreamedResponse implements ResponseHandler {
 
   #startBufferingOrStreaming(): void {
     this.#readLengthPrefix();
-    this.#state = this.#shouldBuffer(this.totalMessageBytes) ? "gathering" : "passing";
+    this.#state = this.#transfer.shouldBuffer(this.totalMessageBytes) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
     // Drop the deadline, because the duration of a streamed response depends on how fast the client reads.
     this.upstreamCall.dropDeadline();

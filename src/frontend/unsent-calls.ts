@@ -13,7 +13,8 @@ export async function reportFailuresForLackOfLeader(
   router: Router,
   { connection, authenticator }: CurrentCluster,
 ): Promise<void> {
-  const count = router.takeNoLeaderFailureCount();
+  const count = router.noLeaderFailureCount;
+  router.noLeaderFailureCount = 0;
   if (count === 0 || connection === null) return;
   const member = (await connection.pollMemberStatuses()).find(({ reachable }) => reachable);
   const address = connection.clientForMember(member?.id ?? -1)?.address;

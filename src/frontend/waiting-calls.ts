@@ -11,7 +11,7 @@ import { NO_LEASE } from "../engine/kv/key-version.ts";
 import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
-import { DEFAULT_LOCK_TTL_SECONDS } from "../api/etcd/locks/queue.ts";
+import { DEFAULT_LOCK_TTL_SECONDS, LEAVES_QUEUE_HEADER } from "../api/etcd/locks/queue.ts";
 import { isStateMachineError, shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 import { waitForSignOfLife } from "../api/etcd/locks/rejoining.ts";
@@ -148,6 +148,7 @@ class BlockingCall {
   /**
    * A leader removes a client's key from the lock's queue when it sees the call cancelled. This call has ended while
    * there was no leader, so its key may remain. To get the key removed, repeat the call at the next leader and cancel it.
+   * A member of 0.6 or earlier ignores the header, and joins the queue until it sees the cancellation.
    */
   #leaveQueueAtNextLeader(): void {
     if (this.#attempts === 0 || this.#isKeyRemoved) return;
@@ -156,6 +157,7 @@ class BlockingCall {
       call: this.#stream.call,
       signal,
       countResumed: this.#countResumed,
+      moreMetadata: () => [[LEAVES_QUEUE_HEADER, "1"]] as const,
       outlastsLeaderLoss: true,
     };
     this.#leaders

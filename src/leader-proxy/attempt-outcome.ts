@@ -3,7 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import type { CallEnd } from "../net/grpc/client/client-call.ts";
 import { STATUS, type GrpcError } from "../net/grpc/status.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
-import type { GenericResponse, KeyValue, WireCode } from "../net/wire/wire.ts";
+import type { GenericResponse, WireCode } from "../net/wire/wire.ts";
 import { failedReply, OK_REPLY, type ReplyFromFrontend } from "./frontend-reply.ts";
 
 export type AttemptOutcome =
@@ -27,21 +27,12 @@ export const ATTEMPT_OUTCOME_UNKNOWN: AttemptOutcome = {
 };
 
 /** Classifies the reply to a write as final, safe to retry, or of unknown outcome. */
-export function classifyPutReply(result: GenericResponse | RaftKvError): AttemptOutcome {
+export function classifyPutReply(
+  result: Pick<GenericResponse, "success" | "code" | "error"> | RaftKvError,
+): AttemptOutcome {
   if (result instanceof RaftKvError) return errorOutcome(result);
   if (result.success) return { kind: "answered", reply: OK_REPLY };
   return refusalOutcome(result.code, result.error);
-}
-
-/** Classifies the reply to a Get as final or retryable. A read has no effect, so its outcome is never in doubt. */
-export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome {
-  if (!(result instanceof RaftKvError) && result.code === "OK") {
-    const { value, found } = result;
-    return { kind: "answered", reply: { ...OK_REPLY, value, found } };
-  }
-  const outcome =
-    result instanceof RaftKvError ? errorOutcome(result) : refusalOutcome(result.code, result.error);
-  return outcome.kind === "answered" ? outcome : { ...outcome, mayHaveTakenEffect: false };
 }
 
 /**
@@ -49,18 +40,17 @@ export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome
  *
  * A gRPC error that is not retried is returned in `reply.status`. In that case, `reply.code` does not mean success or
  * failure. It says whether an earlier attempt of the call may have taken effect:
- * - "OK": no, because the call is a read or the state machine rejected the write.
+ * - "OK": no, because the state machine rejected the write.
  * - "FAILED_PRECONDITION": yes. This attempt of a write failed, but an earlier attempt may have succeeded.
  */
 export function forwardedCallOutcome(
   answer: Buffer | null,
   { error, isUnprocessed }: CallEnd,
-  isWrite: boolean,
 ): AttemptOutcome {
-  if (answer !== null) return { kind: "answered", reply: { ...OK_REPLY, value: answer } };
+  if (answer !== null) return { kind: "answered", reply: { code: "OK", value: answer } };
   if (isUnprocessed) return ATTEMPT_HAD_NO_EFFECT;
   if (error === null || shouldRetryForwardedCall(error)) return ATTEMPT_OUTCOME_UNKNOWN;
-  const code = !isWrite || isStateMachineError(error) ? "OK" : "FAILED_PRECONDITION";
+  const code = isStateMachineError(error) ? "OK" : "FAILED_PRECONDITION";
   return { kind: "answered", reply: { code, status: error } };
 }
 

@@ -4,7 +4,7 @@ import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "./cluster.ts";
-import { remainingMs, type Deadline } from "../base/deadline.ts";
+import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import {
   MemberRpcClients,
   type StatusAnswer,
@@ -35,8 +35,17 @@ const STATUS_TIMEOUT_MS = 500;
 /** The pause between two rounds of the search for a leader. */
 const LEADER_POLL_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
-interface LeaderWaiter {
-  readonly excludedLeader: TermLeader | null;
+/** How long to wait for a member's reply before searching for a new leader. */
+export const SEARCH_FOR_NEW_LEADER_AFTER_MS = 250;
+/** Another server may take over a member's address, and a read names no cluster. So an older status proves nothing. */
+const STATUS_IS_FRESH_MS = 1000;
+
+/** A call that waits for a leader, or for the reply of `target`. */
+export interface Waiter {
+  readonly target: TermLeader | null;
+  /** Whether any member can serve the call. It is then woken when `target` stops answering, instead of by a new leader. */
+  readonly acceptsFollower: boolean;
+  readonly searchFrom: Deadline;
   readonly wake: () => void;
 }
 
@@ -56,11 +65,20 @@ export class ClusterConnection {
   #leader: TermLeader | null = null;
   /** The highest term in which a server was known to lead. */
   #highestTerm: Term = 0;
-  readonly #leaderWaiters = new Set<LeaderWaiter>();
+  /** When the present search for a leader began. Null while the leader is known, and until a call needs one. */
+  #searchBeganAtMs: number | null = null;
+  /** The last status of each member, unless a later poll has failed. */
+  readonly #lastStatuses = new Map<
+    MemberId,
+    { readonly lastApplied: number; readonly freshUntil: Deadline }
+  >();
+  readonly #waiters = new Set<Waiter>();
   /** The servers with an outstanding Status call from leader discovery. They are not polled again until it ends. */
   readonly #clientsWithPendingStatusCall = new Set<MemberRpcClient>();
   #pollTimer: ReturnType<typeof setTimeout> | null = null;
+  /** The number of polls in a row, or 0 if no search is running. */
   #pollCount = 0;
+  #mustCheckLeader = false;
   #closed = false;
 
   constructor({
@@ -89,36 +107,58 @@ export class ClusterConnection {
     return this.#clients.clientForMember(id);
   }
 
+  /** The known leader, or null. */
+  get leader(): TermLeader | null {
+    return this.#leader;
+  }
+
+  /** How long the search for a leader has been in vain. */
+  get leaderMissingMs(): number {
+    return this.#searchBeganAtMs === null ? 0 : performance.now() - this.#searchBeganAtMs;
+  }
+
+  /** Returns a member that has just answered a poll, or null. Rank 0 is the most up-to-date one, and ranks wrap around. */
+  answeringMember(rank: number): TermLeader | null {
+    const ranked = [...this.#lastStatuses]
+      .filter(([id, { freshUntil }]) => remainingMs(freshUntil) > 0 && this.clientForMember(id) !== null)
+      .toSorted(([, a], [, b]) => b.lastApplied - a.lastApplied);
+    const id = ranked[rank % ranked.length]?.[0];
+    return id === undefined ? null : { id, term: this.#highestTerm };
+  }
+
   /** Resolves to the leader once it is known; to null after the deadline or when the connection is closed. */
   waitForLeader(deadline: Deadline): Promise<TermLeader | null> {
-    if (this.#leader !== null || this.#closed) return Promise.resolve(this.#closed ? null : this.#leader);
+    if (this.#leader !== null || this.#closed) return Promise.resolve(this.#leader);
+    this.#searchBeganAtMs ??= performance.now();
     return new Promise((resolve) => {
-      const settle = (): void => {
+      const wake = (): void => {
         clearTimeout(timer);
-        unwatch();
-        resolve(this.#closed ? null : this.#leader);
+        this.unwatch(waiter);
+        resolve(this.#leader);
       };
-      const timer = setTimeout(settle, remainingMs(deadline));
-      const unwatch = this.watchForNewLeader(null, settle);
+      const timer = setTimeout(wake, remainingMs(deadline));
+      const waiter = { target: null, acceptsFollower: false, searchFrom: 0, wake };
+      this.#waiters.add(waiter);
+      if (this.#pollCount === 0) this.#pollIfDue();
     });
   }
 
-  /**
-   * Searches for a leader other than `unwanted`. Calls `wake` once, asynchronously, when such a leader is found or this
-   * connection is closed. Returns a function that cancels the search.
-   */
-  watchForNewLeader(unwanted: TermLeader | null, wake: () => void): () => void {
-    if (this.#closed) {
-      queueMicrotask(wake);
-      return () => {};
-    }
-    const watcher = { excludedLeader: unwanted, wake };
-    const isFirst = this.#leaderWaiters.size === 0;
-    this.#leaderWaiters.add(watcher);
-    if (isFirst) this.#startLeaderSearch();
-    return () => {
-      this.#leaderWaiters.delete(watcher);
-    };
+  /** Calls `wake` if an attempt at `target` takes long, and should be given up for another member. */
+  watchAttempt(target: TermLeader, acceptsFollower: boolean, wake: () => void): Waiter {
+    const waiter = { target, acceptsFollower, searchFrom: deadlineIn(SEARCH_FOR_NEW_LEADER_AFTER_MS), wake };
+    this.#waiters.add(waiter);
+    this.#pollAtTheLatestIn(SEARCH_FOR_NEW_LEADER_AFTER_MS);
+    return waiter;
+  }
+
+  unwatch(waiter: Waiter): void {
+    this.#waiters.delete(waiter);
+  }
+
+  /** Polls the members once, because a call has ended too early to tell whether the leader still answers. */
+  checkLeaderSoon(): void {
+    this.#mustCheckLeader = true;
+    this.#pollAtTheLatestIn(SEARCH_FOR_NEW_LEADER_AFTER_MS);
   }
 
   /** Forgets a leader that did not serve a call. */
@@ -163,26 +203,31 @@ export class ClusterConnection {
   /** Stops leader discovery, and wakes all callers that wait for a leader. Outstanding calls still get their replies. */
   close(): void {
     this.#closed = true;
-    if (this.#pollTimer !== null) clearTimeout(this.#pollTimer);
-    for (const watcher of this.#leaderWaiters) this.#wake(watcher);
+    this.#leader = null;
+    this.#pollIfDue();
     this.#clients.close();
   }
 
-  #startLeaderSearch(): void {
-    if (this.#pollTimer !== null) clearTimeout(this.#pollTimer);
-    this.#pollCount = 0;
-    this.#pollForLeader();
+  #pollAtTheLatestIn(delayMs: number): void {
+    this.#pollTimer ??= setTimeout(() => this.#pollIfDue(), delayMs);
   }
 
-  #pollForLeader(): void {
+  /** One timer serves all waiters, because most calls are answered long before a search would begin. */
+  #pollIfDue(): void {
+    clearTimeout(this.#pollTimer ?? undefined);
     this.#pollTimer = null;
-    if (this.#closed || this.#leaderWaiters.size === 0) return;
-    for (const connection of this.#clients.connections) this.#pollStatus(connection);
-    this.#pollCount += 1;
-    this.#pollTimer = setTimeout(
-      () => this.#pollForLeader(),
-      backoffMs(LEADER_POLL_BACKOFF, this.#pollCount),
-    );
+    this.#wakeWaiters();
+    let searchFrom = this.#mustCheckLeader ? 0 : Infinity;
+    for (const waiter of this.#waiters) searchFrom = Math.min(searchFrom, waiter.searchFrom);
+    this.#mustCheckLeader = false;
+    const isDue = remainingMs(searchFrom) === 0 && !this.#closed;
+    this.#pollCount = isDue ? this.#pollCount + 1 : 0;
+    if (isDue) for (const connection of this.#clients.connections) this.#pollStatus(connection);
+    if (this.#waiters.size === 0) this.#pollCount = 0;
+    else
+      this.#pollAtTheLatestIn(
+        isDue ? backoffMs(LEADER_POLL_BACKOFF, this.#pollCount) : remainingMs(searchFrom),
+      );
   }
 
   #pollStatus({ id, client }: ServerConnection): void {
@@ -192,20 +237,21 @@ export class ClusterConnection {
       this.#clientsWithPendingStatusCall.delete(client);
       if (!(answer instanceof RaftKvError) && this.#clients.isExpectedServer(id, answer))
         this.#updateFromStatus(id, answer);
+      else if (client === this.clientForMember(id)) this.#lastStatuses.delete(id);
     });
   }
 
   #updateFromStatus(id: MemberId, status: ServerStatus): void {
     if (this.#closed) return;
     this.#updateMembers(status);
-    const { role, term } = status;
+    const { role, term, lastApplied } = status;
+    this.#lastStatuses.set(id, { lastApplied, freshUntil: deadlineIn(STATUS_IS_FRESH_MS) });
+    if (role !== "leader" && this.#leader?.id === id && term >= this.#highestTerm) this.#leader = null;
     if (role !== "leader" || term < this.#highestTerm || this.clientForMember(id) === null) return;
-    const leader = { id, term };
     this.#highestTerm = term;
-    this.#leader = leader;
-    for (const watcher of this.#leaderWaiters) {
-      if (!isSameLeaderAndTerm(watcher.excludedLeader, leader)) this.#wake(watcher);
-    }
+    this.#leader = { id, term };
+    this.#searchBeganAtMs = null;
+    this.#wakeWaiters();
   }
 
   #updateMembers(status: ServerStatus): void {
@@ -217,8 +263,16 @@ export class ClusterConnection {
     if (changed === "cluster") this.#onMembersChanged(this.cluster);
   }
 
-  #wake(watcher: LeaderWaiter): void {
-    if (this.#leaderWaiters.delete(watcher)) watcher.wake();
+  #wakeWaiters(): void {
+    for (const waiter of this.#waiters) {
+      const { target, acceptsFollower, searchFrom } = waiter;
+      const isOver =
+        target !== null && acceptsFollower
+          ? !this.#lastStatuses.has(target.id)
+          : this.#leader !== null && !isSameLeaderAndTerm(target, this.#leader);
+      if ((isOver || this.#closed) && remainingMs(searchFrom) === 0 && this.#waiters.delete(waiter))
+        waiter.wake();
+    }
   }
 }
 

@@ -8,10 +8,14 @@
  * leads. Server 2 gets the call with the remaining 4.4 s.
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { remainingMs, type CallTimeLimit, type Deadline } from "../base/deadline.ts";
+import { deadlineIn, remainingMs, type CallTimeLimit, type Deadline } from "../base/deadline.ts";
 import type { MemberRpcClient } from "./server-clients.ts";
-import { ATTEMPT_HAD_NO_EFFECT, type AttemptOutcome } from "./attempt-outcome.ts";
-import type { ClusterConnection, TermLeader } from "./cluster-connection.ts";
+import { ATTEMPT_HAD_NO_EFFECT, ATTEMPT_OUTCOME_UNKNOWN, type AttemptOutcome } from "./attempt-outcome.ts";
+import {
+  SEARCH_FOR_NEW_LEADER_AFTER_MS,
+  type ClusterConnection,
+  type TermLeader,
+} from "./cluster-connection.ts";
 import { failedReply, type ReplyFromFrontend } from "./frontend-reply.ts";
 
 /** Sends a call to one server, and calls `done` once with the classified outcome. */
@@ -21,12 +25,21 @@ export type SendToServerFunction = (
   done: (outcome: AttemptOutcome) => void,
 ) => void;
 
+/**
+ * A "write" takes effect once however often it is sent. A "change" does not, so it is not sent again after an attempt
+ * whose outcome is unknown. A "localRead" may return stale data, and goes to any member if there is no leader.
+ */
+export type LeaderCallKind = "write" | "change" | "read" | "localRead";
+
 export interface LeaderCall {
+  readonly kind: LeaderCallKind;
   readonly send: SendToServerFunction;
-  /** The outcome of an attempt that is abandoned without an answer. */
-  readonly outcomeIfAbandoned: AttemptOutcome;
-  /** Whether the call may be retried after an attempt whose outcome is unknown. */
-  readonly isSafeToRetry: boolean;
+  /** Whether the client has given up. */
+  readonly isCancelled?: boolean;
+  /** Whether the client prefers an error to a long wait for a leader. */
+  readonly needsLeader?: boolean;
+  /** Until an attempt may have taken effect, the call gives up at this time. The default is its deadline. */
+  readonly deadlineWithoutEffect?: Deadline;
 }
 
 export type CallResult =
@@ -37,47 +50,75 @@ export interface CallNotServedByLeader {
   /** Whether an attempt may have taken effect, or still may. */
   readonly mayHaveTakenEffect: boolean;
   readonly reason: string;
-  /** Whether the call was never sent, because no leader was found. */
-  readonly isUnsent?: boolean;
+  /** Whether the call has ended while it waited for a leader. */
+  readonly lacksLeader?: boolean;
 }
 
-/** How long to wait for the known leader's reply before searching for a new leader. */
-const SEARCH_FOR_NEW_LEADER_AFTER_MS = 250;
 /** The pause between failed attempts. */
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
+/** A local read goes to another member once the leader has been missing for this long. */
+const LOCAL_READ_PATIENCE_MS = 500;
+/** A call that `needsLeader` fails once the leader has been missing for this long, which outlasts a usual election. */
+const NEEDS_LEADER_PATIENCE_MS = 1000;
+/** Both kinds of call wait at least for one poll. */
+const MIN_PATIENCE_MS = 50;
 
 export async function callLeader(
   cluster: ClusterConnection,
   call: LeaderCall,
   budget: CallTimeLimit,
 ): Promise<CallResult> {
-  const { deadline } = budget;
+  const { kind, needsLeader = false, deadlineWithoutEffect = budget.deadline } = call;
+  const acceptsFollower = kind === "localRead" && !needsLeader;
+  let deadline = deadlineWithoutEffect;
   let mayHaveTakenEffect = false;
+  let lacksLeader = false;
   let reason: string | null = null;
-  let retries = 0;
-  while (remainingMs(deadline) > 0) {
-    const leader = await cluster.waitForLeader(deadline);
-    if (leader === null || remainingMs(deadline) === 0) break;
-    const outcome = await sendToLeaderOnce(cluster, leader, call, deadline);
+  for (let retries = 0; remainingMs(deadline) > 0 && !cluster.closed;) {
+    let target = cluster.leader;
+    if (target === null) {
+      const patienceMs = mayHaveTakenEffect ? Infinity : patienceForLeaderMs(cluster, call, deadline);
+      target = await cluster.waitForLeader(Math.min(deadline, deadlineIn(patienceMs)));
+      lacksLeader = target === null;
+      if (call.isCancelled || remainingMs(deadline) === 0 || (lacksLeader && !acceptsFollower)) break;
+    }
+    if (acceptsFollower && (target === null || retries > 0)) target = cluster.answeringMember(retries);
+    if (target === null) continue;
+    const outcome = await sendOnce(cluster, target, call, budget.deadline);
     if (outcome.kind === "answered") {
       if (!mayHaveTakenEffect || outcome.reply.code === "OK") return outcome;
       // The leader refuses this attempt, but an earlier one may still take effect.
       reason = outcome.reply.error ?? reason;
       break;
     }
-    mayHaveTakenEffect ||= outcome.mayHaveTakenEffect;
+    mayHaveTakenEffect ||= outcome.mayHaveTakenEffect && (kind === "write" || kind === "change");
+    if (mayHaveTakenEffect) deadline = budget.deadline;
     reason = outcome.reason ?? reason;
-    cluster.forgetLeader(leader);
-    if (mayHaveTakenEffect && !call.isSafeToRetry) break;
-    await Bun.sleep(Math.min(backoffMs(RETRY_BACKOFF, retries), remainingMs(deadline)));
-    retries += 1;
+    // A healthy leader may miss a short deadline. Other calls go on using it, while it is checked.
+    const wasHasty = budget.timeoutMs < SEARCH_FOR_NEW_LEADER_AFTER_MS && remainingMs(budget.deadline) < 1;
+    if (call.isCancelled || wasHasty) {
+      cluster.checkLeaderSoon();
+      break;
+    }
+    cluster.forgetLeader(target);
+    if (mayHaveTakenEffect && kind === "change") break;
+    await Bun.sleep(Math.min(backoffMs(RETRY_BACKOFF, retries++), remainingMs(deadline)));
   }
   return {
     kind: "unserved",
     mayHaveTakenEffect,
     reason: explainWhyNoLeaderServedCall(cluster, budget, reason),
-    isUnsent: retries === 0 && !mayHaveTakenEffect,
+    lacksLeader,
   };
+}
+
+function patienceForLeaderMs(cluster: ClusterConnection, call: LeaderCall, deadline: Deadline): number {
+  const restOf = (patienceMs: number): number =>
+    Math.max(MIN_PATIENCE_MS, patienceMs - cluster.leaderMissingMs);
+  if (call.needsLeader) return restOf(NEEDS_LEADER_PATIENCE_MS);
+  return call.kind === "localRead"
+    ? Math.min(restOf(LOCAL_READ_PATIENCE_MS), remainingMs(deadline) / 2)
+    : Infinity;
 }
 
 /** Returns the reply to a call that was not served. */
@@ -101,29 +142,23 @@ function stripClaimThatNothingWasDone(refusal: string): string {
   return refusal.replace(/[:;] nothing was (?:written|changed|done)\b.*$/, "");
 }
 
-/**
- * Sends the call once. Resolves when the leader answers, the connection breaks, the deadline passes, or another leader
- * is elected.
- */
-function sendToLeaderOnce(
+/** Resolves when the member answers, the connection breaks, the deadline passes, or another member should get the call. */
+function sendOnce(
   cluster: ClusterConnection,
-  leader: TermLeader,
+  target: TermLeader,
   call: LeaderCall,
   deadline: Deadline,
 ): Promise<AttemptOutcome> {
-  const client = cluster.closed ? null : cluster.clientForMember(leader.id);
+  const client = cluster.clientForMember(target.id);
   if (client === null) return Promise.resolve(ATTEMPT_HAD_NO_EFFECT);
   return new Promise((resolve) => {
-    let unwatch: (() => void) | null = null;
-    const settle = (outcome: AttemptOutcome): void => {
-      clearTimeout(suspicion);
-      unwatch?.();
+    const waiter = cluster.watchAttempt(target, call.kind === "localRead", () =>
+      resolve(ATTEMPT_OUTCOME_UNKNOWN),
+    );
+    call.send(client, remainingMs(deadline), (outcome) => {
+      cluster.unwatch(waiter);
       resolve(outcome);
-    };
-    const suspicion = setTimeout(() => {
-      unwatch = cluster.watchForNewLeader(leader, () => settle(call.outcomeIfAbandoned));
-    }, SEARCH_FOR_NEW_LEADER_AFTER_MS);
-    call.send(client, remainingMs(deadline), settle);
+    });
   });
 }
 

@@ -17,7 +17,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import { encodeWtf8 } from "../base/text.ts";
 import { NO_CREDENTIALS, type CallCredentialsProvider } from "../net/credentials.ts";
 import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
-import { ATTEMPT_OUTCOME_UNKNOWN, classifyPutReply, type AttemptOutcome } from "./attempt-outcome.ts";
+import { classifyPutReply, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection } from "./cluster-connection.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
 import { failedReply, OK_REPLY, type ReplyFromFrontend } from "./frontend-reply.ts";
@@ -184,8 +184,7 @@ async function changeMembers(
   change: SendToServerFunction,
   budget: CallTimeLimit,
 ): Promise<ReplyFromFrontend> {
-  const call = { send: change, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
-  const result = await callLeader(cluster, call, budget);
+  const result = await callLeader(cluster, { kind: "change", send: change }, budget);
   if (result.kind === "unserved") return errorReplyForUnservedCall(result);
   const refreshUntil = Math.min(budget.deadline, deadlineIn(MEMBER_REFRESH_TIMEOUT_MS));
   if (result.reply.code === "OK") await refreshMembers(cluster, refreshUntil);

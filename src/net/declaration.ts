@@ -18,13 +18,15 @@ export type FrontendRoute =
   | "read"
   /** Sent to the leader. If there is no leader, any member may answer. */
   | "localRead"
-  /** The request's fields decide whether the call is a "read", a "localRead", or a write without retry ids. */
+  /** The request's fields decide whether the call is a "read", a "localRead" or a "write". */
   | "byRequest"
   /**
    * The call waits at the leader, as etcd's Lock and Campaign do. If the leader changes, the frontend repeats the call
    * at the new leader, and the client keeps its place among the waiters.
    */
   | "queued"
+  /** One request with a finite stream of responses, which any member may send. */
+  | "stream"
   /** The frontend has a dedicated handler for the method. */
   | "own";
 

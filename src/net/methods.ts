@@ -195,7 +195,7 @@ export const RPC = {
       mayHaveLargeResponse: true,
       isSafeToRetry: true,
     }),
-    RangeStream: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "own", [], { stream: "server" }),
+    RangeStream: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "stream", [], { stream: "server" }),
     Put: declareEtcdRpc("keys", PUT_REQUEST_SPEC, "write", ["kv/put"], { allowsRequestBufferReuse: true }),
     DeleteRange: declareEtcdRpc("keys", DELETE_REQUEST_SPEC, "write", ["kv/deleterange"], {
       allowsRequestBufferReuse: true,
@@ -246,7 +246,9 @@ export const RPC = {
     Hash: declareEtcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hash"]),
     HashKV: declareEtcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hashkv"]),
     Defragment: declareEtcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/defragment"]),
-    Snapshot: declareEtcdRpc("cluster", KEYLESS_SPEC, "own", ["maintenance/snapshot"], { stream: "server" }),
+    Snapshot: declareEtcdRpc("cluster", KEYLESS_SPEC, "stream", ["maintenance/snapshot"], {
+      stream: "server",
+    }),
     MoveLeader: declareEtcdRpc("cluster", KEYLESS_SPEC, "write", ["maintenance/transfer-leadership"]),
   }),
   Auth: declareService("etcdserverpb.Auth", {

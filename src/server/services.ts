@@ -38,6 +38,7 @@ import { TimeSeriesRecorder } from "../api/series/series-recorder.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts";
 import { sourceClusterFieldAfterTakeover } from "../api/native/standby-service.ts";
+import { tokenOf } from "../auth/identity.ts";
 
 export interface ApiComponents {
   readonly authGuard: AuthGuard;
@@ -109,6 +110,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     electionTimeoutMs: options.config.raft.electionTimeoutMinMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
+    needsClientCertificates: clientPortsNeedCertificates(options),
     clock,
     // The leader derives the time from all members' clocks. A follower lacks those readings, so it uses its local
     // clock.
@@ -165,6 +167,17 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   };
 }
 
+/** Returns whether the ports in this member's client URLs refuse clients without a certificate. */
+function clientPortsNeedCertificates({
+  clientPorts,
+  peerListenOptions,
+}: MemberComponents["options"]): boolean {
+  const ports = clientPorts.filter(({ serves }) => serves !== "metrics");
+  return ports.length === 0
+    ? requiresClientCertificates(peerListenOptions)
+    : ports.every(requiresClientCertificates);
+}
+
 function createMetricSeriesRecorder(
   { options, log, metrics, system }: MemberComponents,
   files: MemberFiles,
@@ -210,6 +223,7 @@ function buildAuthComponents(
     options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
     options.tokens,
   );
+  authenticator.recordTokenUse = (call) => tokens.proofOfRenewal(tokenOf(call) ?? "");
   const authority = createUserAuthView(users, tokens.userForToken.bind(tokens));
 
   const needsSecret =

@@ -52,8 +52,8 @@ function hmacToken(claims: object, secret: string, alg = "HS256"): string {
   return `${content}.${alg === "none" ? "" : createHmac("sha256", secret).update(content).digest("base64url")}`;
 }
 
-test("with --auth-token-ttl, a token lives while it is used, among however many others", () => {
-  const { tokens, time } = cluster({ isRenewedByUse: true });
+test("a token lives while it is used, among however many others", () => {
+  const { tokens, time } = cluster({});
   const [used, idle] = [tokens.issue("root", 2), (time.nowMs++, tokens.issue("root", 2))];
   for (; time.nowMs < 30_000; time.nowMs += 10) {
     if (time.nowMs > 1) tokens.userForToken(tokens.issue("root", 2));

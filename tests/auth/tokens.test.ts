@@ -56,12 +56,42 @@ test.each<[what: string, changes: readonly AuthChange[]]>([
   expect(() => tokens.userForToken(token)).toThrow("etcdserver: invalid auth token");
 });
 
-test("a token ends after a day", () => {
+test("a token ends a day after its last use", () => {
   const { tokens, token, time } = loggedIn();
   time.nowMs += DAY_MS - 1;
   expect(tokens.userForToken(token)).toBe("ann");
-  time.nowMs += 1;
+  time.nowMs += DAY_MS - 1;
+  expect(tokens.userForToken(token)).toBe("ann");
+  time.nowMs += DAY_MS;
   expect(() => tokens.userForToken(token)).toThrow("invalid auth token");
+});
+
+test("W11: a proof of renewal keeps only its own token valid at another member, for a day after the use", () => {
+  const { machine, tokens, token, time, change } = loggedIn();
+  const otherMember = () => new Tokens(machine, () => time.nowMs, DAY_MS);
+  time.nowMs += 1;
+  const unused = tokens.issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
+  time.nowMs += DAY_MS - 2;
+  tokens.userForToken(token);
+  const proof = tokens.proofOfRenewal(token) ?? "";
+  expect(tokens.proofOfRenewal(unused)).toBeNull();
+  const usedMs = time.nowMs;
+  time.nowMs += DAY_MS - 1;
+  expect(otherMember().userForToken(token, false, proof)).toBe("ann");
+  const later = proof.replace(`${usedMs}`, `${usedMs + 1}`);
+  for (const [given, shown] of [
+    [token, null],
+    [token, ""],
+    [token, later],
+    [unused, proof],
+  ] as const)
+    expect(() => otherMember().userForToken(given, false, shown)).toThrow("invalid auth token");
+  time.nowMs += 1;
+  expect(() => otherMember().userForToken(token, false, proof)).toThrow("invalid auth token");
+  expect(tokens.proofOfRenewal(token)).toBeNull();
+  time.nowMs -= 1;
+  change({ kind: "setPassword", user: "ann", passwordHash: "h" });
+  expect(() => otherMember().userForToken(token, false, proof)).toThrow("invalid auth token");
 });
 
 test("a resumed stream keeps its token at a member whose clock is far behind", () => {

@@ -5,9 +5,10 @@ import { integerTag, MessageCursor } from "../../src/base/protobuf/message-curso
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { revisionOfRetriedRead } from "../../src/api/etcd/kv/repeated-read.ts";
-import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
+import { RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
-import { createGetAndPutHandlers, Router } from "../../src/frontend/router.ts";
+import { nativeRoutes } from "../../src/frontend/native-routes.ts";
+import { Router } from "../../src/frontend/router.ts";
 import type { ClientCall } from "../../src/net/grpc/client/client-call.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage, LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../src/net/grpc/message.ts";
@@ -47,9 +48,8 @@ beforeEach(async () => {
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: MIB };
   frontend = new RpcServer();
   const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 60_000 });
-  frontend.addMethods(etcdRoutes(router, current, frontend.queue));
-  const { Get } = createGetAndPutHandlers(router);
-  frontend.addService("FrontEnd", { Get } as Handlers<"FrontEnd">);
+  frontend.addMethods(etcdRoutes(router, frontend.queue, { port: 8001, isEncrypted: false }));
+  frontend.addMethods(nativeRoutes(router, frontend.queue));
   const port = await freePorts(1);
   await frontend.listen(["127.0.0.1"], port);
   address = `127.0.0.1:${port}`;

@@ -46,7 +46,7 @@ beforeEach(async () => {
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
   const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 1000 });
   frontend = new RpcServer();
-  frontend.addMethods(etcdRoutes(router, current, frontend.queue));
+  frontend.addMethods(etcdRoutes(router, frontend.queue, { port: 8001, isEncrypted: false }));
   const port = await freePorts(1);
   await frontend.listen(["127.0.0.1"], port);
   address = `127.0.0.1:${port}`;

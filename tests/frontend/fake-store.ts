@@ -93,6 +93,9 @@ export class FakeStore {
         return this.onPut(put);
       },
     });
+    this.#server.addService("FrontEnd", {
+      Get: ({ key, consistency }) => this.onGet({ arg: key, consistency }),
+    });
     await this.#server.listen(["127.0.0.1"], port);
   }
 

@@ -4,12 +4,10 @@ import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { frontEndService, createProcessManagerThatRefuses } from "../../src/api/native/frontend-service.ts";
 import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
-import { createGetAndPutHandlers, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";
 import { journalService } from "../../src/api/journal/journal-service.ts";
 
-const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
 const PATIENT_MS = 20_000;
 
 test.each(["unavailable", "io"] satisfies ErrorCode[])(
@@ -24,9 +22,6 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
       handleTimelineRpc: journalService(current, null).Timeline,
       handleCompareMembersRpc: async () => ({}),
       currentCluster: current,
-      keyHandlers: createGetAndPutHandlers(
-        new Router({ currentCluster: current, limits, requestTimeoutMs: PATIENT_MS }),
-      ),
       membership: new MembershipProxy(current),
       serverManager: {
         ...createProcessManagerThatRefuses("frontend"),

@@ -32,7 +32,7 @@ test("an idle frontend stays healthy when another server takes the leadership", 
     expect(await healthOf(grpc)).toBe(SERVING);
   }));
 
-test("reads with consistency LOCAL are served without a leader, by each server in turn", () =>
+test("reads with consistency LOCAL are served without a leader", () =>
   withCluster(async (site) => {
     const { machines, network } = site;
     const frontend = await startFrontend(site);
@@ -43,14 +43,37 @@ test("reads with consistency LOCAL are served without a leader, by each server i
     await site.sleep(3000);
     for (const machine of machines) expect((await site.statusOf(machine))?.role).not.toBe("leader");
 
-    const readers = new Set<string>();
-    network.onCallArrived = ({ path, serverHost }) => {
-      if (path === RPC.KeyValueStore.Get.path) readers.add(serverHost);
-    };
     const client = new RpcClient("FrontEnd", frontend.address, site.authenticator.dialer);
-    for (const _ of machines) {
+    for (const machine of machines) {
       const { value } = await client.call("Get", { key: bytes("k"), consistency: "LOCAL" }, 1000);
       expect(String(value)).toBe("v");
+      machine.kill();
     }
-    expect([...readers].toSorted()).toEqual(hosts);
+  }));
+
+test("W9: a cancelled Campaign does not overwrite the value of a later one with the same lease", () =>
+  withCluster(async (site) => {
+    const frontend = await startFrontend(site);
+    const [leader, follower = leader] = await leaderFirst(site);
+    const direct = new SimEtcdApi(follower);
+    const name = bytes("election");
+    const { ID: lease } = await direct.call("Lease/LeaseGrant", { TTL: 100 });
+    await direct.call("KV/Put", { key: bytes("election/holder") });
+    const cancelled = new SimEtcdApi(frontend).start("Election/Campaign", {
+      name,
+      lease,
+      value: bytes("old"),
+    });
+    await site.sleep(500);
+    site.network.unreachableHostsBySender.set(
+      frontend.host,
+      site.machines.map(({ host }) => host),
+    );
+    await site.sleep(4000);
+    cancelled.cancel();
+    await direct.call("KV/DeleteRange", { key: bytes("election/holder") });
+    await direct.call("Election/Campaign", { name, lease, value: bytes("new") });
+    site.network.unreachableHostsBySender.clear();
+    await site.sleep(10_000);
+    expect(String((await direct.call("Election/Leader", { name })).kv.value)).toBe("new");
   }));

@@ -1,28 +1,15 @@
 /** PutMany is routed, retried and limited like Put. Its writes are not decoded. */
 import { expect, test } from "bun:test";
-import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { Router } from "../../src/frontend/router.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import type { PutManyArgs } from "../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../src/engine/kv/commands/write-codec.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { FakeCluster, never } from "./fake-store.ts";
+import { BRIEF_MS, PATIENT_MS, Routing } from "./routing.ts";
 
-const PATIENT_MS = 20_000;
-const BRIEF_MS = 1500;
-
-const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
-
-function routerTo(current: CurrentCluster): Router {
-  return new Router({ currentCluster: current, limits, requestTimeoutMs: PATIENT_MS });
-}
-
-function routerToFakes(fakes: FakeCluster): Router {
-  const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
-  current.set(fakes.cluster);
-  return routerTo(current);
+function routerToFakes(fakes: FakeCluster): Routing {
+  return new Routing(fakes.cluster);
 }
 
 const WRITES = [
@@ -96,7 +83,7 @@ test("I2: an empty or too large batch is refused without asking the leader", asy
   fakes.store(0).lead(1);
   const router = routerToFakes(fakes);
   // With the ids that the frontend adds, this would be too large a message for the leader.
-  const largest = [Buffer.concat([encodeWrite({ key: "k", value: "v" }), paddingOf(MAX_MESSAGE_BYTES - 16)])];
+  const largest = [Buffer.concat([encodeWrite({ key: "k", value: "v" }), paddingOf(MAX_MESSAGE_BYTES - 32)])];
   for (const writes of [[], largest]) {
     const { wrongLeader, code, error } = await router.putMany(batchOf({ writes }), PATIENT_MS);
     expect([wrongLeader, code, error !== ""]).toEqual([false, "INVALID_ARGUMENT", true]);
@@ -128,14 +115,13 @@ longTest("I3: a batch that exceeds the frontend's memory limit is answered with 
   const half = batchOf({
     writes: Array.from({ length: 600 }, (_, n) => encodeWrite({ key: `${n}`, value: "v".repeat(1000) })),
   });
-  const held = router.putMany(half, BRIEF_MS);
+  const held = router.putMany(half, 4 * BRIEF_MS);
+  await waitFor("the attempt", () => fakes.store(0).batches.length === 1);
   expect(await router.putMany(half, BRIEF_MS)).toMatchObject({ wrongLeader: false, code: "OVERLOADED" });
   expect(await held).toMatchObject({ code: "UNKNOWN_OUTCOME" });
 });
 
 test("a PutMany is answered at once while there is no cluster", async () => {
-  const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
-  current.set(null);
-  const reply = await routerTo(current).putMany(batchOf(), PATIENT_MS);
+  const reply = await new Routing(null).putMany(batchOf(), PATIENT_MS);
   expect(reply).toMatchObject({ wrongLeader: true, code: "NO_CLUSTER" });
 });

@@ -1,43 +1,19 @@
 import { describe, expect, test } from "bun:test";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import { serverSideTimeoutMs } from "../../src/base/deadline.ts";
-import type { Cluster } from "../../src/leader-proxy/cluster.ts";
+import { callTimeLimitFromNow } from "../../src/base/deadline.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { MAX_IN_FLIGHT_CALLS, Router } from "../../src/frontend/router.ts";
+import { MAX_IN_FLIGHT_CALLS, type RoutedCall } from "../../src/frontend/router.ts";
 import type { ReplyFromFrontend } from "../../src/leader-proxy/frontend-reply.ts";
 import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";
-
-/** Long enough for a busy machine. Tests that wait for a timeout use BRIEF_MS. */
-const PATIENT_MS = 20_000;
-const BRIEF_MS = 1500;
-
-const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
-
-/** A router with its current cluster. */
-class Routing {
-  readonly current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
-  readonly #router = new Router({ currentCluster: this.current, limits, requestTimeoutMs: PATIENT_MS });
-
-  routeTo(cluster: Cluster | "changing" | null): void {
-    this.current.set(cluster);
-  }
-
-  put(put: KeyValue, callerMs: number | null): Promise<ReplyFromFrontend> {
-    return this.#router.put(put, callerMs);
-  }
-
-  get(get: GetKey, callerMs: number | null): Promise<ReplyFromFrontend> {
-    return this.#router.get(get, callerMs);
-  }
-}
+import { BRIEF_MS, PATIENT_MS, Routing } from "./routing.ts";
+import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 
 function routerTo(fakes: FakeCluster): Routing {
-  const router = new Routing();
-  router.routeTo(fakes.cluster);
-  return router;
+  return new Routing(fakes.cluster);
 }
 
 function putOf(fields: Partial<KeyValue> = {}): KeyValue {
@@ -81,7 +57,7 @@ describe("calls to the leader", () => {
     const router = routerTo(fakes);
     expect(meaning(await router.put(putOf(), PATIENT_MS))).toEqual(SERVED);
     const { value, found, ...reply } = await router.get(getOf(), PATIENT_MS);
-    expect([meaning(reply), value?.toString(), found]).toEqual([SERVED, "LINEARIZABLE", true]);
+    expect([meaning(reply), value?.toString(), found]).toEqual([SERVED, "DEFAULT", true]);
     expect(fakes.stores.map(({ puts }) => puts.length)).toEqual([0, 0, 1]);
   });
 
@@ -328,20 +304,25 @@ describe("outcomes", () => {
     expect(meaning(await later)).toEqual(SERVED);
   });
 
-  test("a bug rejects the call instead of becoming a reply", async () => {
-    const broken = {
-      ...limits,
-      get maxKeyBytes(): number {
-        throw new TypeError("a bug");
-      },
-    };
-    const router = new Router({
-      currentCluster: new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR),
-      limits: broken,
-      requestTimeoutMs: PATIENT_MS,
-    });
-    await expect(router.put(putOf(), PATIENT_MS)).rejects.toThrow(TypeError);
-    await expect(router.get(getOf(), PATIENT_MS)).rejects.toThrow(TypeError);
+  test("fields that the frontend does not know reach the member and the client", async () => {
+    await using fakes = await FakeCluster.start(1);
+    fakes.store(0).lead(1);
+    const unknownField = encodeMessage([[99, "new"]]);
+    const requests: Buffer[] = [];
+    const serve = (answer: Buffer) =>
+      createUnaryMethod((request, call) => {
+        requests.push(request);
+        call.reply(answer);
+      });
+    fakes.store(0).addMethods([
+      ["/raft.FrontEnd/Get", serve(unknownField)],
+      ["/raft.KeyValueStore/Put", serve(encodeMessage([[1, 1]]))],
+    ]);
+    const router = routerTo(fakes);
+    const request = Buffer.concat([encodeMessage([[1, "k"]]), unknownField]);
+    expect(await router.send("Get", request, PATIENT_MS)).toEqual(unknownField);
+    await router.send("Put", request, PATIENT_MS);
+    expect(requests.map((each) => each.subarray(0, request.length))).toEqual([request, request]);
   });
 
   test("without a leader a call ends with UNAVAILABLE before its deadline", async () => {
@@ -364,7 +345,10 @@ describe("outcomes", () => {
     fakes.store(0).lead(1);
     const router = routerTo(fakes);
     await router.put(putOf(), PATIENT_MS);
-    expect(meaning(await router.put(putOf(), 0))).toEqual(UNAVAILABLE);
+    router.routeTo("changing");
+    expect(meaning(await router.put(putOf(), 200))).toEqual(UNAVAILABLE);
+    router.routeTo(fakes.cluster);
+    await router.get(getOf(), PATIENT_MS);
     expect(fakes.store(0).puts).toHaveLength(1);
   });
 
@@ -373,7 +357,7 @@ describe("outcomes", () => {
     fakes.store(0).lead(1);
     fakes.store(0).onPut = async () => ({ code: "OVERLOADED", error: "overloaded" });
     const reply = await routerTo(fakes).put(putOf(), PATIENT_MS);
-    expect(reply).toEqual({ wrongLeader: false, code: "OVERLOADED", error: "overloaded" });
+    expect(reply).toMatchObject({ wrongLeader: false, code: "OVERLOADED", error: "overloaded" });
     expect(fakes.store(0).puts).toHaveLength(1);
   });
 
@@ -382,7 +366,7 @@ describe("outcomes", () => {
     fakes.store(0).lead(1);
     fakes.store(0).onPut = async () => ({ code: "INVALID_ARGUMENT", error: "no" });
     const reply = await routerTo(fakes).put(putOf(), PATIENT_MS);
-    expect(reply).toEqual({ wrongLeader: false, code: "INVALID_ARGUMENT", error: "no" });
+    expect(reply).toMatchObject({ wrongLeader: false, code: "INVALID_ARGUMENT", error: "no" });
   });
 });
 
@@ -413,29 +397,31 @@ describe("without asking a server", () => {
     expect(meaning(await router.get(getOf(), null))).toEqual(expected);
   });
 
-  test("I3: the number and the bytes of calls in flight are limited", async () => {
-    const router = new Routing();
-    const waiting = Array.from({ length: MAX_IN_FLIGHT_CALLS }, () => router.get(getOf(), null));
-    expect((await router.get(getOf(), null)).code).toBe("OVERLOADED");
-    router.routeTo(null);
+  test.each([
+    [MAX_IN_FLIGHT_CALLS, 1],
+    [1024, 1024],
+  ])("I3: at most %d calls of %d bytes are in flight", async (count, bytes) => {
+    const routing = new Routing();
+    const call = { remainingMs: null, header: () => null };
+    const routed = { route: {}, kind: "read", call, request: Buffer.alloc(bytes) } as unknown as RoutedCall;
+    const forward = () =>
+      routing.router.forward(routed, { shouldBuffer: () => true, usesDedicatedConnection: false });
+    const waiting = Array.from({ length: count }, forward);
+    expect((await forward()).code).toBe("OVERLOADED");
+    routing.routeTo(null);
     const codes = new Set((await Promise.all(waiting)).map(({ code }) => code));
-    expect([...codes]).toEqual(["NO_CLUSTER"]);
-
-    const heavy = new Routing();
-    const value = Buffer.alloc(1024, "v");
-    const heavyPuts = Array.from({ length: 1023 }, () => heavy.put(putOf({ value }), null));
-    expect((await heavy.put(putOf({ value }), null)).code).toBe("OVERLOADED");
-    heavy.routeTo(null);
-    await Promise.all(heavyPuts);
+    expect([...codes, (await forward()).code]).toEqual(["NO_CLUSTER", "NO_CLUSTER"]);
   });
 
-  test("the budget of a call ends before the caller's deadline, and has a default and a maximum", () => {
-    expect(serverSideTimeoutMs(5000, 100)).toBe(4900);
-    expect(serverSideTimeoutMs(200, 100)).toBe(180);
-    expect(serverSideTimeoutMs(5, 100)).toBe(0);
-    expect(serverSideTimeoutMs(null, 100)).toBe(100);
-    expect(serverSideTimeoutMs(10 * 60_000, 100)).toBe(60_000);
-    expect(serverSideTimeoutMs(null, 600_000)).toBe(60_000);
+  test.each([
+    [5000, 100, 4900],
+    [200, 100, 180],
+    [5, 100, 4.5],
+    [null, 100, 100],
+    [600_000, 100, 60_000],
+    [null, 600_000, 60_000],
+  ])("a call with the timeout %p and the default %d may take %d ms", (callerMs, defaultMs, expectedMs) => {
+    expect(callTimeLimitFromNow(callerMs, defaultMs).timeoutMs).toBe(expectedMs);
   });
 });
 
@@ -476,6 +462,7 @@ describe("when the cluster is replaced", () => {
     await using fakes = await FakeCluster.start(1);
     const router = routerTo(fakes);
     const reply = router.put(putOf(), PATIENT_MS);
+    await waitFor("the search", () => (router.current.connection?.leaderMissingMs ?? 0) > 0);
     router.routeTo(null);
     expect(meaning(await reply)).toEqual(UNAVAILABLE);
   });

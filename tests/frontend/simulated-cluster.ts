@@ -1,4 +1,5 @@
 /** Three whole members, frontends and clients of etcd's API, in virtual time. */
+import { expect } from "bun:test";
 import { Authenticator } from "../../src/auth/identity.ts";
 import { requireDefined } from "../../src/base/assert.ts";
 import { defaultConfig } from "../../src/base/config/config.ts";
@@ -16,6 +17,12 @@ import { SimDialer } from "../../src/sim/world/os/sim-dialer.ts";
 import { STUB_CLUSTER_SECRET } from "../../src/sim/world/os/system.ts";
 import { methodOf, type Response } from "../conformance/any-etcd/etcd-api.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { etcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
+import type { Rpc } from "../../src/net/wire/rpc.ts";
+import type { GrpcCallOptions } from "../../src/net/grpc/client/client-call.ts";
+import { services, type ServiceName } from "../../src/net/wire/definition.ts";
+import type { ServiceRpcs } from "../../src/net/wire/wire.ts";
+import type { RequestOf, ResponseOf } from "../../src/net/rpc-client.ts";
 
 export const TOKEN_LIFETIME_MS = 5000;
 /** Larger watch responses are split into fragments. */
@@ -55,6 +62,28 @@ export async function leaderFirst(site: ClusterSite): Promise<readonly [SimMachi
   return [requireDefined(leader, "a member leads"), ...running.filter((machine) => machine !== leader)];
 }
 
+/** Makes a call at the leader, with all rights. */
+export async function administer(
+  site: ClusterSite,
+  ...request: Parameters<typeof etcdRequest>
+): Promise<void> {
+  const [leader] = await leaderFirst(site);
+  expect(await site.callEtcdApi(leader, etcdRequest(...request))).not.toBeString();
+}
+
+export async function killLeader(site: ClusterSite): Promise<void> {
+  (await leaderFirst(site))[0].kill();
+  await site.sleep(2000);
+}
+
+export async function logIn(site: ClusterSite): Promise<string> {
+  await administer(site, "Auth/UserAdd", [1, "alice"], [2, "password"]);
+  await site.enableAuthentication();
+  await administer(site, "Auth/UserGrantRole", [1, "alice"], [2, "root"]);
+  const login = { name: "alice", password: "password" };
+  return (await new SimEtcdApi(site.machines[0]).call("Auth/Authenticate", login)).token;
+}
+
 /** Starts a frontend. Its `stop` does what SIGTERM does. */
 export async function startFrontend(site: ClusterSite, { hasSecret = true } = {}) {
   const process = site.network.startProcess("frontend");
@@ -79,6 +108,8 @@ export async function startFrontend(site: ClusterSite, { hasSecret = true } = {}
 /** A client with one connection. It replaces `EtcdApi`, because grpc-js cannot use simulated sockets. */
 export class SimEtcdApi {
   readonly grpc: GrpcClient;
+  /** The deadline that calls announce. The client has no timer of its own, so it sees what the server answers. */
+  timeoutMs = Infinity;
   readonly #metadata: Metadata;
 
   constructor({ address }: { readonly address: string }, metadata: Readonly<Record<string, string>> = {}) {
@@ -91,6 +122,17 @@ export class SimEtcdApi {
     return this.start(method, request).next();
   }
 
+  callNative<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(
+    service: S,
+    method: M,
+    request: RequestOf<S, M>,
+  ): Promise<ResponseOf<S, M>> {
+    const options = { timeoutMs: this.timeoutMs, metadata: this.#metadata };
+    const stream = new SimStream<ResponseOf<S, M>>(this.grpc, services[service][method], options);
+    stream.send(request, true);
+    return stream.next();
+  }
+
   /** Starts a call that has one request. */
   start(method: string, request: object): SimStream<Response> {
     const stream = this.stream<Response>(method);
@@ -99,18 +141,22 @@ export class SimEtcdApi {
   }
 
   stream<R>(method: string): SimStream<R> {
-    return new SimStream(this.grpc, method, this.#metadata);
+    return new SimStream(this.grpc, methodOf(method), {
+      timeoutMs: this.timeoutMs,
+      metadata: this.#metadata,
+    });
   }
 }
 
 export class SimStream<R> {
-  readonly #method: ReturnType<typeof methodOf>;
+  readonly #method: Rpc<object, unknown>;
   readonly #stream: ClientStream;
   readonly #responses: AsyncIterator<Buffer>;
 
-  constructor(grpc: GrpcClient, method: string, metadata: Metadata) {
-    this.#method = methodOf(method);
-    this.#stream = new ClientStream(grpc, this.#method.path, { timeoutMs: Infinity, metadata });
+  constructor(grpc: GrpcClient, method: Rpc<object, unknown>, options: GrpcCallOptions) {
+    this.#method = method;
+    this.#stream = new ClientStream(grpc, method.path, options);
+    this.#stream.call.dropDeadline();
     this.#responses = this.#stream[Symbol.asyncIterator]();
   }
 

@@ -14,6 +14,7 @@ test("I4: the frontend keeps no further requests of a client that does not read 
     [Symbol.asyncIterator]: () => ({ next: () => end.promise }),
   };
   const leaders = {
+    currentCluster: { authenticator: { recordTokenUse() {} } },
     relayToLeader: (_client: object, _path: string, relay: (next: object) => Promise<void>) =>
       relay(upstream),
   };

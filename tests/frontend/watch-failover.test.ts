@@ -1,11 +1,13 @@
 /** What a watch stream at a frontend gets when the leader dies. */
 import { describe, expect, test } from "bun:test";
 import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
-import { etcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { bytes, failure, prefix, shown, type WatchResponse } from "../conformance/any-etcd/etcd-api.ts";
 import {
+  administer,
   FRAGMENT_BYTES,
+  killLeader,
   leaderFirst,
+  logIn,
   SimEtcdApi,
   startFrontend,
   TOKEN_LIFETIME_MS,
@@ -22,17 +24,6 @@ const INVALID_TOKEN = "etcdserver: invalid auth token";
 async function create(watches: Watches, key: string, more: object = {}): Promise<string> {
   watches.send({ create_request: { key: bytes(key), ...more } });
   return shown(await watches.next());
-}
-
-/** Makes a call at the leader, with all rights. */
-async function administer(site: ClusterSite, ...request: Parameters<typeof etcdRequest>): Promise<void> {
-  const [leader] = await leaderFirst(site);
-  expect(await site.callEtcdApi(leader, etcdRequest(...request))).not.toBeString();
-}
-
-async function killLeader(site: ClusterSite): Promise<void> {
-  (await leaderFirst(site))[0].kill();
-  await site.sleep(2000);
 }
 
 test("the id of an ended watch is not given to another one", () =>
@@ -86,14 +77,6 @@ describe("between two fragments", () => {
       expect(await failure(readFragments())).toBe(CANNOT_RESUME);
     }));
 });
-
-async function logIn(site: ClusterSite): Promise<string> {
-  await administer(site, "Auth/UserAdd", [1, "alice"], [2, "password"]);
-  await site.enableAuthentication();
-  await administer(site, "Auth/UserGrantRole", [1, "alice"], [2, "root"]);
-  const login = { name: "alice", password: "password" };
-  return (await new SimEtcdApi(site.machines[0]).call("Auth/Authenticate", login)).token;
-}
 
 /** Returns a stream whose watch 0, of the key "k", is older than its token. */
 async function outliveToken(site: ClusterSite, server: { readonly address: string }): Promise<Watches> {

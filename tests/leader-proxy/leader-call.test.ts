@@ -29,16 +29,15 @@ test.each<[AttemptOutcome, AttemptOutcome]>([
     const cluster = {
       waitForLeader: async () => (outcomes.length > 0 ? { id: 0 } : null),
       clientForMember: () => ({}),
+      leader: null,
       forgetLeader() {},
+      watchAttempt() {},
+      unwatch() {},
     } as unknown as ClusterConnection;
     const send: SendToServerFunction = (_client, _timeoutMs, done) =>
       done(outcomes.shift() ?? ATTEMPT_OUTCOME_UNKNOWN);
     const budget = { timeoutMs: 60_000, deadline: deadlineIn(60_000) };
-    const result = await callLeader(
-      cluster,
-      { send, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: true },
-      budget,
-    );
+    const result = await callLeader(cluster, { kind: "write", send }, budget);
     expect(result.kind === "unserved" && errorReplyForUnservedCall(result).error).toMatch(
       /^outcome unknown: .* reported: busy; the call may still take effect$/,
     );

@@ -13,7 +13,10 @@ test("C2: an admission stays unknown if its last attempt finds no leader", async
     fetchAllStatuses: async () => [],
     waitForLeader: async () => (hasLeader ? { id: 0, term: 1 } : null),
     clientForMember: () => ({ address: "", send }),
+    leader: null,
     forgetLeader() {},
+    watchAttempt() {},
+    unwatch() {},
   };
   const current = {
     connection,

@@ -12,12 +12,19 @@ const DEFAULT_RELAY_TIMEOUT_MS = 60_000;
 /** The timeout for relaying a progress report. A member that misses one report gets the next. */
 const BACKUP_REPORT_RELAY_TIMEOUT_MS = 400;
 
-/** Returns the Backup service of a frontend. It relays each call to the member that the request names, or else to the leader. */
+/** Returns the Backup service of a frontend. It relays the bytes of each call to the member that the request names, or else to the leader. */
 export function backupRelayService(current: CurrentCluster): Handlers<"Backup"> {
   const relayed =
     (method: keyof ServiceRpcs["Backup"]) =>
     (args: BackupTarget, call: CallContext): Promise<object> =>
-      relay(current, method, args, call, call.remainingMs ?? DEFAULT_RELAY_TIMEOUT_MS);
+      relay(
+        current,
+        method,
+        args.to,
+        call.record.request ?? args,
+        call,
+        call.remainingMs ?? DEFAULT_RELAY_TIMEOUT_MS,
+      );
   return {
     ReadLog: relayed("ReadLog"),
     TakeBase: relayed("TakeBase"),
@@ -44,7 +51,7 @@ export function broadcastArchiveReport(
   const members = current.connection?.cluster.members.filter(({ id }) => id !== except) ?? [];
   return Promise.allSettled(
     members.map(({ id }) =>
-      relay(current, "ReportArchived", { ...report, to: id }, call, BACKUP_REPORT_RELAY_TIMEOUT_MS),
+      relay(current, "ReportArchived", id, { ...report, to: id }, call, BACKUP_REPORT_RELAY_TIMEOUT_MS),
     ),
   );
 }
@@ -53,12 +60,13 @@ export function broadcastArchiveReport(
 async function relay(
   { connection, authenticator, noClusterError }: CurrentCluster,
   method: keyof ServiceRpcs["Backup"],
-  args: BackupTarget,
+  named: MemberId | undefined,
+  args: object,
   call: CallContext,
   timeoutMs: number,
 ): Promise<object> {
   if (connection === null) throw new RaftKvError("unavailable", noClusterError.error);
-  const to = args.to ?? (await connection.waitForLeader(deadlineIn(timeoutMs)))?.id;
+  const to = named ?? (await connection.waitForLeader(deadlineIn(timeoutMs)))?.id;
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.clientForMember(to);
   if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);

@@ -181,7 +181,8 @@ function createResponseSender(rpc: MethodDeclaration): (call: ServerCall, respon
   if (encode !== undefined) return (call, response) => sendBytes(call, encode(response));
   if (schema === undefined) return sendBytes as (call: ServerCall, response: object) => void;
   if (isUrgentPeerMethod(rpc)) return (call, response) => call.reply(schema.responseSerialize(response));
-  return (call, response) => sendReply(call, response, schema.frameResponse);
+  return (call, response) =>
+    response instanceof Buffer ? sendBytes(call, response) : sendReply(call, response, schema.frameResponse);
 }
 
 /** Returns the gRPC error for a failed call. An error other than GrpcError or RaftKvError is a bug, and ends the process. */

@@ -43,6 +43,6 @@ export async function rejectOnLeaderLoss(
   });
 }
 
-function requiresLeader(call: ServerCall): boolean {
+export function requiresLeader(call: ServerCall): boolean {
   return call.header("hasleader") === "true";
 }

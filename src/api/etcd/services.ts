@@ -65,6 +65,8 @@ export interface EtcdServicesOptions {
   readonly streamActivityReporter?: StreamActivityReporter;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
+  /** Whether the member refuses clients without a certificate. */
+  readonly needsClientCertificates?: boolean;
   readonly authenticator: Authenticator;
   readonly authorizer: Authorizer;
   readonly audit: ClientActionAuditor;

@@ -60,7 +60,6 @@ export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;
 
 export interface FrontEndServiceOptions {
   readonly currentCluster: CurrentCluster;
-  readonly keyHandlers: KeyHandlers;
   readonly handleCompareMembersRpc: Handlers<"FrontEnd">["CompareMembers"];
   readonly handleTimelineRpc: JournalHandlers["Timeline"];
   readonly membership: MembershipProxy;
@@ -81,11 +80,13 @@ export interface FrontEndServiceOptions {
 }
 
 /**
- * Returns the handlers of the FrontEnd service of raft.proto. They report failures in the reply message instead of the
+ * Returns the handlers of the FrontEnd service of raft.proto, except those for keys. They report failures in the reply message instead of the
  * gRPC status.
  */
-export function frontEndService(options: FrontEndServiceOptions): Handlers<"FrontEnd"> {
-  const { keyHandlers, membership, serverManager } = options;
+export function frontEndService(
+  options: FrontEndServiceOptions,
+): Omit<Handlers<"FrontEnd">, keyof KeyHandlers> {
+  const { membership, serverManager } = options;
   const start = async (
     call: CallContext,
     run: () => Promise<Partial<WireReply> | void>,
@@ -108,7 +109,6 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
         const { deadline } = callTimeLimitFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
         return { value: encodeWtf8((await serverManager.replaceServer(arg, deadline)) ?? "") };
       }),
-    ...keyHandlers,
     Status: (_, call) => clusterStatus(options, call),
     CompareMembers: options.handleCompareMembersRpc,
     ExpiringClients: createExpiringClientCertsHandler(options.currentCluster, null),

@@ -37,6 +37,7 @@ import type { ClientActionAuditor } from "../journal/audit.ts";
 import type { Journal } from "../journal/journal.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CallMetrics } from "../metrics/call-metrics.ts";
+import { TOKEN_RENEWAL_HEADER } from "../../auth/identity.ts";
 
 export interface NativeKeyValueServiceContext extends WriteContext, PeerContext {
   readonly authorizer: Authorizer;
@@ -82,7 +83,13 @@ export function keyValueService(context: NativeKeyValueServiceContext): Handlers
 
     Status: async () => serverStatus(context),
 
-    WhoAmI: async (_, call) => context.rightsOf(call),
+    WhoAmI: async (_, call) => {
+      const rights = context.rightsOf(call);
+      const isAsked = call.header(TOKEN_RENEWAL_HEADER) !== null && rights.user !== "";
+      const proof = isAsked ? context.authenticator.recordTokenUse(call) : null;
+      if (proof !== null && call instanceof ServerCall) call.sendHeaders([[TOKEN_RENEWAL_HEADER, proof]]);
+      return rights;
+    },
 
     ...membershipHandlers({
       ...context,

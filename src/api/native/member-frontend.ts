@@ -54,7 +54,6 @@ export class FrontEndServicesOnMember {
     const service = frontEndService({
       handleTimelineRpc: journal.Timeline,
       currentCluster: current,
-      keyHandlers: createMemberKeyHandlers(context),
       handleCompareMembersRpc: this.#withLazyConnection(
         createCompareMembersHandler(current, context.clock, context.node),
       ),
@@ -88,6 +87,7 @@ export class FrontEndServicesOnMember {
     };
     this.handlersOfFrontEndService = {
       ...service,
+      ...createMemberKeyHandlers(context),
       Status: this.#withLazyConnection(async (request, call) => {
         const { members = [], ...status } = await service.Status(request, call);
         const memberId = context.identity.serverId;

@@ -47,5 +47,5 @@ async function tokenOptionsFromFlags({
   if (kind.kind === "jwt") return { lifetimeMs: kind.lifetimeMs, jwt: await loadJwtKeys(kind) };
   // Cap the lifetime at ten years, so that the expiry time stays a safe integer.
   const lifetimeMs = 1000 * Math.min(seconds || DEFAULT_TOKEN_TTL_SECONDS, 315_360_000);
-  return seconds === null ? {} : { lifetimeMs, isRenewedByUse: true };
+  return seconds === null ? {} : { lifetimeMs };
 }

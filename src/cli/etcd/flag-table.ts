@@ -182,7 +182,7 @@ export const SUPPORTED_FLAGS = {
   "auth-token-ttl": option(
     "SECONDS",
     goStyleIntegerReader(0),
-    "Expire a simple token after this idle time. If not given, it lasts 24 hours",
+    "Expire a simple token after this idle time. If not given, after 24 hours",
   ),
   "bcrypt-cost": option("N", goStyleIntegerReader(0), "The cost of new password hashes, from 4 to 31", "10"),
   "snapshot-count": option(

@@ -19,6 +19,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { SourceRateLimiter, EtcdRangeBounds } from "./budget.ts";
+import { OWN_URLS_HEADER } from "../../api/etcd/cluster/reachable-urls.ts";
 
 export const DEFAULT_MEMBER_CALL_TIMEOUT_MS = 3000;
 /** The timeout for slow calls: those that transfer data, and those that count all keys. */
@@ -135,7 +136,8 @@ export class ClusterLink implements Disposable {
       keepaliveIntervalMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata: () => {
         this.#connectionsOpenedSoFar += 1;
-        return [];
+        // A frontend would add its own URL to the member list, but a takeover must reach each member itself.
+        return [[OWN_URLS_HEADER, "1"]];
       },
     });
     this.#transport = new SingleAttemptTransport(client, {

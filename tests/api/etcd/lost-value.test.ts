@@ -114,11 +114,10 @@ async function startFrontend({ cluster }: FakeCluster): Promise<string> {
   const http = jsonGateway((connection) => frontend.serve(connection));
   const frontend: RpcServer = cleanup.adopt(new RpcServer({ http }), (server) => server.close());
   frontend.addMethods(
-    etcdRoutes(
-      new Router({ currentCluster: current, limits, requestTimeoutMs: 60_000 }),
-      current,
-      frontend.queue,
-    ),
+    etcdRoutes(new Router({ currentCluster: current, limits, requestTimeoutMs: 60_000 }), frontend.queue, {
+      port: 8001,
+      isEncrypted: false,
+    }),
   );
   const port = await freePorts(1);
   await frontend.listen(["127.0.0.1"], port);

@@ -111,6 +111,12 @@ async function serve(): Promise<void> {
   let timesAsked = 0;
   const server = new RpcServer();
   const store = new Map<string, Buffer>();
+  server.addService("FrontEnd", {
+    Get: async ({ key }) => {
+      const value = store.get(key.toString());
+      return value === undefined ? {} : { value, found: true };
+    },
+  });
   server.addService("KeyValueStore", {
     ping: async () => ({ success: true }),
     Status: async () => {
@@ -152,10 +158,7 @@ async function serve(): Promise<void> {
       store.set(key.toString(), Buffer.from(value));
       return { success: true };
     },
-    Get: async ({ arg }) => {
-      const value = store.get(arg.toString());
-      return value === undefined ? {} : { value, found: true };
-    },
+    Get: unused,
     AppendEntries: unused,
     RequestVote: unused,
     InstallSnapshot: unused,

@@ -8,7 +8,6 @@ import { parseConfig, type Config } from "../../../src/base/config/config.ts";
 import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
 import { frontEndService } from "../../../src/api/native/frontend-service.ts";
 import { MembershipProxy } from "../../../src/leader-proxy/membership.ts";
-import { createGetAndPutHandlers, Router } from "../../../src/frontend/router.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
@@ -112,9 +111,6 @@ active = 0,1,2
       handleTimelineRpc: journalService(current, null).Timeline,
       handleCompareMembersRpc: async () => ({}),
       currentCluster: current,
-      keyHandlers: createGetAndPutHandlers(
-        new Router({ currentCluster: current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS }),
-      ),
       membership: this.membership,
       serverManager: this.#supervisor,
       version: "test",

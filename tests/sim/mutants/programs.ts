@@ -13,7 +13,10 @@ const FAILOVERS: Mutant["focus"] = {
   history: { revisions: 1000, bytes: 1_000_000 },
 };
 
-/** Rules W9, W10 and K9: what a program sees of locks, watches and leases, at a member, a frontend or the client. */
+/** The same phase, in clusters that are likely to have authentication enabled. */
+const LOGINS: Mutant["focus"] = { ...FAILOVERS, tenants: 1, faultPhaseUs: 1_000_000, clockDrift: 0 };
+
+/** Rules W9 to W11 and K9: what a program sees of locks, watches and leases, at a member, a frontend or the client. */
 export const programMutants: readonly Mutant[] = [
   {
     name: "vanished-key-ends-lock-call",
@@ -68,11 +71,33 @@ export const programMutants: readonly Mutant[] = [
     seed: 2,
     rule: "L1",
     violates: "Revisions",
-    what: "A frontend reads each page of a RangeStream at the newest revision.",
-    file: "src/frontend/paged-range.ts",
-    find: "if (revision <= 0) revision = revisionInResponseHeader(response);",
-    replace: "",
+    what: "A member reads each chunk of a RangeStream at the newest revision.",
+    file: "src/api/etcd/kv/range-stream.ts",
+    find: "      from,\n      revision,",
+    replace: "      from,\n      store.revision,",
     focus: FAILOVERS,
+  },
+  {
+    name: "token-not-renewed-at-next-leader",
+    rule: "W11",
+    violates: "No false error",
+    caughtBy: "although it is in use",
+    what: "A frontend does not tell the next leader that a token was renewed.",
+    file: "src/frontend/token-renewals.ts",
+    find: "renewal.proof = proof ?? renewal.proof;",
+    replace: "",
+    focus: LOGINS,
+  },
+  {
+    name: "unused-token-lives-on",
+    rule: "W11",
+    violates: "Rights",
+    caughtBy: "does not expire",
+    what: "A token that has expired is renewed by its next use.",
+    file: "src/auth/tokens.ts",
+    find: "const hasExpired = claim.expiresMs <= nowMs;",
+    replace: "const hasExpired = false;",
+    focus: LOGINS,
   },
   {
     name: "lease-counted-from-answer",

@@ -13,6 +13,8 @@ import { healthService } from "./health-service.ts";
 import type { EtcdContext } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
+import { withUrlsThatClientCanUse } from "./reachable-urls.ts";
+import type { Authenticator } from "../../../auth/identity.ts";
 
 /** The longest that Defragment waits. It is below etcdctl's timeout of 5 s. */
 const MAX_DEFRAGMENT_WAIT_MS = 3000;
@@ -24,6 +26,8 @@ export interface ClusterContext extends EtcdContext {
   readonly clock: Clock;
   readonly members: Members;
   readonly maxLearners: number;
+  readonly needsClientCertificates?: boolean;
+  readonly authenticator: Authenticator;
   readonly clusterId: string;
 }
 
@@ -34,7 +38,11 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
     if (linearizable) await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
     else await access.waitForRestartCatchUp(call);
     authorizer.check(call, NO_PERMISSIONS_REQUIRED);
-    return headerEncoder.encodeResponse(0, "MemberListResponse", { members: toEtcdMembers(members) });
+    const isRefused =
+      context.needsClientCertificates === true &&
+      context.authenticator.identityIgnoringToken(call).kind === "anonymous";
+    const listed = withUrlsThatClientCanUse(members.list(), node.status().id, call, isRefused);
+    return headerEncoder.encodeResponse(0, "MemberListResponse", { members: toEtcdMembers(members, listed) });
   };
 
   const status: Handler = async (_, call) => {

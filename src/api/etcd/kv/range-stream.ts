@@ -24,15 +24,17 @@ import {
   type RequiredPermission,
   permissionsNeededForOperation,
 } from "../../../engine/kv/auth/required-permissions.ts";
+import { revisionOfRepeatedStream, STREAM_REVISION_HEADER } from "./repeated-read.ts";
+import { isFromFrontend } from "../locks/queue.ts";
 
 /** As in etcd, the first chunk has ten keys, and the number doubles with each further chunk. */
-export const FIRST_CHUNK_KEYS = 10;
-export const MAX_CHUNK_KEYS = 2048;
+const FIRST_CHUNK_KEYS = 10;
+const MAX_CHUNK_KEYS = 2048;
 /** The maximum size of the keys and values in a chunk. A single larger key-value pair gets a chunk of its own. */
-export const RANGE_CHUNK_BYTES = 1024 * 1024;
+const RANGE_CHUNK_BYTES = 1024 * 1024;
 
 /** Throws GrpcError if the request uses an option that RangeStream does not support. */
-export function requireStreamable(operation: RangeOperation): RangeOperation {
+function requireStreamable(operation: RangeOperation): RangeOperation {
   const { order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
   if (order === "descending" || (order === "ascending" && sortBy !== "key"))
     throw new GrpcError(STATUS.unimplemented, "RangeStream does not support custom sort orders");
@@ -42,7 +44,7 @@ export function requireStreamable(operation: RangeOperation): RangeOperation {
 }
 
 export function createRangeStreamMethod(context: EtcdContext): ServedMethod {
-  const { machine, access, clock } = context;
+  const { machine, access, clock, headerEncoder } = context;
   return serveStream(context, RPC.KV.RangeStream, async (request, stream) => {
     const { call } = stream;
     const operation = requireStreamable(request);
@@ -51,24 +53,27 @@ export function createRangeStreamMethod(context: EtcdContext): ServedMethod {
       ? access.prepareSerializableRead(call, needs)
       : access.prepareLinearizableRead(call, needs));
     if (!operation.serializable) requireNotStandby(context);
-    const refusal = revisionRefusal(machine.store, operation.revision);
+    const present = revisionOfRepeatedStream(call) ?? machine.revision;
+    const revision = operation.revision > 0 ? operation.revision : present;
+    const refusal = revisionRefusal(machine.store, revision);
     if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
-    const revision = operation.revision > 0 ? operation.revision : machine.revision;
+    if (isFromFrontend(call)) call.sendHeaders([[STREAM_REVISION_HEADER, `${present}`]]);
+    const header = headerEncoder.encodeHeaderField(present);
     const pin = new ExpiringRevisionPin(machine, clock, revision);
     const send = operation.sortBy === "key" ? sendChunks : sendRangeSortedByNonKeyField;
-    return send(context, stream, { ...operation, revision }, pin).finally(() => pin.release());
+    return send(context, stream, { ...operation, revision }, pin, header).finally(() => pin.release());
   });
 }
 
 async function sendChunks(
-  { queue, headerEncoder }: EtcdContext,
+  { queue }: EtcdContext,
   stream: ServerStream,
   { range, revision, limit, keysOnly, countOnly }: RangeOperation,
   pin: ExpiringRevisionPin,
+  header: Buffer,
 ): Promise<void> {
   const { store } = pin;
   const { call } = stream;
-  const header = headerEncoder.encodeHeaderField(store.revision);
   const pace = store.newWorkBudget();
   const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
   let rest: KeyRange | null = range;
@@ -109,13 +114,13 @@ async function sendChunks(
  * and the `sort_order` NONE gets here. As in Range, that means ascending order.
  */
 async function sendRangeSortedByNonKeyField(
-  { queue, headerEncoder }: EtcdContext,
+  { queue }: EtcdContext,
   stream: ServerStream,
   operation: RangeOperation,
   pin: ExpiringRevisionPin,
+  header: Buffer,
 ): Promise<void> {
   const { store } = pin;
-  const header = headerEncoder.encodeHeaderField(store.revision);
   const reading = readRange(store, operation, store.revision, store.newWorkBudget());
   const result = await runStepsOnQueue(queue, stream.call, reading, pin);
   const { versions } = result;

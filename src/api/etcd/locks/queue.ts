@@ -52,6 +52,9 @@ export const DEFAULT_LOCK_TTL_SECONDS = 60;
  */
 export const FRONTEND_WILL_RETRY_HEADER = "raftkv-calls-again";
 
+/** With this metadata, a frontend repeats a call that has ended, only so that its key is removed. */
+export const LEAVES_QUEUE_HEADER = "raftkv-leaves";
+
 const CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "context canceled");
 
 /** The caller for operations that the server performs on its own behalf. */
@@ -118,6 +121,7 @@ export async function joinLockQueueAndWaitUntilFirst(
   const caller = callerForLockQueueWrites(waiting);
   const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
   const key = lockOrElectionKeyForLease(name, lease);
+  if (waiting.call.header(LEAVES_QUEUE_HEADER) !== null) return leaveQueue(context, caller, name, key);
   const join = (): Promise<Buffer> =>
     commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
   const hasLeaseEnded = (): boolean => !context.machine.store.leases.has(lease);
@@ -134,6 +138,28 @@ export async function joinLockQueueAndWaitUntilFirst(
     enqueued = await join().catch((error: unknown) => (hasLeaseEnded() ? null : Promise.reject(error)));
   }
   return null;
+}
+
+/** Removes the key unless it holds the lock. Writes no value, because a later call with the same lease may have set its own. */
+async function leaveQueue(
+  context: EtcdContext,
+  caller: StoreCaller,
+  name: ByteString,
+  key: ByteString,
+): Promise<never> {
+  await context.access.prepareLinearizableRead(caller, () => [
+    { access: "write", range: singleKeyRange(key) },
+  ]);
+  const createRevision = context.machine.store.get(key)?.createRevision;
+  const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: context.authorizer.authorOf(caller) };
+  if (createRevision !== undefined)
+    await removeKeyOfFailedCall(context, forCaller, {
+      name,
+      key,
+      createRevision,
+      isCreatedByThisCall: false,
+    });
+  throw CANCELLED_ERROR;
 }
 
 /**
@@ -197,7 +223,7 @@ function frontendWillRetry({ call }: WaitingCall, error: GrpcError): boolean {
   return isRepeated && isFromFrontend(call);
 }
 
-function isFromFrontend(call: ServerCall): boolean {
+export function isFromFrontend(call: ServerCall): boolean {
   return call.header(FRONTEND_WILL_RETRY_HEADER) !== null;
 }
 

@@ -14,6 +14,7 @@ import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
 import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../../../engine/kv/cluster-version.ts";
 import type { SimServer } from "../../world/server.ts";
 import { runMonitor } from "../../world/clients/monitor.ts";
+import { runSingleLoginUser } from "../../world/clients/tenants/single-login.ts";
 
 /** The phase goes on until the history has this many operations. */
 const MIN_HISTORY_LENGTH = 520;
@@ -59,6 +60,7 @@ export function serveThroughFailovers(healed: HealedCluster): void {
     ...clients,
     ...range(3).map((id) => startWorkload(`contender ${id}`, cluster, runLockContender, endpoints)),
     startWorkload("range client", cluster, runRangeWorkload, endpoints),
+    startWorkload("user", cluster, runSingleLoginUser, frontends),
     startWorkload("monitor", cluster, runMonitor, endpoints),
     startWorkload("bulk client", cluster, runBulkWorkload, endpoints),
   ];

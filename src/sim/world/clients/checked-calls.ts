@@ -57,9 +57,6 @@ export async function sendAndCheckRead(
     ? [1, 0]
     : [model.revision, model.compactedRevision];
   const answer = await client.call(request, operation);
-  // As in etcd, a frontend reads a stream page by page, so a compaction may overtake it.
-  const isOvertaken = request.method === "KV/RangeStream" && model.compactedRevision > first;
-  if (isOvertaken && answer instanceof GrpcError && answer.message.endsWith("has been compacted")) return;
   checkAnswerAgainstModel(operation, operation.kind, answer, function* () {
     const { history, leases, compactedRevision } = model;
     if (answer instanceof GrpcError) {

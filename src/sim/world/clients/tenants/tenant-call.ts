@@ -14,9 +14,8 @@ import { SimServer } from "../../server.ts";
 
 export interface LoginSession extends ModelTokenCredentials {
   readonly token: string;
-  /** When the login request was sent. The token was issued between then and `loginAnsweredAtUs`. */
+  /** When the login request was sent. */
   readonly loginSentAtUs: number;
-  readonly loginAnsweredAtUs: number;
 }
 
 export class TenantCall implements TokenAuthenticatedCaller {
@@ -30,7 +29,6 @@ export class TenantCall implements TokenAuthenticatedCaller {
   /** The oldest state with which a server may answer the call. */
   readonly oldestServableIndex: number;
   readonly #cluster: SimCluster;
-  readonly #sentAtUs: number;
 
   constructor(
     {
@@ -50,7 +48,6 @@ export class TenantCall implements TokenAuthenticatedCaller {
     this.oldestServableIndex = Math.min(
       ...servers.map((each) => each.monotonicStateChecker.highestServedIndex),
     );
-    this.#sentAtUs = cluster.timeline.nowUs;
   }
 
   /**
@@ -66,14 +63,10 @@ export class TenantCall implements TokenAuthenticatedCaller {
     const { loginSession } = this;
     const { timeline, settings, checks } = this.#cluster;
     const slackMs = settings.clockDrift > 0 ? Infinity : 2;
-    const mayBeValid =
-      !loginSession || (this.#sentAtUs - loginSession.loginAnsweredAtUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
     const mayBeExpired =
       loginSession && (timeline.nowUs - loginSession.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
-    const logins = [
-      ...(mayBeValid ? [loginSession] : []),
-      ...(mayBeExpired ? [{ ...loginSession, tokenEpoch: -1 }] : []),
-    ];
+    // Use may have renewed the token. single-login.ts checks when a token must and must not expire.
+    const logins = [loginSession, ...(mayBeExpired ? [{ ...loginSession, tokenEpoch: -1 }] : [])];
     const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
       logins.map((login) =>
         expectedAuthVerdict(point, checks.stateMachineChecker.model.history, login, rights),

@@ -59,7 +59,6 @@ export class Tenant extends DirectToServerClient {
       tokenEpoch,
       token: answer.byteStringField(2),
       loginSentAtUs: sentUs,
-      loginAnsweredAtUs: timeline.nowUs,
     };
     this.needsLogin = false;
   }

@@ -1,0 +1,106 @@
+/**
+ * Routes Get, Put and PutMany of the FrontEnd service. A Get goes to the same method at a member. A write goes to
+ * KeyValueStore, because only that service reads the frontend's retry ids in every release.
+ */
+import { RaftKvError, raftKvErrorOrRethrow } from "../base/errors.ts";
+import { requireDefined } from "../base/assert.ts";
+import { encodeMessage } from "../base/protobuf/message-writer.ts";
+import { validateRequestId } from "../engine/kv/commands/write-ids.ts";
+import type { MethodDeclaration } from "../net/declaration.ts";
+import type { ServerCall } from "../net/grpc/server/server-call.ts";
+import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
+import { createUnaryMethod } from "../net/grpc/server/unary-method.ts";
+import { RPC } from "../net/methods.ts";
+import { errorOfStatus } from "../net/rpc-client.ts";
+import { checkPut, checkPutManyAndCountBytes, parseKey } from "../net/wire/arguments.ts";
+import { codecOfNativeMessage, services } from "../net/wire/definition.ts";
+import type { ServedMethod } from "../api/calls/pipeline.ts";
+import { schemaDecoder } from "../api/calls/request.ts";
+import { sendReply } from "../api/calls/responses.ts";
+import { responseSizeEstimator } from "../api/etcd/kv/answer-size.ts";
+import { classifyPutReply } from "../leader-proxy/attempt-outcome.ts";
+import { refusedReply, type ReplyFromFrontend } from "../leader-proxy/frontend-reply.ts";
+import type { LeaderCallKind } from "../leader-proxy/leader-call.ts";
+import { relayAnswer } from "./answer-relay.ts";
+import type { Router, UnaryRoute } from "./router.ts";
+
+/** The fields routerId and routerCall of KeyValue and PutManyArgs. The number of routerPending differs between them. */
+const ROUTER_ID_FIELD = 16;
+const ROUTER_CALL_FIELD = 17;
+const ROUTER_PENDING_FIELDS = { Put: 22, PutMany: 18 };
+
+export function nativeRoutes(router: Router, queue: FairScheduler): readonly ServedMethod[] {
+  const { limits } = router.options;
+  /** `check` refuses a bad argument even while there is no leader, by throwing RaftKvError. */
+  const relayed = <Request>(
+    rpc: MethodDeclaration<Request>,
+    route: UnaryRoute,
+    check: (request: Request) => unknown,
+    kindOf: (request: Request) => LeaderCallKind = () => "write",
+  ): ServedMethod => {
+    const decode = schemaDecoder(rpc);
+    const serve = (request: Buffer, call: ServerCall): void => {
+      const decoded = decode(request) as Request;
+      try {
+        check(decoded);
+      } catch (error) {
+        return reply(call, refusedReply(raftKvErrorOrRethrow(error)));
+      }
+      void relayAnswer(router, { route, kind: kindOf(decoded), call, request }, (failure) =>
+        reply(call, failure),
+      );
+    };
+    return [rpc.path, createUnaryMethod(serve, queue, responseSizeEstimator(rpc))];
+  };
+  const { Get, Put, PutMany } = RPC.FrontEnd;
+  return [
+    relayed(
+      Get,
+      { path: Get.path, reportsErrorsInReply: true, classify: classifyGet },
+      (get) => [parseKey(get.key, limits), validateRequestId(get)],
+      ({ consistency }) => (consistency === "LOCAL" ? "localRead" : "read"),
+    ),
+    relayed(Put, writeRoute("Put"), (put) => checkPut(put, limits)),
+    relayed(PutMany, writeRoute("PutMany"), (batch) => checkPutManyAndCountBytes(batch, limits)),
+  ];
+}
+
+function writeRoute(method: "Put" | "PutMany"): UnaryRoute {
+  return {
+    path: RPC.KeyValueStore[method].path,
+    reportsErrorsInReply: true,
+    classify: (answer, end, address) =>
+      classifyPutReply(
+        answer === null ? errorOf(end, address) : codecOfNativeMessage("raft.GenericResponse").decode(answer),
+      ),
+    // Appended fields override the client's, because protobuf uses a field's last occurrence.
+    withRetryIds: (request, { routerId, routerCall, pending }) =>
+      Buffer.concat([
+        request,
+        encodeMessage([
+          [ROUTER_ID_FIELD, routerId],
+          [ROUTER_CALL_FIELD, routerCall],
+          [ROUTER_PENDING_FIELDS[method], pending],
+        ]),
+      ]),
+  };
+}
+
+const classifyGet: UnaryRoute["classify"] = (answer, end, address) => {
+  if (answer === null) return classifyPutReply(errorOf(end, address));
+  const { code, error } = codecOfNativeMessage("raft.Reply").decode(answer);
+  return code === "OK"
+    ? { kind: "answered", reply: { code, value: answer } }
+    : classifyPutReply({ success: false, code, error });
+};
+
+function errorOf(
+  { error, isUnprocessed }: Parameters<UnaryRoute["classify"]>[1],
+  address: string,
+): RaftKvError {
+  return errorOfStatus(address, requireDefined(error, "a call without answer has an error"), isUnprocessed);
+}
+
+function reply(call: ServerCall, message: ReplyFromFrontend): void {
+  sendReply(call, message, services.FrontEnd.Get.frameResponse);
+}

@@ -1,0 +1,64 @@
+/**
+ * Keeps the tokens of busy clients valid across a failover. Each use renews a token, but only at the leader that sees it.
+ * So the frontend now and then asks the leader for a signed proof of the renewal, and sends the proof with the token.
+ */
+import { TOKEN_RENEWAL_HEADER, tokenOf, type CallWithCallerInfo } from "../auth/identity.ts";
+import { tokenLifetimeMsOfProof } from "../auth/tokens.ts";
+import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
+import { RaftKvError } from "../base/errors.ts";
+import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
+import { headerValue } from "../net/grpc/http2/request-head.ts";
+
+/** Beyond this many tokens, the least recently renewed one is forgotten. Its next use asks the leader again. */
+const MAX_TOKENS = 65_536;
+const ASK_TIMEOUT_MS = 1000;
+/** The pause if the leader gives no proof, as for a JWT or an invalid token. */
+const ASK_AGAIN_WITHOUT_PROOF_MS = 60_000;
+const PROOFS_PER_LIFETIME = 10;
+
+export class TokenRenewals {
+  readonly #current: CurrentCluster;
+  /** The keys are hashes of tokens, whose size clients decide. */
+  readonly #renewals = new Map<number | bigint, { proof: string | null; askAgainAt: Deadline }>();
+
+  constructor(current: CurrentCluster) {
+    this.#current = current;
+  }
+
+  proofFor(token: string): string | null {
+    return this.#renewals.get(Bun.hash(token))?.proof ?? null;
+  }
+
+  /** Records that the call uses its token. Returns the latest proof of the token's renewal, or null. */
+  recordUse(call: CallWithCallerInfo): string | null {
+    const token = tokenOf(call);
+    if (token === null) return null;
+    const key = Bun.hash(token);
+    const renewal = this.#renewals.get(key) ?? { proof: null, askAgainAt: 0 };
+    if (remainingMs(renewal.askAgainAt) > 0) return renewal.proof;
+    const { connection, authenticator } = this.#current;
+    const leader = connection?.clientForMember(connection.leader?.id ?? -1);
+    if (!leader) return renewal.proof;
+    renewal.askAgainAt = deadlineIn(ASK_TIMEOUT_MS);
+    this.#renewals.delete(key);
+    this.#renewals.set(key, renewal);
+    if (this.#renewals.size > MAX_TOKENS) this.#renewals.delete(this.#renewals.keys().next().value ?? 0);
+    let proof: string | null = null;
+    leader.send(
+      "WhoAmI",
+      {},
+      ASK_TIMEOUT_MS,
+      (answer) => {
+        renewal.proof = proof ?? renewal.proof;
+        if (answer instanceof RaftKvError) return;
+        renewal.askAgainAt = deadlineIn(
+          proof === null ? ASK_AGAIN_WITHOUT_PROOF_MS : tokenLifetimeMsOfProof(proof) / PROOFS_PER_LIFETIME,
+        );
+      },
+      // An empty proof asks for a first one. It counts only if the credentials have none.
+      [...authenticator.forwardingCredentialsOf(call)(leader.address), [TOKEN_RENEWAL_HEADER, ""]],
+      (headers) => (proof = headerValue(headers, TOKEN_RENEWAL_HEADER)),
+    );
+    return renewal.proof;
+  }
+}
