@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
@@ -48,6 +49,8 @@ type caller struct {
 	conn *grpc.ClientConn
 	user string
 	json bool
+	// The header Grpc-Timeout of a JSON call, or 0 for none.
+	jsonTimeout time.Duration
 }
 
 func (m *member) root() caller { return caller{member: m, conn: m.conn, user: "root"} }
@@ -70,7 +73,7 @@ func (c caller) open(ctx context.Context, request proto.Message) (stream, error)
 	known, _ := c.tokens.Load(c.user)
 	token, _ := known.(string)
 	if path := gatewayPath(method); c.json && path != "" {
-		return post(ctx, c.ClientURL+path, token, request, method.IsStreamingServer())
+		return post(ctx, c.ClientURL+path, token, c.jsonTimeout, request, method.IsStreamingServer())
 	}
 	if token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "token", token)

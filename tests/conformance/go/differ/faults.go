@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+var stopSignals = []syscall.Signal{syscall.SIGKILL, syscall.SIGKILL, syscall.SIGTERM}
+
 // burst runs many calls at once on one connection, and `meanwhile` beside them. Then etcd gets the calls in the order of their revisions.
 func (t *test) burst(meanwhile ...func(called *member)) {
 	type call struct {
@@ -68,7 +70,7 @@ func (t *test) burst(meanwhile ...func(called *member)) {
 // fault restarts all members, or pauses, stops or kills one that is not called. So every call must still get etcd's answer.
 func (t *test) fault() {
 	t.revive()
-	signal := pick(t.generator, syscall.SIGKILL, syscall.SIGKILL, syscall.SIGTERM)
+	signal := pick(t.generator, stopSignals...)
 	delay := time.Duration(t.IntN(30_000)) * time.Microsecond
 	leader, stepsDown := -1, pick[int64](t.generator, 0, 20, 200, 1500)
 	if t.percent(60) {

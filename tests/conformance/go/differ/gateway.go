@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"reflect"
+	"time"
 
 	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -30,7 +31,7 @@ type jsonStream struct {
 	isWrapped bool
 }
 
-func post(ctx context.Context, url, token string, request proto.Message, isWrapped bool) (stream, error) {
+func post(ctx context.Context, url, token string, timeout time.Duration, request proto.Message, isWrapped bool) (stream, error) {
 	body, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(request)
 	if err != nil {
 		return nil, err
@@ -40,7 +41,10 @@ func post(ctx context.Context, url, token string, request proto.Message, isWrapp
 		return nil, err
 	}
 	if token != "" {
-		call.Header.Set("Authorization", token)
+		call.Header.Set([]string{"Authorization", "Grpc-Metadata-Token"}[step.Load()%2], token)
+	}
+	if timeout > 0 {
+		call.Header.Set("Grpc-Timeout", fmt.Sprintf("%du", max(1, timeout.Microseconds())))
 	}
 	response, err := httpClient.Do(call)
 	if err != nil {

@@ -12,6 +12,7 @@ type test struct {
 	etcd, frontend *member
 	ours           []*member
 	watchers       []*watcher
+	habits         habits
 	// The member that is down, and the step at which it starts again.
 	down   *member
 	upStep int64
@@ -27,6 +28,7 @@ func newTest(etcd, raftkv string) *test {
 	t.etcd = newCluster("etcd", 1, etcd, "--unsafe-no-fsync", "--quota-backend-bytes=8000000000", "--auth-token-ttl=86400", "--log-level=error")[0]
 	t.ours = newCluster("raftkv", 3, raftkv, "etcd")
 	t.frontend = newFrontend(t.ours)
+	t.habits = newHabits(t.generator, etcd, raftkv)
 	go keepJournal(t.etcd)
 	for n := range 8 {
 		t.watchers = append(t.watchers, t.startWatcher(n))
@@ -46,6 +48,9 @@ func (t *test) begin() {
 	t.contend()
 	t.expiry()
 	t.users()
+	t.hurry()
+	t.habits.tryLocks()
+	t.habits.logInOnce()
 	t.revive()
 	t.compareAll()
 }
@@ -73,7 +78,13 @@ func (t *test) step() {
 		t.contend()
 	case roll < 36:
 		t.users()
-	case roll < 90:
+	case roll < 44:
+		t.hurry()
+	case roll < 46:
+		t.habits.tryLocks()
+	case roll == 46 && t.percent(70):
+		t.habits.logInOnce()
+	case roll < 100:
 		t.both(t.caller(), t.leaseCall())
 	default:
 		t.both(t.caller(), t.keyCall())
