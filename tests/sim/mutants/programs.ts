@@ -68,7 +68,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "pages-of-several-revisions",
-    seed: 2,
+    seed: 1,
     rule: "L1",
     violates: "Revisions",
     what: "A member reads each chunk of a RangeStream at the newest revision.",
@@ -79,6 +79,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "token-not-renewed-at-next-leader",
+    seed: 6,
     rule: "W11",
     violates: "No false error",
     caughtBy: "although it is in use",
@@ -90,6 +91,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "unused-token-lives-on",
+    seed: 3,
     rule: "W11",
     violates: "Rights",
     caughtBy: "does not expire",
