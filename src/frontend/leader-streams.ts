@@ -106,26 +106,28 @@ export class LeaderStreamRelay {
 
   /**
    * Relays a call that any member can serve. Prefers the leader, but after a short wait falls back to the member with
-   * the highest applied index. Rejects with GrpcError if a few attempts all fail.
+   * the highest applied index. Rejects with GrpcError if a few attempts in a row fail without progress.
    */
   async relayToAnyMember(client: DownstreamCall, path: string, relay: RelayFunction): Promise<void> {
     const cluster = await this.currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
-    let error: GrpcError | null = etcdError("no leader");
-    for (
-      let attempt = 0;
-      attempt < MAX_RELAY_ATTEMPTS && error !== null && !client.signal.aborted;
-      attempt++
-    ) {
+    let error = etcdError("no leader");
+    for (let attempt = 0; attempt < MAX_RELAY_ATTEMPTS && !client.signal.aborted; attempt++) {
       const target =
         (await cluster.waitForLeader(deadlineIn(FALL_BACK_TO_FOLLOWER_AFTER_MS))) ??
-        cluster.answeringMember(0);
+        cluster.bestAnsweringMember();
       const member = cluster.clientForMember(target?.id ?? -1);
       if (target === null || member === null) continue;
-      error = await this.#tryRelayToMember(client, member, path, relay, requiresLeader(client.call));
-      if (error !== null) cluster.forgetLeader(target);
+      const { sentBytes } = client.call.record;
+      const failure = await this.#tryRelayToMember(client, member, path, relay, requiresLeader(client.call));
+      if (failure === null) return;
+      error = failure;
+      if (client.call.record.sentBytes > sentBytes) attempt = 0;
+      cluster.avoidForLocalReads(target);
+      cluster.forgetLeader(target);
+      await Bun.sleep(backoffMs(RELAY_RETRY_BACKOFF, attempt + 1));
     }
-    if (error !== null) throw error;
+    throw error;
   }
 
   /** Relays the call to one member. Resolves to null, or to the error if the upstream call broke off and should be retried. */

@@ -23,6 +23,8 @@ import { refusedReply, type ReplyFromFrontend } from "../leader-proxy/frontend-r
 import type { LeaderCallKind } from "../leader-proxy/leader-call.ts";
 import { relayAnswer } from "./answer-relay.ts";
 import type { Router, UnaryRoute } from "./router.ts";
+import type { CallEnd } from "../net/grpc/client/client-call.ts";
+import type { Messages } from "../../proto/index.ts";
 
 /** The fields routerId and routerCall of KeyValue and PutManyArgs. The number of routerPending differs between them. */
 const ROUTER_ID_FIELD = 16;
@@ -70,9 +72,7 @@ function writeRoute(method: "Put" | "PutMany"): UnaryRoute {
     path: RPC.KeyValueStore[method].path,
     reportsErrorsInReply: true,
     classify: (answer, end, address) =>
-      classifyPutReply(
-        answer === null ? errorOf(end, address) : codecOfNativeMessage("raft.GenericResponse").decode(answer),
-      ),
+      classifyPutReply(decodeOrError("raft.GenericResponse", answer, end, address)),
     // Appended fields override the client's, because protobuf uses a field's last occurrence.
     withRetryIds: (request, { routerId, routerCall, pending }) =>
       Buffer.concat([
@@ -87,18 +87,26 @@ function writeRoute(method: "Put" | "PutMany"): UnaryRoute {
 }
 
 const classifyGet: UnaryRoute["classify"] = (answer, end, address) => {
-  if (answer === null) return classifyPutReply(errorOf(end, address));
-  const { code, error } = codecOfNativeMessage("raft.Reply").decode(answer);
-  return code === "OK"
-    ? { kind: "answered", reply: { code, value: answer } }
-    : classifyPutReply({ success: false, code, error });
+  const result = decodeOrError("raft.Reply", answer, end, address);
+  if (result instanceof RaftKvError) return classifyPutReply(result);
+  return answer !== null && result.code === "OK"
+    ? { kind: "answered", reply: { code: "OK", value: answer } }
+    : classifyPutReply({ ...result, success: false });
 };
 
-function errorOf(
-  { error, isUnprocessed }: Parameters<UnaryRoute["classify"]>[1],
+function decodeOrError<Name extends "raft.Reply" | "raft.GenericResponse">(
+  name: Name,
+  answer: Buffer | null,
+  { error, isUnprocessed }: CallEnd,
   address: string,
-): RaftKvError {
-  return errorOfStatus(address, requireDefined(error, "a call without answer has an error"), isUnprocessed);
+): Messages[Name] | RaftKvError {
+  if (answer === null)
+    return errorOfStatus(address, requireDefined(error, "a call without answer has an error"), isUnprocessed);
+  try {
+    return codecOfNativeMessage(name).decode(answer);
+  } catch (cause) {
+    return new RaftKvError("unknownOutcome", `${address}: invalid response`, { cause });
+  }
 }
 
 function reply(call: ServerCall, message: ReplyFromFrontend): void {

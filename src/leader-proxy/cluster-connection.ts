@@ -39,11 +39,13 @@ const LEADER_POLL_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 export const SEARCH_FOR_NEW_LEADER_AFTER_MS = 250;
 /** Another server may take over a member's address, and a read names no cluster. So an older status proves nothing. */
 const STATUS_IS_FRESH_MS = 1000;
+/** A member that has failed a local read is the last choice for this long. A restarted one may hold each read for seconds. */
+const AVOID_FAILED_MEMBER_MS = 10_000;
 
 /** A call that waits for a leader, or for the reply of `target`. */
 export interface Waiter {
   readonly target: TermLeader | null;
-  /** Whether any member can serve the call. It is then woken when `target` stops answering, instead of by a new leader. */
+  /** Whether any member can serve the call. It is then also woken when `target` stops answering. */
   readonly acceptsFollower: boolean;
   readonly searchFrom: Deadline;
   readonly wake: () => void;
@@ -72,6 +74,7 @@ export class ClusterConnection {
     MemberId,
     { readonly lastApplied: number; readonly freshUntil: Deadline }
   >();
+  readonly #avoidedUntil = new Map<MemberId, Deadline>();
   readonly #waiters = new Set<Waiter>();
   /** The servers with an outstanding Status call from leader discovery. They are not polled again until it ends. */
   readonly #clientsWithPendingStatusCall = new Set<MemberRpcClient>();
@@ -117,13 +120,24 @@ export class ClusterConnection {
     return this.#searchBeganAtMs === null ? 0 : performance.now() - this.#searchBeganAtMs;
   }
 
-  /** Returns a member that has just answered a poll, or null. Rank 0 is the most up-to-date one, and ranks wrap around. */
-  answeringMember(rank: number): TermLeader | null {
-    const ranked = [...this.#lastStatuses]
+  /**
+   * Returns a member that has just answered a poll, or null. Prefers those that have not failed a local read lately,
+   * and among them the leader, and then the most up-to-date one.
+   */
+  bestAnsweringMember(): TermLeader | null {
+    const avoidance = (id: MemberId): number => remainingMs(this.#avoidedUntil.get(id) ?? 0);
+    const leads = (id: MemberId): number => Number(id === this.#leader?.id);
+    const [best] = [...this.#lastStatuses]
       .filter(([id, { freshUntil }]) => remainingMs(freshUntil) > 0 && this.clientForMember(id) !== null)
-      .toSorted(([, a], [, b]) => b.lastApplied - a.lastApplied);
-    const id = ranked[rank % ranked.length]?.[0];
-    return id === undefined ? null : { id, term: this.#highestTerm };
+      .toSorted(
+        ([a, ofA], [b, ofB]) =>
+          avoidance(a) - avoidance(b) || leads(b) - leads(a) || ofB.lastApplied - ofA.lastApplied,
+      );
+    return best === undefined ? null : { id: best[0], term: this.#highestTerm };
+  }
+
+  avoidForLocalReads({ id }: TermLeader): void {
+    this.#avoidedUntil.set(id, deadlineIn(AVOID_FAILED_MEMBER_MS));
   }
 
   /** Resolves to the leader once it is known; to null after the deadline or when the connection is closed. */
@@ -268,7 +282,7 @@ export class ClusterConnection {
       const { target, acceptsFollower, searchFrom } = waiter;
       const isOver =
         target !== null && acceptsFollower
-          ? !this.#lastStatuses.has(target.id)
+          ? !this.#lastStatuses.has(target.id) || this.#highestTerm > target.term
           : this.#leader !== null && !isSameLeaderAndTerm(target, this.#leader);
       if ((isOver || this.#closed) && remainingMs(searchFrom) === 0 && this.#waiters.delete(waiter))
         waiter.wake();

@@ -82,7 +82,7 @@ export async function callLeader(
       lacksLeader = target === null;
       if (call.isCancelled || remainingMs(deadline) === 0 || (lacksLeader && !acceptsFollower)) break;
     }
-    if (acceptsFollower && (target === null || retries > 0)) target = cluster.answeringMember(retries);
+    if (acceptsFollower && (target === null || retries > 0)) target = cluster.bestAnsweringMember() ?? target;
     if (target === null) continue;
     const outcome = await sendOnce(cluster, target, call, budget.deadline);
     if (outcome.kind === "answered") {
@@ -100,6 +100,7 @@ export async function callLeader(
       cluster.checkLeaderSoon();
       break;
     }
+    if (acceptsFollower) cluster.avoidForLocalReads(target);
     cluster.forgetLeader(target);
     if (mayHaveTakenEffect && kind === "change") break;
     await Bun.sleep(Math.min(backoffMs(RETRY_BACKOFF, retries++), remainingMs(deadline)));

@@ -101,3 +101,22 @@ test("clients with short deadlines find the successor of a frozen leader", () =>
     while ((await timed(client.call("KV/Range", KEY)))[0] !== "served") failures += 1;
     expect(failures * client.timeoutMs).toBeLessThan(1000);
   }));
+
+test("C7: etcd's Go client never gets DEADLINE_EXCEEDED for a write that may take effect, because it would repeat it", () =>
+  withCluster(async (site) => {
+    const client = new SimEtcdApi(await startFrontend(site), { "user-agent": "grpc-go/1.80.0" });
+    await client.call("KV/Put", KEY);
+    for (const { host } of site.machines) site.isolatedHosts.add(host);
+    client.timeoutMs = 200;
+    expect(await failure(client.call("KV/Put", KEY))).toStartWith("14 etcdserver: request timed out");
+  }));
+
+test("a serializable read at a frozen leader goes to its successor", () =>
+  withCluster(async (site) => {
+    const client = new SimEtcdApi(await startFrontend(site));
+    await client.call("KV/Put", KEY);
+    site.isolatedHosts.add((await leaderFirst(site))[0].host);
+    client.timeoutMs = 700;
+    const { header } = await client.call("KV/Range", { ...KEY, serializable: true });
+    expect(header.member_id).toBe(String((await client.call("Maintenance/Status")).leader));
+  }));

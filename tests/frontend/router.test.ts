@@ -161,6 +161,17 @@ describe("reads with consistency LOCAL", () => {
     for (let i = 0; i < 3; i++) expect(meaning(await router.get(local, PATIENT_MS))).toEqual(SERVED);
   });
 
+  test("avoid a member that has just failed one", async () => {
+    await using fakes = await FakeCluster.start(2);
+    const asked: number[] = [];
+    for (const store of fakes.stores)
+      store.onGet = async () => (asked.push(store.id) === 1 ? { code: "UNAVAILABLE" } : {});
+    const router = routerTo(fakes);
+    await router.current.refreshMemberList();
+    for (let i = 0; i < 3; i++) expect(meaning(await router.get(local, PATIENT_MS))).toEqual(SERVED);
+    expect(asked.slice(1)).toEqual(Array(3).fill(1 - (asked[0] ?? 0)));
+  });
+
   test("F5: are never served by a server of another cluster", async () => {
     await using fakes = await FakeCluster.start(2);
     fakes.store(0).clusterId = "another";
@@ -323,6 +334,17 @@ describe("outcomes", () => {
     expect(await router.send("Get", request, PATIENT_MS)).toEqual(unknownField);
     await router.send("Put", request, PATIENT_MS);
     expect(requests.map((each) => each.subarray(0, request.length))).toEqual([request, request]);
+  });
+
+  test("C2: an answer that cannot be decoded leaves the outcome unknown", async () => {
+    await using fakes = await FakeCluster.start(1);
+    fakes.store(0).lead(1);
+    fakes
+      .store(0)
+      .addMethods([
+        ["/raft.KeyValueStore/Put", createUnaryMethod((_, call) => call.reply(Buffer.from([0x12, 9])))],
+      ]);
+    expect(meaning(await routerTo(fakes).put(putOf(), BRIEF_MS))).toEqual(UNKNOWN);
   });
 
   test("without a leader a call ends with UNAVAILABLE before its deadline", async () => {

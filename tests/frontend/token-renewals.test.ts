@@ -47,6 +47,7 @@ describe("at a frontend", () => {
         const client = new SimEtcdApi(await startFrontend(site, { hasSecret }), { token: await logIn(site) });
         await keepBusy(site, () => client.call("KV/Put", KEY));
         await killLeader(site);
+        expect((await client.call("Auth/AuthStatus")).enabled).toBe(true);
         expect((await client.call("KV/Range", KEY)).kvs[0]?.version).toBe("6");
         await site.sleep(TOKEN_LIFETIME_MS + 100);
         expect(await failure(client.call("KV/Range", KEY))).toBe(INVALID_TOKEN);

@@ -7,7 +7,7 @@ import { permissionFields } from "../../../engine/kv/auth/permission-message.ts"
 import { ACCESS_TYPES, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
-import { tokenOf, type Authenticator } from "../../../auth/identity.ts";
+import { TOKEN_RENEWAL_HEADER, tokenOf, type Authenticator } from "../../../auth/identity.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
 import type { OutgoingEtcdMessage, EtcdMessages } from "../../../net/wire/etcd-codec.ts";
@@ -20,6 +20,7 @@ import type { Tokens } from "../../../auth/tokens.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import type { MethodDeclaration } from "../../../net/declaration.ts";
+import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 
 export interface AuthContext extends EtcdContext {
   readonly authenticator: Authenticator;
@@ -127,13 +128,13 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   const read = <Request extends UserOrRoleRequest, Type extends keyof EtcdMessages>(
     rpc: MethodDeclaration<Request>,
     type: Type,
-    fieldsOf: (request: Request, token: string | null) => OutgoingEtcdMessage<Type>,
+    fieldsOf: (request: Request, call: ServerCall) => OutgoingEtcdMessage<Type>,
     isOwn: (user: ByteString, request: Request) => boolean = () => true,
   ): ServedMethod =>
     serveUnary(context, rpc, async (request, call) => {
       checkUserOrRoleName(request);
       await access.prepareLinearizableRead(call, (user) => (isOwn(user, request) ? [] : ["root"]));
-      return headerEncoder.encodeResponse(machine.revision, type, fieldsOf(request, tokenOf(call)));
+      return headerEncoder.encodeResponse(machine.revision, type, fieldsOf(request, call));
     });
 
   const authenticate: Handler<EtcdMessages["AuthenticateRequest"]> = async (
@@ -167,9 +168,11 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   return [
     ...authChangeMethods(context),
     serveUnary(context, RPC.Auth.Authenticate, authenticate),
-    read(RPC.Auth.AuthStatus, "AuthStatusResponse", (_, token) => {
+    read(RPC.Auth.AuthStatus, "AuthStatusResponse", (_, call) => {
+      const token = tokenOf(call);
       // AuthStatus needs no token. But if the client sends a token, it must be valid, as in etcd.
-      if (machine.auth.isEnabled && token !== null) context.tokens.userForToken(token);
+      if (machine.auth.isEnabled && token !== null)
+        context.tokens.userForToken(token, false, call.header(TOKEN_RENEWAL_HEADER));
       return { enabled: machine.auth.isEnabled, authRevision: machine.auth.revision };
     }),
     read(RPC.Auth.UserList, "AuthUserListResponse", () => ({

@@ -40,8 +40,8 @@ export function describeFrontendToMember(call: ServerCall, { port, isEncrypted }
       port,
       isTls,
     };
-  const isLocal =
-    url.port === port && (isLoopback(url.host) || url.host === withoutIpv6Prefix(remoteAddress ?? ""));
+  const from = withoutIpv6Prefix(remoteAddress ?? "");
+  const isLocal = url.port === port && (isLoopback(url.host) ? isLoopback(from) : url.host === from);
   return [[FRONTEND_URL_HEADER, formatUrl(url) + (isLocal ? " local" : "")]];
 }
 

@@ -315,8 +315,7 @@ export class ServerCall implements StreamListener {
    */
   abortMidMessage(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;
-    const isGo = this.header("user-agent")?.includes("grpc-go/") === true;
-    if (isDataLoss(error) && !(isRepeatable && isGo)) {
+    if (isDataLoss(error) && !(isRepeatable && this.#isFromGo)) {
       this.#cancel(error.status, false);
       stream.sendHeaders(NO_HEADER_FIELDS, errorTrailers(error), true);
     } else {
@@ -361,9 +360,14 @@ export class ServerCall implements StreamListener {
     this.#markHandlerFinished();
   }
 
-  /** Ends the call with an error. After the deadline, UNAVAILABLE becomes DEADLINE_EXCEEDED, because no retry can help. */
+  /**
+   * Ends the call with an error. After the deadline, UNAVAILABLE becomes DEADLINE_EXCEEDED, except for grpc-go, which
+   * reports its deadline itself. If this clock ran faster than that client's, etcd's Go client would take the early status
+   * as a reason to send a write again (rule C7).
+   */
   fail(error: GrpcError): void {
-    if (error.status === STATUS.unavailable && this.remainingMs === 0) this.failWithDeadlineExceeded();
+    if (error.status === STATUS.unavailable && this.remainingMs === 0 && !this.#isFromGo)
+      this.failWithDeadlineExceeded();
     else this.#endWithError(error);
     this.#markHandlerFinished();
   }
@@ -412,6 +416,10 @@ export class ServerCall implements StreamListener {
     if (this.#chunkedMessageCleanups !== null) for (const finish of this.#chunkedMessageCleanups) finish();
     if (!this.#isHandlerRunning) this.memory.releaseHandlerMemory();
     if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
+  }
+
+  get #isFromGo(): boolean {
+    return this.header("user-agent")?.includes("grpc-go/") === true;
   }
 
   #cancel(status: number, isLost: boolean): void {

@@ -182,18 +182,24 @@ function put(healed: HealedCluster, value: string, options: PutOptions = {}): Pr
   const { server = randomVoter(healed), timeoutUs = CONVERGENCE_TIMEOUT_US, retryIds = null } = options;
   const request = operationRequest(plainPut({ key: value, value }));
   return new Promise((resolve) => {
-    callEtcdApiWithoutRetry(cluster, server, request, { timeoutUs, routed: retryIds }, (answer) => {
-      const outcome =
-        answer instanceof GrpcError ? classifyPutError(answer) : answer === null ? "unknown" : "done";
-      if (outcome === "refusedByQuota" || outcome === "refusedByRate")
-        cluster.faultCounter.increment(outcome);
-      cluster.recordTraceEvent({
-        subject: "limited client",
-        what: `put: ${outcome}`,
-        detail: { server: server.id, value },
-      });
-      resolve({ value, outcome });
-    });
+    callEtcdApiWithoutRetry(
+      cluster,
+      server,
+      request,
+      { timeoutUs, routed: retryIds, isGoClient: true },
+      (answer) => {
+        const outcome =
+          answer instanceof GrpcError ? classifyPutError(answer) : answer === null ? "unknown" : "done";
+        if (outcome === "refusedByQuota" || outcome === "refusedByRate")
+          cluster.faultCounter.increment(outcome);
+        cluster.recordTraceEvent({
+          subject: "limited client",
+          what: `put: ${outcome}`,
+          detail: { server: server.id, value },
+        });
+        resolve({ value, outcome });
+      },
+    );
   });
 }
 

@@ -347,8 +347,12 @@ export class SimClient implements Workload {
       ? random.int(1000, MAX_SHORT_TIMEOUT_US)
       : random.int(MIN_ATTEMPT_TIMEOUT_US, MAX_ATTEMPT_TIMEOUT_US);
     const { request } = operation;
-    callEtcdApiWithoutRetry(this.#cluster, this.#pickEndpoint(request), request, { timeoutUs }, (answer) =>
-      this.#handleAnswer(operation, classifyAnswer(request, answer)),
+    callEtcdApiWithoutRetry(
+      this.#cluster,
+      this.#pickEndpoint(request),
+      request,
+      { timeoutUs, isGoClient: true },
+      (answer) => this.#handleAnswer(operation, classifyAnswer(request, answer)),
     );
   }
 

@@ -47,6 +47,8 @@ export interface EtcdCallOptions {
   readonly routed?: RetryIds | null;
   /** Whether the failure of any member may end the call, because it cannot be resumed. */
   readonly mayBreakOff?: boolean;
+  /** Whether the client names itself as grpc-go. Only such a client may rely on `isUnknownOutcome`. */
+  readonly isGoClient?: boolean;
   readonly onResponse: (response: ProtoFields) => void;
   /** Called with null if the call ends without a status from the server, which may have served it. */
   readonly onError: (error: GrpcError | null) => void;
@@ -86,6 +88,7 @@ export class EtcdCall {
     const metadata: Metadata = [
       ...(caller ? [] : cluster.rootCredentials),
       ...(caller?.token ? [["token", caller.token] as const] : []),
+      ...(options.isGoClient ? [["user-agent", "grpc-go/simulated"] as const] : []),
       ...(routed === null ? [] : [[FORWARDED_RETRY_IDS_HEADER, formatCallIds(routed)] as const]),
     ];
     this.#stream = this.#process.run(() => {
@@ -175,7 +178,7 @@ export class EtcdCall {
   }
 }
 
-export interface SingleCallOptions extends Pick<EtcdCallOptions, "routed" | "caller"> {
+export interface SingleCallOptions extends Pick<EtcdCallOptions, "routed" | "caller" | "isGoClient"> {
   readonly timeoutUs: number;
   /** Whether the client cancels the call after `timeoutUs`, instead of sending a deadline. */
   readonly cancels?: boolean;

@@ -19,7 +19,7 @@ const REMOTE = ["http://a:2379", "http://b:2379"];
 /** Returns each member's URLs, as member 1 lists them for a client of a frontend. */
 function listed({
   headers,
-  connection = {},
+  connection = { remoteAddress: "127.0.0.1" },
   isEncrypted = false,
   isRefusedByMembers = false,
   urls = LOCAL,
@@ -45,6 +45,11 @@ test.each<[string, Situation, readonly string[]]>([
     "that dials this machine's own address",
     { headers: { ":authority": "10.0.0.1:8001" }, connection: { remoteAddress: "::ffff:10.0.0.1" } },
     [LOCAL[0]!, `${LOCAL[1]},http://10.0.0.1:8001`],
+  ],
+  [
+    "outside a container that publishes the same port",
+    { headers: { ":authority": "localhost:8001" }, connection: { remoteAddress: "172.17.0.1" } },
+    Array(2).fill("http://localhost:8001"),
   ],
   [
     "behind a published port",
