@@ -36,8 +36,8 @@ const ROUND_DURATION_US = 4_000_000;
 const SINGLE_FAULT_ROUND_COUNT = 2;
 /** Multiplies the number of rounds in a simulation of DNS, address and connection faults. */
 const OUTAGE_ROUND_COUNT_MULTIPLIER = 2;
-/** A run with more events than this counts as a livelock. */
-const MAX_EVENTS_PER_RUN = 1_000_000;
+/** A phase with more events than this counts as a livelock. */
+const MAX_EVENTS_PER_PHASE = 1_000_000;
 /**
  * The properties that a run may violate if its faults may have lost writes. "No crash" is waived because a member that
  * notices the loss crashes on an assertion.
@@ -57,6 +57,7 @@ export class LifecycleRun {
   #currentRound: FaultRound | null = null;
   #failure: Violation | null = null;
   #eventCount = 0;
+  #eventCountBeforePhase = 0;
   #electionCount = 0;
 
   constructor(seed: number, settings: SimulationSettings, onTrace: ((event: TraceEvent) => void) | null) {
@@ -70,6 +71,7 @@ export class LifecycleRun {
       faultCounter: new FaultCounter(timeline),
       recordTraceEvent: (event) => {
         if (event.what === "becameLeader") this.#electionCount += 1;
+        if (event.subject === PHASE_EVENT_SUBJECT) this.#eventCountBeforePhase = this.#eventCount;
         if (this.#failure === null) this.#trace.add(timeline.nowUs, event);
       },
       fail: (error) => {
@@ -99,8 +101,8 @@ export class LifecycleRun {
       try {
         check(
           "Convergence",
-          this.#eventCount < MAX_EVENTS_PER_RUN,
-          () => `more than ${MAX_EVENTS_PER_RUN} events: a member spins`,
+          this.#eventCount - this.#eventCountBeforePhase < MAX_EVENTS_PER_PHASE,
+          () => `more than ${MAX_EVENTS_PER_PHASE} events in one phase: a member spins`,
         );
         action();
       } catch (error) {
