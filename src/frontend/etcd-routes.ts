@@ -61,10 +61,15 @@ export function etcdRoutes(
 ): readonly ServedMethod[] {
   const { currentCluster } = router.options;
   const leaders = new LeaderStreamRelay(currentCluster);
+  const classifyAndForgetLeader: UnaryRoute["classify"] = (answer, end) => {
+    const { connection } = currentCluster;
+    if (connection?.leader) connection.forgetLeader(connection.leader);
+    return forwardedCallOutcome(answer, end);
+  };
   const routeOf = ({ path }: MethodDeclaration): UnaryRoute => ({
     path,
     reportsErrorsInReply: false,
-    classify: forwardedCallOutcome,
+    classify: path === RPC.Maintenance.MoveLeader.path ? classifyAndForgetLeader : forwardedCallOutcome,
     defaultTimeoutMs: path === RPC.Auth.Authenticate.path ? LOGIN_TIMEOUT_MS : undefined,
     metadataFor:
       path === RPC.Cluster.MemberList.path ? (call) => describeFrontendToMember(call, port) : undefined,

@@ -112,8 +112,8 @@ export class Router {
   }
 }
 
-/** Timers may fire a little early. A call outlasts its client's deadline by this much, so that it never fails before. */
-const TIMER_TOLERANCE_MS = 2;
+/** A call outlasts its client's deadline by this much, so that the client sees its timeout and not another error. */
+const TIMER_TOLERANCE_MS = 10;
 
 /** The attempts at one call. Only the latest one is in flight. */
 class Attempts implements LeaderCall {

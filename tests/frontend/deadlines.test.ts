@@ -50,6 +50,15 @@ describe.each(["member", "frontend"])("at a %s", (kind) => {
         expect(await failure(client.call(method, KEY))).toStartWith("4 ");
     }));
 
+  test("a read that waits for a majority ends at its deadline", () =>
+    withCluster(async (site) => {
+      const client = await connect(site);
+      const hosts = site.machines.map(({ host }) => host);
+      for (const host of hosts) site.network.unreachableHostsBySender.set(host, hosts);
+      client.timeoutMs = 50;
+      expect(await timed(client.call("KV/Range", KEY))).toEqual([EXPIRED, 50]);
+    }));
+
   test("a call whose message never arrives ends at its deadline", () =>
     withCluster(async (site) => {
       const client = await connect(site);
@@ -102,13 +111,15 @@ test("clients with short deadlines find the successor of a frozen leader", () =>
     expect(failures * client.timeoutMs).toBeLessThan(1000);
   }));
 
-test("C7: etcd's Go client never gets DEADLINE_EXCEEDED for a write that may take effect, because it would repeat it", () =>
+test("C7: etcd's Go client gets no DEADLINE_EXCEEDED that could come before its own, because it would repeat the write", () =>
   withCluster(async (site) => {
     const client = new SimEtcdApi(await startFrontend(site), { "user-agent": "grpc-go/1.80.0" });
     await client.call("KV/Put", KEY);
     for (const { host } of site.machines) site.isolatedHosts.add(host);
     client.timeoutMs = 200;
     expect(await failure(client.call("KV/Put", KEY))).toStartWith("14 etcdserver: request timed out");
+    client.timeoutMs = 20;
+    expect(await failure(client.call("KV/Put", KEY))).toStartWith("4 ");
   }));
 
 test("a serializable read at a frozen leader goes to its successor", () =>

@@ -77,3 +77,12 @@ test("W9: a cancelled Campaign does not overwrite the value of a later one with 
     await site.sleep(10_000);
     expect(String((await direct.call("Election/Leader", { name })).kv.value)).toBe("new");
   }));
+
+test("after MoveLeader, the next call goes to the new leader", () =>
+  withCluster(async (site) => {
+    const [leader, next = leader] = await leaderFirst(site);
+    const client = new SimEtcdApi(await startFrontend(site));
+    const { member_id: targetID } = (await new SimEtcdApi(next).call("Maintenance/Status")).header;
+    await client.call("Maintenance/MoveLeader", { targetID });
+    expect((await client.call("Maintenance/Status")).header.member_id).toBe(targetID);
+  }));

@@ -3,8 +3,8 @@
  * listed client URLs, and the frontend may be all that they can reach. So the list gets the frontend's URL, as the client
  * has dialled it, and loses the URLs that are known not to work for that client.
  *
- * Example: a container publishes port 8001 as 18001, and its members listen on localhost. The client's own localhost:9001
- * may belong to another cluster, so every member is listed with http://localhost:18001.
+ * Example: a container publishes port 8001, and its members listen on localhost. A client outside has another localhost,
+ * whose port 9001 may belong to another cluster. So one member is listed with the frontend's URL, and the others with none.
  */
 import { formatUrl, parseUrl } from "../../../base/config/peers.ts";
 import { isLoopback } from "../../../base/loopback.ts";
@@ -14,7 +14,7 @@ import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { FORWARDED_HOST_HEADER } from "../../http/json-metadata.ts";
 import type { Members } from "../../members.ts";
 
-/** The frontend's URL, followed by " local" if the client seems to be on the frontend's machine. */
+/** The frontend's URL, followed by " local" if the connection comes from the frontend's machine. */
 const FRONTEND_URL_HEADER = "raftkv-frontend";
 
 /** A client sends this metadata to get the members' own URLs from a frontend. */
@@ -41,7 +41,7 @@ export function describeFrontendToMember(call: ServerCall, { port, isEncrypted }
       isTls,
     };
   const from = withoutIpv6Prefix(remoteAddress ?? "");
-  const isLocal = url.port === port && (isLoopback(url.host) ? isLoopback(from) : url.host === from);
+  const isLocal = isLoopback(from) || from === url.host;
   return [[FRONTEND_URL_HEADER, formatUrl(url) + (isLocal ? " local" : "")]];
 }
 
@@ -56,14 +56,13 @@ export function withUrlsThatClientCanUse(
   if (frontendUrl === "") return members;
   const isUsable = (url: string): boolean =>
     !isRefusedByMembers && (place === "local" || !isLoopback(parseUrl(url)?.host ?? ""));
-  const isStarted = ({ name }: ListedMembers[number]): boolean => name !== "";
-  // The frontend's URL is added once, so that `etcdctl --cluster` calls it once. Clients skip learners.
-  const voters = members.filter((member) => member.voter && isStarted(member));
+  // The frontend's URL is added once, so that `etcdctl --cluster` does not report its health in place of a member's.
+  // Clients skip learners, and members that have not started.
+  const voters = members.filter(({ voter, name }) => voter && name !== "");
   const bearer = voters.find(({ id }) => id === self) ?? voters[0];
   return members.map((member) => {
     const usable = member.clientUrls.filter(isUsable);
-    const getsFrontend = member === bearer || (usable.length === 0 && isStarted(member));
-    return { ...member, clientUrls: getsFrontend ? [...new Set([...usable, frontendUrl])] : usable };
+    return { ...member, clientUrls: member === bearer ? [...new Set([...usable, frontendUrl])] : usable };
   });
 }
 

@@ -35,6 +35,7 @@ import { FairScheduler } from "./turn-queue.ts";
 import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
 import { ProcessLocal } from "../../../base/process/process-local.ts";
+import { MAX_TIMER_MS } from "../../../base/time.ts";
 
 /**
  * Starts serving a call, and returns the handler for its messages. A method that calls `ServerCall.markHandlerRunning` must
@@ -79,6 +80,9 @@ const RESPONSE_HEADERS: CacheableHeaders = [
 const OK_TRAILERS: CacheableHeaders = [new HeaderField("grpc-status", "0")];
 const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
 
+/** How much faster this clock may run than a client's. A time service that corrects a clock changes its rate by up to a tenth. */
+const MAX_CLOCK_RATE_ERROR = 0.25;
+
 /**
  * Spreads error responses over several turns of the event loop. Without this queue, a client could stall a leader for
  * seconds by sending just 141 KB of calls to an unknown method. A queued call still counts against its connection's
@@ -106,6 +110,8 @@ export class ServerCall implements StreamListener {
   readonly #stream: Stream;
   /** The call's deadline as a `performance.now()` time, or null if it has none. */
   readonly #deadlineAtMs: number | null;
+  readonly #timeoutMs: number;
+  #deadlineTimer: ReturnType<typeof setTimeout> | undefined;
   /** The method's handler. Null if the call was refused, in which case incoming data is ignored. */
   #handler: CallHandler | null = null;
   #reader: MessageReader | null = null;
@@ -135,6 +141,7 @@ export class ServerCall implements StreamListener {
     this.memory = new CallMemory(stream);
     const timeout = headerValue(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseGrpcTimeoutToMs(timeout);
+    this.#timeoutMs = timeoutMs ?? Infinity;
     this.#deadlineAtMs = timeoutMs === null ? null : performance.now() + timeoutMs;
     const encoding = this.header("grpc-encoding") ?? "identity";
     this.#isRequestCompressed = encoding === "gzip";
@@ -360,16 +367,27 @@ export class ServerCall implements StreamListener {
     this.#markHandlerFinished();
   }
 
-  /**
-   * Ends the call with an error. After the deadline, UNAVAILABLE becomes DEADLINE_EXCEEDED, except for grpc-go, which
-   * reports its deadline itself. If this clock ran faster than that client's, etcd's Go client would take the early status
-   * as a reason to send a write again (rule C7).
-   */
+  /** Ends the call with an error. After the deadline, UNAVAILABLE becomes DEADLINE_EXCEEDED. */
   fail(error: GrpcError): void {
-    if (error.status === STATUS.unavailable && this.remainingMs === 0 && !this.#isFromGo)
-      this.failWithDeadlineExceeded();
+    if (error.status === STATUS.unavailable && this.#mayReportDeadline) this.failWithDeadlineExceeded();
     else this.#endWithError(error);
     this.#markHandlerFinished();
+  }
+
+  /**
+   * Fails a unary call once its deadline has passed, unless its response has begun. How long a client takes to read a
+   * response does not count. `onExpired` is called after the failure.
+   */
+  expireAtDeadline(onExpired: () => void): void {
+    const { remainingMs } = this;
+    if (remainingMs === null) return;
+    const marginMs = this.#isFromGo ? MAX_CLOCK_RATE_ERROR * this.#timeoutMs : 0;
+    const expire = (): void => {
+      if (this.record.sentBytes > 0) return;
+      this.failWithDeadlineExceeded();
+      onExpired();
+    };
+    this.#deadlineTimer = setTimeout(expire, Math.min(MAX_TIMER_MS, Math.ceil(remainingMs + marginMs)));
   }
 
   /** Fails the call with DEADLINE_EXCEEDED. The handler may still be running. */
@@ -418,6 +436,15 @@ export class ServerCall implements StreamListener {
     if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
   }
 
+  /**
+   * Whether the deadline has passed for the client, too. That matters for etcd's Go client, which sends a write again if
+   * DEADLINE_EXCEEDED comes before its own deadline (rule C7). This clock may run faster than the client's.
+   */
+  get #mayReportDeadline(): boolean {
+    const overdueMs = performance.now() - (this.#deadlineAtMs ?? Infinity);
+    return overdueMs >= 0 && (!this.#isFromGo || overdueMs >= MAX_CLOCK_RATE_ERROR * this.#timeoutMs);
+  }
+
   get #isFromGo(): boolean {
     return this.header("user-agent")?.includes("grpc-go/") === true;
   }
@@ -439,6 +466,7 @@ export class ServerCall implements StreamListener {
 
   #markEnded(status: number): void {
     this.#isOver = true;
+    clearTimeout(this.#deadlineTimer);
     this.#decompressor?.close();
     // Drop the callback: it may keep the request in memory for as long as the client leaves the response unread.
     this.onCancelled = null;

@@ -39,8 +39,6 @@ class UnaryCall implements CallHandler, Task {
 
   readonly #estimateResponseBytes: ResponseSizeEstimator | null;
   #waitsForMemory = false;
-  /** Enforces the deadline until the handler runs, because the request may never arrive. */
-  readonly #deadlineTimer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(
     call: ServerCall,
@@ -52,9 +50,7 @@ class UnaryCall implements CallHandler, Task {
     this.#serve = serve;
     this.#scheduler = queue;
     this.#estimateResponseBytes = answerSize;
-    const { remainingMs } = call;
-    if (remainingMs !== null)
-      this.#deadlineTimer = setTimeout(() => this.#onDeadlineExceeded(), Math.ceil(remainingMs));
+    call.expireAtDeadline(() => this.onCancelled());
     if (queue !== null) call.memory.keepRequestMemoryUntilHandlerRuns();
   }
 
@@ -94,7 +90,6 @@ class UnaryCall implements CallHandler, Task {
     const call = this.#call;
     const request = requireDefined(this.#request, "a request is served once");
     this.#request = null;
-    clearTimeout(this.#deadlineTimer);
     call.chargeMemory(-request.length);
     try {
       // The client may have given up while the request was queued.
@@ -108,14 +103,8 @@ class UnaryCall implements CallHandler, Task {
   }
 
   onCancelled(): void {
-    clearTimeout(this.#deadlineTimer);
     if (this.#waitsForMemory) this.#call.fail(CANCELLED);
   }
 
   onDrained(): void {}
-
-  #onDeadlineExceeded(): void {
-    this.#call.failWithDeadlineExceeded();
-    this.onCancelled();
-  }
 }

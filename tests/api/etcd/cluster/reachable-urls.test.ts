@@ -49,17 +49,17 @@ test.each<[string, Situation, readonly string[]]>([
   [
     "outside a container that publishes the same port",
     { headers: { ":authority": "localhost:8001" }, connection: { remoteAddress: "172.17.0.1" } },
-    Array(2).fill("http://localhost:8001"),
+    ["", "http://localhost:8001"],
   ],
   [
-    "behind a published port",
+    "behind a forwarder on the same machine",
     { headers: { ":authority": "localhost:18001" } },
-    Array(2).fill("http://localhost:18001"),
+    [LOCAL[0]!, `${LOCAL[1]},http://localhost:18001`],
   ],
   [
     "on another machine",
-    { headers: { ":authority": "[fd00::1]:8001" } },
-    Array(2).fill("http://[fd00::1]:8001"),
+    { headers: { ":authority": "[fd00::1]:8001" }, connection: { remoteAddress: "fd00::2" } },
+    ["", "http://[fd00::1]:8001"],
   ],
   [
     "of members with addresses",
@@ -69,17 +69,17 @@ test.each<[string, Situation, readonly string[]]>([
   [
     "without the certificate that members want",
     { headers: { ":authority": "kv" }, urls: REMOTE, isEncrypted: true, isRefusedByMembers: true },
-    Array(2).fill("https://kv:8001"),
+    ["", "https://kv:8001"],
   ],
   [
     "of the JSON gateway",
     { headers: { ":authority": "", "x-forwarded-host": "kv" }, connection: { isInProcess: true } },
-    Array(2).fill("http://kv:80"),
+    ["", "http://kv:80"],
   ],
   [
     "that names no address",
     { headers: { ":authority": "#initially=[a b]" }, connection: { localAddress: "10.0.0.1" } },
-    Array(2).fill("http://10.0.0.1:8001"),
+    ["", "http://10.0.0.1:8001"],
   ],
   ["that wants the members' own URLs", { headers: { ":authority": "kv:1", "raftkv-own-urls": "1" } }, LOCAL],
 ])("the member list for a client %s", (_, situation, expected) => {
