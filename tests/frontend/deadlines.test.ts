@@ -117,9 +117,7 @@ test("C7: etcd's Go client gets no DEADLINE_EXCEEDED that could come before its 
     await client.call("KV/Put", KEY);
     for (const { host } of site.machines) site.isolatedHosts.add(host);
     client.timeoutMs = 200;
-    expect(await failure(client.call("KV/Put", KEY))).toStartWith("14 etcdserver: request timed out");
-    client.timeoutMs = 20;
-    expect(await failure(client.call("KV/Put", KEY))).toStartWith("4 ");
+    expect(await timed(client.call("KV/Put", KEY))).toEqual([EXPIRED, 250]);
   }));
 
 test("a serializable read at a frozen leader goes to its successor", () =>

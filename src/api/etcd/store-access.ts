@@ -319,10 +319,12 @@ export class StoreAccess {
 
   /** Returns the call's deadline, and records that the call has begun to wait for consensus. */
   #beginRaftWaitAndGetDeadline(call: StoreCaller): number {
+    // Read the clock last, so that a pause of the process cannot make the result earlier than the call's own deadline.
+    const waitMs = Math.min(REQUEST_TIMEOUT_MS, call.remainingMs ?? REQUEST_TIMEOUT_MS);
     const nowMs = this.#clock.nowMs();
     call.record.raftWaitBeganAtMs ||= nowMs;
     call.record.raftWaitEndedAtMs = 0;
-    return nowMs + Math.min(REQUEST_TIMEOUT_MS, call.remainingMs ?? REQUEST_TIMEOUT_MS);
+    return nowMs + waitMs;
   }
 }
 

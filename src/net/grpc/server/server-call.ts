@@ -3,7 +3,7 @@ import { assert } from "../../../base/assert.ts";
 import { RequestDecompressor } from "./gzip-requests.ts";
 import { ERROR_CODE } from "../http2/frame.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
-import { HeaderField } from "../http2/hpack/header-table.ts";
+import type { HeaderField } from "../http2/hpack/header-table.ts";
 import { checkTrailers, headerValue } from "../http2/request-head.ts";
 import type {
   BytesOrProducer,
@@ -21,21 +21,15 @@ import {
   type MessageReceiver,
 } from "../message.ts";
 import { metadataFields, metadataOf, NO_METADATA, type Metadata } from "../metadata.ts";
-import {
-  toGrpcErrorOrNull,
-  encodeStatusMessage,
-  GrpcError,
-  REASON_TRAILER,
-  STATUS,
-  isDataLoss,
-} from "../status.ts";
+import { toGrpcErrorOrNull, GrpcError, STATUS, isDataLoss } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { parseGrpcTimeoutToMs } from "../timeout.ts";
 import { FairScheduler } from "./turn-queue.ts";
 import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
 import { ProcessLocal } from "../../../base/process/process-local.ts";
-import { MAX_TIMER_MS } from "../../../base/time.ts";
+import { ACCEPT_ENCODING, errorTrailers, OK_TRAILERS, RESPONSE_HEADERS } from "./response-headers.ts";
+import { CallDeadline } from "./call-deadline.ts";
 
 /**
  * Starts serving a call, and returns the handler for its messages. A method that calls `ServerCall.markHandlerRunning` must
@@ -73,16 +67,6 @@ export interface ChunkedMessage {
   readonly isSafeToRetry?: boolean;
 }
 
-const RESPONSE_HEADERS: CacheableHeaders = [
-  new HeaderField(":status", "200"),
-  new HeaderField("content-type", "application/grpc"),
-];
-const OK_TRAILERS: CacheableHeaders = [new HeaderField("grpc-status", "0")];
-const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
-
-/** How much faster this clock may run than a client's. A time service that corrects a clock changes its rate by up to a tenth. */
-const MAX_CLOCK_RATE_ERROR = 0.25;
-
 /**
  * Spreads error responses over several turns of the event loop. Without this queue, a client could stall a leader for
  * seconds by sending just 141 KB of calls to an unknown method. A queued call still counts against its connection's
@@ -108,10 +92,7 @@ export class ServerCall implements StreamListener {
    */
   #bitsetOfHeaderNameLengths = 0;
   readonly #stream: Stream;
-  /** The call's deadline as a `performance.now()` time, or null if it has none. */
-  readonly #deadlineAtMs: number | null;
-  readonly #timeoutMs: number;
-  #deadlineTimer: ReturnType<typeof setTimeout> | undefined;
+  readonly #deadline: CallDeadline | null;
   /** The method's handler. Null if the call was refused, in which case incoming data is ignored. */
   #handler: CallHandler | null = null;
   #reader: MessageReader | null = null;
@@ -141,8 +122,7 @@ export class ServerCall implements StreamListener {
     this.memory = new CallMemory(stream);
     const timeout = headerValue(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseGrpcTimeoutToMs(timeout);
-    this.#timeoutMs = timeoutMs ?? Infinity;
-    this.#deadlineAtMs = timeoutMs === null ? null : performance.now() + timeoutMs;
+    this.#deadline = timeoutMs === null ? null : new CallDeadline(timeoutMs, this.#isFromGo);
     const encoding = this.header("grpc-encoding") ?? "identity";
     this.#isRequestCompressed = encoding === "gzip";
     if (timeout !== null && timeoutMs === null) {
@@ -192,7 +172,7 @@ export class ServerCall implements StreamListener {
 
   /** The time left until the call's deadline, never negative. Null if the call has no deadline. */
   get remainingMs(): number | null {
-    return this.#deadlineAtMs === null ? null : Math.max(0, this.#deadlineAtMs - performance.now());
+    return this.#deadline?.remainingMs ?? null;
   }
 
   /** Starts serving the call with `method`. Does nothing if the call has already been refused. */
@@ -367,10 +347,11 @@ export class ServerCall implements StreamListener {
     this.#markHandlerFinished();
   }
 
-  /** Ends the call with an error. After the deadline, UNAVAILABLE becomes DEADLINE_EXCEEDED. */
+  /** Ends the call with an error. After the deadline, UNAVAILABLE becomes DEADLINE_EXCEEDED, now or by the timer. */
   fail(error: GrpcError): void {
-    if (error.status === STATUS.unavailable && this.#mayReportDeadline) this.failWithDeadlineExceeded();
-    else this.#endWithError(error);
+    const deadline = this.#deadline;
+    if (error.status !== STATUS.unavailable || deadline?.remainingMs !== 0) this.#endWithError(error);
+    else if (!deadline.isReportDeferred || this.record.sentBytes > 0) this.failWithDeadlineExceeded();
     this.#markHandlerFinished();
   }
 
@@ -379,15 +360,11 @@ export class ServerCall implements StreamListener {
    * response does not count. `onExpired` is called after the failure.
    */
   expireAtDeadline(onExpired: () => void): void {
-    const { remainingMs } = this;
-    if (remainingMs === null) return;
-    const marginMs = this.#isFromGo ? MAX_CLOCK_RATE_ERROR * this.#timeoutMs : 0;
-    const expire = (): void => {
+    this.#deadline?.setTimer(() => {
       if (this.record.sentBytes > 0) return;
       this.failWithDeadlineExceeded();
       onExpired();
-    };
-    this.#deadlineTimer = setTimeout(expire, Math.min(MAX_TIMER_MS, Math.ceil(remainingMs + marginMs)));
+    });
   }
 
   /** Fails the call with DEADLINE_EXCEEDED. The handler may still be running. */
@@ -436,15 +413,6 @@ export class ServerCall implements StreamListener {
     if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
   }
 
-  /**
-   * Whether the deadline has passed for the client, too. That matters for etcd's Go client, which sends a write again if
-   * DEADLINE_EXCEEDED comes before its own deadline (rule C7). This clock may run faster than the client's.
-   */
-  get #mayReportDeadline(): boolean {
-    const overdueMs = performance.now() - (this.#deadlineAtMs ?? Infinity);
-    return overdueMs >= 0 && (!this.#isFromGo || overdueMs >= MAX_CLOCK_RATE_ERROR * this.#timeoutMs);
-  }
-
   get #isFromGo(): boolean {
     return this.header("user-agent")?.includes("grpc-go/") === true;
   }
@@ -466,7 +434,7 @@ export class ServerCall implements StreamListener {
 
   #markEnded(status: number): void {
     this.#isOver = true;
-    clearTimeout(this.#deadlineTimer);
+    this.#deadline?.cancelTimer();
     this.#decompressor?.close();
     // Drop the callback: it may keep the request in memory for as long as the client leaves the response unread.
     this.onCancelled = null;
@@ -505,15 +473,6 @@ export class ServerCall implements StreamListener {
     if (this.#hasSentHeaders) this.#stream.sendTrailers(NO_HEADER_FIELDS, fields);
     else this.#stream.sendHeaders(RESPONSE_HEADERS, fields, true);
   }
-}
-
-function errorTrailers({ status, message, trailers, reason }: GrpcError): readonly HeaderField[] {
-  return [
-    new HeaderField("grpc-status", String(status)),
-    ...(message === "" ? [] : [new HeaderField("grpc-message", encodeStatusMessage(message))]),
-    ...(reason === "" ? [] : [new HeaderField(REASON_TRAILER, reason)]),
-    ...trailers,
-  ];
 }
 
 /** A scratch buffer for the length prefix, shared by all calls of `reply`. */

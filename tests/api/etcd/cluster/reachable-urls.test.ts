@@ -13,8 +13,8 @@ interface Situation {
   readonly urls?: readonly string[];
 }
 
-const LOCAL = ["http://127.0.0.1:9001", "http://127.0.0.1:9002"];
-const REMOTE = ["http://a:2379", "http://b:2379"];
+const LOCAL = ["http://127.0.0.1:9001", "http://127.0.0.1:9002"] as const;
+const REMOTE = ["http://a:2379", "http://b:2379"] as const;
 
 /** Returns each member's URLs, as member 1 lists them for a client of a frontend. */
 function listed({
@@ -39,12 +39,12 @@ test.each<[string, Situation, readonly string[]]>([
   [
     "on the same machine",
     { headers: { ":authority": "localhost:8001" } },
-    [LOCAL[0]!, `${LOCAL[1]},http://localhost:8001`],
+    [LOCAL[0], `${LOCAL[1]},http://localhost:8001`],
   ],
   [
     "that dials this machine's own address",
     { headers: { ":authority": "10.0.0.1:8001" }, connection: { remoteAddress: "::ffff:10.0.0.1" } },
-    [LOCAL[0]!, `${LOCAL[1]},http://10.0.0.1:8001`],
+    [LOCAL[0], `${LOCAL[1]},http://10.0.0.1:8001`],
   ],
   [
     "outside a container that publishes the same port",
@@ -54,7 +54,7 @@ test.each<[string, Situation, readonly string[]]>([
   [
     "behind a forwarder on the same machine",
     { headers: { ":authority": "localhost:18001" } },
-    [LOCAL[0]!, `${LOCAL[1]},http://localhost:18001`],
+    [LOCAL[0], `${LOCAL[1]},http://localhost:18001`],
   ],
   [
     "on another machine",
@@ -64,7 +64,7 @@ test.each<[string, Situation, readonly string[]]>([
   [
     "of members with addresses",
     { headers: { ":authority": "kv:1" }, urls: REMOTE },
-    [REMOTE[0]!, `${REMOTE[1]},http://kv:1`],
+    [REMOTE[0], `${REMOTE[1]},http://kv:1`],
   ],
   [
     "without the certificate that members want",
@@ -100,13 +100,14 @@ test("the frontend is never listed only with a learner, or with a member that ha
   ]);
 });
 
+const urlsAt = async (server: { readonly address: string }): Promise<string[]> =>
+  (await new SimEtcdApi(server).call("Cluster/MemberList")).members
+    .flatMap(({ clientURLs }) => clientURLs)
+    .toSorted();
+
 test("only the list that comes through a frontend names it", () =>
   withCluster(async (site) => {
     const frontend = await startFrontend(site);
-    const urlsAt = async (server: { readonly address: string }): Promise<string[]> =>
-      (await new SimEtcdApi(server).call("Cluster/MemberList")).members
-        .flatMap(({ clientURLs }) => clientURLs)
-        .toSorted();
     const own = await urlsAt((await leaderFirst(site))[0]);
     expect(await urlsAt(frontend)).toEqual([`http://${frontend.address}`, ...own]);
   }));
