@@ -62,6 +62,7 @@ longTest.each([
       header: () => null,
       chargeMemory() {},
       markHandlerRunning() {},
+      expireAtDeadline() {},
       record: new CallRecord(),
       replenishWindow() {},
       memory: { keepRequestMemoryUntilHandlerRuns() {}, reserveForHandler: () => true },
