@@ -26,6 +26,8 @@ import {
   serveUnary,
   type CallPipelineDependencies,
 } from "./calls/pipeline.ts";
+import { budgetBytesWithin } from "../net/grpc/http2/memory-budget.ts";
+import { memoryLimitBytes } from "../base/process/cgroup.ts";
 
 /** What a handler knows about its call besides the request. */
 export interface CallContext extends CallWithCallerInfo {
@@ -90,7 +92,8 @@ class HostResolvingGrpcServer extends GrpcServer {
   }
 }
 
-export const newGrpcServer: GrpcServerFactory = (options) => new HostResolvingGrpcServer(options);
+export const newGrpcServer: GrpcServerFactory = (options) =>
+  new HostResolvingGrpcServer({ ...options, memoryBudgetBytes: budgetBytesWithin(memoryLimitBytes()) });
 
 export interface RpcServerOptions {
   /** Creates the gRPC server. The default serves HTTP/2 over sockets. */

@@ -4,7 +4,6 @@
  */
 import { randomBytes, randomUUID } from "node:crypto";
 import { readdir, stat, statfs } from "node:fs/promises";
-import { totalmem } from "node:os";
 import { newGrpcServer, type GrpcServerFactory } from "../api/rpc-server.ts";
 import {
   ClusterSecret,
@@ -12,7 +11,7 @@ import {
   createClusterSecret,
   type SecretProverAndVerifier,
 } from "../auth/cluster-secret.ts";
-import { cgroupMemoryLimitBytes } from "../base/process/cgroup.ts";
+import { memoryLimitBytes } from "../base/process/cgroup.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
@@ -107,7 +106,7 @@ export const REAL_OPERATING_SYSTEM: OperatingSystem = {
     const nowMs = systemClock.nowMs();
     if (nowMs >= cachedMemoryLimit.untilMs)
       cachedMemoryLimit = {
-        bytes: Math.min(totalmem(), cgroupMemoryLimitBytes()),
+        bytes: memoryLimitBytes(),
         untilMs: nowMs + MEMORY_LIMIT_CACHE_TTL_MS,
       };
     return cachedMemoryLimit.bytes;

@@ -1,5 +1,11 @@
 /** Finds this process's memory limit under cgroups v1 or v2. Only Linux has cgroups. */
 import { readFileSync } from "node:fs";
+import { totalmem } from "node:os";
+
+/** Returns the memory of this process's container, or of the machine if that is less. */
+export function memoryLimitBytes(): number {
+  return Math.min(totalmem(), cgroupMemoryLimitBytes());
+}
 
 /**
  * Returns the lowest memory limit of this process's cgroups, or Infinity if there is none. Tests pass `root` to use a

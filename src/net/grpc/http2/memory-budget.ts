@@ -8,6 +8,20 @@ const MEBIBYTE = 1024 * 1024;
  */
 const GRANTED_RESERVATION_TIMEOUT_MS = 500;
 
+/** The least memory for running handlers, and for responses. With less, one large call would hold up all small ones. */
+const MIN_SHARED_BYTES = 4 * MEBIBYTE;
+
+/** What a process needs without clients: the runtime, the cached log, and garbage. */
+const BASE_MEMORY_BYTES = 32 * MEBIBYTE;
+const MIN_BUDGET_BYTES = 8 * MEBIBYTE;
+/** A larger budget would serve no client sooner. */
+export const MAX_BUDGET_BYTES = 512 * MEBIBYTE;
+
+/** Returns the budget of a process with this memory limit. It is half of what is left, because freed buffers linger as garbage. */
+export function budgetBytesWithin(memoryLimitBytes: number): number {
+  return Math.max(MIN_BUDGET_BYTES, Math.min(MAX_BUDGET_BYTES, (memoryLimitBytes - BASE_MEMORY_BYTES) / 2));
+}
+
 /**
  * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
  * free: before a large request is received, before the handler runs, and before a large response is built.
@@ -26,17 +40,10 @@ export class MemoryBudget {
    * Memory for requests whose handlers are running. Writes are replicated in order, so a new write waits for all writes
    * admitted before it. A low limit keeps that wait short.
    */
-  readonly handlerMemorySemaphore = new MemorySemaphore({
-    totalBytes: 8 * MEBIBYTE,
-    perClientBytes: 4 * MEBIBYTE,
-  });
+  readonly handlerMemorySemaphore: MemorySemaphore;
   readonly responseMemory: MemorySemaphore;
   /** Memory for decompressed requests. Flow control limits only their compressed size. */
-  readonly decompressionMemory = new MemorySemaphore({
-    totalBytes: 16 * MEBIBYTE,
-    perClientBytes: 4 * MEBIBYTE,
-    reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
-  });
+  readonly decompressionMemory: MemorySemaphore;
   readonly maxBytes: number;
   readonly stalledClientTimeoutMs: number;
   readonly #accounts = new Set<MemoryAccount>();
@@ -56,9 +63,20 @@ export class MemoryBudget {
       perClientBytes: MEBIBYTE,
       reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
     });
+    const handlerBytes = Math.max(MIN_SHARED_BYTES, Math.min(8 * MEBIBYTE, maxBytes / 8));
+    this.handlerMemorySemaphore = new MemorySemaphore({
+      totalBytes: handlerBytes,
+      perClientBytes: handlerBytes / 2,
+    });
+    const decompressionBytes = Math.min(16 * MEBIBYTE, maxBytes / 8);
+    this.decompressionMemory = new MemorySemaphore({
+      totalBytes: decompressionBytes,
+      perClientBytes: decompressionBytes / 4,
+      reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
+    });
     this.responseMemory = new MemorySemaphore({
-      totalBytes: maxBytes / 16,
-      perClientBytes: maxBytes / 128,
+      totalBytes: Math.max(MIN_SHARED_BYTES, maxBytes / 16),
+      perClientBytes: Math.max(MIN_SHARED_BYTES / 2, maxBytes / 128),
       reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
     });
   }
@@ -96,8 +114,21 @@ export class MemoryBudget {
     // Defer the check: the connection that is over the limit may be in the middle of handling a frame.
     queueMicrotask(() => {
       this.#isLimitCheckScheduled = false;
-      this.#closeLargestConnections([...this.#accounts], this.maxBytes, "its connection holds most of it");
+      this.#enforceLimit();
     });
+  }
+
+  /**
+   * A small budget does not apply to priority connections. They carry Raft's messages, whose size the leader limits, and
+   * which would only be sent again.
+   */
+  #enforceLimit(): void {
+    const why = "its connection holds most of it";
+    const accounts = [...this.#accounts];
+    this.#closeLargestConnections(accounts, Math.max(this.maxBytes, MAX_BUDGET_BYTES), why);
+    const clients = accounts.filter((each) => this.#accounts.has(each) && !each.isHighPriorityConnection);
+    const clientBytes = clients.reduce((sum, { chargedBytes }) => sum + chargedBytes, 0);
+    this.#closeLargestConnections(clients, this.maxBytes + this.#totalChargedBytes - clientBytes, why);
   }
 
   /** Releases everything that a closed account holds. Only MemoryAccount calls this. */
@@ -131,6 +162,7 @@ export class MemoryBudget {
 
   /** Closes the connections of `accounts`, largest first, until the total memory in use is at most `maxBytes`. */
   #closeLargestConnections(accounts: readonly MemoryAccount[], maxBytes: number, why: string): void {
+    if (this.#totalChargedBytes <= maxBytes) return;
     for (const account of accounts.toSorted((one, other) => other.chargedBytes - one.chargedBytes)) {
       if (this.#totalChargedBytes <= maxBytes) return;
       if (!this.#accounts.has(account)) continue;

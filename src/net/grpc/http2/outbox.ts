@@ -26,6 +26,9 @@ const MAX_BYTES_BYPASSING_SCHEDULER = 16 * 1024;
 /** The memory reserved for a response chunk whose size is not known yet. */
 const CHUNK_RESERVATION_BYTES = 256 * 1024;
 
+/** The most that a message of known size reserves before it is built. One of its chunks may hold a whole large value. */
+const MAX_MESSAGE_RESERVATION_BYTES = 1024 * 1024;
+
 /** The bytes that one stream may send before the next stream's turn, so that large responses do not hold up small ones. */
 const STREAM_FAIR_SHARE_BYTES = 64 * 1024;
 
@@ -341,7 +344,7 @@ export class Outbox implements Task {
       const bytes =
         produceNextChunk === null
           ? CHUNK_RESERVATION_BYTES
-          : Math.min(CHUNK_RESERVATION_BYTES, bytesInRemainingChunks);
+          : Math.min(MAX_MESSAGE_RESERVATION_BYTES, bytesInRemainingChunks);
       const claim = stream.ensureOutboundMemory(bytes, () => {
         this.#enqueueStream(stream);
         this.flushSoon();

@@ -5,7 +5,7 @@ import type { Stream } from "../http2/stream.ts";
 
 /**
  * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.handlerMemoryQuota`, which
- * allows 4 MiB per connection and at most 12 MiB in total. So at most 1,024 calls run per connection, and 3,072 in total.
+ * allows at most 4 MiB per connection and 12 MiB in total. So at most 1,024 calls run per connection, and 3,072 in total.
  */
 export const CALL_OVERHEAD_BYTES = 4096;
 

@@ -8,7 +8,7 @@ import { HttpCall } from "../http1/http-call.ts";
 import { Http2Connection, PREFACE } from "../http2/connection.ts";
 import { FRAME_TYPE, FRAME_HEADER_BYTES } from "../http2/frame.ts";
 import type { HeaderField } from "../http2/hpack/header-table.ts";
-import { MemoryBudget } from "../http2/memory-budget.ts";
+import { MAX_BUDGET_BYTES, MemoryBudget } from "../http2/memory-budget.ts";
 import { parseRequestHead, headerValue } from "../http2/request-head.ts";
 import type { Stream } from "../http2/stream.ts";
 import {
@@ -114,7 +114,7 @@ export class GrpcServer {
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
     this.#memoryBudget = new MemoryBudget(
-      options.memoryBudgetBytes ?? 512 * 1024 * 1024,
+      options.memoryBudgetBytes ?? MAX_BUDGET_BYTES,
       options.stalledClientTimeoutMs,
     );
     this.#scheduler = options.scheduler ?? new FairScheduler();

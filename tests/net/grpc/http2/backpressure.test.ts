@@ -14,6 +14,7 @@ import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
+import { budgetBytesWithin, MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 
 afterEach(() => {
   jest.useRealTimers();
@@ -67,6 +68,45 @@ longTest("I3: 300 large answers on one connection all arrive, and few are held a
   expect(new Set(await callAll(port, 300, Buffer.alloc(0)))).toEqual(new Set([MEBIBYTE]));
   expect(mostBytes).toBeLessThan(8 * MEBIBYTE);
   expect(released).toBe(300);
+});
+
+longTest("I4: answers of one large value each are built no faster than they are sent", async () => {
+  const value = Buffer.alloc(MEBIBYTE);
+  let mostBytes = 0;
+  function* whole(): Generator<Buffer> {
+    mostBytes = Math.max(mostBytes, server.chargedMemoryBytes);
+    yield value;
+  }
+  const large = createUnaryMethod((_, each) => {
+    each.sendChunked({ byteLength: MEBIBYTE, chunks: whole() });
+    each.end();
+  }, new FairScheduler());
+  const { port, server }: { port: number; server: GrpcServer } = await startServer({ [METHOD]: large });
+  jest.useFakeTimers();
+  expect(new Set(await callAll(port, 100, Buffer.alloc(0)))).toEqual(new Set([MEBIBYTE]));
+  expect(mostBytes).toBeLessThan(5 * MEBIBYTE);
+});
+
+test("a small budget closes clients for their own memory, and no priority connection", async () => {
+  const budget = new MemoryBudget(16 * MEBIBYTE);
+  const closed: string[] = [];
+  const hold = async (name: string, mebibytes: number): Promise<readonly string[]> => {
+    const account = budget.openAccount(() => closed.push(name));
+    account.isHighPriorityConnection = name === "leader";
+    account.charge(mebibytes * MEBIBYTE);
+    await Promise.resolve();
+    return [...closed];
+  };
+  expect([await hold("leader", 32), await hold("large", 10)]).toEqual([[], []]);
+  expect(await hold("small", 7)).toEqual(["large"]);
+  expect(await hold("leader", 500)).toEqual(["large", "leader"]);
+});
+
+test("the budget follows the memory limit", () => {
+  const budgets = [16, 64, 256, 1024, Infinity].map(
+    (limit) => budgetBytesWithin(limit * MEBIBYTE) / MEBIBYTE,
+  );
+  expect(budgets).toEqual([8, 16, 112, 496, 512]);
 });
 
 longTest.each([

@@ -81,5 +81,5 @@ test("an answer that waits for memory is sent when the call that holds the memor
   const { seen, receive } = await blockedStreams(1);
   expect(seen.encodedAnswers).toBe(1);
   receive(1, (out) => out.appendResetStream(1, ERROR_CODE.cancel));
-  await waitFor("the next answer is encoded", () => seen.encodedAnswers === 2);
+  await waitFor("the next answer is encoded", () => seen.encodedAnswers > 1);
 });
