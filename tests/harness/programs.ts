@@ -1,7 +1,7 @@
 /** The executables that a member can run. Each is built unless it is up to date, and a failed build throws. */
-import { existsSync } from "node:fs";
+import { existsSync, mkdirSync } from "node:fs";
 import { mkdir, mkdtempDisposable, rename } from "node:fs/promises";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { $ } from "bun";
 
 const ROOT = join(import.meta.dir, "../..");
@@ -24,7 +24,10 @@ export function builtWith(compiler: Compiler): string {
 
 /** Returns the executable of a commit. Needs the git history. */
 export function earlierRelease(commit: string): string {
-  return make(`dist/raftkv-${commit}`);
+  // Tests run in parallel processes, and two builds of one release would delete each other's files.
+  const lock = join(ROOT, `dist/raftkv-${commit}.lock`);
+  mkdirSync(dirname(lock), { recursive: true });
+  return make(`dist/raftkv-${commit}`, ["flock", lock]);
 }
 
 /** 3.4.23 is old enough to panic on calls that it does not know. */
@@ -72,8 +75,8 @@ export async function realEtcdctl(): Promise<string> {
   return path;
 }
 
-function make(target: string): string {
-  const { success, stdout, stderr } = Bun.spawnSync(["make", "-s", target], {
+function make(target: string, wrapper: readonly string[] = []): string {
+  const { success, stdout, stderr } = Bun.spawnSync([...wrapper, "make", "-s", target], {
     cwd: ROOT,
     // Without the flags of a make that runs the tests, such as -B.
     env: { ...process.env, MAKEFLAGS: "" },
