@@ -15,7 +15,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "request-retry-applied-twice",
-    seed: 5141,
+    seed: 2,
     rule: "C1",
     violates: "Applied once",
     what: "A request that a client repeats takes effect again.",
@@ -56,7 +56,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-put-done",
-    seed: 3,
+    seed: 1,
     rule: "C2",
     violates: "Committed before acknowledged",
     what: "A put is reported as done when another leader's entry was committed at its index.",

@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const electionMutants: readonly Mutant[] = [
   {
     name: "votes-twice",
-    seed: 1,
+    seed: 4,
     rule: "E1",
     violates: "One vote per term",
     what: "A server grants every vote request of its term.",
@@ -97,7 +97,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "leader-without-majority-stays",
-    seed: 4,
+    seed: 1,
     rule: "E8",
     violates: "Leader without a majority steps down",
     what: "A leader that reaches no other server stays leader.",

@@ -49,7 +49,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "unfinished-snapshot-left",
-    seed: 2,
+    seed: 1,
     rule: "P6",
     violates: "Bounded files",
     what: "A snapshot for which there was no disk space stays open, and on the disk.",

@@ -38,7 +38,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "non-voter-commits",
-    seed: 3,
+    seed: 6,
     rule: "M5",
     violates: "Durable on a majority before committed",
     what: "Entries on non-voters count as those on voters do.",

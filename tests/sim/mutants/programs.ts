@@ -56,7 +56,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "resume-splits-fragments",
-    seed: 2,
+    seed: 4,
     rule: "W10",
     violates: "Watches",
     caughtBy: "between two fragments",

@@ -48,7 +48,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "read-when-committed",
-    seed: 4,
+    seed: 5,
     rule: "L4",
     violates: "Linearizable reads",
     what: "A read is answered when its index is committed, not when it is applied.",
