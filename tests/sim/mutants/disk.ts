@@ -37,7 +37,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "record-checksum-ignored",
-    seed: 93,
+    seed: 126,
     rule: "P4",
     violates: "State Machine Safety",
     what: "The checksums of log records are not verified.",
@@ -48,7 +48,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "failed-fsync-of-directory-forgotten",
-    seed: 95,
+    seed: 22,
     rule: "P5",
     violates: "Recovery",
     what: "After the fsync of a directory has failed for an optional file, a later one counts as a success.",

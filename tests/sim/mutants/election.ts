@@ -108,7 +108,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "half-is-a-majority",
-    seed: 21,
+    seed: 19,
     rule: "E1",
     violates: "Election Safety",
     what: "Half of an even number of votes wins an election.",

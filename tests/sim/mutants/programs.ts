@@ -44,7 +44,7 @@ export const programMutants: readonly Mutant[] = [
   },
   {
     name: "resumed-watch-needs-fresh-token",
-    seed: 11,
+    seed: 47,
     rule: "W10",
     violates: "No false error",
     caughtBy: "its token has expired",

@@ -40,7 +40,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-never-resent",
-    seed: 5,
+    seed: 20,
     rule: "S6",
     violates: "Convergence",
     what: "A leader waits forever for the reply to a lost snapshot.",
