@@ -48,7 +48,9 @@ async function relay(
     } catch (error) {
       // A refusal such as "compacted" concerns the revision that the frontend has asked for, not the client's request.
       const isRefused = error instanceof GrpcError && !shouldRetryForwardedCall(error) && !isDataLoss(error);
-      throw isRefused && count < sentCount ? ANSWER_LOST_ERROR : error;
+      if (!isRefused || count >= sentCount) throw error;
+      const { status, reason } = ANSWER_LOST_ERROR;
+      throw new GrpcError(status, `cannot continue this stream: ${error.message}`, [], reason);
     }
     if (count < sentCount) throw ANSWER_LOST_ERROR;
   });

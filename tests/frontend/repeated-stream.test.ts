@@ -23,7 +23,7 @@ test.each<[string, readonly string[], EtcdErrorText | null, readonly string[]]>(
   ["begins alike", ["a", "b", "c"], null, ["a", "b", "c"]],
   ["begins differently", ["x", "b", "c"], null, ["a", "b", LOST]],
   ["is shorter", ["a"], null, ["a", "b", LOST]],
-  ["is refused", [], COMPACTED, ["a", "b", LOST]],
+  ["is refused", [], COMPACTED, ["a", "b", `cannot continue this stream: etcdserver: ${COMPACTED}`]],
   ["fails later", ["a", "b", "c"], "permission denied", ["a", "b", "c", "etcdserver: permission denied"]],
 ])("after a failover, the stream of the next leader %s", async (_, responses, refusal, expected) => {
   await using fakes = await FakeCluster.start(2);
