@@ -2,10 +2,14 @@ interface Figure {
   readonly Unit: string;
   readonly Value: number;
   readonly IsMoreBetter: boolean;
+  /** The value in each burst, if the load has bursts. */
+  readonly Bursts?: readonly number[];
 }
 
 /** A line that scale/main.go prints. */
 export interface StepResult {
+  /** The position among the programs. */
+  readonly Program: number;
   readonly Step: string;
   readonly Note: string;
   readonly Seconds: number;
@@ -19,11 +23,6 @@ export interface StepResult {
   readonly Figures?: readonly Figure[];
 }
 
-export interface ProgramResults {
-  readonly program: string;
-  readonly steps: readonly StepResult[];
-}
-
 const COLUMNS: Readonly<Record<string, (step: StepResult) => number>> = {
   failed: (step) => step.Failed,
   elections: (step) => step.Elections,
@@ -34,46 +33,50 @@ const COLUMNS: Readonly<Record<string, (step: StepResult) => number>> = {
 };
 
 /**
- * Returns a table of the results, and one of their costs. Of several runs of a program, it has the medians. With two programs, a ratio
- * above 1 favours the first.
+ * Returns Markdown tables of the results and of their costs. Of several runs, they have the medians. With two programs, a ratio above 1
+ * favours the first.
  */
-export function scaleTable(results: readonly ProgramResults[]): string {
-  const runsOf = Map.groupBy(results, ({ program }) => program);
-  const programs = [...runsOf.keys()];
+export function scaleTable(programs: readonly string[], results: readonly StepResult[]): string {
   const isPair = programs.length === 2;
-  const figureRows = [["step", ...programs, ...(isPair ? ["ratio", "in single runs"] : []), ""]];
+  const figureRows = [["step", "figure", ...programs, ...(isPair ? ["ratio", "range", "pairs"] : [])]];
   const costRows = [[programs.join(" / "), ...Object.keys(COLUMNS)]];
-  for (const [at, first] of (results[0]?.steps ?? []).entries()) {
-    const steps = [...runsOf.values()].map((runs) => runs.flatMap((run) => run.steps[at] ?? []));
-    for (const { Unit, IsMoreBetter } of figuresOf(first)) {
-      const valueOf = (step: StepResult): number =>
-        figuresOf(step).find((other) => other.Unit === Unit)?.Value ?? NaN;
-      const values = steps.map((runs) => runs.map(valueOf));
-      const ratios = isPair ? ratioCells(values[0] ?? [], values[1] ?? [], IsMoreBetter) : [];
-      figureRows.push([first.Step, ...values.map(median).map(rounded), ...ratios, Unit]);
+  for (const [step, ofStep] of Map.groupBy(results, ({ Step }) => Step)) {
+    const runsOf = programs.map((_, at) => ofStep.filter(({ Program }) => Program === at));
+    for (const [unit, [first]] of Map.groupBy(ofStep.flatMap(figuresOf), ({ Unit }) => Unit)) {
+      const figures = runsOf.map((runs) => runs.flatMap(figuresOf).filter(({ Unit }) => Unit === unit));
+      const values = figures.map((runs) => rounded(median(runs.map(({ Value }) => Value))));
+      const [ones = [], others = []] = figures.map((runs) =>
+        runs.flatMap(({ Bursts, Value }) => Bursts ?? Value),
+      );
+      const ratios = first?.IsMoreBetter ? ratioCells(ones, others) : ratioCells(others, ones);
+      figureRows.push([`\`${step}\``, unit, ...values, ...(isPair ? ratios : [])]);
     }
-    const costs = Object.values(COLUMNS).map((cell) => steps.map((runs) => rounded(median(runs.map(cell)))));
-    costRows.push([first.Step, ...costs.map((cells) => cells.join(" / "))]);
+    const costs = Object.values(COLUMNS).map((cell) => runsOf.map((runs) => rounded(median(runs.map(cell)))));
+    costRows.push([`\`${step}\``, ...costs.map((cells) => cells.join(" / "))]);
   }
-  const legend = isPair ? `A ratio above 1 means that ${programs[0]} is better.\n` : "";
-  return `${aligned(figureRows)}${legend}\n${aligned(costRows)}`;
+  const legend = isPair ? `A ratio is the median of the pairs. Above 1, ${programs[0]} is better.\n\n` : "";
+  return `${markdown(figureRows)}\n${legend}${markdown(costRows)}`;
 }
 
-/** Returns the ratio of the medians, and the range of the ratios of single runs. */
-function ratioCells(ones: readonly number[], others: readonly number[], isMoreBetter: boolean): string[] {
-  const ratio = (one: number, other: number): number => (isMoreBetter ? one / other : other / one);
-  const singles = ones.map((one, run) => ratio(one, others[run] ?? NaN));
-  const range =
-    singles.length > 1 ? [Math.min(...singles), Math.max(...singles)].map(ratioText).join(" to ") : "";
-  return [ratioText(ratio(median(ones), median(others))), range];
-}
-
-function ratioText(ratio: number): string {
-  return ratio > 0 && ratio < Infinity ? ratio.toFixed(2) : "-";
+/** Returns the median of the pairs' ratios, their range, and their number. */
+function ratioCells(dividends: readonly number[], divisors: readonly number[]): string[] {
+  const ratios = dividends
+    .map((dividend, pair) => dividend / (divisors[pair] ?? NaN))
+    .filter((ratio) => ratio > 0 && ratio < Infinity);
+  if (ratios.length === 0) return ["-", "", ""];
+  // Between two middle ratios, only the geometric mean treats both programs alike.
+  const ratio = Math.exp(median(ratios.map(Math.log)));
+  const range = `${Math.min(...ratios).toFixed(2)} to ${Math.max(...ratios).toFixed(2)}`;
+  return [
+    ratio < 1 ? `**${ratio.toFixed(2)}**` : ratio.toFixed(2),
+    ratios.length > 1 ? range : "",
+    String(ratios.length),
+  ];
 }
 
 function median(values: readonly number[]): number {
-  return values.toSorted((a, b) => a - b)[values.length >> 1] ?? NaN;
+  const sorted = values.toSorted((a, b) => a - b);
+  return ((sorted[(sorted.length - 1) >> 1] ?? NaN) + (sorted[sorted.length >> 1] ?? NaN)) / 2;
 }
 
 function figuresOf({ Figures, Seconds }: StepResult): readonly Figure[] {
@@ -81,13 +84,16 @@ function figuresOf({ Figures, Seconds }: StepResult): readonly Figure[] {
 }
 
 function rounded(value: number): string {
-  return value.toFixed(value >= 100 || Number.isInteger(value) ? 0 : 2);
+  if (Number.isNaN(value)) return "-";
+  return value.toLocaleString("en-US", Number.isInteger(value) ? {} : { maximumSignificantDigits: 3 });
 }
 
-function aligned(rows: readonly (readonly string[])[]): string {
-  const width = (column: number): number => Math.max(...rows.map((row) => row[column]?.length ?? 0));
-  const lines = rows.map((row) => row.map((cell, column) => cell.padEnd(width(column))).join("  "));
-  return lines.map((line) => `${line.trimEnd()}\n`).join("");
+function markdown(rows: readonly (readonly string[])[]): string {
+  const [header = [], ...body] = rows;
+  const widths = header.map((_, column) => Math.max(...rows.map((row) => row[column]?.length ?? 0)));
+  const line = (row: readonly string[]): string =>
+    `| ${row.map((cell, column) => cell.padEnd(widths[column] ?? 0)).join(" | ")} |\n`;
+  return [header, widths.map((width) => "-".repeat(width)), ...body].map(line).join("");
 }
 
 /** A figure of RaftKV with its bound, as scale/goals.go prints it. */

@@ -1,9 +1,9 @@
 /**
- * Runs the steps of scale/ for etcd and then for RaftKV, and prints both results with their ratios. It needs Go and Linux.
+ * Runs the steps of scale/ for etcd and RaftKV in alternating bursts, and prints the results as Markdown. It needs Go and Linux.
  *
  *   make scale ARGS="[-keys 250000] [-value 4096] [-only fill,update | -all] [-tls] [-runs 3] [-program etcd|raftkv] [-json]"
  *
- * With -runs, the programs take turns, and each figure is the median.
+ * With -runs, each run has new clusters, and each figure is the median.
  *
  * RaftKV then runs the steps that have a bound, and the exit code is 1 if it misses one, except with -report-only:
  *
@@ -25,22 +25,16 @@
  * ETCD_TOOLS=DIR names etcd, etcdctl and etcdutl. The members keep their files in TMPDIR. tests/bench/README.md describes the steps.
  */
 import { $ } from "bun";
-import { mkdtemp, rm, symlink } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { mkdir, mkdtemp, rm, symlink } from "node:fs/promises";
+import { availableParallelism, cpus, tmpdir } from "node:os";
+import { dirname, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
 import { EXECUTABLE, realEtcd, TOOLS } from "../harness/programs.ts";
-import {
-  goalLine,
-  scaleTable,
-  type GoalResult,
-  type ProgramResults,
-  type StepResult,
-} from "./scale-table.ts";
+import { goalLine, scaleTable, type GoalResult, type StepResult } from "./scale-table.ts";
 
-const PROGRAMS = ["etcd", "raftkv"] as const;
-type Program = (typeof PROGRAMS)[number];
+const PROGRAMS = ["raftkv", "etcd"] as const;
+const MACHINE = { CPU: cpus()[0]?.model ?? "unknown", Cores: availableParallelism() };
 
 const flags = process.argv.slice(2).flatMap((flag) => {
   const spelled = flag.replace(/^--/, "-");
@@ -56,14 +50,16 @@ if (Bun.which("go") === null) fail("make scale needs Go: https://go.dev/dl/");
 
 const scale = await build("scale", "scale");
 if (flags.includes("-sweep")) process.exit(await sweep());
-const results: ProgramResults[] = [];
+const results: StepResult[] = [];
 const goals: GoalResult[] = [];
-for (let run = 0; run < runs; run++)
-  for (const program of programs) results.unshift({ program, steps: await measure(program) });
+let isComplete = true;
+for (let run = 0; run < runs && isComplete; run++) isComplete = await measure();
 if (!isJson) {
-  if (results.some(({ steps }) => steps.length > 0)) process.stdout.write(`\n${scaleTable(results)}\n`);
+  process.stdout.write(`\nCPU: ${MACHINE.CPU}. Cores: ${MACHINE.Cores}.\n\n`);
+  if (results.length > 0) process.stdout.write(`${scaleTable(programs, results)}\n`);
   for (const goal of goals) process.stdout.write(goalLine(goal));
 }
+if (!isComplete) fail("the steps did not finish");
 if (!flags.includes("-report-only") && goals.some(({ isMet }) => !isMet)) process.exitCode = 1;
 
 /** Removes a flag that scale/ does not know, and returns its values. */
@@ -95,16 +91,21 @@ async function etcdServer(): Promise<string> {
   return given === undefined ? realEtcd() : resolve(given, "etcd");
 }
 
-/** Starts scale/ with a link named etcd to `executable` as its last argument. `exited` resolves when its files are removed. */
+/** Starts scale/ with links named etcd to `executables` as its last arguments. `exited` resolves when its files are removed. */
 async function startScale(
   parameters: readonly string[],
-  executable: string,
+  executables: readonly string[],
 ): Promise<{ readonly output: ReadableStream<Uint8Array>; readonly exited: Promise<number> }> {
   const directory = await mkdtemp(join(tmpdir(), "raftkv-scale-"));
   const memory = await mkdtemp("/dev/shm/raftkv-scale-");
-  const link = join(directory, "etcd");
-  await symlink(executable, link);
-  const child = Bun.spawn([scale, "-memory", memory, ...parameters, link], {
+  const links: string[] = [];
+  for (const [at, executable] of executables.entries()) {
+    const link = join(directory, String(at), "etcd");
+    await mkdir(dirname(link));
+    await symlink(executable, link);
+    links.push(link);
+  }
+  const child = Bun.spawn([scale, "-memory", memory, ...parameters, ...links], {
     env: { ...process.env, TMPDIR: directory },
     stderr: "inherit",
   });
@@ -119,31 +120,30 @@ async function startScale(
 }
 
 async function sweep(): Promise<number> {
-  const { output, exited } = await startScale([...flags, await etcdServer()], resolve(EXECUTABLE));
+  const { output, exited } = await startScale(flags, [await etcdServer(), resolve(EXECUTABLE)]);
   for await (const chunk of output) process.stdout.write(chunk);
   return exited;
 }
 
-async function measure(program: Program): Promise<readonly StepResult[]> {
-  const executable = program === "etcd" ? await etcdServer() : resolve(EXECUTABLE);
-  const tools =
-    program === "etcd"
-      ? []
-      : ["-tools", await etcdTools(), "-bun", process.execPath, "-scripts", import.meta.dir];
-  const { output, exited } = await startScale([...tools, ...flags], executable);
-  const steps: StepResult[] = [];
+/** Adds one run to `results` and `goals`, and resolves to whether all its steps have finished. */
+async function measure(): Promise<boolean> {
+  const executables: string[] = [];
+  for (const program of programs)
+    executables.push(program === "etcd" ? await etcdServer() : resolve(EXECUTABLE));
+  const tools = programs.includes("raftkv")
+    ? ["-tools", await etcdTools(), "-bun", process.execPath, "-scripts", import.meta.dir]
+    : [];
+  const { output, exited } = await startScale([...tools, ...flags], executables);
   for await (const line of createInterface({ input: Readable.from(output) })) {
     const result = JSON.parse(line) as StepResult | GoalResult;
     if ("goal" in result) goals.push(result);
-    else steps.push(result);
-    if (isJson) process.stdout.write(`${JSON.stringify({ Program: program, ...result })}\n`);
+    else results.push(result);
+    const program = "goal" in result ? "raftkv" : programs[result.Program];
+    if (isJson) process.stdout.write(`${JSON.stringify({ ...result, Program: program, ...MACHINE })}\n`);
     else if ("goal" in result) process.stderr.write(`${program} ${result.what}: ${result.measured}\n`);
     else process.stderr.write(`${program} ${result.Step}: ${result.Seconds.toFixed(1)} s ${result.Note}\n`);
   }
-  const code = await exited;
-  if (code === 0) return steps;
-  if (steps.length > 0 && !isJson) process.stdout.write(scaleTable([{ program, steps }, ...results]));
-  return fail(`the steps for ${program} did not finish`);
+  return (await exited) === 0;
 }
 
 function fail(message: string): never {

@@ -64,7 +64,7 @@ func apart(t *trial, delay time.Duration) {
 	for _, kind := range calls {
 		for at, median := range medians(t, clients, delay, kind.call) {
 			unit := fmt.Sprintf("ms for a %s at %s, %v apart", kind.name, []string{"the leader", "a follower"}[at], delay)
-			t.figures = append(t.figures, figure{unit, median.Seconds() * 1000, false})
+			t.figures = append(t.figures, figure{Unit: unit, Value: median.Seconds() * 1000})
 		}
 	}
 }

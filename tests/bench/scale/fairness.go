@@ -71,7 +71,7 @@ func pause(t *trial) string {
 func crowd(t *trial) string {
 	clients, closeAll := t.spread(50)
 	defer closeAll()
-	stop := t.repeat(20*len(clients), func(ctx context.Context, caller, i int) (err error) {
+	call := func(ctx context.Context, caller, i int) (err error) {
 		client, k := clients[caller%len(clients)], fmt.Sprint("/crowd/", i/2%100)
 		if i%2 == 0 {
 			_, err = client.Put(ctx, k, "10.0.0.1:80")
@@ -79,9 +79,12 @@ func crowd(t *trial) string {
 			_, err = client.Get(ctx, k)
 		}
 		return err
-	})
-	time.Sleep(loadTime)
-	t.figures = []figure{{Unit: "calls/s", Value: stop(), IsMoreBetter: true}}
+	}
+	t.figures = []figure{t.inSpans(loadTime, "calls/s", true, func(span time.Duration) float64 {
+		stop := t.repeat(20*len(clients), call)
+		time.Sleep(span)
+		return stop()
+	})}
 	return ""
 }
 
@@ -95,15 +98,20 @@ func readers(t *trial) string {
 	clients, closeAll := t.spread(10)
 	defer closeAll()
 	t.began = time.Now()
-	stop := t.repeat(len(clients), func(ctx context.Context, caller, _ int) error {
+	read := func(ctx context.Context, caller, _ int) error {
 		all, err := clients[caller].Get(ctx, "/large/", etcd.WithPrefix())
 		if err == nil && len(all.Kvs) != count {
 			return fmt.Errorf("a read returned %d keys", len(all.Kvs))
 		}
 		return err
-	})
-	delays := t.watchDelays()
-	t.figures = []figure{{Unit: "MB/s", Value: stop() * count * size / 1e6, IsMoreBetter: true}}
+	}
+	var delays []float64
+	t.figures = []figure{t.inSpans(loadTime, "MB/s", true, func(span time.Duration) float64 {
+		stop := t.repeat(len(clients), read)
+		delays = append(delays, t.watchDelays(span)...)
+		return stop() * count * size / 1e6
+	})}
+	slices.Sort(delays)
 	if len(delays) > 0 {
 		t.figures = append(t.figures,
 			figure{Unit: "ms watch delay, median", Value: delays[len(delays)/2]},
@@ -112,14 +120,14 @@ func readers(t *trial) string {
 	return ""
 }
 
-// watchDelays writes a key for loadTime. It returns the milliseconds from the start of each put to its event, sorted.
-func (t *trial) watchDelays() (delays []float64) {
+// watchDelays writes a key again and again. It returns the milliseconds from the start of each put to its event.
+func (t *trial) watchDelays(span time.Duration) (delays []float64) {
 	member, _ := t.leader()
 	watcher := t.connect(member)
 	defer watcher.Close()
 	events := watcher.Watch(context.Background(), "/watched", etcd.WithCreatedNotify())
 	<-events
-	for i, end := 0, time.Now().Add(loadTime); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for i, end := 0, time.Now().Add(span); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		t.try(func(ctx context.Context) error {
 			i++
 			sent, mark := time.Now(), strconv.Itoa(i)
@@ -142,6 +150,5 @@ func (t *trial) watchDelays() (delays []float64) {
 			}
 		})
 	}
-	slices.Sort(delays)
 	return delays
 }

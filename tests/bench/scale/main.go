@@ -1,11 +1,12 @@
 // Command scale puts three members through the work of a large installation, with etcd's Go client.
 //
-//	scale [-keys 250000] [-value 4096] [-only fill,list | -all] [-tls] PROGRAM
+//	scale [-keys 250000] [-value 4096] [-only fill,list | -all] [-tls] PROGRAM...
 //
-// PROGRAM is etcd, or a link named etcd to raftkv. Values are random bytes, like encrypted or compressed objects.
-// Each step prints a line of JSON, from which ../scale.ts makes a table: its time, failed calls, elections, the longest wait of a bystander that writes every 20 ms,
+// A PROGRAM is etcd, or a link named etcd to raftkv. Several programs take turns, as turns.go describes.
+// Values are random bytes, like encrypted or compressed objects.
+// Each step prints a line of JSON for each program, from which ../scale.ts makes a table: its time, failed calls, elections, the longest wait of a bystander that writes every 20 ms,
 // the peak memory of the largest member (anonymous, and with mapped files), and the disk space of one member.
-// With -tools, PROGRAM is RaftKV, and the steps of goals.go follow. They print figures with bounds.
+// With -tools, the first PROGRAM is RaftKV, and the steps of goals.go follow. They print figures with bounds.
 package main
 
 import (
@@ -46,6 +47,7 @@ var (
 )
 
 type result struct {
+	Program                           int // The position among the arguments.
 	Step, Note                        string
 	Seconds, LongestWait              float64
 	Failed, Elections                 int
@@ -58,6 +60,8 @@ type figure struct {
 	Unit         string
 	Value        float64
 	IsMoreBetter bool
+	// Bursts has the value in each burst. The bursts of two programs at the same position form a pair.
+	Bursts []float64 `json:",omitempty"`
 }
 
 func must[T any](value T, err error) T {
@@ -76,38 +80,43 @@ func measure(t *trial, s step) result {
 	_, term := t.leader()
 	t.failed.Store(0)
 	t.firstError.Store("")
+	stopWatching := t.watchMemory()
 	running, stop := context.WithCancel(context.Background())
-	var observers sync.WaitGroup
-	observers.Go(func() {
-		for ; running.Err() == nil; time.Sleep(50 * time.Millisecond) {
-			r.AnonymousMB = max(r.AnonymousMB, t.memoryMB("RssAnon"))
-			r.ResidentMB = max(r.ResidentMB, t.memoryMB("VmRSS"))
-		}
-	})
-	observers.Go(func() {
-		bystander := t.connect(0, 1, 2)
-		defer bystander.Close()
-		for last := time.Now(); running.Err() == nil && !s.isQuiet; time.Sleep(20 * time.Millisecond) {
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-			_, err := bystander.Put(ctx, "bystander", "x")
-			cancel()
-			r.LongestWait = max(r.LongestWait, time.Since(last).Seconds())
-			if err == nil {
-				last = time.Now()
-			}
-		}
-	})
+	var bystander sync.WaitGroup
+	if !s.isQuiet {
+		t.bystanderServed = time.Now()
+		bystander.Go(func() { r.LongestWait = t.longestWait(running).Seconds() })
+	}
 	t.began = time.Now()
 	r.Note = s.run(t)
 	r.Seconds = time.Since(t.began).Seconds()
 	time.Sleep(time.Second)
 	stop()
-	observers.Wait()
+	bystander.Wait()
+	r.AnonymousMB, r.ResidentMB = stopWatching()
 	_, termAfter := t.leader()
 	r.Elections, r.Failed, r.OnDiskMB = int(termAfter-term), int(t.failed.Load()), int(t.Members[0].DiskBytes()>>20)
 	r.Figures = t.figures
 	r.Note = strings.TrimSpace(r.Note + " " + t.firstError.Load().(string))
 	return r
+}
+
+// longestWait puts a key every 20 ms during the cluster's turns, and returns the longest time between two answers.
+func (t *trial) longestWait(running context.Context) (longest time.Duration) {
+	bystander := t.connect(0, 1, 2)
+	defer bystander.Close()
+	for ; running.Err() == nil; time.Sleep(20 * time.Millisecond) {
+		t.turn.Lock()
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		_, err := bystander.Put(ctx, "bystander", "x")
+		cancel()
+		longest = max(longest, time.Since(t.bystanderServed))
+		if err == nil {
+			t.bystanderServed = time.Now()
+		}
+		t.turn.Unlock()
+	}
+	return longest
 }
 
 // chosenSteps ends the process if the flags are invalid.
@@ -151,8 +160,8 @@ func chosenSteps() (chosen []step, goals []goalStep) {
 	if *steadyFor < time.Second || *endureFor < time.Second {
 		refuse("-steady and -endure must be at least 1s")
 	}
-	if flag.NArg() != 1 {
-		refuse("expected flags and one program, but got %q", flag.Args())
+	if flag.NArg() == 0 {
+		refuse("expected at least one program after the flags")
 	}
 	return chosen, goals
 }
@@ -162,20 +171,26 @@ func refuse(format string, values ...any) {
 	os.Exit(2)
 }
 
-// runSteps prints the results of steps that share one cluster.
-func runSteps(config launcher.Config, prepare func(*launcher.Member) (undo func()), steps ...step) {
-	// Writing back the files of a build or of the last cluster would delay the fsyncs of this one.
+// runSteps prints the results of steps that share one cluster of each program.
+func runSteps(directory string, flags []string, prepare func(*launcher.Member) (undo func()), steps ...step) {
+	// Writing back the files of a build or of the last clusters would delay the fsyncs of these.
 	syscall.Sync()
-	cluster := launcher.New(config)
-	for _, member := range cluster.Members {
-		undo := prepare(member)
-		defer undo()
-	}
-	t := serve(cluster)
-	defer t.end()
-	for _, s := range steps {
-		fmt.Println(string(must(json.Marshal(measure(t, s)))))
-	}
+	alternate(flag.NArg(), func(program int, yield func()) {
+		cluster := launcher.New(configure(directory, flag.Arg(program), members, flags...))
+		for _, member := range cluster.Members {
+			undo := prepare(member)
+			defer undo()
+		}
+		t := serve(cluster)
+		defer t.end()
+		t.yield = yield
+		for _, s := range steps {
+			r := measure(t, s)
+			r.Program = program
+			fmt.Println(string(must(json.Marshal(r))))
+			t.passTurn()
+		}
+	})
 }
 
 func main() {
@@ -191,11 +206,11 @@ func main() {
 		flags = makeCertificates(directory)
 	}
 	if shared := slices.DeleteFunc(slices.Clone(chosen), func(s step) bool { return s.prepare != nil }); len(shared) > 0 {
-		runSteps(configure(directory, flag.Arg(0), members, flags...), unchanged, shared...)
+		runSteps(directory, flags, unchanged, shared...)
 	}
 	for _, s := range chosen {
 		if s.prepare != nil {
-			runSteps(configure(directory, flag.Arg(0), members, flags...), s.prepare, s)
+			runSteps(directory, flags, s.prepare, s)
 		}
 	}
 	for _, s := range goals {

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -75,10 +76,10 @@ func smallMemory(program, directory string) []goal {
 		t.revive(leader)
 		time.Sleep(*steadyFor / 5)
 	})
-	peakMB := stopWatching()
+	anonymousMB, residentMB := stopWatching()
 	line := t.commandLine("check")
 	output, err := exec.Command(line[0], line[1:]...).CombinedOutput()
-	measured := fmt.Sprintf("at most %d MB of anonymous memory", peakMB)
+	measured := fmt.Sprintf("at most %d MB of anonymous and %d MB of resident memory", anonymousMB, residentMB)
 	if err != nil {
 		measured += "\n" + string(output)
 	}
@@ -99,19 +100,20 @@ func (t *trial) passThrough(learner *launcher.Member) {
 	})
 }
 
-// watchMemory returns a function that ends the watching, and returns the most anonymous memory that a member has had.
-func (t *trial) watchMemory() (stop func() int) {
+// watchMemory returns a function that ends the watching, and returns the most memory that a member has had.
+func (t *trial) watchMemory() (stop func() (anonymousMB, residentMB int)) {
 	running, cancel := context.WithCancel(context.Background())
-	peak := make(chan int)
-	go func() {
-		most := 0
+	var anonymous, resident int
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
 		for ; running.Err() == nil; time.Sleep(50 * time.Millisecond) {
-			most = max(most, t.memoryMB("RssAnon"))
+			anonymous = max(anonymous, t.memoryMB("RssAnon"))
+			resident = max(resident, t.memoryMB("VmRSS"))
 		}
-		peak <- most
-	}()
-	return func() int {
+	})
+	return func() (int, int) {
 		cancel()
-		return <-peak
+		watcher.Wait()
+		return anonymous, resident
 	}
 }

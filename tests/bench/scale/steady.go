@@ -25,6 +25,7 @@ const (
 type steadyLoad struct {
 	*trial
 	rate       float64
+	arrivals   *rand.Rand
 	lock       sync.Mutex
 	putsBegun  int
 	latest     []int64       // For each key, the highest revision that an answer has shown.
@@ -36,8 +37,9 @@ type steadyLoad struct {
 func empty(t *trial) string {
 	time.Sleep(2 * time.Second)
 	t.figures = append(t.figures,
-		figure{"MB of anonymous memory", float64(t.memoryMB("RssAnon")), false},
-		figure{"ms of CPU time since the start", slices.Max(t.cpuTimes()).Seconds() * 1000, false})
+		figure{Unit: "MB of anonymous memory", Value: float64(t.memoryMB("RssAnon"))},
+		figure{Unit: "MB of resident memory", Value: float64(t.memoryMB("VmRSS"))},
+		figure{Unit: "ms of CPU time since the start", Value: slices.Max(t.cpuTimes()).Seconds() * 1000})
 	return ""
 }
 
@@ -48,14 +50,26 @@ func steadyLight(t *trial) string { return steadyAt(t, lightRate) }
 // steadyAt measures a new cluster from the moment at which it says that it is ready.
 func steadyAt(t *trial, rate float64) string {
 	load := newSteadyLoad(t, rate, steadyKeys)
-	load.during(func() { time.Sleep(*steadyFor) })
+	load.inTurns()
 	t.addPercentile("puts after the start", load.puts, 99)
-	before := t.totalCPUTime()
-	load.during(func() { time.Sleep(*steadyFor) })
-	used := t.totalCPUTime() - before
+	cpu := load.inTurns()
 	load.addFigures()
-	t.figures = append(t.figures, figure{"% of a core for a member", 100 * used.Seconds() / steadyFor.Seconds() / members, false})
+	t.figures = append(t.figures, cpu)
 	return ""
+}
+
+// inTurns sends the load for -steady in bursts, replaces the times of the calls with theirs, and returns the CPU use.
+func (l *steadyLoad) inTurns() (cpu figure) {
+	var puts, gets []time.Duration
+	cpu = l.inSpans(*steadyFor, "% of a core for a member", false, func(span time.Duration) float64 {
+		before := l.totalCPUTime()
+		l.during(func() { time.Sleep(span) })
+		puts = append(puts, l.puts...)
+		gets = append(gets, l.gets...)
+		return 100 * (l.totalCPUTime() - before).Seconds() / span.Seconds() / members
+	})
+	l.puts, l.gets = puts, gets
+	return cpu
 }
 
 // rollout restarts one member after the other under the steady load, each a fifth of -steady after the last one is ready.
@@ -92,7 +106,7 @@ func withHalfCore(member *launcher.Member) (undo func()) {
 func unchanged(*launcher.Member) (undo func()) { return func() {} }
 
 func newSteadyLoad(t *trial, rate float64, keys int) *steadyLoad {
-	return &steadyLoad{trial: t, rate: rate, latest: make([]int64, keys), putAt: map[int64]int{}}
+	return &steadyLoad{trial: t, rate: rate, arrivals: rand.New(rand.NewPCG(1, 1)), latest: make([]int64, keys), putAt: map[int64]int{}}
 }
 
 // during replaces the times of the calls with those that begin while work runs.
@@ -101,14 +115,13 @@ func (l *steadyLoad) during(work func()) {
 	running, stop := context.WithCancel(context.Background())
 	var calls sync.WaitGroup
 	calls.Go(func() {
-		random := rand.New(rand.NewPCG(1, 1))
 		for due := time.Now(); running.Err() == nil; time.Sleep(time.Until(due)) {
-			if random.IntN(2) == 0 {
+			if l.arrivals.IntN(2) == 0 {
 				calls.Go(func() { l.timed("put", &l.puts, l.put) })
 			} else {
 				calls.Go(func() { l.timed("get", &l.gets, l.get) })
 			}
-			due = due.Add(time.Duration(random.ExpFloat64() * float64(time.Second) / (2 * l.rate)))
+			due = due.Add(time.Duration(l.arrivals.ExpFloat64() * float64(time.Second) / (2 * l.rate)))
 		}
 	})
 	work()
@@ -192,7 +205,7 @@ func (l *steadyLoad) addFigures() {
 }
 
 func (t *trial) addPercentile(what string, times []time.Duration, percent float64) {
-	t.figures = append(t.figures, figure{fmt.Sprintf("ms for %v %% of the %s", percent, what), percentile(times, percent), false})
+	t.figures = append(t.figures, figure{Unit: fmt.Sprintf("ms for %v %% of the %s", percent, what), Value: percentile(times, percent)})
 }
 
 // percentile returns milliseconds.

@@ -27,14 +27,14 @@ type step struct {
 }
 
 var steps = []step{
-	{name: "fill", run: withCPUTime(fill)},
+	{name: "fill", run: fill},
 	{name: "grow", run: grow, isSlow: true, needsKeys: true},
 	{name: "list", run: list},
 	{name: "range", run: largeRange},
-	{name: "update", run: withCPUTime(update)},
+	{name: "update", run: update},
 	{name: "watches", run: watches},
-	{name: "gets", run: withCPUTime(gets), needsKeys: true},
-	{name: "single", run: withCPUTime(single)},
+	{name: "gets", run: gets, needsKeys: true},
+	{name: "single", run: single},
 	{name: "batches", run: batches},
 	{name: "leases", run: leases},
 	{name: "fanout", run: fanout},
@@ -75,24 +75,8 @@ var noise = func() string {
 
 func value(i int) string { return noise[i*1_000_003%(len(noise)-*valueSize):][:*valueSize] }
 
-// withCPUTime reports the time of a step, and the CPU time of all members for each of its operations. The client shares the cores
-// with the members, so the time alone understates the difference between two programs.
-func withCPUTime(run func(*trial) string) func(*trial) string {
-	return func(t *trial) string {
-		t.operations.Store(0)
-		before := t.totalCPUTime()
-		note := run(t)
-		used := t.totalCPUTime() - before
-		t.figures = append(t.figures,
-			figure{"s", time.Since(t.began).Seconds(), false},
-			figure{"µs of the members' CPU time for an operation", used.Seconds() * 1e6 / float64(t.operations.Load()), false})
-		return note
-	}
-}
-
 // try makes up to five attempts, and counts each that fails.
 func (t *trial) try(call func(context.Context) error) {
-	t.operations.Add(1)
 	for range 5 {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		err := call(ctx)
@@ -121,18 +105,20 @@ func (t *trial) each(count int, call func(ctx context.Context, i int) error) str
 	return fmt.Sprintf("%.0f/s", float64(count)/time.Since(t.began).Seconds())
 }
 
+// fill writes about 16 MiB in a burst, in 300 to 5,000 puts.
 func fill(t *trial) string {
 	t.isFilled = true
-	return t.each(*keys, func(ctx context.Context, i int) error {
+	t.eachInBursts(t.keys, min(5000, max(300, 16<<20/max(1, *valueSize))), func(ctx context.Context, i int) error {
 		_, err := t.client.Put(ctx, key(i), value(i))
 		return err
 	})
+	return ""
 }
 
 // list reads the first 100 pages of 500 keys, all at one revision.
 func list(t *trial) string {
 	from, revision, seen := prefix, int64(0), 0
-	for range min(100, *keys/500) {
+	readPage := func() {
 		t.try(func(ctx context.Context) error {
 			page, err := t.client.Get(ctx, from, etcd.WithRange(etcd.GetPrefixRangeEnd(prefix)), etcd.WithLimit(500), etcd.WithRev(revision))
 			if err != nil || len(page.Kvs) == 0 {
@@ -145,6 +131,11 @@ func list(t *trial) string {
 			return nil
 		})
 	}
+	t.inBursts(min(100, t.keys/500), 10, func(first, end int) {
+		for range end - first {
+			readPage()
+		}
+	})
 	return fmt.Sprint(seen, " keys")
 }
 
@@ -174,8 +165,8 @@ func update(t *trial) string {
 			}
 		}()
 	}
-	return t.each(20_000, func(ctx context.Context, i int) error {
-		k := key(i * 7919 % *keys)
+	t.eachInBursts(20_000, 1000, func(ctx context.Context, i int) error {
+		k := key(i * 7919 % t.keys)
 		old, err := t.client.Get(ctx, k)
 		if err != nil {
 			return err
@@ -187,13 +178,14 @@ func update(t *trial) string {
 		_, err = t.client.Txn(ctx).If(unchanged).Then(etcd.OpPut(k, value(i+1))).Else(etcd.OpGet(k)).Commit()
 		return err
 	})
+	return ""
 }
 
-func smallPuts(t *trial, client *etcd.Client, count int) string {
-	return t.each(count, func(ctx context.Context, i int) error {
+func servicePut(client *etcd.Client) func(context.Context, int) error {
+	return func(ctx context.Context, i int) error {
 		_, err := client.Put(ctx, fmt.Sprint("/services/5/", i%100), "10.0.0.1:80")
 		return err
-	})
+	}
 }
 
 // watches writes while 10,000 other prefixes are watched.
@@ -205,7 +197,8 @@ func watches(t *trial) string {
 		watcher.Watch(context.Background(), fmt.Sprintf("/services/%05d/", i), etcd.WithPrefix())
 	}
 	t.began = time.Now()
-	return smallPuts(t, t.client, 20_000)
+	t.eachInBursts(20_000, 2000, servicePut(t.client))
+	return ""
 }
 
 func backup(t *trial) string {
@@ -242,7 +235,7 @@ func failover(t *trial) string {
 		time.Sleep(300 * time.Millisecond)
 		t.Members[member].Kill()
 	})
-	note := smallPuts(t, client, 20_000)
+	note := t.each(20_000, servicePut(client))
 	killer.Wait()
 	spent := time.Since(t.began)
 	t.revive(member)

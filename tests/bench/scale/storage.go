@@ -19,17 +19,17 @@ import (
 func grow(t *trial) string {
 	const batch, sample = 100, 50_000
 	putMore := func() string {
-		first := *keys
-		*keys += min(sample, first)
+		first := t.keys
+		t.keys += min(sample, first)
 		t.began = time.Now()
-		return t.each(*keys-first, func(ctx context.Context, i int) error {
+		return t.each(t.keys-first, func(ctx context.Context, i int) error {
 			_, err := t.client.Put(ctx, key(first+i), value(first+i))
 			return err
 		})
 	}
-	goal := *keys * *growth
+	goal := t.keys * *growth
 	before := putMore()
-	first, batches := *keys, max(0, goal-*keys)/batch
+	first, batches := t.keys, max(0, goal-t.keys)/batch
 	places := make(chan struct{}, 8)
 	t.each(batches, func(ctx context.Context, i int) error {
 		places <- struct{}{}
@@ -41,9 +41,9 @@ func grow(t *trial) string {
 		_, err := t.client.Txn(ctx).Then(puts...).Commit()
 		return err
 	})
-	*keys += batches * batch
+	t.keys += batches * batch
 	after := putMore()
-	return fmt.Sprintf("%s before, %s with %d keys", before, after, *keys)
+	return fmt.Sprintf("%s before, %s with %d keys", before, after, t.keys)
 }
 
 // coldReads evicts the members' files from the page cache, and reads up to 20,000 scattered keys.
@@ -56,15 +56,15 @@ func coldReads(t *trial) string {
 		return nil
 	})
 	t.began = time.Now()
-	rate := t.each(min(*keys, 20_000), func(ctx context.Context, i int) error {
-		k := key(i * 7919 % *keys)
+	t.eachInBursts(min(t.keys, 20_000), 2000, func(ctx context.Context, i int) error {
+		k := key(i * 7919 % t.keys)
 		found, err := t.client.Get(ctx, k)
 		if err == nil && len(found.Kvs) == 0 {
 			return fmt.Errorf("%s is missing", k)
 		}
 		return err
 	})
-	return fmt.Sprintf("%s, %d of %d MB stayed cached", rate, cached>>20, size>>20)
+	return fmt.Sprintf("%d of %d MB stayed cached", cached>>20, size>>20)
 }
 
 // evict returns the bytes that stay in the page cache: the kernel keeps pages that a process has mapped, and all of a tmpfs.
@@ -111,7 +111,7 @@ func join(t *trial) string {
 	t.newcomer.Store(newcomer)
 	id := t.addLearner(newcomer)
 	stop := t.repeat(64, func(ctx context.Context, _, i int) error {
-		_, err := t.client.Put(ctx, key(i*7919%*keys), value(i))
+		_, err := t.client.Put(ctx, key(i*7919%t.keys), value(i))
 		return err
 	})
 	t.began = time.Now()

@@ -72,21 +72,24 @@ func callFrontEnd(ctx context.Context, client *etcd.Client, method string, texts
 }
 
 // saturate repeats a call over up to eight connections for -load. It returns the calls per second, and their 99th percentile.
-func (t *trial) saturate(target *launcher.Member, c smallCall, callers int) (rate, p99Ms float64) {
+func (t *trial) saturate(target *launcher.Member, c smallCall, callers int) (rate figure, p99Ms float64) {
 	clients := make([]*etcd.Client, min(8, callers))
 	for i := range clients {
 		clients[i] = must(launcher.Connect([]*launcher.Member{target}))
 		defer clients[i].Close()
 	}
 	latencies := make([][]float64, callers)
-	stop := t.repeat(callers, func(ctx context.Context, caller, i int) error {
-		began := time.Now()
-		err := c.call(ctx, clients[caller%len(clients)], key(i%throughputKeys))
-		latencies[caller] = append(latencies[caller], time.Since(began).Seconds()*1000)
-		return err
+	unit := fmt.Sprintf("calls/s: %s, %d at a time", c.name, callers)
+	rate = t.inSpans(*loadFor, unit, true, func(span time.Duration) float64 {
+		stop := t.repeat(callers, func(ctx context.Context, caller, i int) error {
+			began := time.Now()
+			err := c.call(ctx, clients[caller%len(clients)], key(i%throughputKeys))
+			latencies[caller] = append(latencies[caller], time.Since(began).Seconds()*1000)
+			return err
+		})
+		time.Sleep(span)
+		return stop()
 	})
-	time.Sleep(*loadFor)
-	rate = stop()
 	return rate, p99(slices.Concat(latencies...))
 }
 
@@ -106,10 +109,8 @@ func throughput(t *trial) string {
 	for _, c := range etcdCalls {
 		for _, callers := range []int{1, 64, 256} {
 			rate, p99Ms := t.saturate(leader, c, callers)
-			load := fmt.Sprintf("%s, %d at a time", c.name, callers)
-			t.figures = append(t.figures,
-				figure{Unit: "calls/s: " + load, Value: rate, IsMoreBetter: true},
-				figure{Unit: "ms, 99th percentile: " + load, Value: p99Ms})
+			unit := fmt.Sprintf("ms, 99th percentile: %s, %d at a time", c.name, callers)
+			t.figures = append(t.figures, rate, figure{Unit: unit, Value: p99Ms})
 		}
 	}
 	return ""
@@ -130,7 +131,7 @@ func frontendCost(program, directory string) (goals []goal) {
 		direct, _ := t.saturate(leader, c, 64)
 		routed, _ := t.saturate(frontend, c, 64)
 		failed := t.failed.Swap(0)
-		measured := fmt.Sprintf("%.2f (%.0f / %.0f calls/s), %d failed", routed/direct, routed, direct, failed)
+		measured := fmt.Sprintf("%.2f (%.0f / %.0f calls/s), %d failed", routed.Value/direct.Value, routed.Value, direct.Value, failed)
 		goals = append(goals, goal{c.name + " through a frontend, beside those at the leader", "0 failed", measured, failed == 0})
 	}
 	return goals

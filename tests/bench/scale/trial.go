@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,12 +25,16 @@ type trial struct {
 	*launcher.Cluster
 	newcomer   atomic.Pointer[launcher.Member] // The member that the step "join" adds.
 	client     *etcd.Client
-	began      time.Time    // A step resets it after its preparation.
-	operations atomic.Int64 // The calls of try.
+	began      time.Time // A step resets it after its preparation.
 	failed     atomic.Int64
 	firstError atomic.Value
 	figures    []figure
 	isFilled   bool
+	keys       int // -keys, until the step "grow" adds more.
+
+	yield           func()     // Lets the other clusters run; nil if there are none.
+	turn            sync.Mutex // Held during the turns of the other clusters, and during a put of the bystander.
+	bystanderServed time.Time  // Guarded by turn.
 }
 
 // configure describes a cluster in a new directory within parent.
@@ -60,7 +65,7 @@ func serve(c *launcher.Cluster) *trial {
 	for _, member := range c.Members {
 		awaitReadyz(member)
 	}
-	t := &trial{Cluster: c, client: must(launcher.Connect(c.Members))}
+	t := &trial{Cluster: c, client: must(launcher.Connect(c.Members)), keys: *keys}
 	t.firstError.Store("")
 	return t
 }
