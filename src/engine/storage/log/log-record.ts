@@ -42,20 +42,10 @@ const MAX_REUSED_BUFFER_BYTES = 4 * 1024 * 1024;
 const MAX_SHORT_RECORD_BYTES = 768;
 const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
 
-/** Caches the DataView of the most recently used buffer. */
-class DataViewCache {
-  #lastBuffer: Buffer | null = null;
-  #view = new DataView<ArrayBufferLike>(new ArrayBuffer(0));
-
-  viewOf(bytes: Buffer): DataView {
-    if (bytes !== this.#lastBuffer) this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-    this.#lastBuffer = bytes;
-    return this.#view;
-  }
-}
+/** Fewer bytes are escaped and unescaped one by one, which is faster than a call of WebAssembly. */
+const MIN_BYTES_FOR_SIMD = 64;
 
 const writer = new MessageWriter();
-const inputDataViewCache = new DataViewCache();
 
 const SHARED_DECODING_BUFFER_BYTES = 16 * 1024;
 /** Short records are decoded into this buffer, from `sharedDecodingBufferOffset` on. */
@@ -71,7 +61,6 @@ export interface LogRecord {
 /** Encodes records one after the other into one buffer, so that a single write appends them all. */
 export class LogRecordEncoder {
   #bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
-  readonly #dataViewCache = new DataViewCache();
   #encodedByteLength = 0;
 
   /** The size of the encoded records, in bytes. */
@@ -110,38 +99,12 @@ export class LogRecordEncoder {
     buffer.writeUInt32LE(checksum, start);
     this.#ensureRoomFor(2 * (writer.byteLength + (long?.length ?? 0)));
     this.#addEscaped(buffer, start, buffer.length - 1);
-    if (long !== null) this.#addEscapedPreferringSimd(long);
+    if (long !== null) this.#addEscaped(long, 0, long.length);
     this.#bytes[this.#encodedByteLength++] = RECORD_TERMINATOR;
   }
 
-  #addEscapedPreferringSimd(command: Buffer): void {
-    const vectors = getSimdEscaper();
-    if (vectors === null) this.#addEscaped(command, 0, command.length);
-    else this.#encodedByteLength = vectors.escape(command, this.#bytes, this.#encodedByteLength);
-  }
-
-  #addEscaped(record: Buffer, start: number, end: number): void {
-    const bytes = this.#bytes;
-    let size = this.#encodedByteLength;
-    const from = inputDataViewCache.viewOf(record);
-    const to = this.#dataViewCache.viewOf(bytes);
-    for (let at = start; at < end;) {
-      // Fast path: copy four bytes at a time until a word may need escaping.
-      for (; at + 4 <= end; at += 4, size += 4) {
-        const word = from.getInt32(at, true);
-        const notHigh = ~word & 0xfefefefe;
-        if (((((word - 0x01010101) | 0) & ~word) | (((notHigh - 0x01010101) | 0) & ~notHigh)) & 0x80808080)
-          break;
-        to.setInt32(size, word, true);
-      }
-      for (const stop = Math.min(at + 4, end); at < stop; at++) {
-        const byte = record[at] ?? 0;
-        const isSpecial = byte === NUL || byte >= ESCAPE;
-        if (isSpecial) bytes[size++] = ESCAPE;
-        bytes[size++] = isSpecial ? byte ^ ESCAPE_XOR_MASK : byte;
-      }
-    }
-    this.#encodedByteLength = size;
+  #addEscaped(source: Buffer, start: number, end: number): void {
+    this.#encodedByteLength = escapeBytes(source, start, end, this.#bytes, this.#encodedByteLength);
   }
 
   #ensureRoomFor(byteLength: number): void {
@@ -183,16 +146,28 @@ function unescapeShortRecord(bytes: Buffer, start: number, end: number): Buffer 
 function unescapeLongRecord(stored: Buffer): Buffer {
   if (!stored.includes(ESCAPE)) return stored;
   const bytes = Buffer.allocUnsafe(stored.length);
-  // Only a damaged record ends inside an escape sequence. Leave that case to the scalar loop.
-  const vectors = stored.at(-1) === ESCAPE ? null : getSimdEscaper();
-  return bytes.subarray(
-    0,
-    vectors?.unescape(stored, bytes) ?? unescapeBytes(stored, 0, stored.length, bytes, 0),
-  );
+  return bytes.subarray(0, unescapeBytes(stored, 0, stored.length, bytes, 0));
+}
+
+/** Escapes into `target` at offset `first`. Returns the end offset of the result. */
+function escapeBytes(bytes: Buffer, start: number, end: number, target: Buffer, first: number): number {
+  const vectors = end - start < MIN_BYTES_FOR_SIMD ? null : getSimdEscaper();
+  if (vectors !== null) return vectors.escape(bytes, start, end, target, first);
+  let size = first;
+  for (let at = start; at < end; at++) {
+    const byte = bytes[at] as number;
+    const isSpecial = byte === NUL || byte >= ESCAPE;
+    if (isSpecial) target[size++] = ESCAPE;
+    target[size++] = isSpecial ? byte ^ ESCAPE_XOR_MASK : byte;
+  }
+  return size;
 }
 
 /** Unescapes into `target` at offset `first`. Returns the end offset of the result. */
 function unescapeBytes(bytes: Buffer, start: number, end: number, target: Buffer, first: number): number {
+  // Only a damaged record ends inside an escape sequence. Leave that case to the loop below.
+  const vectors = end - start < MIN_BYTES_FOR_SIMD || bytes[end - 1] === ESCAPE ? null : getSimdEscaper();
+  if (vectors !== null) return vectors.unescape(bytes, start, end, target, first);
   let size = first;
   for (let at = start; at < end; at++) {
     const byte = bytes[at] as number;

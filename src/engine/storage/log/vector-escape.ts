@@ -1,6 +1,6 @@
 /**
  * Escapes and unescapes a log record (log-record.ts), 16 bytes at a time. A byte-by-byte loop would be the largest cost
- * of a large put. JavaScript has no vector instructions, so the loop is in WebAssembly: vector-escape.wat.
+ * of a put. JavaScript has no vector instructions, so the loop is in WebAssembly: vector-escape.wat.
  */
 import { VECTOR_ESCAPE_WASM } from "./vector-escape-wasm.ts";
 
@@ -34,47 +34,43 @@ class SimdRecordEscaper {
   }
 
   /**
-   * Escapes `source` into `target` at offset `at`, and returns the end offset. `target` needs room for twice the length
-   * of `source`.
+   * Escapes `source[from..end)` into `target` at offset `at`, and returns the end offset. `target` needs room for twice
+   * as many bytes.
    */
-  escape(source: Buffer, target: Buffer, at: number): number {
+  escape(source: Buffer, from: number, end: number, target: Buffer, at: number): number {
     let size = at;
-    for (let start = 0; start < source.length; start += BLOCK_BYTES) {
-      const length = this.#copyBlockToWasm(source, start, Math.min(start + BLOCK_BYTES, source.length));
+    for (let start = from; start < end; start += BLOCK_BYTES) {
+      const length = this.#copyBlockToWasm(source, start, Math.min(start + BLOCK_BYTES, end));
       const fillers = -length & (VECTOR_BYTES - 1);
-      size += this.#memory.copy(
-        target,
-        size,
-        OUTPUT_OFFSET,
-        this.#exports.escape(0, length, OUTPUT_OFFSET) - fillers,
-      );
+      const outputEnd = this.#exports.escape(0, length, OUTPUT_OFFSET) - fillers;
+      size += this.#memory.copy(target, size, OUTPUT_OFFSET, outputEnd);
     }
     return size;
   }
 
-  /** Unescapes `source` into `target`, and returns the length of the result. `target` must be at least as long as `source`. */
-  unescape(source: Buffer, target: Buffer): number {
-    let size = 0;
-    for (let start = 0; start < source.length;) {
-      let end = Math.min(start + BLOCK_BYTES, source.length);
+  /**
+   * Unescapes `source[from..end)` into `target` at offset `at`, and returns the end offset. `target` needs room for as
+   * many bytes. The last byte must not be ESCAPE.
+   */
+  unescape(source: Buffer, from: number, end: number, target: Buffer, at: number): number {
+    let size = at;
+    for (let start = from; start < end;) {
+      let blockEnd = Math.min(start + BLOCK_BYTES, end);
       // Do not split a two-byte escape sequence between blocks.
-      if (end < source.length && source[end - 1] === ESCAPE) end -= 1;
-      const length = this.#copyBlockToWasm(source, start, end);
-      size += this.#memory.copy(
-        target,
-        size,
-        OUTPUT_OFFSET,
-        this.#exports.unescape(0, length, OUTPUT_OFFSET),
-      );
-      start = end;
+      if (blockEnd < end && source[blockEnd - 1] === ESCAPE) blockEnd -= 1;
+      const length = this.#copyBlockToWasm(source, start, blockEnd);
+      const outputEnd = this.#exports.unescape(0, length, OUTPUT_OFFSET);
+      size += this.#memory.copy(target, size, OUTPUT_OFFSET, outputEnd);
+      start = blockEnd;
     }
     return size;
   }
 
   /** Copies a block of input into the WebAssembly memory, and returns the block's length. */
   #copyBlockToWasm(source: Buffer, start: number, end: number): number {
-    const length = source.copy(this.#memory, 0, start, end);
-    for (let n = 0; n < VECTOR_BYTES; n++) this.#memory[length + n] = PADDING_BYTE;
+    const memory = this.#memory;
+    const length = source.copy(memory, 0, start, end);
+    for (let n = 0; n < VECTOR_BYTES; n++) memory[length + n] = PADDING_BYTE;
     return length;
   }
 }

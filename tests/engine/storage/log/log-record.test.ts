@@ -62,14 +62,14 @@ test("I1: every command is decoded as it was encoded", () => {
   }
 });
 
-longTest("I1: a long command has the record that escaping it byte by byte gives", () => {
+longTest("I1: a command has the record that escaping it byte by byte gives", () => {
   expect(getSimdEscaper()).not.toBeNull();
   const pattern = fc.uint8Array({ minLength: 1, maxLength: 40 });
   const dense = fc
     .array(fc.constantFrom(0, 1, 0xfd, 0xfe, 0xff), { minLength: 1 })
     .map((bytes) => Uint8Array.from(bytes));
-  // Around the limit of short commands, and around the blocks of vector-escape.ts.
-  const size = fc.tuple(fc.constantFrom(768, 16_384, 32_768), fc.integer({ min: -20, max: 20 }));
+  // Around the limits of SIMD and of short commands, and around the blocks of vector-escape.ts.
+  const size = fc.tuple(fc.constantFrom(64, 768, 16_384, 32_768), fc.integer({ min: -20, max: 20 }));
   fc.assert(
     fc.property(fc.oneof(pattern, dense), size, (bytes, [near, more]) => {
       const command = Buffer.alloc(near + more, bytes);
@@ -86,7 +86,7 @@ longTest("I1: a long command has the record that escaping it byte by byte gives"
       }
       expect(encode(entryOf(command)).equals(Buffer.from([...escaped, RECORD_TERMINATOR]))).toBe(true);
       const restored = Buffer.alloc(escaped.length);
-      const size = getSimdEscaper()?.unescape(Buffer.from(escaped), restored);
+      const size = getSimdEscaper()?.unescape(Buffer.from(escaped), 0, escaped.length, restored, 0);
       expect(restored.subarray(0, size).equals(plain.subarray(0, -1))).toBe(true);
     }),
     { numRuns: 60 },
@@ -118,6 +118,23 @@ test("P4: a record with nothing but a correct checksum is unreadable", () => {
   const record = Buffer.of(0, 0, 0, 0, RECORD_TERMINATOR);
   record.writeUInt32LE(crc32(record));
   expect(decodeLogRecord(record, 0, 4)).toBeNull();
+});
+
+test("short records that share a decoding buffer keep their commands", () => {
+  const entries = Array.from({ length: 120 }, (_, length) =>
+    entryOf(Buffer.concat([Buffer.of(0x12, length), Buffer.alloc(length, Buffer.of(0xff, length, 0))])),
+  );
+  expect(entries.map((entry) => decode(encode(entry))?.entry)).toEqual(entries);
+});
+
+test("a short record with stray escape bytes is damaged", () => {
+  const record = encode(entryOf(Buffer.alloc(200, "ab")));
+  for (let at = 0; at < record.length; at++) {
+    for (const count of [1, 2, 3]) {
+      const parts = [record.subarray(0, at), Buffer.alloc(count, 0xfe), record.subarray(at)];
+      expect(decode(Buffer.concat(parts))).toBeNull();
+    }
+  }
 });
 
 test("a long record with stray escape bytes is damaged, at its end and at the end of a block", () => {
