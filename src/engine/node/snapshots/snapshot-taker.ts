@@ -278,6 +278,7 @@ export class SnapshotTaker {
     const { storage, diskSpace } = this.#node;
     const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : MIN_GC_CHECKPOINT_INTERVAL_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
+    if (!this.needsCheckpointAfterGc && storage.snapshotFile?.hasKeys !== true) return false;
     // Stagger the checkpoints, because after a compaction all members garbage-collect segments at the same time.
     const isBusy = nowMs < this.#lastApplyAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS;
     const turnMs =
@@ -285,8 +286,7 @@ export class SnapshotTaker {
       fractionalRankAmongVoters(status) * MIN_GC_CHECKPOINT_INTERVAL_MS;
     // Skip the staggering if values were damaged, because their repair is durable only after a checkpoint.
     const isUrgent = diskSpace.isLowOnSpace || storage.hasDamagedValues;
-    if (isBusy && !isUrgent && nowMs < turnMs) return false;
-    return this.needsCheckpointAfterGc || storage.snapshotFile?.hasKeys === true;
+    return !isBusy || isUrgent || nowMs >= turnMs;
   }
 
   /** Returns whether low disk space calls for trimming the log. Even an unchanged log can shrink once followers catch up. */
