@@ -153,10 +153,8 @@ export class KeyTable {
 
 /** Copies a key between buffers. Short keys use a loop, which is faster than `Buffer.copy`. */
 function copyKey(source: Buffer, start: number, length: number, target: Buffer, at: number): void {
-  if (length > 256) return void source.copy(target, at, start, start + length);
-  let n = 0;
-  for (; n + 4 <= length; n += 4) target.writeInt32LE(source.readInt32LE(start + n), at + n);
-  for (; n < length; n++) target[at + n] = source[start + n] as number;
+  if (length > 24) source.copy(target, at, start, start + length);
+  else for (let n = 0; n < length; n++) target[at + n] = source[start + n] as number;
 }
 
 /**
