@@ -77,12 +77,12 @@ export class KeyTable {
   }
 
   lengthOf(ref: KeyRef): number {
-    return this.bufferOf(ref).readUInt32LE(allocationOffsetOf(ref));
+    return readLengthField(this.bufferOf(ref), allocationOffsetOf(ref));
   }
 
   copyKeyInto(ref: KeyRef, target: Buffer, at: number): void {
     const source = this.bufferOf(ref);
-    copyKey(source, this.keyOffsetInBuffer(ref), source.readUInt32LE(allocationOffsetOf(ref)), target, at);
+    copyKey(source, this.keyOffsetInBuffer(ref), this.lengthOf(ref), target, at);
   }
 
   /** Prefetches a short key into the CPU cache. The result only keeps the read from being optimized away. */
@@ -107,7 +107,7 @@ export class KeyTable {
   compare(ref: KeyRef, key: ByteString, known = 0): number {
     const buffer = this.bufferOf(ref);
     const start = allocationOffsetOf(ref) + LENGTH_PREFIX_BYTES;
-    const length = buffer.readUInt32LE(start - LENGTH_PREFIX_BYTES);
+    const length = readLengthField(buffer, start - LENGTH_PREFIX_BYTES);
     const shorter = Math.min(length, key.length);
     const first =
       shorter - known < 2 * ALGORITHM_THRESHOLDS.keyRunBytes
@@ -149,6 +149,12 @@ export class KeyTable {
     this.#buffers[number] = Buffer.allocUnsafeSlow(size);
     return number;
   }
+}
+
+/** Reads a uint32, as `Buffer.readUInt32LE` does. That method is a slow call in the compiled executable. */
+function readLengthField(buffer: Buffer, at: number): number {
+  const low = (buffer[at] as number) | ((buffer[at + 1] as number) << 8);
+  return (low | ((buffer[at + 2] as number) << 16) | ((buffer[at + 3] as number) << 24)) >>> 0;
 }
 
 /** Copies a key between buffers. Short keys use a loop, which is faster than `Buffer.copy`. */
