@@ -4,7 +4,6 @@ import type { AlgorithmThresholds } from "../../engine/kv/store/tuning.ts";
 export const LOWERED_ALGORITHM_THRESHOLDS: AlgorithmThresholds = {
   skipPointerSpacing: 2,
   minSkipPointers: 1,
-  hintHashedBytes: 1,
   cachedKeys: 4,
   deletionBatchKeys: 2,
   chainChangesPerStepKey: 2,

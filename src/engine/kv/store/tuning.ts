@@ -30,11 +30,6 @@ const mutableAlgorithmThresholds = {
    * the key has no pointers yet, the new ones are kept only if there are at least this many.
    */
   minSkipPointers: 4,
-  /**
-   * The key index caches where it has recently found keys. That cache hashes only this many bytes at the end of a key,
-   * where keys differ most.
-   */
-  hintHashedBytes: 40,
   /** The number of keys assumed to fit in the CPU cache. */
   cachedKeys: 8192,
   /**

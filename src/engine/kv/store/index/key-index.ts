@@ -7,7 +7,6 @@ import type { ByteString } from "../../../../base/byte-string.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
-import { hashKeyForPositionCache, KeyPositionCache } from "./position-hints.ts";
 import {
   KEY_REF_COLUMN,
   MOD_REVISION_COLUMN,
@@ -42,7 +41,6 @@ export class KeyIndex {
   readonly #liveKeyCountByLeaf: number[] = [0];
   /** For each leaf, an upper bound on the revisions of its versions. */
   readonly #maxRevisionByLeaf: Revision[] = [0];
-  readonly #positionHints = new KeyPositionCache();
   #didLastSeekFindKey = false;
   /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
   #lastSeekKey: ByteString | null = null;
@@ -59,23 +57,9 @@ export class KeyIndex {
 
   /** Returns where the key is, or would be inserted. */
   seek(key: ByteString): IndexPosition {
-    if (key !== this.#lastSeekKey) this.#lastSeekPosition = this.#findUsingHint(key);
+    if (key !== this.#lastSeekKey) this.#lastSeekPosition = this.#binarySearch(key);
     this.#lastSeekKey = key;
     return this.#lastSeekPosition;
-  }
-
-  #findUsingHint(key: ByteString): IndexPosition {
-    const hash = hashKeyForPositionCache(key);
-    let place = this.#positionHints.get(hash);
-    this.#didLastSeekFindKey = place >= 0 && this.#isKeyAt(place, key);
-    if (!this.#didLastSeekFindKey) place = this.#binarySearch(key);
-    if (this.#didLastSeekFindKey) this.#positionHints.set(hash, place);
-    return place;
-  }
-
-  #isKeyAt(place: IndexPosition, key: ByteString): boolean {
-    const isUsed = (place & SLOT_MASK) < (this.#leafSizes[leafOf(place)] ?? 0);
-    return isUsed && this.#keys.compare(this.#keyAt(place), key, 0) === 0;
   }
 
   #keyAt(place: IndexPosition): KeyRef {
@@ -120,6 +104,7 @@ export class KeyIndex {
         sharedAbove = order - 1;
       }
     }
+    this.#didLastSeekFindKey = false;
     return packPosition(number, slot);
   }
 
@@ -186,7 +171,6 @@ export class KeyIndex {
       this.#maxRevisionByLeaf[number] = 0;
       for (let slot = 0; slot < size; slot++)
         this.#raiseLeafMaxRevision(number, leaf[2 * slot + 1] as VersionId);
-      this.#positionHints.growForKeyCount(MAX_KEYS_PER_LEAF * this.#leaves.length);
     }
   }
 
@@ -304,7 +288,6 @@ export class KeyIndex {
     this.#leafSizes.splice(number, 1, half, size - half);
     this.#liveKeyCountByLeaf.splice(number, 1, live, (this.#liveKeyCountByLeaf[number] as number) - live);
     this.#maxRevisionByLeaf.splice(number, 0, this.#maxRevisionByLeaf[number] as Revision);
-    this.#positionHints.growForKeyCount(MAX_KEYS_PER_LEAF * this.#leaves.length);
   }
 }
 
