@@ -15,12 +15,6 @@ export interface AppliedCommand {
 type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 
 /**
- * A turn's I/O starts only when the turn ends, so applying entries delays it. If I/O is queued, a batch of at least
- * this many entries is therefore left for the next turn. A smaller batch is not worth an extra turn.
- */
-const MIN_BATCH_SIZE_TO_APPLY_NEXT_TURN = 4;
-
-/**
  * Commands that can be slow, because they read values from disk or have thousands of writes. After each, the applier
  * checks whether it should yield.
  */
@@ -38,8 +32,6 @@ export class Applier {
   /** The queue of committed entries to apply. `#appliedCountInBatch` counts the applied entries of the first batch. */
   readonly #queuedBatches: (readonly Entry[])[] = [];
   #appliedCountInBatch = 0;
-  /** Committed entries that the previous turn deferred to this one. */
-  #entriesToApplyNextTurn: readonly Entry[] | null = null;
   /** The command of the entry that is partly applied, if any. */
   #commandInProgress: Command | null = null;
 
@@ -49,32 +41,21 @@ export class Applier {
   }
 
   get hasQueuedEntries(): boolean {
-    return this.#queuedBatches.length > 0 || this.#entriesToApplyNextTurn !== null;
+    return this.#queuedBatches.length > 0;
   }
 
   /** Drops all queued entries, before a snapshot replaces the state. */
   dropQueuedEntries(): void {
     this.#queuedBatches.length = 0;
-    this.#entriesToApplyNextTurn = null;
     this.#appliedCountInBatch = 0;
     this.#commandInProgress = null;
   }
 
-  /**
-   * Queues `committed`, applies as many entries as fit into this turn, and returns whether any was applied.
-   * `mayPostpone` means that this turn has queued I/O, which starts only when the turn ends. A large batch is then left
-   * for the next turn, so that it does not delay the I/O.
-   */
-  apply(committed: readonly Entry[], mayPostpone: boolean, mustWait: boolean = false): boolean {
+  /** Queues `committed`, applies as many entries as fit into this turn, and returns whether any was applied. */
+  apply(committed: readonly Entry[], mustWait: boolean = false): boolean {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
-    if (mayPostpone && committed.length >= MIN_BATCH_SIZE_TO_APPLY_NEXT_TURN && !this.hasQueuedEntries) {
-      this.#entriesToApplyNextTurn = committed;
-      return false;
-    }
-    const entries = this.#entriesToApplyNextTurn?.concat(committed) ?? committed;
-    this.#entriesToApplyNextTurn = null;
-    if (entries.length > 0) this.#queuedBatches.push(entries);
+    if (committed.length > 0) this.#queuedBatches.push(committed);
     if (mustWait) return false;
     try {
       this.#applyBatch(this.#queuedBatches[0] ?? []);

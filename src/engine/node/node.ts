@@ -6,7 +6,6 @@
  *   1. Send requests and replies. The batch contains only messages that need not wait for an fsync.
  *   2. Write: hand entries, term and vote to the persister, which starts one fsync for all queued writes.
  *   3. Apply: install a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
- *      If steps 1 and 2 started I/O, a large batch is applied in the next turn, so that it does not delay that I/O.
  *   4. Run housekeeping, if the state has changed or it was requested (housekeeping-schedule.ts): answer reads, begin a snapshot.
  *
  * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had

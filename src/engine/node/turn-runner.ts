@@ -86,13 +86,8 @@ export class TurnRunner {
     this.#messenger.send(batch);
     if (batch.diskWrites !== null) this.#persister.add(batch.diskWrites);
     if (batch.snapshotToInstall !== null) this.#installSnapshot(batch.snapshotToInstall);
-    const hasOutput = batch.diskWrites !== null || batch.requests.length > 0;
     const mustPause = this.#maintenance.storeMaintenance.mustPauseApplying;
-    const hasApplied = this.#applier.apply(
-      batch.committed,
-      hasOutput && !this.#proposer.mustFailPendingProposals,
-      mustPause,
-    );
+    const hasApplied = this.#applier.apply(batch.committed, mustPause);
     if (this.#hasNodeFailed()) return;
     this.#raft.reportApplied(this.#context.machine.appliedIndex);
     if (this.#hasher.differsFromMajority())

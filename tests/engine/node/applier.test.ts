@@ -3,7 +3,6 @@ import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts"
 import { Applier } from "../../../src/engine/node/applier.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { machineAfter } from "../kv/machines.ts";
-import { noop } from "../storage/sample-log.ts";
 import { FakeContext } from "./fake-context.ts";
 import { put } from "./node-cluster.ts";
 
@@ -18,29 +17,11 @@ test("a long entry takes several turns, and the next one begins in a turn of its
   const applied: number[] = [];
   const applier = new Applier(node.context, ({ index }) => applied.push(index) > 0);
   const turns = [entries, [], [], []].map((committed) => {
-    applier.apply(committed, false);
+    applier.apply(committed);
     return applied.splice(0);
   });
   expect([turns, applier.hasQueuedEntries]).toEqual([[[], [1], [], [2]], false]);
 });
-
-test.each([
-  [3, true, [3, 6, 6]],
-  [4, false, [4, 8, 8]],
-  [4, true, [0, 8, 8]],
-])(
-  "two turns with %d entries each, and output: %p, and an empty one apply up to %j",
-  (count, hasOutput, applied) => {
-    const node = new FakeContext();
-    const applier = new Applier(node.context, () => true);
-    const from = (first: number) => Array.from({ length: count }, (_, at) => noop(first + at, 1));
-    const turns = [from(1), from(count + 1), []].map((committed) => {
-      applier.apply(committed, hasOutput);
-      return node.machine.appliedIndex;
-    });
-    expect([turns, applier.hasQueuedEntries]).toEqual([applied, false]);
-  },
-);
 
 test("the meter times a long entry once, from its first step to its last", () => {
   const meter = { recordApplyStart: mock(), recordApplyEnd: mock() };
@@ -50,12 +31,9 @@ test("the meter times a long entry once, from its first step to its last", () =>
   spyOn(node.machine, "beginApply").mockReturnValue(null);
   spyOn(node.machine, "resumeApply").mockReturnValue(result);
   const applier = new Applier(node.context, () => true);
-  applier.apply(
-    [{ index: 1, term: 1, payload: { kind: "command", command: encodeCommand(command) } }],
-    false,
-  );
+  applier.apply([{ index: 1, term: 1, payload: { kind: "command", command: encodeCommand(command) } }]);
   expect(meter.recordApplyEnd).not.toHaveBeenCalled();
-  applier.apply([], false);
+  applier.apply([]);
   expect([meter.recordApplyStart.mock.calls, meter.recordApplyEnd.mock.calls]).toMatchObject([
     [[]],
     [[{ kind: "put" }, result]],
@@ -75,7 +53,7 @@ test.each([
   const entries = [1, 2, 3, 4, 5].map((index): Entry => ({ index, term: 1, payload }));
   const applier = new Applier(node.context, () => (nowMs += 2) > 0);
   const turns = [entries, []].map((committed) => {
-    applier.apply(committed, false);
+    applier.apply(committed);
     return node.machine.appliedIndex;
   });
   expect([turns, applier.hasQueuedEntries]).toEqual([[3, 5], false]);
