@@ -10,7 +10,6 @@ import type { ByteChain } from "../../base/byte-chain.ts";
 import { ZeroCopyMessageWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { writeLengthPrefix } from "../grpc/message.ts";
-import { type FastCodec, FAST_CODECS } from "./fast-codecs.ts";
 import type { RepeatedFieldWriter, MessageToSend } from "./wire.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 
@@ -37,8 +36,6 @@ export interface CodecOptions {
   readonly representationByType: Readonly<Record<string, FieldRepresentation>>;
   /** The maximum number of fields that the decoder accepts in a message. Each element of a repeated field counts. */
   readonly maxFieldsPerMessage: number;
-  /** Hand-written fast codecs for frequent messages, by full message name. */
-  readonly shortcuts?: Readonly<Record<string, object>>;
 }
 
 /**
@@ -48,7 +45,6 @@ export interface CodecOptions {
 export const RAFT_PROTO_CODEC_OPTIONS: CodecOptions = {
   representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFieldsPerMessage: 10_000,
-  shortcuts: FAST_CODECS,
 };
 
 /** What a received message has in place of an absent field. */
@@ -91,7 +87,6 @@ export class MessageCodec<M extends object = object> {
   readonly #fieldsByNumber: readonly (Field | undefined)[];
   readonly #defaults: Readonly<Message>;
   readonly #maxFieldsPerMessage: number;
-  readonly #fastCodec: FastCodec<M> | undefined;
 
   /** Returns the codec for the protobuf message `type`. `M` is the TypeScript type generated for that message. */
   static of<M extends object = object>(
@@ -106,7 +101,6 @@ export class MessageCodec<M extends object = object> {
     // recurse forever.
     codecs.set(options, (codecs.get(options) ?? new Map()).set(type, this));
     this.#maxFieldsPerMessage = options.maxFieldsPerMessage;
-    this.#fastCodec = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
     this.#fields = type.fieldsArray
       .map((field) => buildFieldDescriptor(field, options))
       .toSorted((a, b) => b.tag - a.tag);
@@ -138,8 +132,7 @@ export class MessageCodec<M extends object = object> {
 
   /** Decodes a message, or throws if it is malformed. Large binary fields are not copied: they share memory with the input. */
   decode(bytes: Buffer): M {
-    const usual = this.#fastCodec?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
-    return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : (usual as M);
+    return this.read(new MessageCursor(bytes, 0, bytes.length));
   }
 
   /**
@@ -181,7 +174,7 @@ export class MessageCodec<M extends object = object> {
 
   #writeTopLevelMessage(message: MessageToSend<M>): void {
     writer.clear();
-    if (this.#fastCodec?.write(writer, message) !== true) this.#write(message as Message);
+    this.#write(message as Message);
   }
 
   #write(message: Message): void {
