@@ -11,7 +11,7 @@ import { invalidArgumentError } from "../../../base/received.ts";
 import type { Command, PutCommand, RetryIds, DeduplicationIds, CommandStamp } from "./command.ts";
 import type { LeaseId } from "../key-version.ts";
 import { decodeOperation, writeAsRequestOp } from "../txn/transaction-codec.ts";
-import { isTransaction, type KvOperation } from "../txn/transaction.ts";
+import type { KvOperation } from "../txn/transaction.ts";
 import { validateRequestId, validateRetryIds } from "./write-ids.ts";
 import {
   commandCodecOf,
@@ -68,13 +68,6 @@ assert(
   CODEC_BY_KIND_NUMBER.size === Object.keys(COMMAND_DECLARATIONS).length,
   "each kind of command has its own number",
 );
-
-/**
- * A command that was decoded for validation is cached until it is applied, if it is within these per-command limits.
- * They are low because any number of commands can be cached, and decoding can make an operation 30 times larger.
- */
-const MAX_CACHED_COMMAND_BYTES = 16 * 1024;
-const MAX_TXN_OPS_TO_KEEP_DECODED = 4;
 
 const writer = new ZeroCopyMessageWriter();
 
@@ -178,16 +171,8 @@ export function decodeCommand(bytes: Buffer): Command {
 
 /** Decodes a command for the state machine. The value of a put is not copied out of `bytes` until `value` is read. */
 export function decodeForApplying(bytes: Buffer): Command {
-  const command = decodedCache.get(bytes);
-  if (command === undefined) return readCommand(bytes, "view");
-  decodedCache.delete(bytes);
-  // The command was cached during validation, before the leader wrote its timestamp into the encoded bytes.
-  if (command.timeMs === 0) command.timeMs = bytes.readDoubleLE(2);
-  return command;
+  return readCommand(bytes, "view");
 }
-
-/** Caches the operations that validation has decoded, so that applying them needs no second decode. */
-const decodedCache = new WeakMap<Buffer, Command & { timeMs?: number | undefined }>();
 
 /** A put whose value is a zero-copy view of the received message. */
 export class ZeroCopyPut implements PutCommand {
@@ -222,14 +207,7 @@ export class ZeroCopyPut implements PutCommand {
 
 /** Validates a command and returns its kind. Throws like `decodeCommand`, but skips decoding a put's key and value. */
 export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
-  const command = readCommand(bytes, "nothing");
-  if (
-    command.kind === "operation" &&
-    bytes.length <= MAX_CACHED_COMMAND_BYTES &&
-    isSmallEnoughToCacheDecoded(command.operation)
-  )
-    decodedCache.set(bytes, command);
-  return command.kind;
+  return readCommand(bytes, "nothing").kind;
 }
 
 /**
@@ -250,13 +228,6 @@ export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
 /** Returns whether an already validated command contains a ClusterInfoChange. Looks only at the tags of its fields. */
 export function mayChangeClusterInfo(bytes: Buffer): boolean {
   return new MessageCursor(bytes).seekToTag(bytesTag(CLUSTER_INFO_CHANGE_FIELD));
-}
-
-function isSmallEnoughToCacheDecoded(operation: KvOperation): boolean {
-  if (operation.kind !== "transaction") return true;
-  const { compare, success, failure } = operation;
-  const isFlat = !success.some(isTransaction) && !failure.some(isTransaction);
-  return isFlat && compare.length + success.length + failure.length <= MAX_TXN_OPS_TO_KEEP_DECODED;
 }
 
 /**

@@ -143,27 +143,24 @@ test("protobufjs reads every field of a result, with the definitions of etcd", (
   });
 });
 
-test.each([1, 100])(
-  "a transaction of %d puts is applied as it is encoded, whether it was checked or not",
-  (length) => {
-    const put = { kind: "put", key: "k", value: "v", lease: 0n, wantsFormer: false } as const;
-    const operation = {
-      kind: "transaction",
-      compare: [],
-      success: Array.from({ length }, () => put),
-      failure: [],
-    } as const;
-    const command = {
-      kind: "operation",
-      operation,
-      request: null,
-      routed: { routerId: 1, routerCall: 2, pending: 2 },
-    } as const;
-    const bytes = encodeCommand(command);
-    expect(validateEncodedCommand(bytes)).toBe("operation");
-    expect([decodeForApplying(bytes), decodeForApplying(bytes)]).toEqual([command, command]);
-  },
-);
+test.each([1, 100])("a transaction of %d puts is applied as it is encoded", (length) => {
+  const put = { kind: "put", key: "k", value: "v", lease: 0n, wantsFormer: false } as const;
+  const operation = {
+    kind: "transaction",
+    compare: [],
+    success: Array.from({ length }, () => put),
+    failure: [],
+  } as const;
+  const command = {
+    kind: "operation",
+    operation,
+    request: null,
+    routed: { routerId: 1, routerCall: 2, pending: 2 },
+  } as const;
+  const bytes = encodeCommand(command);
+  expect(validateEncodedCommand(bytes)).toBe("operation");
+  expect(decodeForApplying(bytes)).toEqual(command);
+});
 
 test("only a revocation names a revoked lease", () => {
   const common = { lease: 7n, request: null, routed: null };
