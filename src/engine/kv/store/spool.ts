@@ -14,14 +14,7 @@ interface Chunk {
   readonly bytes: Buffer;
   /** The offset of the chunk's first byte in the file. */
   readonly fileOffset: number;
-  /** The reusable buffer behind `bytes`, or null if a caller of `appendZeroCopy` owns the bytes. */
-  readonly pooledBuffer: Buffer | null;
 }
-
-/** Chunk buffers that have been written to disk and can be reused. Reuse reduces CPU cache misses and allocations. */
-const bufferPool: Buffer[] = [];
-const MAX_POOLED_BUFFERS = 4;
-const MAX_POOLED_BUFFER_BYTES = 256 * 1024;
 
 /**
  * An append-only byte stream with a write-behind buffer. Bytes stay in memory until storage has written them to the
@@ -99,9 +92,7 @@ export class BufferedAppendFile {
         Math.min(chunkBytes, Math.max(4096, this.#isLastChunkZeroCopy ? 0 : this.#size)),
       );
       this.#isLastChunkZeroCopy = false;
-      const whole =
-        bufferPool.at(-1)?.length === size ? (bufferPool.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
-      last = { bytes: whole, pooledBuffer: whole, fileOffset: this.#size };
+      last = { bytes: Buffer.allocUnsafeSlow(size), fileOffset: this.#size };
       this.#chunks.push(last);
       this.#hasOpenChunk = true;
     }
@@ -112,7 +103,7 @@ export class BufferedAppendFile {
   /** Appends bytes without copying them. They must never change. `checksum` is their CRC-32. */
   appendZeroCopy(bytes: Buffer, checksum: number): void {
     this.closeChunk();
-    this.#chunks.push({ bytes, pooledBuffer: null, fileOffset: this.#size });
+    this.#chunks.push({ bytes, fileOffset: this.#size });
     this.#checksum = combineCrc32(this.#checksum, checksum, bytes.length);
     this.#size += bytes.length;
     this.#checksummedBytes = this.#size;
@@ -123,16 +114,13 @@ export class BufferedAppendFile {
   closeChunk(): void {
     if (!this.#hasOpenChunk) return;
     void this.checksum;
-    const { bytes, pooledBuffer, fileOffset } = this.#chunks.pop() as Chunk;
-    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - fileOffset), pooledBuffer, fileOffset });
+    const { bytes, fileOffset } = this.#chunks.pop() as Chunk;
+    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - fileOffset), fileOffset });
     this.#hasOpenChunk = false;
     this.markWritten(this.#writtenBytes);
   }
 
-  /**
-   * Returns the buffers to write next: all complete chunks, and the incomplete last chunk up to file offset `end`. A
-   * buffer may be reused as soon as the caller has reported its bytes to `markWritten`.
-   */
+  /** Returns the buffers to write next: all complete chunks, and the incomplete last chunk up to file offset `end`. */
   unwrittenBuffers(end: number): readonly Buffer[] {
     return this.#chunks.flatMap(({ bytes, fileOffset }, number) => {
       const isFull = number < this.#chunks.length - Number(this.#hasOpenChunk);
@@ -150,13 +138,6 @@ export class BufferedAppendFile {
     for (let first = this.#chunks[0]; this.hasFullChunk && first !== undefined; first = this.#chunks[0]) {
       if (first.fileOffset + first.bytes.length > size) return;
       this.#chunks.shift();
-      const { pooledBuffer } = first;
-      if (
-        pooledBuffer !== null &&
-        pooledBuffer.length <= MAX_POOLED_BUFFER_BYTES &&
-        bufferPool.push(pooledBuffer) > MAX_POOLED_BUFFERS
-      )
-        bufferPool.shift();
     }
   }
 
