@@ -42,7 +42,7 @@ export interface CodecOptions {
  * The codec options for raft.proto. `maxFieldsPerMessage` is twice the 5,000 fields that a valid message can have. Without the
  * limit, an AppendEntries could hold 8 million empty entries, and decoding each million would take 0.7 s and 370 MB.
  */
-export const RAFT_PROTO_CODEC_OPTIONS: CodecOptions = {
+const RAFT_PROTO_CODEC_OPTIONS: CodecOptions = {
   representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFieldsPerMessage: 10_000,
 };
