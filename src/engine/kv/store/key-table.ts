@@ -1,6 +1,7 @@
 /**
  * A slab allocator that stores each key once, in large shared buffers. A key occupies one cell: a 4-byte length,
- * followed by the key's bytes. Freed cells are reused for keys of similar length.
+ * followed by the key's bytes. Freed cells are reused for keys of similar length, and a buffer without keys is
+ * released.
  */
 import { assert } from "../../../base/assert.ts";
 import { writeByteString, type ByteString } from "../../../base/byte-string.ts";
@@ -19,15 +20,21 @@ const LENGTH_PREFIX_BYTES = 4;
 /** A key that needs more than this many bytes, including its length prefix, gets a buffer of its own. */
 const MAX_SHARED_ALLOCATION_BYTES = SHARED_KEY_BUFFER_BYTES / 4;
 
+/** A free cell holds its neighbours in the free list of its size, and that size. These are their offsets. */
+const FREE_CELL = { next: 0, previous: 4, size: 8 };
+const MIN_CELL_BYTES = 16;
+
 const NO_BUFFER = Buffer.alloc(0);
 
 export class KeyTable {
   readonly #buffers: Buffer[] = [NO_BUFFER];
   readonly #freeBufferNumbers: number[] = [];
-  /** The head of the free list for each cell size. A free cell's length field holds the KeyRef of the next free cell. */
+  /** The head of the free list for each cell size, or 0. */
   readonly #freeListsBySize = new Map<number, KeyRef>();
+  /** For each shared buffer, the bytes in its used cells, and the offset at which its last cell ends. */
+  readonly #usedBytesByBuffer: number[] = [0];
+  readonly #endOffsetByBuffer: number[] = [SHARED_KEY_BUFFER_BYTES];
   #currentBufferNumber = 0;
-  #nextAllocationOffset = SHARED_KEY_BUFFER_BYTES;
   #usedBytes = 0;
 
   /** The memory used by the stored keys. */
@@ -59,13 +66,19 @@ export class KeyTable {
   free(ref: KeyRef): void {
     const size = bytesToAllocateForKey(this.lengthOf(ref));
     this.#usedBytes -= size;
-    if (size > MAX_SHARED_ALLOCATION_BYTES) {
-      this.#buffers[ref >>> KEY_REF_OFFSET_BITS] = NO_BUFFER;
-      this.#freeBufferNumbers.push(ref >>> KEY_REF_OFFSET_BITS);
-    } else {
-      this.bufferOf(ref).writeUInt32LE(this.#freeListsBySize.get(size) ?? 0, allocationOffsetOf(ref));
-      this.#freeListsBySize.set(size, ref);
-    }
+    const number = ref >>> KEY_REF_OFFSET_BITS;
+    if (size > MAX_SHARED_ALLOCATION_BYTES) return this.#releaseBuffer(number);
+    const next = this.#freeListsBySize.get(size) ?? 0;
+    this.#writeCell(ref, FREE_CELL.next, next);
+    this.#writeCell(ref, FREE_CELL.previous, 0);
+    this.#writeCell(ref, FREE_CELL.size, size);
+    if (next !== 0) this.#writeCell(next, FREE_CELL.previous, ref);
+    this.#freeListsBySize.set(size, ref);
+    this.#countUsedBytes(ref, -size);
+    if (this.#usedBytesByBuffer[number] !== 0 || number === this.#currentBufferNumber) return;
+    for (let offset = 0; offset < (this.#endOffsetByBuffer[number] as number);)
+      offset += this.#unlinkFreeCell(keyRefAt(number, offset));
+    this.#releaseBuffer(number);
   }
 
   bufferOf(ref: KeyRef): Buffer {
@@ -129,25 +142,54 @@ export class KeyTable {
 
   #allocate(size: number): KeyRef {
     this.#usedBytes += size;
-    if (size > MAX_SHARED_ALLOCATION_BYTES) return (this.#addBuffer(size) << KEY_REF_OFFSET_BITS) >>> 0;
-    const free = this.#freeListsBySize.get(size) ?? 0;
-    if (free !== 0) {
-      this.#freeListsBySize.set(size, this.lengthOf(free));
-      return free;
-    }
-    if (this.#nextAllocationOffset + size > SHARED_KEY_BUFFER_BYTES)
-      [this.#currentBufferNumber, this.#nextAllocationOffset] = [this.#addBuffer(SHARED_KEY_BUFFER_BYTES), 0];
-    const ref =
-      ((this.#currentBufferNumber << KEY_REF_OFFSET_BITS) | (this.#nextAllocationOffset >>> 3)) >>> 0;
-    this.#nextAllocationOffset += size;
+    if (size > MAX_SHARED_ALLOCATION_BYTES) return keyRefAt(this.#addBuffer(size), 0);
+    let ref = this.#freeListsBySize.get(size) ?? 0;
+    if (ref === 0) ref = this.#appendCell(size);
+    else this.#unlinkFreeCell(ref);
+    this.#countUsedBytes(ref, size);
     return ref;
+  }
+
+  #appendCell(size: number): KeyRef {
+    if ((this.#endOffsetByBuffer[this.#currentBufferNumber] as number) + size > SHARED_KEY_BUFFER_BYTES)
+      this.#currentBufferNumber = this.#addBuffer(SHARED_KEY_BUFFER_BYTES);
+    const offset = this.#endOffsetByBuffer[this.#currentBufferNumber] as number;
+    this.#endOffsetByBuffer[this.#currentBufferNumber] = offset + size;
+    return keyRefAt(this.#currentBufferNumber, offset);
+  }
+
+  /** Takes a cell out of its free list, and returns its size. */
+  #unlinkFreeCell(ref: KeyRef): number {
+    const [buffer, at] = [this.bufferOf(ref), allocationOffsetOf(ref)];
+    const next = buffer.readUInt32LE(at + FREE_CELL.next);
+    const previous = buffer.readUInt32LE(at + FREE_CELL.previous);
+    const size = buffer.readUInt32LE(at + FREE_CELL.size);
+    if (next !== 0) this.#writeCell(next, FREE_CELL.previous, previous);
+    if (previous === 0) this.#freeListsBySize.set(size, next);
+    else this.#writeCell(previous, FREE_CELL.next, next);
+    return size;
+  }
+
+  #writeCell(ref: KeyRef, field: number, value: number): void {
+    this.bufferOf(ref).writeUInt32LE(value, allocationOffsetOf(ref) + field);
+  }
+
+  #countUsedBytes(ref: KeyRef, bytes: number): void {
+    const number = ref >>> KEY_REF_OFFSET_BITS;
+    this.#usedBytesByBuffer[number] = (this.#usedBytesByBuffer[number] as number) + bytes;
   }
 
   #addBuffer(size: number): number {
     const number = this.#freeBufferNumbers.pop() ?? this.#buffers.length;
     assert(number < MAX_KEY_BUFFERS, "new keys are refused before their references run out");
     this.#buffers[number] = Buffer.allocUnsafeSlow(size);
+    this.#usedBytesByBuffer[number] = this.#endOffsetByBuffer[number] = 0;
     return number;
+  }
+
+  #releaseBuffer(number: number): void {
+    this.#buffers[number] = NO_BUFFER;
+    this.#freeBufferNumbers.push(number);
   }
 }
 
@@ -184,6 +226,10 @@ function skipCommonPrefix(
   return at;
 }
 
+function keyRefAt(bufferNumber: number, offset: number): KeyRef {
+  return ((bufferNumber << KEY_REF_OFFSET_BITS) | (offset >>> 3)) >>> 0;
+}
+
 function allocationOffsetOf(ref: KeyRef): number {
   return (ref & KEY_REF_OFFSET_MASK) << 3;
 }
@@ -192,5 +238,5 @@ function allocationOffsetOf(ref: KeyRef): number {
 function bytesToAllocateForKey(keyBytes: number): number {
   const bytes = LENGTH_PREFIX_BYTES + keyBytes;
   const unit = bytes <= 256 ? 8 : 1 << (29 - Math.clz32(bytes));
-  return Math.ceil(bytes / unit) * unit;
+  return Math.max(MIN_CELL_BYTES, Math.ceil(bytes / unit) * unit);
 }

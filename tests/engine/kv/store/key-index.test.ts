@@ -6,6 +6,7 @@ import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/r
 import { EVERY_KEY } from "../command-arbitrary.ts";
 import { paceOf, rangeIn, tidy } from "../stores.ts";
 import { longTest } from "../../../long-test.ts";
+import { Random } from "../../../../src/base/random.ts";
 
 const COUNT = 3000;
 const keyOf = (number: number): string => String(number).padStart(4, "0");
@@ -132,4 +133,23 @@ test("a comparison of long keys finds their first difference, wherever it is", (
     expect(orders).toEqual([at + 1, ~at, at + 1]);
   }
   expect(keys.compare(ref, key)).toBe(0);
+});
+
+test("keys of changing lengths do not pile up empty buffers, and the remaining keys stay whole", () => {
+  const keys = new KeyTable();
+  const random = new Random(1);
+  const kept = new Map<number, string>();
+  for (const length of [1, 30, 100, 300, 1000, 30, 100]) {
+    const texts = Array.from({ length: Math.min(5000, 400_000 / length) }, (_, at) =>
+      String(at).padEnd(length, "x"),
+    );
+    const added = texts.map((text) => [keys.add(text), text, random.int(0, 1e9)] as const);
+    const [survivor, ...others] = added.toSorted((one, other) => one[2] - other[2]);
+    if (survivor !== undefined) kept.set(survivor[0], survivor[1]);
+    expect(added.filter(([ref, text]) => keys.keyString(ref) !== text)).toEqual([]);
+    for (const [ref] of others) keys.free(ref);
+    // One is the null buffer, and one is being filled.
+    expect(keys.bufferCount).toBeLessThanOrEqual(kept.size + 2);
+  }
+  expect([...kept.keys()].map((ref) => keys.keyString(ref))).toEqual([...kept.values()]);
 });
