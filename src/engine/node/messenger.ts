@@ -16,6 +16,7 @@ import { CatchUpBandwidthLimiter } from "./snapshots/transfer-rate.ts";
 import { DiskEntryFetcher } from "./entry-fetcher.ts";
 import type { LowDiskWriteGuard } from "./maintenance/disk-admission.ts";
 import { EarlierIncarnationError } from "../storage/rebuild/damage.ts";
+import { ApplyBacklog } from "./apply-backlog.ts";
 
 /**
  * Gives the Raft core an input by calling `feed`, and requests a turn. Does nothing if the node has halted.
@@ -26,6 +27,7 @@ type PassInputToRaft = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => 
 export class RaftPeerMessenger {
   /** Returns whether clients of this server are waiting for watch events. */
   hasWatchingClients: () => boolean = () => false;
+  readonly applyBacklog: ApplyBacklog;
   readonly #node: NodeContext;
   readonly #stepRaft: PassInputToRaft;
   readonly #leaderFitnessCheck: LeaderFitnessCheck;
@@ -51,6 +53,7 @@ export class RaftPeerMessenger {
     this.#leaderFitnessCheck = fitness;
     this.#node = node;
     this.#stepRaft = input;
+    this.applyBacklog = new ApplyBacklog(node);
     this.#pendingIncomingRpcs = new PendingIncomingRpcs(node.limits.maxPendingRpcs);
     const rate = new CatchUpBandwidthLimiter(node);
     const onUnreadable = (): void => fitness.recordFailedRead();
@@ -67,9 +70,11 @@ export class RaftPeerMessenger {
       "toIncarnation" in request ? this.#stopNodeIfIncarnationIsStale(request.toIncarnation) : null;
     if (retired !== null) return Promise.reject(retired);
     if (request.kind !== "appendEntries") this.#node.wake();
-    return this.#pendingIncomingRpcs.submitUnlessOverloaded((rpc) =>
+    const reply = this.#pendingIncomingRpcs.submitUnlessOverloaded((rpc) =>
       this.#stepRaft((raft) => raft.handleRequest(rpc, request)),
     );
+    const hasEntries = request.kind === "appendEntries" && request.entries.length > 0;
+    return hasEntries ? this.applyBacklog.holdReplyIfFull(request, reply) : reply;
   }
 
   /** Passes a request to the core, bypassing the limit on pending requests, and resolves to its reply. */

@@ -90,6 +90,7 @@ export class TurnRunner {
     const hasApplied = this.#applier.apply(batch.committed, mustPause);
     if (this.#hasNodeFailed()) return;
     this.#raft.reportApplied(this.#context.machine.appliedIndex);
+    if (hasApplied || batch.snapshotToInstall !== null) this.#messenger.applyBacklog.onApplied();
     if (this.#hasher.differsFromMajority())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     const hasChanged =

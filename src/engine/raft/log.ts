@@ -5,7 +5,7 @@ import type { LogPosition } from "./snapshot-position.ts";
 import { TermsByLogIndex } from "./term-runs.ts";
 
 /** The memory overhead of an entry, excluding its command. */
-const ENTRY_MEMORY_OVERHEAD_BYTES = 400;
+export const ENTRY_MEMORY_OVERHEAD_BYTES = 400;
 
 /**
  * One server's Raft log, with the entries from base.index + 1 to lastIndex. `base` is the last entry that was compacted

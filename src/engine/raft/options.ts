@@ -37,7 +37,7 @@ export interface RaftOptions {
   readonly maxEntriesPerApplyBatch: number;
   /**
    * The memory limit for caching applied entries, which lagging followers may still need. If absent, the whole log
-   * stays in memory.
+   * stays in memory. A follower with this much to apply acknowledges later (node/apply-backlog.ts).
    */
   readonly windowBytes?: number;
   /** Returns a random whole number from min to max, both included. */

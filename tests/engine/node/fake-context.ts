@@ -13,6 +13,7 @@ export class FakeContext {
   readonly storage = new FakeStorage(this.clock);
   readonly diskSpace = new DiskSpace(this.clock);
   readonly machine = new KvStateMachine();
+  readonly raftOptions = {};
   readonly events: NodeEvent["kind"][] = [];
   readonly failures: unknown[] = [];
   wakes = 0;

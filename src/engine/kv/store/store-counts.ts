@@ -9,6 +9,4 @@ export class StoreOperationCounts {
   multiOperationTxnCount = 0;
   /** The number of changes that compaction has removed from the history. */
   compactedChanges = 0;
-  /** The bytes copied by puts with `ignore_value`, which read the old value and write it again. */
-  bytesCopiedByIgnoreValuePuts = 0;
 }

@@ -375,7 +375,6 @@ function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<Byt
     const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
     try {
       version?.readValue(bytes, 0, true);
-      store.operationCounts.bytesCopiedByIgnoreValuePuts += bytes.length;
       return { bytes, start: 0, length: bytes.length };
     } catch (error) {
       if (!(error instanceof DamagedValueError) || error.intactCopySearchState === "abandoned") throw error;

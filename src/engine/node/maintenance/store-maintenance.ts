@@ -19,11 +19,11 @@ const DISK_FULL_RETRY_MS = 500;
  */
 const WRITEBACK_THRESHOLD_IN_WRITE_BUFFERS = 1.5;
 /**
- * A put with `ignore_value` copies the key's old value into a write buffer. The buffers pile up while an earlier
- * segment write is running. If the copies fill more than this many, the node applies no more entries until that write
- * ends.
+ * Write buffers pile up while an earlier segment write is running. If applying fills more than this many, and more than
+ * this many log windows, the node applies no more entries until that write ends.
  */
-const MAX_BUFFERS_FOR_COPIED_OLD_VALUES = 16;
+const MAX_BUFFERS_FILLED_DURING_WRITE = 16;
+const MAX_LOG_WINDOWS_APPLIED_DURING_WRITE = 4;
 
 export class StoreMaintenance {
   readonly slowReaderEvictor: SlowReaderEvictor;
@@ -33,8 +33,8 @@ export class StoreMaintenance {
   /** The segments of the store that a standby is building from a full copy of its source. */
   #segmentsOfStoreBeingLoaded: SegmentSet | null = null;
   #segmentWriteInProgress: Promise<void> | null = null;
-  /** The value of the store's `bytesCopiedByIgnoreValuePuts` counter when the current segment write began. */
-  #oldValueBytesCopiedBeforeWrite = 0;
+  /** The size of the store's segments when the current segment write began. */
+  #segmentBytesBeforeWrite = 0;
   #dirtyPageFlushInProgress: Promise<void> | null = null;
   /** While set, `#writeRetryTimer` suspends segment writes, and `#gcPauseTimer` suspends garbage collection. */
   #writeRetryTimer: Timer | null = null;
@@ -90,11 +90,11 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether the node must stop applying entries until segment writes catch up. Unwritten values can pile up in memory
-   * for two reasons: a standby's full copy of its source, or many puts with `ignore_value`.
+   * Whether the node must stop applying entries until segment writes catch up. Unwritten values would otherwise pile up
+   * in memory, in the store or in a standby's full copy of its source.
    */
   get mustPauseApplying(): boolean {
-    if (this.#hasBufferedTooManyOldValues) return true;
+    if (this.#hasBufferedTooManyValues) return true;
     return (
       this.#node.machine.storeBeingCopiedFromSource?.segments.hasPendingIo === true &&
       (this.#segmentWriteInProgress !== null || this.#writeRetryTimer !== null)
@@ -102,18 +102,19 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether applying must wait for the running segment write (see MAX_BUFFERS_FOR_COPIED_OLD_VALUES).
+   * Whether applying must wait for the running segment write (see MAX_BUFFERS_FILLED_DURING_WRITE).
    *
    * This is false between the retries of a write that failed on a full disk, because applying later entries may free
    * space.
    */
-  get #hasBufferedTooManyOldValues(): boolean {
+  get #hasBufferedTooManyValues(): boolean {
     if (this.#segmentWriteInProgress === null) return false;
-    const { operationCounts, segments } = this.#node.machine.store;
-    return (
-      operationCounts.bytesCopiedByIgnoreValuePuts - this.#oldValueBytesCopiedBeforeWrite >
-      MAX_BUFFERS_FOR_COPIED_OLD_VALUES * segments.tuning.chunkBytes
+    const { totalBytes, tuning } = this.#node.machine.store.segments;
+    const maxBytes = Math.max(
+      MAX_BUFFERS_FILLED_DURING_WRITE * tuning.chunkBytes,
+      MAX_LOG_WINDOWS_APPLIED_DURING_WRITE * (this.#node.raftOptions.windowBytes ?? 0),
     );
+    return totalBytes - this.#segmentBytesBeforeWrite > maxBytes;
   }
 
   /** Called before the store is replaced. Marks its segments for release once their last readers have finished. */
@@ -156,7 +157,7 @@ export class StoreMaintenance {
 
   async #writeSegmentsToDisk(segments: SegmentSet): Promise<void> {
     const { storage, clock, wake, machine } = this.#node;
-    this.#oldValueBytesCopiedBeforeWrite = machine.store.operationCounts.bytesCopiedByIgnoreValuePuts;
+    this.#segmentBytesBeforeWrite = machine.store.segments.totalBytes;
     try {
       await storage.writeBufferedSegmentData(segments);
       if (!this.#isStopped) this.#dirtyPageFlushInProgress ??= this.#flushDirtyPages(segments);
@@ -171,7 +172,7 @@ export class StoreMaintenance {
     this.#replacedStoreSegments = this.#replacedStoreSegments.filter(
       ({ hasSegmentsAwaitingClose }) => hasSegmentsAwaitingClose,
     );
-    if (this.#hasBufferedTooManyOldValues) wake();
+    if (this.#hasBufferedTooManyValues) wake();
     this.#segmentWriteInProgress = null;
     if (
       this.#gcPauseTimer === null &&

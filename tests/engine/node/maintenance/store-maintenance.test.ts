@@ -42,7 +42,8 @@ test("P5, G13: values are written during a write-back, whose failure stops the n
 
 test.each([
   ["copies of kept values wait", null, true],
-  ["values from the log do not wait", "w".repeat(1_000_000), false],
+  ["many megabytes from the log wait", "w".repeat(1_000_000), true],
+  ["a few megabytes from the log do not wait", "w".repeat(300_000), false],
 ])("%s for a slow write of the segments", async (_, value, waits) => {
   const node = new FakeContext();
   const { machine } = node;
@@ -64,7 +65,7 @@ test.each([
     routed: null,
   });
   while (result === null && !upkeep.mustPauseApplying) result = machine.resumeApply();
-  expect([upkeep.mustPauseApplying, machine.isApplying]).toEqual([waits, waits]);
+  expect([upkeep.mustPauseApplying, machine.isApplying]).toEqual([waits, waits && value === null]);
   written.resolve();
   await node.pass(1);
   expect(upkeep.mustPauseApplying).toBe(false);
