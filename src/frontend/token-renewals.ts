@@ -8,6 +8,7 @@ import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { headerValue } from "../net/grpc/http2/request-head.ts";
+import { createLogger } from "../base/observability/logger.ts";
 
 /** Beyond this many tokens, the least recently renewed one is forgotten. Its next use asks the leader again. */
 const MAX_TOKENS = 65_536;
@@ -20,6 +21,7 @@ export class TokenRenewals {
   readonly #current: CurrentCluster;
   /** The keys are hashes of tokens, whose size clients decide. */
   readonly #renewals = new Map<number | bigint, { proof: string | null; askAgainAt: Deadline }>();
+  #hasLoggedLimit = false;
 
   constructor(current: CurrentCluster) {
     this.#current = current;
@@ -42,7 +44,7 @@ export class TokenRenewals {
     renewal.askAgainAt = deadlineIn(ASK_TIMEOUT_MS);
     this.#renewals.delete(key);
     this.#renewals.set(key, renewal);
-    if (this.#renewals.size > MAX_TOKENS) this.#renewals.delete(this.#renewals.keys().next().value ?? 0);
+    if (this.#renewals.size > MAX_TOKENS) this.#forgetOldestToken();
     let proof: string | null = null;
     leader.send(
       "WhoAmI",
@@ -60,5 +62,15 @@ export class TokenRenewals {
       (headers) => (proof = headerValue(headers, TOKEN_RENEWAL_HEADER)),
     );
     return renewal.proof;
+  }
+
+  #forgetOldestToken(): void {
+    this.#renewals.delete(this.#renewals.keys().next().value ?? 0);
+    if (this.#hasLoggedLimit) return;
+    this.#hasLoggedLimit = true;
+    createLogger("frontend").warn(
+      "there are too many tokens, so the renewals of the oldest may not outlast a failover",
+      { limit: MAX_TOKENS },
+    );
   }
 }
