@@ -87,6 +87,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "base/deadline.ts": "deadlines of calls",
   "base/process/descriptors.ts": "the limit of real files",
   "base/process/cgroup.ts": "the limits of a real process",
+  "base/process/memory-gauge.ts": "the memory of a real process",
   "base/process/umask.ts": "the modes of real files",
   "backup/": "progress",
   "frontend/": "real processes, deadlines and names of calls",

@@ -13,7 +13,7 @@ import type { RateGate } from "./limits/rate-gate.ts";
 import { recordListenStart } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, type ServiceName } from "../net/wire/definition.ts";
 import type { AuthGuard } from "../auth/guard.ts";
-import type { CallWithCallerInfo } from "../auth/identity.ts";
+import { CLIENT_ADDRESS_HEADER, type CallWithCallerInfo } from "../auth/identity.ts";
 import { METHODS, methodPathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_CONFIGURABLE_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import type { MessageToSend, RpcTypes, ServiceRpcs } from "../net/wire/wire.ts";
@@ -26,8 +26,10 @@ import {
   serveUnary,
   type CallPipelineDependencies,
 } from "./calls/pipeline.ts";
-import { budgetBytesWithin } from "../net/grpc/http2/memory-budget.ts";
-import { memoryLimitBytes } from "../base/process/cgroup.ts";
+import { MemoryBudget } from "../net/grpc/http2/memory-budget.ts";
+import { memoryShares } from "../base/process/memory-shares.ts";
+import { ProcessLocal } from "../base/process/process-local.ts";
+import { MemoryGauge } from "../base/process/memory-gauge.ts";
 
 /** What a handler knows about its call besides the request. */
 export interface CallContext extends CallWithCallerInfo {
@@ -92,8 +94,16 @@ class HostResolvingGrpcServer extends GrpcServer {
   }
 }
 
-export const newGrpcServer: GrpcServerFactory = (options) =>
-  new HostResolvingGrpcServer({ ...options, memoryBudgetBytes: budgetBytesWithin(memoryLimitBytes()) });
+export const newGrpcServer: GrpcServerFactory = (options) => new HostResolvingGrpcServer(options);
+
+function newMemoryBudget(): MemoryBudget {
+  const { trafficBytes, openStreamBytes, limitBytes } = memoryShares.get();
+  const gauge = limitBytes === Infinity ? null : new MemoryGauge(limitBytes);
+  return new MemoryBudget(trafficBytes, undefined, openStreamBytes, gauge);
+}
+
+/** The budget that all ports of a member or a frontend share. */
+export const processMemoryBudget = new ProcessLocal(newMemoryBudget);
 
 export interface RpcServerOptions {
   /** Creates the gRPC server. The default serves HTTP/2 over sockets. */
@@ -108,6 +118,8 @@ export interface RpcServerOptions {
   readonly tls?: ServerTls | null;
   /** The queue that spreads client calls over event loop turns. By default the server creates its own. */
   readonly queue?: FairScheduler;
+  /** By default the server has a budget of its own, as large as `processMemoryBudget`. */
+  readonly memoryBudget?: MemoryBudget;
   /** The size limit of a request to etcd's API. */
   readonly maxRequestBytes?: number;
   /** Applies rate limits to calls. */
@@ -146,6 +158,7 @@ export class RpcServer {
     onCallStarted,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
     queue = new FairScheduler(),
+    memoryBudget = newMemoryBudget(),
   }: RpcServerOptions = {}) {
     this.queue = queue;
     this.#rateGate = gate;
@@ -158,6 +171,8 @@ export class RpcServer {
       ...(onCallStarted === undefined ? {} : { onCallStarted }),
       ...(onConnectionDropped === undefined ? {} : { onConnectionDropped }),
       scheduler: this.queue,
+      memoryBudget,
+      proxyHeader: CLIENT_ADDRESS_HEADER,
       isHighPriorityMethod: (path) => URGENT_PEER_METHOD_PATHS.has(path),
       classifyCaller: classifyAsMemberProbeOrClient,
       methods: this.#methods,

@@ -48,7 +48,7 @@ const SERVER_CALLER_IDENTITY: CallerIdentity = { kind: "server" };
 
 const ACT_AS_HEADER = "raftkv-as";
 const CLUSTER_SECRET_PROOF_HEADER = "raftkv-proof";
-const CLIENT_ADDRESS_HEADER = "raftkv-from";
+export const CLIENT_ADDRESS_HEADER = "raftkv-from";
 const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
 /**
  * A frontend says with this header that a call continues so many watches or waiting calls, which another member has

@@ -6,6 +6,8 @@
  *   larger        It is streamed. If the member fails, a Range or read-only Txn resumes at the next leader,
  *                 and a write fails. Other reads cannot resume, so for them streaming starts only above 64 MiB.
  *
+ * A frontend with little memory streams sooner (`MemoryShares.queueBytes`).
+ *
  * All clients share one connection to a member. A response that waited there for a slow client would delay the other
  * clients. So a read that exceeds its client's budget is cancelled, and retried when memory is free. A read whose
  * response must be streamed is retried on a dedicated connection.
@@ -26,9 +28,9 @@ import { isReadOnlyTxn, REVISION_REWRITERS_BY_RPC_PATH } from "../api/etcd/kv/re
 import { RPC } from "../net/methods.ts";
 import { LARGE_RESPONSE_HTTP2_WINDOW_BYTES, type StreamedResponse } from "./streamed-response.ts";
 import type { ForwardedCallReply, RoutedCall, Router } from "./router.ts";
+import { memoryShares } from "../base/process/memory-shares.ts";
 
 const MAX_BUFFERED_BYTES = 4 * 1024 * 1024;
-const MAX_BUFFERED_NON_RESUMABLE_BYTES = 64 * 1024 * 1024;
 
 /** How many times one response may be resumed from another member. */
 const MAX_RESUMES_PER_RESPONSE = 5;
@@ -70,7 +72,7 @@ export async function relayAnswer(
           call.fail(error);
         },
       );
-    arriving.upstreamCall.cancel();
+    arriving.discard();
     await call.memory.waitForResponseMemory(0);
     usesDedicatedConnection = isLong;
   }
@@ -83,8 +85,8 @@ function isReadOnly({ route, kind, request }: RoutedCall): boolean {
 function isBuffered(routed: RoutedCall, bytes: number): boolean {
   const cannotResume = !REVISION_REWRITERS_BY_RPC_PATH.has(routed.route.path);
   return (
-    bytes <= MAX_BUFFERED_BYTES ||
-    (bytes <= MAX_BUFFERED_NON_RESUMABLE_BYTES && cannotResume && isReadOnly(routed))
+    bytes <= memoryShares.get().queueBytes &&
+    (bytes <= MAX_BUFFERED_BYTES || (cannotResume && isReadOnly(routed)))
   );
 }
 

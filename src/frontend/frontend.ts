@@ -14,7 +14,7 @@ import { createLogger } from "../base/observability/logger.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { withoutPeerPrivileges, AuthGuard } from "../auth/guard.ts";
 import { etcdRequestSizeLimit } from "../net/wire/arguments.ts";
-import { RpcServer, type CallContext } from "../api/rpc-server.ts";
+import { processMemoryBudget, RpcServer, type CallContext } from "../api/rpc-server.ts";
 import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
 import { acceptsOnlyTls } from "../net/tls.ts";
 import { callerRights } from "../auth/caller-rights.ts";
@@ -264,6 +264,7 @@ async function startFrontendServices(
     tls,
     maxRequestBytes: etcdRequestSizeLimit(config.limits),
     onCallStarted: (path, call) => calls.begin(path, call),
+    memoryBudget: processMemoryBudget.get(),
     onClientRefused: throttledConnectionLogger(log, "connection refused"),
     onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
     guard: config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca ? guard : withoutPeerPrivileges(guard),

@@ -1,9 +1,10 @@
 import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import { frameMessage, sendMessage } from "../net/grpc/message.ts";
 import type { GrpcMethodImplementation } from "../net/grpc/server/server-call.ts";
-import { createStreamingMethod } from "../net/grpc/server/streaming-method.ts";
+import { createStreamingMethod, type ServerStreamHandler } from "../net/grpc/server/streaming-method.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 import { GrpcError } from "../net/grpc/status.ts";
+import { RPC } from "../net/methods.ts";
 
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
 export interface ResumableStreamState {
@@ -33,7 +34,7 @@ export function relayStream(
   path: string,
   begin: () => ResumableStreamState,
 ): GrpcMethodImplementation {
-  return createStreamingMethod(async (stream) => {
+  const relay: ServerStreamHandler = async (stream) => {
     const relayed = begin();
     let server: ClientStream | null = null;
     let hasServer = Promise.withResolvers<void>();
@@ -84,5 +85,6 @@ export function relayStream(
         clearInterval(timer);
       }
     });
-  });
+  };
+  return createStreamingMethod(relay, undefined, path === RPC.Lease.LeaseKeepAlive.path);
 }

@@ -99,6 +99,12 @@ export class StreamedResponse implements ResponseHandler {
       throw this.#callOutcome.error ?? NOT_EXACTLY_ONE_MESSAGE_ERROR;
   }
 
+  /** Cancels the call, and frees what has arrived. */
+  discard(): void {
+    this.upstreamCall.cancel();
+    this.#chunks = [];
+  }
+
   onResponseHeaders(headers: readonly HeaderField[]): void {
     if (hasDelayedByRateLimitHeader(headers)) this.onRateLimitDelay?.();
   }

@@ -18,6 +18,7 @@ import type { MemberFiles } from "./files.ts";
 import type { MemberComponents } from "./options.ts";
 import { GrpcLeaderLink } from "../routing/grpc-link.ts";
 import type { OperatingSystem } from "./system.ts";
+import { memoryShares } from "../base/process/memory-shares.ts";
 
 /** Enough entries to make good use of an fsync on a fast disk, but few enough to read and store in one heartbeat interval. */
 const MAX_ENTRIES_PER_APPEND = 1024;
@@ -27,13 +28,13 @@ const MAX_ENTRIES_PER_APPEND = 1024;
  */
 const MAX_BYTES_PER_APPEND = 256 * 1024;
 const MAX_INFLIGHT_APPENDS = 8;
+/** A message may hold one large entry, which a leader has read from disk for each lagging follower. So with little memory, fewer are in flight. */
+const MEMORY_PER_INFLIGHT_APPEND_BYTES = 2 * 1024 * 1024;
 /**
  * The most committed entries to apply at once. Responding to each entry's client takes about 50 µs, so a batch blocks
  * other work for up to 13 ms.
  */
 const MAX_ENTRIES_PER_APPLY_BATCH = 256;
-/** How much of the log stays in memory. A follower that lags by more is served from the log files. */
-const IN_MEMORY_LOG_BYTES = 4 * 1024 * 1024;
 const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
@@ -56,7 +57,12 @@ export function createEngineDependencies(
     config,
     raftOptions: raftOptions(system, config, id),
     tickMs: config.raft.tickMs,
-    limits: { ...config.limits, maxPendingRpcs: MAX_PENDING_RPCS, maxPendingReads: MAX_PENDING_READS },
+    limits: {
+      ...config.limits,
+      maxPendingBytes: Math.min(config.limits.maxPendingBytes, memoryShares.get().pendingWriteBytes),
+      maxPendingRpcs: MAX_PENDING_RPCS,
+      maxPendingReads: MAX_PENDING_READS,
+    },
     corruptionCheckIntervalMs: config.corruptionCheckIntervalMs,
     snapshots: {
       ...config.snapshot,
@@ -127,6 +133,7 @@ function createSlowLinkLogger(
 
 function raftOptions({ randomInt }: OperatingSystem, config: Config, id: MemberId): RaftOptions {
   const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = config.raft;
+  const { pendingWriteBytes, logWindowBytes } = memoryShares.get();
   return {
     id,
     electionTimeoutMinTicks: electionTimeoutMinMs / tickMs,
@@ -135,10 +142,13 @@ function raftOptions({ randomInt }: OperatingSystem, config: Config, id: MemberI
     heartbeatTicks: heartbeatMs / tickMs,
     maxBatchEntries: MAX_ENTRIES_PER_APPEND,
     maxBatchBytes: MAX_BYTES_PER_APPEND,
-    maxInflight: MAX_INFLIGHT_APPENDS,
+    maxInflight: Math.min(
+      MAX_INFLIGHT_APPENDS,
+      Math.floor(pendingWriteBytes / MEMORY_PER_INFLIGHT_APPEND_BYTES),
+    ),
     pipelinesOnlyFullBatches: true,
     maxEntriesPerApplyBatch: MAX_ENTRIES_PER_APPLY_BATCH,
-    windowBytes: IN_MEMORY_LOG_BYTES,
+    windowBytes: logWindowBytes,
     randomInt,
   };
 }

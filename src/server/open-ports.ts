@@ -10,7 +10,12 @@
  * files skips the first two stages: it is ready as soon as its ports open, even without a leader. The exception is its
  * first start from a copy of its files (lifecycle/steps/copied-member.ts).
  */
-import { RpcServer, type GrpcListener, type RpcServerOptions } from "../api/rpc-server.ts";
+import {
+  processMemoryBudget,
+  RpcServer,
+  type GrpcListener,
+  type RpcServerOptions,
+} from "../api/rpc-server.ts";
 import { requireDefined } from "../base/assert.ts";
 import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
 import { DeferredCall } from "../net/grpc/server/held-call.ts";
@@ -127,7 +132,12 @@ export class ListeningPort {
       );
       return shared;
     };
-    const server = new RpcServer({ ...options, queue: this.callQueue, transport });
+    const server = new RpcServer({
+      ...options,
+      queue: this.callQueue,
+      memoryBudget: processMemoryBudget.get(),
+      transport,
+    });
     this.#optionsByServer.set(server, requireDefined(given[0], "a server creates its transport"));
     return server;
   }

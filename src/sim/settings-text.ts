@@ -29,6 +29,7 @@ export function describeSettings(settings: SimulationSettings): readonly string[
     clockDrift === 0 ? "clocks: exact" : `clocks: up to ${formatPercent(clockDrift)} too fast or too slow`,
     `log: up to ${pluralize(maxBatchEntries, "entry", "entries")} per message, ${pluralize(maxInflight, "message")} in flight, segments of ${maxSegmentBytes} bytes`,
     `store: segments of ${store.segmentBytes} bytes, written in chunks of ${store.chunkBytes}, steps of ${pluralize(store.stepKeys, "key")}, leaves of ${settings.leafKeys} keys${settings.hasSmallThresholds ? ", small thresholds" : ""}`,
+    ...(settings.tinyBudgetBytes === null ? [] : [`memory: a budget of ${settings.tinyBudgetBytes} bytes`]),
     describeSnapshots(settings),
     describeFrontends(settings),
   ];

@@ -73,6 +73,8 @@ export interface SimulationSettings {
   readonly maxSegmentBytes: number;
   /** How many bytes of applied log entries a leader keeps in memory for lagging followers. Older entries are read from disk. */
   readonly windowBytes: number;
+  /** The memory budget of each process, if it is so small that calls wait for it. */
+  readonly tinyBudgetBytes: number | null;
   /**
    * A leader may keep log files for lagging followers even after a snapshot has made the files obsolete. This is the
    * budget for those files. It applies only to runs that simulate just the engine.
@@ -282,6 +284,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
     tenants: random.pick([0, 0, 0, 2, 3]),
     windowBytes: random.pick([0, 0, 2000, 30_000, 4_000_000]),
     heldBytes: random.pick([0, 3000, 1_000_000]),
+    tinyBudgetBytes: random.pick([null, null, null, null, 400_000, 1_000_000, null, null]),
   };
 }
 

@@ -56,6 +56,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     remainingMs: null,
     connection: {},
     header: () => `${needsLeader}`,
+    memory: { holdForStreamingHandler() {} },
     markHandlerRunning() {},
     send() {},
     sendPartOfMessage() {

@@ -24,6 +24,7 @@ test("I4: the frontend keeps no further requests of a client that does not read 
     remainingMs: null,
     markHandlerRunning() {},
     chargeMemory() {},
+    memory: { holdForStreamingHandler() {} },
     replenishWindow() {},
     end() {},
   };

@@ -7,6 +7,8 @@ import { GrpcClient } from "../../net/grpc/client/client.ts";
 import { createMemorySocketPair } from "../../net/grpc/memory-socket.ts";
 import type { EventLoopClock } from "../../net/grpc/server/turn-queue.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
+import { ProcessLocal } from "../../base/process/process-local.ts";
 
 /** The flow-control window: how many unread response bytes the server may send. */
 const HTTP2_WINDOW_BYTES = 256 * 1024;
@@ -14,13 +16,16 @@ const HTTP2_WINDOW_BYTES = 256 * 1024;
 /** An unused gRPC client is closed after this time to free its buffers. Its HTTP connection may stay open for minutes. */
 const IDLE_TIMEOUT_MS = 1000;
 
+/** The estimated memory of an unused client and its server's end. */
+const IDLE_CLIENT_BYTES = 16 * 1024;
+
 interface IdleClient {
   readonly client: GrpcClient;
   /** Removes the client from the pool without closing it, and cancels its idle timer. */
   readonly removeFromPool: () => void;
 }
 
-const idleClientByConnection = new WeakMap<ByteStream, IdleClient>();
+const idleClientByConnection = new ProcessLocal(() => new Map<ByteStream, IdleClient>());
 
 export interface PooledClient {
   readonly client: GrpcClient;
@@ -40,25 +45,27 @@ export function acquireGatewayClient(
   serve: (connection: ByteStream) => void,
   clock: EventLoopClock,
 ): PooledClient {
-  const spare = idleClientByConnection.get(origin);
+  const pool = idleClientByConnection.get();
+  const spare = pool.get(origin);
   const client = spare?.client ?? newClient(origin, serve);
   spare?.removeFromPool();
   let isReleased = false;
   const release = (isReusable: boolean): void => {
     if (isReleased) return;
     isReleased = true;
-    if (isReusable && !origin.destroyed && !idleClientByConnection.has(origin))
-      returnToPool(origin, client, clock);
+    const hasRoom = pool.size * IDLE_CLIENT_BYTES < memoryShares.get().cacheBytes;
+    if (isReusable && hasRoom && !origin.destroyed && !pool.has(origin)) returnToPool(origin, client, clock);
     else client.close();
   };
   return { client, release };
 }
 
 function returnToPool(origin: ByteStream, client: GrpcClient, clock: EventLoopClock): void {
+  const pool = idleClientByConnection.get();
   const forget = (): void => {
     timer.cancel();
     origin.off("close", drop);
-    idleClientByConnection.delete(origin);
+    pool.delete(origin);
   };
   const drop = (): void => {
     forget();
@@ -66,7 +73,7 @@ function returnToPool(origin: ByteStream, client: GrpcClient, clock: EventLoopCl
   };
   const timer = clock.setTimer(IDLE_TIMEOUT_MS, drop);
   origin.on("close", drop);
-  idleClientByConnection.set(origin, { client, removeFromPool: forget });
+  pool.set(origin, { client, removeFromPool: forget });
 }
 
 function newClient(origin: ByteStream, serve: (connection: ByteStream) => void): GrpcClient {

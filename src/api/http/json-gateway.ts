@@ -16,7 +16,7 @@ import {
   ClientMemoryQuota,
   type MemoryReservation,
 } from "../../net/grpc/http2/memory-semaphore.ts";
-import { frameMessage } from "../../net/grpc/message.ts";
+import { lengthPrefixOf } from "../../net/grpc/message.ts";
 import { GrpcError, isDataLoss, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
@@ -29,6 +29,7 @@ import { JsonResponseConverter } from "./json-response.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
 import { metadataOfJsonRequest } from "./json-metadata.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
 const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
@@ -77,14 +78,16 @@ const jsonConversionQueue = new ProcessLocal(() => new FairScheduler());
 
 /** A call whose response may be large reserves this much of `responseMemorySemaphore`, until the response's first chunk is encoded. */
 const BYTES_RESERVED_PER_LARGE_RESPONSE = 1024 * 1024;
-const responseMemorySemaphore = new ProcessLocal(
-  () =>
-    new MemorySemaphore({
-      totalBytes: 64 * BYTES_RESERVED_PER_LARGE_RESPONSE,
-      perClientBytes: 32 * BYTES_RESERVED_PER_LARGE_RESPONSE,
-      reservationTimeoutMs: 1000,
-    }),
-);
+/** Any other call that ends soon reserves this much, for the two ends of its connection in this process. */
+const BYTES_RESERVED_PER_CALL = 32 * 1024;
+const responseMemorySemaphore = new ProcessLocal(() => {
+  const { queueBytes } = memoryShares.get();
+  return new MemorySemaphore({
+    totalBytes: queueBytes,
+    perClientBytes: queueBytes / 2,
+    reservationTimeoutMs: 1000,
+  });
+});
 const memoryBudgetByConnection = new WeakMap<ByteStream, ClientMemoryQuota>();
 
 /** Cached protobuf method definitions, keyed by "package.Service/Method". */
@@ -108,8 +111,10 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
       return jsonErrorResponse(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
     let claim: MemoryReservation | null = null;
     try {
-      if (METHODS.get(`/${method}`)?.mayHaveLargeResponse === true)
-        claim = await reserveResponseMemory(request);
+      const { mayHaveLargeResponse = false, mayBlockIndefinitely = false } = METHODS.get(`/${method}`) ?? {};
+      if (mayHaveLargeResponse)
+        claim = await reserveResponseMemory(request, BYTES_RESERVED_PER_LARGE_RESPONSE);
+      else if (!mayBlockIndefinitely) claim = await reserveResponseMemory(request, BYTES_RESERVED_PER_CALL);
       return await callGrpcMethod(request, method, serve, () => claim?.release());
     } catch (error) {
       if (error instanceof GrpcError) return jsonErrorResponse(error);
@@ -121,12 +126,12 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
 }
 
 /** Resolves when memory for the request's response has been reserved. */
-async function reserveResponseMemory({ connection }: HttpRequest): Promise<MemoryReservation> {
+async function reserveResponseMemory({ connection }: HttpRequest, bytes: number): Promise<MemoryReservation> {
   const share =
     memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemorySemaphore.get());
   memoryBudgetByConnection.set(connection, share);
   const granted = Promise.withResolvers<void>();
-  const claim = share.reserve(BYTES_RESERVED_PER_LARGE_RESPONSE, granted.resolve);
+  const claim = share.reserve(bytes, granted.resolve);
   if (!claim.isGranted) await granted.promise;
   return claim;
 }
@@ -307,7 +312,7 @@ function encodeGrpcRequests(
         STATUS.invalidArgument,
         `${name} takes one request, but the body has ${messages.length}`,
       );
-    return Buffer.concat(messages.map((message) => frameMessage(message)));
+    return Buffer.concat(messages.flatMap((message) => [lengthPrefixOf(message.length), message]));
   } catch (error) {
     if (error instanceof RaftKvError) throw new GrpcError(STATUS.invalidArgument, error.message);
     throw error;

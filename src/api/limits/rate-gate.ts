@@ -25,15 +25,14 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { requestCostOf } from "./request-cost.ts";
 import { reportsErrorsInReply } from "../calls/pipeline.ts";
 import { CALL_OVERHEAD_BYTES } from "../../net/grpc/server/call-memory.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 
 /**
- * The maximum total size of the requests that wait for rate limits. Further calls are rejected. Leaving their requests
- * unread would save memory too, but would block the other calls on their connections.
- */
-const MAX_WAITING_BYTES = 64 * 1024 * 1024;
-/**
- * The request bytes that each rate limit may queue even when MAX_WAITING_BYTES is used up, so that a flood on one limit
- * cannot starve the others. The total is capped at twice MAX_WAITING_BYTES.
+ * The requests that wait for rate limits may take `MemoryShares.queueBytes`, and further calls are rejected. Leaving their
+ * requests unread would save memory too, but would block the other calls on their connections.
+ *
+ * Each rate limit may queue this much even when that share is used up, so that a flood on one limit cannot starve the
+ * others. The total is capped at twice the share.
  */
 const GUARANTEED_QUEUE_BYTES_PER_LIMIT = 4 * 1024 * 1024;
 
@@ -207,11 +206,12 @@ class RateLimitedCall implements CallHandler {
     const call = this.#call;
     const { gate } = this.#method;
     const bytes = gate.queuedRequestBytes + CALL_OVERHEAD_BYTES + request.length;
-    const isCrowded = bytes > MAX_WAITING_BYTES || call.header(TOO_MANY_DELAYED_CALLS_HEADER) !== null;
+    const { queueBytes } = memoryShares.get();
+    const isCrowded = bytes > queueBytes || call.header(TOO_MANY_DELAYED_CALLS_HEADER) !== null;
     const hasUsedReserve =
       (reservation.currentWaitQueueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) >
       GUARANTEED_QUEUE_BYTES_PER_LIMIT;
-    if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_WAITING_BYTES)) {
+    if (isCrowded && (hasUsedReserve || bytes > 2 * queueBytes)) {
       reservation.warnThatQueueIsFull();
       return this.#rejectAsRateLimited("has too many waiting calls");
     }

@@ -8,8 +8,9 @@ import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
 import type { HistoryName, LineageAndKeyCount } from "../archive/layout.ts";
 import { changesUserData } from "../../engine/kv/commands/declarations.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 
-/** The memory limit of the queue. When it is reached, reading pauses and the members retain the log. */
+/** The memory limit of the queue, unless the agent has little memory. When it is reached, reading pauses and the members retain the log. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
 const TARGET_OBJECT_BYTES = MAX_LOG_OBJECT_BYTES / 4;
 /** Entries that change no user data, such as no-ops and compactions, trigger an upload only when they add up to this size. */
@@ -61,7 +62,8 @@ export class LogUploadQueue {
   }
 
   get hasCapacity(): boolean {
-    return this.#queuedBytes < MAX_QUEUED_BYTES;
+    const fittingBytes = Math.max(TARGET_OBJECT_BYTES, memoryShares.get().queueBytes);
+    return this.#queuedBytes < Math.min(MAX_QUEUED_BYTES, fittingBytes);
   }
 
   /** The first entry that is not uploaded yet. */

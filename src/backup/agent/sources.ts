@@ -14,6 +14,7 @@ import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpcDescriptor } f
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 
 const DISCOVERY_TIMEOUT_MS = 2000;
 /**
@@ -22,7 +23,7 @@ const DISCOVERY_TIMEOUT_MS = 2000;
  */
 const IDLE_CONNECTION_TIMEOUT_MS = 3000;
 
-/** Garbage collection is forced after this many received bytes. Otherwise hundreds of megabytes of unused buffers accumulate. */
+/** Garbage collection is forced after at most this many received bytes. Otherwise hundreds of megabytes of unused buffers accumulate. */
 const FORCE_GC_AFTER_RECEIVED_BYTES = 16 * 1024 * 1024;
 
 const NO_ADDRESSES: ReadonlySet<string> = new Set();
@@ -226,7 +227,10 @@ export class RemoteSourceMembers implements SourceMembers {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    if (this.#bytesReceivedSinceForcedGc > FORCE_GC_AFTER_RECEIVED_BYTES) {
+    if (
+      this.#bytesReceivedSinceForcedGc >
+      Math.min(FORCE_GC_AFTER_RECEIVED_BYTES, memoryShares.get().queueBytes)
+    ) {
       this.#bytesReceivedSinceForcedGc = 0;
       Bun.gc(true);
     }

@@ -2,6 +2,7 @@
  * Environment variables that tune Bun's runtime. Bun reads them only at process start. Values that the user has set
  * take precedence.
  */
+import { memoryLimitBytes } from "../process/cgroup.ts";
 
 export type BunTuningVariables = Readonly<Record<string, string>>;
 
@@ -15,8 +16,12 @@ export const SMALL_ADDRESS_SPACE_TUNING: BunTuningVariables = {
   BUN_JSC_jitMemoryReservationSize: "67108864",
 };
 
+/** Below this memory limit, the allocator returns freed memory at once. That saves up to 8 MB under load, and costs page faults. */
+const MIN_LIMIT_FOR_DELAYED_PURGES_BYTES = 96 * 1024 * 1024;
+
 export const MEMBER_BUN_TUNING: BunTuningVariables = {
   ...SMALL_ADDRESS_SPACE_TUNING,
+  ...(memoryLimitBytes() < MIN_LIMIT_FOR_DELAYED_PURGES_BYTES ? { MIMALLOC_PURGE_DELAY: "0" } : {}),
   // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
   // index.
   BUN_JSC_gcMaxHeapSize: "6291456",

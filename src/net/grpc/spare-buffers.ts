@@ -3,10 +3,10 @@
  * collections. Without the pool, a leader that receives large values needs twice as many full collections.
  */
 import { ProcessLocal } from "../../base/process/process-local.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 
 /** Smaller buffers are not pooled, because JavaScriptCore allocates them quickly. */
 const MIN_POOLED_BUFFER_BYTES = 1024;
-const MAX_POOL_BYTES = 8 * 1024 * 1024;
 /** The pool is emptied this long after it receives its first buffer, so that idle servers and unused sizes hold no memory. */
 const POOL_CLEAR_DELAY_MS = 1000;
 
@@ -14,6 +14,7 @@ const spareBuffers = new ProcessLocal(() => ({
   /** The pooled buffers, keyed by log2 of their size. */
   buffersBySizeClass: new Map<number, Buffer[]>(),
   pooledBytes: 0,
+  maxBytes: memoryShares.get().cacheBytes,
 }));
 
 /** Returns a buffer of at least `byteLength` bytes, and less than twice as many. */
@@ -31,7 +32,7 @@ export function borrowBuffer(byteLength: number): Buffer {
 export function returnBufferToPool(bytes: Buffer): void {
   if (bytes.length < MIN_POOLED_BUFFER_BYTES) return;
   const pool = spareBuffers.get();
-  if (pool.pooledBytes + bytes.length > MAX_POOL_BYTES) return;
+  if (pool.pooledBytes + bytes.length > pool.maxBytes) return;
   if (pool.buffersBySizeClass.size === 0) setTimeout(clearPool, POOL_CLEAR_DELAY_MS).unref();
   pool.buffersBySizeClass.getOrInsert(sizeClassOf(bytes.length), []).push(bytes);
   pool.pooledBytes += bytes.length;

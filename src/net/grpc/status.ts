@@ -56,6 +56,11 @@ export const CORRUPT_MEMBER_ERROR = new GrpcError(
   "damaged",
 );
 
+/** Returns the error of a call that had no effect, and may succeed when the server has less to do. */
+export function overloadedError(message: string): GrpcError {
+  return new GrpcError(STATUS.resourceExhausted, message, [], "overloaded");
+}
+
 /** Returns whether the data is lost on all servers. `CORRUPT_MEMBER_ERROR` does not count, since it concerns only one member's files. */
 export function isDataLoss(error: GrpcError): boolean {
   if (error.trailers.some(({ name }) => name === DATA_LOSS_TRAILER)) return true;

@@ -11,6 +11,7 @@ import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts"
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "./serving.ts";
+import { MemoryBudget } from "../../../src/net/grpc/http2/memory-budget.ts";
 
 afterEach(closeAll);
 
@@ -303,7 +304,7 @@ longTest(
     }, new FairScheduler());
     const { port, server } = await startServer(
       { "/test.Service/Slow": slow },
-      { memoryBudgetBytes: 32_000_000 },
+      { memoryBudget: new MemoryBudget(32_000_000) },
     );
     const client = await connectedClient(port);
     const request = Buffer.alloc(1_000_000);
@@ -324,7 +325,7 @@ const lazy = createUnaryMethod((_, each) => {
 });
 
 longTest("an answer does not wait for large requests that are still arriving", async () => {
-  const { port, server } = await startServer({ [LAZY]: lazy }, { memoryBudgetBytes: 8_000_000 });
+  const { port, server } = await startServer({ [LAZY]: lazy }, { memoryBudget: new MemoryBudget(8_000_000) });
   const client = await connectedClient(port);
   const handler: ResponseHandler = { onMessage: () => {}, onCallEnded: () => {}, onDrained: () => {} };
   // All of the first one arrives, and the beginning of the others.
@@ -337,7 +338,10 @@ longTest("an answer does not wait for large requests that are still arriving", a
 });
 
 longTest("a client can send more large requests together than the server may hold", async () => {
-  const { port, server } = await startServer({ [LAZY]: lazy }, { memoryBudgetBytes: 40_000_000 });
+  const { port, server } = await startServer(
+    { [LAZY]: lazy },
+    { memoryBudget: new MemoryBudget(40_000_000) },
+  );
   const client = await connectedClient(port);
   const request = Buffer.alloc(1_000_000);
   const answers = await Promise.all(Array.from({ length: 100 }, () => call(client, LAZY, request)));

@@ -15,10 +15,10 @@ import {
   type CreateWatchRequest,
   type WatchId,
 } from "./watch-messages.ts";
+import { memoryShares } from "../../../base/process/memory-shares.ts";
 
-/** The count and size limits for the cache of encoded chunks that watches share. */
+/** The limit on the encoded chunks that watches share. Their size is limited too. */
 const MAX_CACHED_CHUNKS = 16;
-const MAX_CACHED_BYTES = 8 * 1024 * 1024;
 
 /** Events that are encoded together. */
 interface EventChunk {
@@ -216,7 +216,7 @@ export class WatchResponseEncoder {
     const encoded = this.#cachedChunks;
     while (
       encoded.length >= MAX_CACHED_CHUNKS ||
-      (encoded.length > 0 && this.#cachedBytes + bytes > MAX_CACHED_BYTES)
+      (encoded.length > 0 && this.#cachedBytes + bytes > memoryShares.get().cacheBytes)
     ) {
       this.#cachedBytes -= encoded.shift()?.bytes.length ?? 0;
     }

@@ -52,6 +52,11 @@ const PROGRESS_INTERVAL_MS = 10 * 60_000;
 /** The `watch_id` in a response that is not about a particular watch. */
 const INVALID_WATCH_ID = -1;
 
+/** Returns the estimated memory of an idle watch. Its request stays in memory, and its range is copied. */
+function watchMemoryBytes({ start, end }: KeyRange): number {
+  return 1024 + 2 * (start.length + (end?.length ?? 0));
+}
+
 export function createWatchMethod(context: WatchContext): GrpcMethodImplementation {
   const responses = new WatchResponseEncoder(context.headerEncoder, context.watchHub.maxBatchBytes);
   return createStreamingMethod(async (stream) => {
@@ -144,7 +149,7 @@ class WatchStream implements ParentWatchStream {
   }
 
   onWatchCompacted(watchId: WatchId, compactRevision: Revision): void {
-    this.#watches.delete(watchId);
+    this.#forget(watchId);
     this.#sendControlResponse({ watchId, canceled: true, compactRevision });
   }
 
@@ -214,6 +219,8 @@ class WatchStream implements ParentWatchStream {
     } else if (this.#watches.has(watchId)) {
       return refuse("mvcc: duplicate watch ID provided on the WatchStream");
     }
+    const noRoom = this.call.memory.holdWhileOpen(watchMemoryBytes(creation.range));
+    if (noRoom !== null) return refuse(cancelReasonOf(noRoom));
     this.#sendControlResponse({ watchId, created: true });
     const watch = new WatchOnStream(this, watchId, creation);
     this.#watches.set(watchId, watch);
@@ -243,7 +250,7 @@ class WatchStream implements ParentWatchStream {
       if (refusal === null) continue;
       if (isTemporaryError(refusal)) return this.fail(refusal);
       watch.close();
-      this.#watches.delete(watchId);
+      this.#forget(watchId);
       this.#sendControlResponse({ watchId, canceled: true, cancelReason: cancelReasonOf(refusal) });
     }
   }
@@ -252,8 +259,14 @@ class WatchStream implements ParentWatchStream {
     const watch = this.#watches.get(watchId);
     if (watch === undefined) return;
     watch.close();
-    this.#watches.delete(watchId);
+    this.#forget(watchId);
     this.#sendControlResponse({ watchId, canceled: true });
+  }
+
+  #forget(watchId: WatchId): void {
+    const watch = this.#watches.get(watchId);
+    if (watch !== undefined) this.call.memory.releaseHeld(watchMemoryBytes(watch.range));
+    this.#watches.delete(watchId);
   }
 
   #sendControlResponse(
@@ -311,6 +324,7 @@ function isTemporaryError({ status }: GrpcError): boolean {
 const STATUS_NAMES: Readonly<Record<number, string>> = {
   [STATUS.invalidArgument]: "InvalidArgument",
   [STATUS.permissionDenied]: "PermissionDenied",
+  [STATUS.resourceExhausted]: "ResourceExhausted",
   [STATUS.unauthenticated]: "Unauthenticated",
 };
 

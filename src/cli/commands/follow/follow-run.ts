@@ -8,20 +8,22 @@ import { STANDBY_AGENT_OPTIONS, createFollowDependencies, SOURCE_CLUSTER_URLS_AR
 import { StandbyAgent } from "../../../standby/agent.ts";
 import { reloadStandbyFromSource } from "../../../standby/loading.ts";
 import { successResult } from "../../shared/result.ts";
+import { memoryLimitBytes } from "../../../base/process/cgroup.ts";
 
 /**
- * The standby's agent forces garbage collection when its RSS exceeds this size. Otherwise, the buffers that it has used
+ * The standby's agent forces garbage collection when its RSS exceeds this size, or half its memory limit. Otherwise, the buffers that it has used
  * to load snapshots and compare keys pile up to hundreds of megabytes.
  */
 const GC_THRESHOLD_RSS_BYTES = 160 * 1024 * 1024;
 const MEMORY_USAGE_CHECK_INTERVAL_MS = 250;
 
 function startPeriodicGc(): void {
+  const thresholdBytes = Math.min(GC_THRESHOLD_RSS_BYTES, memoryLimitBytes() / 2);
   let collectedBytes = 0;
   setInterval(() => {
     const bytes = process.memoryUsage.rss();
     collectedBytes = Math.min(collectedBytes, bytes);
-    if (bytes < Math.max(GC_THRESHOLD_RSS_BYTES, 1.05 * collectedBytes)) return;
+    if (bytes < Math.max(thresholdBytes, 1.05 * collectedBytes)) return;
     Bun.gc(true);
     collectedBytes = process.memoryUsage.rss();
   }, MEMORY_USAGE_CHECK_INTERVAL_MS).unref();

@@ -84,6 +84,7 @@ const settingsSchema = lazyZodSchema((z) => {
     hasSmallThresholds: z.boolean(),
     windowBytes: z.int().min(0).default(4_000_000),
     heldBytes: z.int().min(0).default(1_000_000),
+    tinyBudgetBytes: z.int().min(100_000).nullable().default(null),
     stepUs: z.int().min(0).max(100_000),
     maxValueBytes: z.int().min(0).max(100_000),
     leaseSpeed: positive(20),

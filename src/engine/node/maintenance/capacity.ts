@@ -11,6 +11,7 @@ import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { alarmMemberId } from "../checks/corruption-alarms.ts";
 import { mayAddData, possiblePuts } from "../../kv/commands/declarations.ts";
+import { maxIndexBytesWithin, memoryBudgetWithin } from "../../../base/process/memory-shares.ts";
 
 /** The machine's memory and free disk space, in bytes. */
 export interface HostResources {
@@ -19,10 +20,10 @@ export interface HostResources {
   readonly freeDiskBytes: number | null;
 }
 
-export type ExhaustedResource = "quota" | "memory" | "keyBuffers";
+export type ExhaustedResource = "quota" | "memory" | "keyBuffers" | "leases";
 
-/** Memory set aside for the runtime, the log and client buffers. */
-const MEMORY_FOR_RUNTIME_AND_BUFFERS_BYTES = 256 * 1024 * 1024;
+/** The estimated memory of a lease at the leader. */
+const LEASE_BYTES = 512;
 /** The key index cannot grow beyond this: it can address 2^32 key versions, and each takes 64 bytes. */
 const KEY_INDEX_HARD_LIMIT_BYTES = 256 * 1024 ** 3;
 /**
@@ -74,11 +75,15 @@ export class StoreCapacity {
       free === null ? null : { segments: segments.totalBytes + free, history: history.retainedBytes + free };
   }
 
-  /** The memory limit of the key index. By default it is about half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
+  /** The memory limit of the key index. */
   get maxIndexBytes(): number {
-    const memory = this.#resources?.memoryLimitBytes ?? Infinity;
-    const fitting = Math.floor(Math.max(memory / 8, (memory - MEMORY_FOR_RUNTIME_AND_BUFFERS_BYTES) / 2));
+    const fitting = maxIndexBytesWithin(this.#resources?.memoryLimitBytes ?? Infinity);
     return Math.min(this.#config.space.maxIndexBytes ?? fitting, KEY_INDEX_HARD_LIMIT_BYTES);
+  }
+
+  get #maxLeases(): number {
+    const { memoryLimitBytes = Infinity } = this.#resources ?? {};
+    return Math.floor(Math.max(this.maxIndexBytes, memoryBudgetWithin(memoryLimitBytes) / 3) / LEASE_BYTES);
   }
 
   /**
@@ -146,6 +151,12 @@ export class StoreCapacity {
   limitThatCommandWouldExceed(command: Command): ExhaustedResource | null {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
+    if (
+      command.kind === "grantLease" &&
+      store.leases.size >= this.#maxLeases &&
+      !store.leases.has(command.lease)
+    )
+      return "leases";
     const shortage = this.reasonToRefuseNewKeys;
     // During a NOSPACE alarm, propose the command and leave the refusal to the state machine. The command may be a
     // retry of a write that has already succeeded. The state machine recognizes such a retry, and does not refuse it.
@@ -174,6 +185,10 @@ export class StoreCapacity {
     if (this.limitThatCommandWouldExceed(command) !== null) await this.#actions.freeCompactedVersions();
     const shortage = this.limitThatCommandWouldExceed(command);
     if (shortage === null) return null;
+    if (shortage === "leases") {
+      const what = `server ${this.#memberId} has memory for ${this.#maxLeases} leases`;
+      return { message: `no new leases: ${what}. Let keys share a lease, revoke some, or add memory` };
+    }
     if (shortage === "keyBuffers") {
       const limit = `${KEY_BUFFER_COUNT_SOFT_LIMIT} buffers, each for 64 KiB of keys or one key above 16 KiB`;
       return {

@@ -73,7 +73,8 @@ export class SocketConnection implements ClientConnection {
       role: "client",
       memory: UNLIMITED_MEMORY,
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
-      maxStreams: 0,
+      // A server opens no streams. With 0, it would take this client for an old one (`needsFixedStreamLimit`).
+      maxStreams: 1,
       handshakeTimeoutMs: timeoutMs,
       keepaliveIntervalMs: settings.keepaliveIntervalMs ?? 60_000,
       onReady: () => {

@@ -1,6 +1,6 @@
 /** Serves HTTP/2 requests that are not gRPC, such as those of browsers and health checks. */
 import { EventEmitter } from "node:events";
-import { CHUNK_OVERHEAD_BYTES } from "./http1-request.ts";
+import { CHUNK_OVERHEAD_BYTES, MAX_UNRESERVED_BODY_BYTES } from "./http1-request.ts";
 import { streamResponseBody, type HttpHandler } from "./http1.ts";
 import { ERROR_CODE, StreamError } from "../http2/frame.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
@@ -8,6 +8,7 @@ import { HeaderField } from "../http2/hpack/header-table.ts";
 import { checkTrailers, headerValue, type RequestHead } from "../http2/request-head.ts";
 import type { Stream, StreamListener } from "../http2/stream.ts";
 import type { ByteStream } from "../tcp-socket.ts";
+import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 
 const NO_HEADER_FIELDS: CacheableHeaders = [];
 
@@ -20,6 +21,8 @@ export class HttpCall extends EventEmitter implements StreamListener {
   readonly #maxBodyBytes: number;
   readonly #body: Buffer[] = [];
   #bodyBytes = 0;
+  /** The memory for a large body, from its first bytes until the response begins. */
+  #bodyMemory: MemoryReservation | null = null;
 
   constructor(
     connection: ByteStream,
@@ -52,7 +55,17 @@ export class HttpCall extends EventEmitter implements StreamListener {
       this.#body.push(Buffer.from(bytes.subarray(start, end)));
     }
     if (isLast) this.onRequestComplete();
-    else this.#stream.replenishWindow();
+    else if (this.#hasMemoryForBody()) this.#stream.replenishWindow();
+  }
+
+  #hasMemoryForBody(): boolean {
+    if (this.#bodyBytes <= MAX_UNRESERVED_BODY_BYTES) return true;
+    const declaredBytes = Number(headerValue(this.#head.fields, "content-length")) || 0;
+    const bytes = Math.min(this.#maxBodyBytes, Math.max(declaredBytes, this.#bodyBytes));
+    const stream = this.#stream;
+    this.#bodyMemory ??= stream.memory.httpBodyMemory.reserve(bytes, () => stream.replenishWindow());
+    this.#bodyMemory.growTo(bytes);
+    return this.#bodyMemory.isGranted;
   }
 
   onDrained(): void {
@@ -60,6 +73,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
   }
 
   onClosed(): void {
+    this.#bodyMemory?.release();
     this.emit("close");
   }
 
@@ -86,13 +100,14 @@ export class HttpCall extends EventEmitter implements StreamListener {
       target,
       header,
       headerNames: () => new Set(fields.map(({ name }) => name)),
-      body: Buffer.concat(this.#body),
+      body: Buffer.concat(this.#body.splice(0)),
       connection: this.#connection,
       responseEvents: this,
       chargeMemory: (bytes: number) => this.#stream.chargeMemory(bytes),
     };
     const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;
     const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#httpHandler(request);
+    this.#bodyMemory?.release();
     if (response.headers.has("transfer-encoding")) {
       response.headers.delete("transfer-encoding");
       this.#sendHeaders(response, false);

@@ -16,6 +16,9 @@ const MAX_REQUEST_BODY_CHUNKS = 32 * 1024;
 /** The estimated memory overhead of each buffered body chunk. */
 export const CHUNK_OVERHEAD_BYTES = 128;
 
+/** The rest of a larger body is read only after memory is reserved for it. */
+export const MAX_UNRESERVED_BODY_BYTES = 16 * 1024;
+
 const CR = 0x0d;
 const LF = 0x0a;
 
@@ -65,6 +68,11 @@ export class RequestReader {
 
   constructor(maxBodyBytes: number) {
     this.#maxBodyBytes = maxBodyBytes;
+  }
+
+  /** The size of the body as far as it is announced. For a chunked body, it grows with each chunk. */
+  get declaredBodyBytes(): number {
+    return this.#totalDeclaredBodyBytes;
   }
 
   /** Returns the body of a complete request, and removes it from this reader. */

@@ -1,8 +1,15 @@
 /** Answers requests over HTTP/1: health checks, metrics, JSON, and browsers without TLS. */
 import { EventEmitter } from "node:events";
-import { BadRequest, CHUNK_OVERHEAD_BYTES, RequestReader, type Http1RequestHead } from "./http1-request.ts";
+import {
+  BadRequest,
+  CHUNK_OVERHEAD_BYTES,
+  MAX_UNRESERVED_BODY_BYTES,
+  RequestReader,
+  type Http1RequestHead,
+} from "./http1-request.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
+import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 
 /**
  * A response chunk up to this size is copied into one buffer with its chunked-encoding framing. For a larger chunk,
@@ -50,6 +57,9 @@ const IDLE_TIMEOUT_MS = 10 * 60_000;
 /** The limit on buffered pipelined requests. Above it, the socket is paused. */
 const MAX_PIPELINED_BYTES = 64 * 1024;
 
+/** Bodies are refused sooner than gRPC calls, because each holds a whole read of the socket, and is costly to decode. */
+const MAX_BUDGET_SHARE_FOR_WAITING_BODIES = 1 / 3;
+
 export interface Http1Options {
   readonly memoryAccount: MemoryAccount;
   readonly handleRequest: HttpHandler;
@@ -77,6 +87,9 @@ export class Http1Connection {
   /** Pipelined bytes that arrived behind the request being served. */
   readonly #pipelinedChunks: Buffer[] = [];
   #pipelinedBytes = 0;
+  #onBodyMemoryGranted: (() => void) | null = null;
+  /** The memory for a large body, from its first bytes until the response begins. */
+  #bodyMemory: MemoryReservation | null = null;
   #unsentBytes = 0;
   #isReadingPaused = false;
   /** Whether the connection closes after the current request. */
@@ -96,11 +109,14 @@ export class Http1Connection {
     socket.once("end", () => this.#handleHalfClose());
     socket.once("close", () => {
       options.memoryAccount.close();
+      this.#releaseBodyMemory();
       this.#closeExchange();
     });
   }
 
   receive(bytes: Buffer): void {
+    // Even bytes that are dropped take memory, until they are collected.
+    this.#options.memoryAccount.budget.gauge?.recordAllocation(bytes.length);
     if (this.#hasEnded || bytes.length === 0) return;
     if (this.#inFlightRequest !== null) return this.#queuePipelinedRequestBytes(bytes);
     if (this.#reader === null) this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
@@ -111,11 +127,14 @@ export class Http1Connection {
       rest = reader.parseAndReturnLeftover(bytes);
     } catch (error) {
       if (!(error instanceof BadRequest)) throw error;
+      this.#options.memoryAccount.charge(reader.estimatedMemoryBytes - estimatedMemoryBytes);
       return this.#refuse(error);
     }
     this.#options.memoryAccount.charge(reader.estimatedMemoryBytes - estimatedMemoryBytes);
     const { head } = reader;
     if (head === null) return;
+    if (reader.declaredBodyBytes > MAX_UNRESERVED_BODY_BYTES) this.#reserveBodyMemory(reader);
+    if (this.#hasEnded) return;
     if (rest !== null) {
       this.#reader = null;
       if (rest.length > 0) this.#queuePipelinedRequestBytes(rest);
@@ -133,6 +152,38 @@ export class Http1Connection {
     if (this.#inFlightRequest === null && this.#reader === null && !this.#hasEnded) this.#socket.destroy();
   }
 
+  /** Stops reading until there is memory for the body. HTTP/1 has no flow control, so a part of it has arrived already. */
+  #reserveBodyMemory({ declaredBodyBytes }: RequestReader): void {
+    if (this.#bodyMemory !== null) return this.#bodyMemory.growTo(declaredBodyBytes);
+    const { memoryAccount, setCloseTimeout } = this.#options;
+    this.#bodyMemory = memoryAccount.httpBodyMemory.reserve(declaredBodyBytes, () => {
+      if (this.#reader !== null) {
+        setCloseTimeout(REQUEST_TIMEOUT_MS);
+        this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
+      }
+      this.#onBodyMemoryGranted?.();
+      this.#pauseOrResumeReading();
+    });
+    if (this.#bodyMemory.isGranted)
+      return this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
+    setCloseTimeout(null);
+    this.#pauseOrResumeReading();
+    this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseCalls(MAX_BUDGET_SHARE_FOR_WAITING_BODIES));
+  }
+
+  #refuseIfMemoryIsSpent(reason: string | null): void {
+    if (reason === null) return;
+    this.#options.memoryAccount.reportRefusal(reason);
+    this.#refuse(new BadRequest(429, reason));
+  }
+
+  #releaseBodyMemory(): void {
+    this.#bodyMemory?.release();
+    this.#bodyMemory = null;
+    this.#onBodyMemoryGranted?.();
+    this.#pauseOrResumeReading();
+  }
+
   #queuePipelinedRequestBytes(bytes: Buffer): void {
     this.#pipelinedChunks.push(bytes);
     this.#chargePipelinedBytes(bytes.length + CHUNK_OVERHEAD_BYTES);
@@ -141,7 +192,12 @@ export class Http1Connection {
   #chargePipelinedBytes(bytes: number): void {
     this.#pipelinedBytes += bytes;
     this.#options.memoryAccount.charge(bytes);
-    if (this.#isReadingPaused === this.#pipelinedBytes > MAX_PIPELINED_BYTES) return;
+    this.#pauseOrResumeReading();
+  }
+
+  #pauseOrResumeReading(): void {
+    const mustPause = this.#pipelinedBytes > MAX_PIPELINED_BYTES || this.#bodyMemory?.isGranted === false;
+    if (this.#isReadingPaused === mustPause) return;
     this.#isReadingPaused = !this.#isReadingPaused;
     if (this.#isReadingPaused) this.#socket.pause?.();
     else this.#socket.resume?.();
@@ -169,6 +225,10 @@ export class Http1Connection {
     setCloseTimeout(this.#isHalfClosedByClient ? REQUEST_TIMEOUT_MS : null);
     const onHangUp = (listener: () => void): void =>
       this.#isHalfClosedByClient ? listener() : void exchange.once("hangUp", listener);
+    if (this.#bodyMemory?.isGranted === false) {
+      await new Promise<void>((resolve) => (this.#onBodyMemoryGranted = resolve));
+      if (exchange.destroyed) return;
+    }
     const request = {
       ...head,
       body: reader.takeBody(),
@@ -177,7 +237,9 @@ export class Http1Connection {
       onHangUp,
       chargeMemory: hold,
     };
-    const keepsAlive = await this.#sendResponse(head, await handleRequest(request), exchange);
+    const response = await handleRequest(request);
+    this.#releaseBodyMemory();
+    const keepsAlive = await this.#sendResponse(head, response, exchange);
     if (!keepsAlive) {
       this.#closeExchange();
       return this.#end();
@@ -258,6 +320,9 @@ export class Http1Connection {
     if (this.#hasEnded || this.#socket.destroyed) return;
     this.#hasEnded = true;
     this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
+    this.#options.memoryAccount.charge(-(this.#reader?.estimatedMemoryBytes ?? 0));
+    this.#reader = null;
+    this.#releaseBodyMemory();
     this.#pipelinedChunks.length = 0;
     this.#chargePipelinedBytes(-this.#pipelinedBytes);
     this.#socket.end();
@@ -292,6 +357,7 @@ const REASON_PHRASES: Readonly<Record<number, string>> = {
   200: "OK",
   400: "Bad Request",
   404: "Not Found",
+  429: "Too Many Requests",
   503: "Service Unavailable",
 };
 

@@ -16,11 +16,13 @@ export interface Http2ConnectionOptions extends LivenessOptions {
   readonly streamWindowBytes: number;
   /** The limit on concurrent streams that the peer opens. */
   readonly maxStreams: number;
+  /** Whether `maxStreams` applies however little memory there is (stream-limit.ts). */
+  readonly isStreamLimitFixed?: boolean;
   /** Called on a server with the headers of a new request. Must set `stream.listener`. */
   readonly onIncomingStream?: (stream: Stream, fields: readonly HeaderField[], isLast: boolean) => void;
   /** Called when the peer's first frame has arrived, which shows that it speaks HTTP/2. */
   readonly onReady?: () => void;
-  /** Called when a stream has closed, so that another one can be opened. */
+  /** Called when another stream can perhaps be opened, because one has closed or the peer's settings have changed. */
   readonly onStreamFreed?: () => void;
   /** Called when the connection stops accepting new streams. */
   readonly onDraining?: () => void;

@@ -89,13 +89,7 @@ export class Http2Connection implements StreamOwner {
       onSendProgress: () => this.#floodGuard.allowMoreFramesAfterSend(),
       onBacklogOverflow: () => this.#drop(ERROR_CODE.enhanceYourCalm, "the peer does not read"),
     });
-    this.receiveWindow = new ReceiveWindow(
-      this.outbox,
-      this.#streams,
-      this.memory,
-      options.streamWindowBytes,
-      isClient,
-    );
+    this.receiveWindow = new ReceiveWindow(this.outbox, this.#streams, this.memory, options);
     this.#inbox = new Inbox(socket, options.scheduler ?? null, this.memory, (bytes, at) =>
       this.#parseFrames(bytes, at),
     );
@@ -178,6 +172,7 @@ export class Http2Connection implements StreamOwner {
       );
       if (this.#partialFrameAndHeaderBytes !== partialBytes)
         this.memory.charge(this.#partialFrameAndHeaderBytes - partialBytes);
+      if (!this.#isClosed) this.receiveWindow.streamLimit.update();
       return end;
     } catch (error) {
       if (!(error instanceof ConnectionError)) throw error;
@@ -363,7 +358,8 @@ export class Http2Connection implements StreamOwner {
       }
       this.outbox.scheduleAll(this.#streams);
     }
-    if (this.#hasReceivedPeerSettings) return;
+    // The peer may have raised its limit on streams.
+    if (this.#hasReceivedPeerSettings) return this.#options.onStreamFreed?.();
     this.#hasReceivedPeerSettings = true;
     this.#livenessMonitor.onHandshakeDone();
     this.#options.onReady?.();
@@ -411,10 +407,11 @@ export class Http2Connection implements StreamOwner {
     if (isClient) frames.appendBytes(PREFACE);
     frames.appendSettings([
       [SETTING_ID.enablePush, 0],
-      [SETTING_ID.maxConcurrentStreams, this.#options.maxStreams],
-      [SETTING_ID.initialWindowBytes, this.#options.streamWindowBytes],
+      [SETTING_ID.maxConcurrentStreams, this.receiveWindow.streamLimit.announced],
+      [SETTING_ID.initialWindowBytes, this.receiveWindow.streamWindowBytes],
       [SETTING_ID.maxHeaderListBytes, MAX_HEADER_LIST_BYTES],
     ]);
+    this.outbox.flushSoon();
     this.receiveWindow.onDataReceived(0);
   }
 

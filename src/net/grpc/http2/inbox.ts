@@ -32,6 +32,7 @@ export class Inbox implements Task {
   }
 
   receive(bytes: Buffer): void {
+    this.#memory.budget.gauge?.recordAllocation(bytes.length);
     if (this.#unparsedBuffers.length > 0) {
       this.#enqueueUnparsedBytes(bytes);
       if (!this.#isReadingPaused) this.#socket.pause?.();

@@ -1,4 +1,5 @@
 import { MemorySemaphore, ClientMemoryQuota } from "./memory-semaphore.ts";
+import type { MemoryGauge } from "../../../base/process/memory-gauge.ts";
 
 const MEBIBYTE = 1024 * 1024;
 
@@ -11,23 +12,34 @@ const GRANTED_RESERVATION_TIMEOUT_MS = 500;
 /** The least memory for running handlers, and for responses. With less, one large call would hold up all small ones. */
 const MIN_SHARED_BYTES = 4 * MEBIBYTE;
 
-/** What a process needs without clients: the runtime, the cached log, and garbage. */
-const BASE_MEMORY_BYTES = 32 * MEBIBYTE;
-const MIN_BUDGET_BYTES = 8 * MEBIBYTE;
-/** A larger budget would serve no client sooner. */
-export const MAX_BUDGET_BYTES = 512 * MEBIBYTE;
+/** The budget of a server that is given none. */
+export const DEFAULT_BUDGET_BYTES = 512 * MEBIBYTE;
 
-/** Returns the budget of a process with this memory limit. It is half of what is left, because freed buffers linger as garbage. */
-export function budgetBytesWithin(memoryLimitBytes: number): number {
-  return Math.max(MIN_BUDGET_BYTES, Math.min(MAX_BUDGET_BYTES, (memoryLimitBytes - BASE_MEMORY_BYTES) / 2));
-}
+/** The estimated memory of a small call that waits. */
+const WAITING_CALL_BYTES = 4096;
+const MIN_WAITING_CALLS_PER_CONNECTION = 2;
+/** Connections with a fair share of this size need not hear that it has shrunk. */
+const AMPLE_SHARE_BYTES = MEBIBYTE;
+
+const MEMORY_SPENT_REASON =
+  "the server's memory for requests and answers is used up, and nothing was done: send fewer calls at once, or give it more memory";
+
+/** A proxy speaks for many clients, so its connection counts as this many. */
+const PROXY_WEIGHT = 16;
+
+/** A connection may hold this much for open streams even when their share is spent. */
+const GUARANTEED_OPEN_STREAM_BYTES = 32 * 1024;
 
 /**
  * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
  * free: before a large request is received, before the handler runs, and before a large response is built.
  *
- * Headers, small messages and already built responses are counted without a reservation, so they can exceed the budget.
- * If they do, the connections that use the most memory are closed.
+ * Headers, small messages and already built responses are counted without a reservation. Three steps bound them:
+ *
+ *   1. The more connections there are, the less each may send ahead (receive-window.ts, stream-limit.ts).
+ *   2. At three quarters of the budget, new calls are refused on connections that hold more than their fair share.
+ *      That happens sooner while the whole process is short of memory (base/process/memory-gauge.ts).
+ *   3. Beyond the budget, the connections that use the most memory are closed.
  */
 export class MemoryBudget {
   /**
@@ -44,10 +56,18 @@ export class MemoryBudget {
   readonly responseMemory: MemorySemaphore;
   /** Memory for decompressed requests. Flow control limits only their compressed size. */
   readonly decompressionMemory: MemorySemaphore;
+  /** Memory for the large bodies of requests that are not gRPC, until they are answered. */
+  readonly httpBodyMemory: MemorySemaphore;
   readonly maxBytes: number;
+  /** The limit on the memory of open streams and watches. It is apart from `maxBytes`, so that they cannot crowd out calls. */
+  readonly maxOpenStreamBytes: number;
+  openStreamBytes = 0;
   readonly stalledClientTimeoutMs: number;
+  readonly gauge: MemoryGauge | null;
   readonly #accounts = new Set<MemoryAccount>();
   #totalChargedBytes = 0;
+  /** The number of connections for which all of them last adjusted their limits. */
+  #announcedAccountCount = 1;
   #isLimitCheckScheduled = false;
   #isStallCheckScheduled = false;
 
@@ -55,35 +75,67 @@ export class MemoryBudget {
    * `maxBytes` limits the memory of all connections together. Under memory pressure, a client that reads none of its
    * responses for `stallMs` is disconnected.
    */
-  constructor(maxBytes: number, stallMs = 10_000) {
+  constructor(
+    maxBytes: number,
+    stallMs = 10_000,
+    maxOpenStreamBytes = Infinity,
+    gauge: MemoryGauge | null = null,
+  ) {
+    this.gauge = gauge;
+    const minSharedBytes = Math.min(MIN_SHARED_BYTES, maxBytes / 6);
+    const isProcessShort = (): boolean => gauge !== null && gauge.level !== "enough";
+    const isMemoryShort = (exemptBytes: number): boolean =>
+      isProcessShort() || 2 * Math.max(exemptBytes, this.#totalChargedBytes) > maxBytes;
+    const timeouts = { reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS, isMemoryShort, isProcessShort };
+    this.maxOpenStreamBytes = maxOpenStreamBytes;
+    // HTTP/1 bodies often come slowly, so a large budget lets many arrive at once. A small one has no room for their copies.
+    this.httpBodyMemory = new MemorySemaphore({
+      totalBytes: Math.max(maxBytes / 32, maxBytes / 4 - 16 * MEBIBYTE),
+      perClientBytes: maxBytes / 128,
+      ...timeouts,
+    });
     this.maxBytes = maxBytes;
     this.stalledClientTimeoutMs = stallMs;
     this.requestMemory = new MemorySemaphore({
       totalBytes: maxBytes / 32,
       perClientBytes: MEBIBYTE,
-      reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
+      ...timeouts,
     });
-    const handlerBytes = Math.max(MIN_SHARED_BYTES, Math.min(8 * MEBIBYTE, maxBytes / 8));
+    const handlerBytes = Math.max(minSharedBytes, Math.min(8 * MEBIBYTE, maxBytes / 8));
     this.handlerMemorySemaphore = new MemorySemaphore({
       totalBytes: handlerBytes,
       perClientBytes: handlerBytes / 2,
+      ...timeouts,
+      startsTimeoutsOnRequest: true,
     });
     const decompressionBytes = Math.min(16 * MEBIBYTE, maxBytes / 8);
     this.decompressionMemory = new MemorySemaphore({
       totalBytes: decompressionBytes,
       perClientBytes: decompressionBytes / 4,
-      reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
+      ...timeouts,
     });
     this.responseMemory = new MemorySemaphore({
-      totalBytes: Math.max(MIN_SHARED_BYTES, maxBytes / 16),
-      perClientBytes: Math.max(MIN_SHARED_BYTES / 2, maxBytes / 128),
-      reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
+      totalBytes: Math.max(minSharedBytes, maxBytes / 16),
+      perClientBytes: Math.max(minSharedBytes / 2, maxBytes / 128),
+      ...timeouts,
     });
   }
 
   /** The total memory charged to all open connections, in bytes. */
   get totalChargedBytes(): number {
     return this.#totalChargedBytes;
+  }
+
+  /** The part of the limits that applies to heavy clients. It shrinks as the whole process runs out of memory. */
+  get usableFraction(): number {
+    const level = this.gauge?.level ?? "enough";
+    if (level === "enough") return 1;
+    return level === "short" ? 1 / 2 : 1 / 8;
+  }
+
+  /** What each connection may hold without a reservation. All such shares together are a quarter of the budget. */
+  get fairShareBytes(): number {
+    return this.maxBytes / 4 / Math.max(1, this.#accounts.size);
   }
 
   /** Whether over an eighth of the budget is in use, so that clients should get minimal flow-control windows. */
@@ -98,12 +150,17 @@ export class MemoryBudget {
   openAccount(close: (reason: string) => void): MemoryAccount {
     const account = new MemoryAccount(this, close);
     this.#accounts.add(account);
+    if (this.#accounts.size >= 2 * this.#announcedAccountCount && this.fairShareBytes < AMPLE_SHARE_BYTES) {
+      this.#announcedAccountCount = this.#accounts.size;
+      for (const each of this.#accounts) each.onFairShareShrunk?.();
+    }
     return account;
   }
 
   /** Adjusts the total by `bytes`. Only MemoryAccount calls this. */
   charge(bytes: number): void {
     this.#totalChargedBytes += bytes;
+    if (bytes > 0) this.gauge?.recordAllocation(bytes);
     if (this.#isUnderPressure) this.#scheduleLimitEnforcement();
   }
 
@@ -125,7 +182,7 @@ export class MemoryBudget {
   #enforceLimit(): void {
     const why = "its connection holds most of it";
     const accounts = [...this.#accounts];
-    this.#closeLargestConnections(accounts, Math.max(this.maxBytes, MAX_BUDGET_BYTES), why);
+    this.#closeLargestConnections(accounts, Math.max(this.maxBytes, DEFAULT_BUDGET_BYTES), why);
     const clients = accounts.filter((each) => this.#accounts.has(each) && !each.isHighPriorityConnection);
     const clientBytes = clients.reduce((sum, { chargedBytes }) => sum + chargedBytes, 0);
     this.#closeLargestConnections(clients, this.maxBytes + this.#totalChargedBytes - clientBytes, why);
@@ -134,6 +191,7 @@ export class MemoryBudget {
   /** Releases everything that a closed account holds. Only MemoryAccount calls this. */
   remove(account: MemoryAccount): void {
     if (this.#accounts.delete(account)) this.#totalChargedBytes -= account.chargedBytes;
+    this.#announcedAccountCount = Math.max(1, Math.min(this.#announcedAccountCount, this.#accounts.size));
   }
 
   get #isUnderPressure(): boolean {
@@ -180,6 +238,15 @@ export class MemoryAccount {
   readonly handlerMemoryQuota: ClientMemoryQuota;
   readonly responseMemory: ClientMemoryQuota;
   readonly decompressionMemory: ClientMemoryQuota;
+  readonly httpBodyMemory: ClientMemoryQuota;
+  /** Logs why requests of this connection are refused. */
+  reportRefusal: (reason: string) => void = () => {};
+  /** Called when the number of connections has doubled. */
+  onFairShareShrunk: (() => void) | null = null;
+  /** Called when a call has stopped waiting for memory. */
+  onWaitEnded: (() => void) | null = null;
+  /** How many of this connection's calls wait to be received or served. */
+  waitingCallCount = 0;
   /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
   isHighPriorityConnection = false;
   /** Whether the peer has read any data since the last stall check began. */
@@ -187,15 +254,79 @@ export class MemoryAccount {
   /** The part of `totalChargedBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
   #chargedBytes = 0;
+  #openStreamBytes = 0;
+  #weight = 1;
   #isOpen = true;
 
   constructor(budget: MemoryBudget, closeConnection: (reason: string) => void) {
     this.budget = budget;
     this.closeConnection = closeConnection;
-    this.requestMemory = new ClientMemoryQuota(budget.requestMemory);
-    this.handlerMemoryQuota = new ClientMemoryQuota(budget.handlerMemorySemaphore);
+    const countWaiting = (change: number): void => {
+      this.waitingCallCount += change;
+      if (change < 0 && this.#isOpen) this.onWaitEnded?.();
+    };
+    this.requestMemory = new ClientMemoryQuota(budget.requestMemory, countWaiting);
+    this.handlerMemoryQuota = new ClientMemoryQuota(budget.handlerMemorySemaphore, countWaiting);
+    this.httpBodyMemory = new ClientMemoryQuota(budget.httpBodyMemory, countWaiting);
     this.responseMemory = new ClientMemoryQuota(budget.responseMemory);
-    this.decompressionMemory = new ClientMemoryQuota(budget.decompressionMemory);
+    this.decompressionMemory = new ClientMemoryQuota(budget.decompressionMemory, countWaiting);
+  }
+
+  markAsProxy(): void {
+    if (this.#weight === PROXY_WEIGHT) return;
+    this.#weight = PROXY_WEIGHT;
+    for (const quota of [this.requestMemory, this.handlerMemoryQuota, this.responseMemory])
+      quota.grantsPerTurn = PROXY_WEIGHT;
+  }
+
+  /** What this connection may hold without a reservation. */
+  get fairShareBytes(): number {
+    const { fairShareBytes, maxBytes } = this.budget;
+    return Math.max(fairShareBytes, Math.min(this.#weight * fairShareBytes, maxBytes / 16));
+  }
+
+  /** How many of this connection's calls may wait at the server. Further ones should wait at the client. */
+  get maxWaitingCalls(): number {
+    const { maxBytes, needsSmallReceiveWindows } = this.budget;
+    // A small budget needs the limit in advance, because one burst could spend it.
+    const isAmple = maxBytes >= DEFAULT_BUDGET_BYTES && !needsSmallReceiveWindows;
+    if (this.isHighPriorityConnection || isAmple) return Infinity;
+    return Math.max(MIN_WAITING_CALLS_PER_CONNECTION, Math.floor(this.fairShareBytes / WAITING_CALL_BYTES));
+  }
+
+  /** Returns why this connection's new calls are refused, or null. `maxShare` is the part of the budget that may be in use. */
+  reasonToRefuseCalls(maxShare: number = 3 / 4): string | null {
+    const { totalChargedBytes, maxBytes, usableFraction } = this.budget;
+    const isSpent = totalChargedBytes > maxShare * usableFraction * maxBytes;
+    if (!isSpent || this.isHighPriorityConnection) return null;
+    if (this.#chargedBytes <= Math.max(WAITING_CALL_BYTES, this.fairShareBytes)) return null;
+    return MEMORY_SPENT_REASON;
+  }
+
+  /** Returns why a large request is refused although its turn has come, or null. That frees the part that has arrived. */
+  reasonToRefuseUpload(bytes: number): string | null {
+    return this.budget.gauge?.hasRoomForRequest(bytes) === false ? MEMORY_SPENT_REASON : null;
+  }
+
+  /**
+   * Counts memory for an open stream or watch. If there is no room, counts nothing and returns why. A vital stream, and a
+   * connection that holds little, may go beyond the share.
+   */
+  holdForOpenStream(bytes: number, isVital: boolean): string | null {
+    const { openStreamBytes, maxOpenStreamBytes, gauge } = this.budget;
+    const isLight = this.#openStreamBytes + bytes <= GUARANTEED_OPEN_STREAM_BYTES;
+    const factor = isVital ? 1.5 : isLight ? 1.25 : 1;
+    if (openStreamBytes + bytes > factor * maxOpenStreamBytes && !this.isHighPriorityConnection)
+      return "the server's memory for open streams and watches is used up: close some, or give it more memory";
+    gauge?.recordAllocation(bytes);
+    this.#openStreamBytes += bytes;
+    this.budget.openStreamBytes += bytes;
+    return null;
+  }
+
+  releaseForOpenStream(bytes: number): void {
+    this.#openStreamBytes -= bytes;
+    this.budget.openStreamBytes -= bytes;
   }
 
   get chargedBytes(): number {

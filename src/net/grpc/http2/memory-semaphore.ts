@@ -9,6 +9,9 @@ const QUEUE_BYPASS_MAX_BYTES = 64 * 1024;
  */
 const OVERCOMMIT_FACTOR = 1.5;
 
+/** While memory is short, `reservationTimeoutMs` is this many times as long, because each timeout lets more memory be used. */
+const TIMEOUT_FACTOR_IF_MEMORY_SHORT = 10;
+
 export interface SemaphoreLimits {
   /** The soft limit for all clients together. While the total is below it, the next reservation is granted whatever its size. */
   readonly totalBytes: number;
@@ -20,6 +23,12 @@ export interface SemaphoreLimits {
    * its own client's limit.
    */
   readonly reservationTimeoutMs?: number;
+  /** Whether a reservation's timeout begins only with `startTimeout`, rather than when it is granted. */
+  readonly startsTimeoutsOnRequest?: boolean;
+  /** `exemptBytes` are those of the reservations that have timed out. */
+  readonly isMemoryShort?: (exemptBytes: number) => boolean;
+  /** While the whole process is short of memory, clients queue for a quarter of `totalBytes`. */
+  readonly isProcessShort?: () => boolean;
 }
 
 /**
@@ -45,17 +54,24 @@ export class MemorySemaphore {
   readonly waitingClients: ClientMemoryQuota[] = [];
   #isInsideGrantLoop = false;
   #isTimeoutCheckScheduled = false;
+  #skippedTimeoutChecks = 0;
 
   constructor(limits: SemaphoreLimits) {
     this.limits = limits;
+  }
+
+  get hasRoom(): boolean {
+    const { totalBytes, isProcessShort } = this.limits;
+    return (
+      this.reservedBytes < totalBytes / 4 || (this.reservedBytes < totalBytes && isProcessShort?.() !== true)
+    );
   }
 
   grantWaitingReservations(): void {
     // Guard against re-entry: the callback of a grant may release another reservation.
     if (this.#isInsideGrantLoop) return;
     this.#isInsideGrantLoop = true;
-    while (this.waitingClients.length > 0 && this.reservedBytes < this.limits.totalBytes)
-      this.waitingClients.shift()?.grantNext();
+    while (this.waitingClients.length > 0 && this.hasRoom) this.waitingClients.shift()?.grantNext();
     this.#isInsideGrantLoop = false;
   }
 
@@ -70,7 +86,12 @@ export class MemorySemaphore {
       return;
     this.#isTimeoutCheckScheduled = true;
     setTimeout(() => {
-      for (const claim of this.reservationsWithTimeout.slice()) claim.enforceSlowClientTimeout();
+      this.#skippedTimeoutChecks += 1;
+      const isShort = this.limits.isMemoryShort?.(this.bytesExemptFromTotalLimit) === true;
+      if (!isShort || this.#skippedTimeoutChecks >= TIMEOUT_FACTOR_IF_MEMORY_SHORT) {
+        this.#skippedTimeoutChecks = 0;
+        for (const claim of this.reservationsWithTimeout.slice()) claim.enforceSlowClientTimeout();
+      }
       this.#isTimeoutCheckScheduled = false;
       this.scheduleTimeoutCheck();
     }, reservationTimeoutMs).unref();
@@ -80,13 +101,19 @@ export class MemorySemaphore {
 /** One client's share of a MemorySemaphore. Its reservations are granted in FIFO order. */
 export class ClientMemoryQuota {
   readonly semaphore: MemorySemaphore;
+  /** Called with 1 when a reservation begins to wait, and with -1 when it stops. */
+  readonly countWaiting: ((change: number) => void) | null;
   /** The bytes granted to this client. Only MemoryReservation updates this field. */
   reservedBytes = 0;
   readonly #waitingReservations: MemoryReservation[] = [];
+  /** How many reservations this client gets in a row before the next waiting client's turn. */
+  grantsPerTurn = 1;
+  #grantsInTurn = 0;
   #isQueuedForGrant = false;
 
-  constructor(semaphore: MemorySemaphore) {
+  constructor(semaphore: MemorySemaphore, countWaiting: ((change: number) => void) | null = null) {
     this.semaphore = semaphore;
+    this.countWaiting = countWaiting;
   }
 
   /**
@@ -96,7 +123,7 @@ export class ClientMemoryQuota {
   reserve(bytes: number, onGranted: () => void): MemoryReservation {
     const claim = new MemoryReservation(this, bytes);
     const { reservedBytes, waitingClients, limits } = this.semaphore;
-    const isFree = waitingClients.length === 0 && reservedBytes < limits.totalBytes;
+    const isFree = waitingClients.length === 0 && this.semaphore.hasRoom;
     const isLight =
       this.reservedBytes + bytes <= QUEUE_BYPASS_MAX_BYTES &&
       reservedBytes < OVERCOMMIT_FACTOR * limits.totalBytes;
@@ -131,6 +158,7 @@ export class ClientMemoryQuota {
   grantNext(): void {
     this.#isQueuedForGrant = false;
     if (this.#isBelowLimit) this.#waitingReservations.shift()?.grant();
+    this.#grantsInTurn = (this.#grantsInTurn + 1) % this.grantsPerTurn;
     this.#joinSemaphoreQueueIfBelowLimit();
   }
 
@@ -148,7 +176,8 @@ export class ClientMemoryQuota {
     while (this.#waitingReservations[0]?.isReleased === true) this.#waitingReservations.shift();
     if (this.#isQueuedForGrant || this.#waitingReservations.length === 0 || !this.#isBelowLimit) return;
     this.#isQueuedForGrant = true;
-    this.semaphore.waitingClients.push(this);
+    if (this.#grantsInTurn === 0) this.semaphore.waitingClients.push(this);
+    else this.semaphore.waitingClients.unshift(this);
   }
 }
 
@@ -164,6 +193,7 @@ export class MemoryReservation {
   /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
   #state: "waiting" | "granted" | "private" | "released" = "waiting";
   #onGranted: (() => void) | null = null;
+  #hasTimeout = false;
   #timesOutAtNextCheck = false;
 
   constructor(share: ClientMemoryQuota, bytes: number) {
@@ -190,6 +220,18 @@ export class MemoryReservation {
     if (bytes > this.#bytes) this.resize(bytes);
   }
 
+  shrinkTo(bytes: number): void {
+    if (bytes < this.#bytes) this.resize(bytes);
+  }
+
+  /** From now on, the holder depends on its client, so the semaphore's `reservationTimeoutMs` applies. */
+  startTimeout(): void {
+    const { semaphore } = this.#clientQuota;
+    if (this.#hasTimeout || !this.isGranted || semaphore.limits.reservationTimeoutMs === undefined) return;
+    this.#hasTimeout = true;
+    semaphore.reservationsWithTimeout.push(this);
+  }
+
   /** Stops counting the reservation against the total, so that other clients do not wait for a slow one. */
   exemptFromTotalLimit(): void {
     if (this.#state !== "granted") return;
@@ -203,8 +245,7 @@ export class MemoryReservation {
   release(): void {
     if (this.isReleased) return;
     const { semaphore } = this.#clientQuota;
-    if (this.isGranted && semaphore.limits.reservationTimeoutMs !== undefined)
-      remove(semaphore.reservationsWithTimeout, this);
+    if (this.#hasTimeout) remove(semaphore.reservationsWithTimeout, this);
     this.#adjustTotals(-this.#bytes);
     this.#state = "released";
     this.#stopWaitingAndTakeCallback();
@@ -215,6 +256,7 @@ export class MemoryReservation {
   markWaiting(onGranted: () => void): void {
     this.#onGranted = onGranted;
     this.#clientQuota.semaphore.waitingReservationCount += 1;
+    this.#clientQuota.countWaiting?.(1);
   }
 
   /** Grants the reservation and notifies its waiter. Only its `ClientMemoryQuota` calls this. */
@@ -223,7 +265,7 @@ export class MemoryReservation {
     const { semaphore } = this.#clientQuota;
     this.#state = "granted";
     this.#adjustTotals(this.#bytes);
-    if (semaphore.limits.reservationTimeoutMs !== undefined) semaphore.reservationsWithTimeout.push(this);
+    if (semaphore.limits.startsTimeoutsOnRequest !== true) this.startTimeout();
     this.#stopWaitingAndTakeCallback()?.();
   }
 
@@ -242,8 +284,10 @@ export class MemoryReservation {
 
   #stopWaitingAndTakeCallback(): (() => void) | null {
     const onGranted = this.#onGranted;
-    if (onGranted !== null) this.#clientQuota.semaphore.waitingReservationCount -= 1;
+    if (onGranted === null) return null;
     this.#onGranted = null;
+    this.#clientQuota.semaphore.waitingReservationCount -= 1;
+    this.#clientQuota.countWaiting?.(-1);
     return onGranted;
   }
 

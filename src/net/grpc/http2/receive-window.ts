@@ -5,11 +5,14 @@ import { DEFAULT_WINDOW_BYTES, SETTING_ID } from "./settings.ts";
 import { UploadDeadlockBreaker } from "./stall-watch.ts";
 import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
+import { StreamLimit } from "./stream-limit.ts";
+import type { Http2ConnectionOptions } from "./connection-options.ts";
 
 /**
  * The connection-level receive windows for untrusted clients and for trusted peers. They are replenished as soon as
  * data arrives, so they cause no backpressure. Instead, a connection that uses too much memory gets smaller stream
- * windows. The sizes here only bound how much data can already be in flight when the stream windows shrink.
+ * windows. The sizes here only bound how much data can already be in flight when the stream windows shrink. A client
+ * gets less if its fair share of the memory is less.
  */
 const CLIENT_CONNECTION_WINDOW_BYTES = 1024 * 1024;
 const TRUSTED_CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024;
@@ -31,6 +34,9 @@ const PRIORITY_STREAM_WINDOW_BYTES = 2 * 1024 * 1024;
  * could send about 64 MiB before flow control stops them.
  */
 const THROTTLED_STREAM_WINDOW_BYTES = 1024;
+
+/** The stream window while there are too many connections for the default window. */
+const CROWDED_STREAM_WINDOW_BYTES = 8 * 1024;
 
 /** A connection's stream windows shrink when the connection holds this much memory. */
 const SHRINK_WINDOWS_AT_BYTES = 4 * 1024 * 1024;
@@ -54,6 +60,7 @@ export class ReceiveWindow {
    */
   bytesAllowedBeyondWindow = 0;
   readonly deadlockBreaker: UploadDeadlockBreaker;
+  readonly streamLimit: StreamLimit;
   readonly #outbox: Outbox;
   readonly #streams: StreamTable;
   readonly #memory: MemoryAccount;
@@ -62,20 +69,22 @@ export class ReceiveWindow {
   /** The bytes that remain in the connection-level receive window. */
   #remainingWindowBytes = DEFAULT_WINDOW_BYTES;
 
-  constructor(
-    outbox: Outbox,
-    streams: StreamTable,
-    memory: MemoryAccount,
-    streamWindowBytes: number,
-    isClient: boolean,
-  ) {
+  constructor(outbox: Outbox, streams: StreamTable, memory: MemoryAccount, options: Http2ConnectionOptions) {
+    const { streamWindowBytes, role } = options;
+    this.streamLimit = new StreamLimit(outbox, streams, memory, options);
+    memory.onWaitEnded = () => this.streamLimit.update();
+    memory.onFairShareShrunk = () => {
+      this.#adjustStreamWindows();
+      this.streamLimit.update();
+    };
     this.deadlockBreaker = new UploadDeadlockBreaker(memory, streams, outbox);
     this.#outbox = outbox;
     this.#streams = streams;
     this.#memory = memory;
-    this.streamWindowBytes = streamWindowBytes;
     this.#defaultWindowBytes = streamWindowBytes;
-    this.#isClient = isClient;
+    this.#isClient = role === "client";
+    this.streamWindowBytes = this.#unthrottledWindowBytes;
+    if (this.streamWindowBytes < streamWindowBytes) this.bytesAllowedBeyondWindow = DEFAULT_WINDOW_BYTES;
   }
 
   /**
@@ -83,27 +92,51 @@ export class ReceiveWindow {
    * `byteLength` of 0 when the connection opens, to send the initial window to the peer.
    */
   onDataReceived(byteLength: number): void {
-    const isTrusted = this.#isClient || this.#memory.isHighPriorityConnection;
-    const heldBytes = isTrusted
-      ? 0
-      : this.#memory.chargedBytes - this.#streams.countTowardStreamLimit * STREAM_BASELINE_MEMORY_BYTES;
-    if (
-      heldBytes >
-      (this.#memory.budget.needsSmallReceiveWindows
-        ? SHRINK_WINDOWS_AT_BYTES_IF_MEMORY_LOW
-        : SHRINK_WINDOWS_AT_BYTES)
-    )
-      this.#resizeStreamWindows(THROTTLED_STREAM_WINDOW_BYTES);
-    else if (heldBytes <= 0)
-      this.#resizeStreamWindows(
-        this.#memory.isHighPriorityConnection ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes,
-      );
+    this.#adjustStreamWindows();
     this.#remainingWindowBytes -= byteLength;
-    const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW_BYTES : CLIENT_CONNECTION_WINDOW_BYTES;
-    if (fullBytes - this.#remainingWindowBytes < (isTrusted ? fullBytes / 2 : WINDOW_UPDATE_THRESHOLD_BYTES))
-      return;
+    const { fairShareBytes, requestMemory } = this.#memory;
+    const fullBytes = this.#isTrusted
+      ? TRUSTED_CONNECTION_WINDOW_BYTES
+      : Math.min(
+          CLIENT_CONNECTION_WINDOW_BYTES,
+          Math.max(DEFAULT_WINDOW_BYTES, Math.floor(fairShareBytes) + requestMemory.reservedBytes),
+        );
+    const thresholdBytes = Math.min(
+      fullBytes / 2,
+      this.#isTrusted ? Infinity : WINDOW_UPDATE_THRESHOLD_BYTES,
+    );
+    if (fullBytes - this.#remainingWindowBytes < thresholdBytes) return;
     this.sendWindowUpdate(0, fullBytes - this.#remainingWindowBytes);
     this.#remainingWindowBytes = fullBytes;
+  }
+
+  /** Shrinks the stream windows if the connection holds too much memory, and restores them when it holds none. */
+  #adjustStreamWindows(): void {
+    const { budget, chargedBytes } = this.#memory;
+    const heldBytes = this.#isTrusted
+      ? 0
+      : chargedBytes - this.#streams.countTowardStreamLimit * STREAM_BASELINE_MEMORY_BYTES;
+    const maxHeldBytes = budget.needsSmallReceiveWindows
+      ? Math.min(SHRINK_WINDOWS_AT_BYTES_IF_MEMORY_LOW, this.#memory.fairShareBytes / 2)
+      : SHRINK_WINDOWS_AT_BYTES;
+    const unthrottledBytes = this.#unthrottledWindowBytes;
+    if (heldBytes > maxHeldBytes) this.#resizeStreamWindows(THROTTLED_STREAM_WINDOW_BYTES);
+    else if (heldBytes <= 0 || unthrottledBytes < this.streamWindowBytes)
+      this.#resizeStreamWindows(unthrottledBytes);
+  }
+
+  get #isTrusted(): boolean {
+    return this.#isClient || this.#memory.isHighPriorityConnection;
+  }
+
+  /** The default window, or less if that would exceed the connection's fair share. It changes in large steps, and so rarely. */
+  get #unthrottledWindowBytes(): number {
+    if (this.#memory.isHighPriorityConnection) return PRIORITY_STREAM_WINDOW_BYTES;
+    const { fairShareBytes } = this.#memory;
+    if (this.#isClient || fairShareBytes >= this.#defaultWindowBytes) return this.#defaultWindowBytes;
+    return fairShareBytes >= CROWDED_STREAM_WINDOW_BYTES * 2
+      ? CROWDED_STREAM_WINDOW_BYTES
+      : THROTTLED_STREAM_WINDOW_BYTES;
   }
 
   sendWindowUpdate(streamId: number, increment: number): void {
@@ -119,6 +152,11 @@ export class ReceiveWindow {
     // Release the previous message's reservation.
     stream.releaseInboundMemory();
     const open = (): void => {
+      const refusal = this.#memory.reasonToRefuseUpload(stream.messageBytesYetToArrive);
+      if (refusal !== null && stream.listener?.refuseForLackOfMemory !== undefined) {
+        this.#memory.reportRefusal(refusal);
+        return stream.listener.refuseForLackOfMemory(refusal);
+      }
       stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
       this.deadlockBreaker.recordProgress();
     };
@@ -136,7 +174,11 @@ export class ReceiveWindow {
     const growth = windowBytes - this.streamWindowBytes;
     if (growth === 0) return;
     this.streamWindowBytes = windowBytes;
-    this.bytesAllowedBeyondWindow = Math.abs(growth);
+    this.bytesAllowedBeyondWindow = Math.max(
+      this.bytesAllowedBeyondWindow,
+      Math.abs(growth),
+      this.#defaultWindowBytes,
+    );
     this.#outbox.frames.appendSettings([[SETTING_ID.initialWindowBytes, windowBytes]]);
     this.#outbox.flushSoon();
     for (const stream of this.#streams) {

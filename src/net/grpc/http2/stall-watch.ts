@@ -51,8 +51,6 @@ interface SuspectedUploadStall {
 }
 
 export class UploadDeadlockBreaker {
-  /** Called when waiting requests are refused to break a deadlock. */
-  onRequestsRefused: ((reason: string) => void) | null = null;
   readonly #memory: MemoryAccount;
   readonly #clientQuota: ClientMemoryQuota;
   readonly #streams: Iterable<Stream>;
@@ -168,7 +166,7 @@ export class UploadDeadlockBreaker {
     // Refuse the requests that wait for memory, so that the peer can send the requests queued behind them. That is
     // unnecessary if no request is partly received any more, because the client has cancelled the stuck ones.
     if (![...this.#streams].some(isReceivingMessage)) return;
-    this.onRequestsRefused?.(TOO_MANY_REQUESTS_MESSAGE);
+    this.#memory.reportRefusal(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)
       if (stream.inboundMemoryReservation?.isGranted === false)
         stream.listener?.refuseForLackOfMemory?.(TOO_MANY_REQUESTS_MESSAGE);

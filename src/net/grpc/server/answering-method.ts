@@ -50,6 +50,7 @@ class RequestResponseHandler implements CallHandler, Task {
     begin: Parameters<typeof streamingMethodAnsweringInOrder>[0],
     turns: FairScheduler,
   ) {
+    call.memory.holdForStreamingHandler(call.connection, true);
     this.#call = call;
     this.#scheduler = turns;
     const { remainingMs } = call;

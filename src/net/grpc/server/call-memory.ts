@@ -2,12 +2,22 @@
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import type { RequestDecompressor } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
+import { overloadedError, type GrpcError } from "../status.ts";
+import type { ByteStream } from "../tcp-socket.ts";
 
 /**
  * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.handlerMemoryQuota`, which
  * allows at most 4 MiB per connection and 12 MiB in total. So at most 1,024 calls run per connection, and 3,072 in total.
  */
 export const CALL_OVERHEAD_BYTES = 4096;
+
+/** Each operation of a transaction has a result, whose objects are larger than the operation's encoding. */
+const RESULT_BYTES_PER_REQUEST_BYTE = 4;
+
+/** The estimated memory of a streaming call's handler. */
+const OPEN_STREAM_BYTES = 8 * 1024;
+/** A stream of the JSON gateway also has both ends of a connection of its own. */
+const IN_PROCESS_STREAM_BYTES = 32 * 1024;
 
 export class CallMemory {
   /** The call's decompressor, which holds a memory reservation of its own. Null without compression. */
@@ -16,9 +26,32 @@ export class CallMemory {
   #memoryReservedForHandler: MemoryReservation | null = null;
   #onResponseMemoryGranted: (() => void) | null = null;
   #hasCallEnded = false;
+  #openStreamBytes = 0;
 
   constructor(stream: Stream) {
     this.#stream = stream;
+  }
+
+  /** Counts the memory of a streaming call until it ends. Throws GrpcError if there is no room for it. A vital one, which renews leases, is refused last. */
+  holdForStreamingHandler({ isInProcess = false }: ByteStream, isVital: boolean): void {
+    const refusal = this.holdWhileOpen(isInProcess ? IN_PROCESS_STREAM_BYTES : OPEN_STREAM_BYTES, isVital);
+    if (refusal !== null) throw refusal;
+  }
+
+  /** Counts memory, such as that of a watch, until `releaseHeld` or the end of the call. Returns an error if there is no room. */
+  holdWhileOpen(bytes: number, isVital: boolean = false): GrpcError | null {
+    if (this.#hasCallEnded) return null;
+    const { memory } = this.#stream;
+    const reason = memory.holdForOpenStream(bytes, isVital);
+    if (reason === null) this.#openStreamBytes += bytes;
+    else memory.reportRefusal(reason);
+    return reason === null ? null : overloadedError(reason);
+  }
+
+  releaseHeld(bytes: number): void {
+    if (this.#hasCallEnded) return;
+    this.#openStreamBytes -= bytes;
+    this.#stream.memory.releaseForOpenStream(bytes);
   }
 
   /** Keeps the request's memory reserved until `reserveForHandler` has obtained memory for the handler. */
@@ -101,15 +134,22 @@ export class CallMemory {
 
   /** Wakes a pending `waitForResponseMemory` when the call has been answered or cancelled. */
   onCallEnded(): void {
+    if (this.#openStreamBytes > 0) this.releaseHeld(this.#openStreamBytes);
     this.#hasCallEnded = true;
     this.#onResponseMemoryGranted?.();
   }
 
-  /** Releases a finished handler's memory, except for the bytes that the client has yet to read. */
-  onHandlerFinished(hasLongMessage: boolean): void {
-    const { unsentBytes, keepsOutboundMemoryUntilClose } = this.#stream;
-    if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemoryUntilClose)
-      return this.releaseHandlerMemory();
+  /** Releases a finished handler's memory, except for what is needed until the client has read the response. */
+  onHandlerFinished(hasLongMessage: boolean, requestBytes: number): void {
+    const { unsentBytes, keepsOutboundMemoryUntilClose, isClosed } = this.#stream;
+    if (hasLongMessage && !isClosed) {
+      // The result is kept until it is encoded. Without the reservation, results could pile up faster than they are sent.
+      this.#memoryReservedForHandler?.shrinkTo(
+        CALL_OVERHEAD_BYTES + RESULT_BYTES_PER_REQUEST_BYTE * requestBytes,
+      );
+      return this.#memoryReservedForHandler?.startTimeout();
+    }
+    if (unsentBytes === 0 || keepsOutboundMemoryUntilClose) return this.releaseHandlerMemory();
     // The unsent bytes count against this client's own limit, but not against the limit that all clients share. A
     // client that stops reading therefore blocks only its own new calls.
     this.#memoryReservedForHandler?.exemptFromTotalLimit();

@@ -8,6 +8,7 @@
 import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { ProcessLocal } from "../../../base/process/process-local.ts";
+import { memoryShares } from "../../../base/process/memory-shares.ts";
 
 /**
  * The kind of caller, which matters on a connection that was accepted beyond the connection limit:
@@ -93,7 +94,7 @@ export class PortAdmissionControl {
   }
 
   get refusalMessage(): string {
-    return `too many connections: the limit is ${this.limit.maxConnections}, and depends on the limit of open files (ulimit -n)`;
+    return `too many connections: the limit is ${this.limit.maxConnections}, and depends on the limit of open files (ulimit -n) and on the memory limit`;
   }
 
   /**
@@ -140,5 +141,9 @@ export class PortAdmissionControl {
 /** The limit that the ports of this process share. */
 export const sharedConnectionLimit = new ProcessLocal(() => {
   const { maxIncomingConnections, reservedForPeersAndProbes } = fileDescriptorBudget();
-  return new ConnectionLimit(maxIncomingConnections, reservedForPeersAndProbes);
+  const { maxConnections } = memoryShares.get();
+  return new ConnectionLimit(
+    Math.min(maxIncomingConnections, maxConnections),
+    Math.min(reservedForPeersAndProbes, Math.floor(maxConnections / 8)),
+  );
 });

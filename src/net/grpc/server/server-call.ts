@@ -21,7 +21,7 @@ import {
   type MessageReceiver,
 } from "../message.ts";
 import { metadataFields, metadataOf, NO_METADATA, type Metadata } from "../metadata.ts";
-import { toGrpcErrorOrNull, GrpcError, STATUS, isDataLoss } from "../status.ts";
+import { toGrpcErrorOrNull, GrpcError, STATUS, isDataLoss, overloadedError } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { parseGrpcTimeoutToMs } from "../timeout.ts";
 import { FairScheduler } from "./turn-queue.ts";
@@ -404,7 +404,7 @@ export class ServerCall implements StreamListener {
   }
 
   refuseForLackOfMemory(reason: string): void {
-    this.#failAndCancelHandler(new GrpcError(STATUS.resourceExhausted, reason));
+    this.#failAndCancelHandler(overloadedError(reason));
   }
 
   onClosed({ kind }: StreamEndReason): void {
@@ -462,7 +462,7 @@ export class ServerCall implements StreamListener {
 
   #markHandlerFinished(): void {
     this.#isHandlerRunning = false;
-    this.memory.onHandlerFinished(this.#chunkedMessageCleanups !== null);
+    this.memory.onHandlerFinished(this.#chunkedMessageCleanups !== null, this.record.receivedBytes);
     if (!this.#isErrorQueued) this.#stream.markHandlerFinished();
   }
 

@@ -8,7 +8,7 @@ import { HttpCall } from "../http1/http-call.ts";
 import { Http2Connection, PREFACE } from "../http2/connection.ts";
 import { FRAME_TYPE, FRAME_HEADER_BYTES } from "../http2/frame.ts";
 import type { HeaderField } from "../http2/hpack/header-table.ts";
-import { MAX_BUDGET_BYTES, MemoryBudget } from "../http2/memory-budget.ts";
+import { DEFAULT_BUDGET_BYTES, MemoryBudget } from "../http2/memory-budget.ts";
 import { parseRequestHead, headerValue } from "../http2/request-head.ts";
 import type { Stream } from "../http2/stream.ts";
 import {
@@ -20,9 +20,10 @@ import {
 import { SocketListener } from "./listener.ts";
 import { ServerCall, type GrpcMethodImplementation } from "./server-call.ts";
 import { describeSocketError } from "../socket-problem.ts";
-import { GrpcError, HTTP2_REQUIRED_ERROR, STATUS } from "../status.ts";
+import { GrpcError, HTTP2_REQUIRED_ERROR, overloadedError, STATUS } from "../status.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
 import { FairScheduler } from "./turn-queue.ts";
+import { needsFixedStreamLimit } from "../http2/stream-limit.ts";
 
 export interface GrpcServerOptions {
   /** The methods to serve, by path: "/package.Service/Method". */
@@ -57,17 +58,10 @@ export interface GrpcServerOptions {
    * client.
    */
   readonly classifyCaller?: (path: string) => CallerClass;
-  /**
-   * The memory budget of all connections together (memory-budget.ts). Default: 512 MiB. Clients are slowed down long
-   * before the budget is used up. Once a quarter is in use, connections that read nothing for `stalledClientTimeoutMs` are closed. If
-   * the budget is exceeded, the connections that use the most memory are closed.
-   */
-  readonly memoryBudgetBytes?: number;
-  /**
-   * While memory is short, a client that reads nothing for this long may be disconnected. Uploads that deadlock waiting
-   * for memory are refused after a fifth of this time (http2/stall-watch.ts). The default is 10 s.
-   */
-  readonly stalledClientTimeoutMs?: number;
+  /** The memory that all connections together may hold. Several servers can share one. By default the server has 512 MiB of its own. */
+  readonly memoryBudget?: MemoryBudget;
+  /** A header that only proxies send. Their connections get a larger share of the memory. */
+  readonly proxyHeader?: string;
   /** Called when a connection is closed because its client misbehaved or holds too much memory. */
   readonly onConnectionDropped?: (clientAddress: string, reason: string) => void;
   /** The fair scheduler for the connections' work. By default the server creates its own. */
@@ -113,10 +107,7 @@ export class GrpcServer {
     void options.deferHandshakesUntil?.then(() => this.#resumeDeferredHandshakes());
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
-    this.#memoryBudget = new MemoryBudget(
-      options.memoryBudgetBytes ?? MAX_BUDGET_BYTES,
-      options.stalledClientTimeoutMs,
-    );
+    this.#memoryBudget = options.memoryBudget ?? new MemoryBudget(DEFAULT_BUDGET_BYTES);
     this.#scheduler = options.scheduler ?? new FairScheduler();
     const limit = options.connectionLimit ?? sharedConnectionLimit.get();
     this.#admissionControl = new PortAdmissionControl(limit, (socket, reason) =>
@@ -188,7 +179,8 @@ export class GrpcServer {
       if (refusal !== null) this.#reportRefused(socket, refusal);
       if (received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX)) {
         if (refusal === null) clearTimeout(timer);
-        this.#serveHttp2(socket, refusal).receive(received);
+        const isOldClient = needsFixedStreamLimit(received.subarray(PREFACE.length));
+        this.#serveHttp2(socket, refusal, isOldClient).receive(received);
       } else if (received[0] === TLS_HANDSHAKE_BYTE) {
         this.#reportRefused(socket, "the client uses TLS, but this port does not");
         // Reply in plaintext, so that the client's TLS library reports a protocol mismatch rather than a closed
@@ -200,6 +192,7 @@ export class GrpcServer {
           this.#reportDroppedConnection(socket, reason);
           socket.destroy();
         });
+        memory.reportRefusal = (reason) => this.#reportRefused(socket, reason);
         const handle = refusal === null ? this.#http1Handler(socket) : this.#httpHandler(refusal);
         const connection = new Http1Connection(socket, {
           memoryAccount: memory,
@@ -278,7 +271,7 @@ export class GrpcServer {
    * Serves a connection as HTTP/2. `refusal` is the error message if the client failed the TLS checks. In that case,
    * the first call fails with this message and the connection closes.
    */
-  #serveHttp2(socket: ByteStream, refusal: string | null): Http2Connection {
+  #serveHttp2(socket: ByteStream, refusal: string | null, isStreamLimitFixed: boolean): Http2Connection {
     const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",
       memory: this.#memoryBudget,
@@ -286,6 +279,7 @@ export class GrpcServer {
       onConnectionDropped: (reason) => this.#reportDroppedConnection(socket, reason),
       streamWindowBytes: STREAM_WINDOW_BYTES,
       maxStreams: this.#options.maxCallsPerConnection ?? 256,
+      isStreamLimitFixed,
       handshakeTimeoutMs: HANDSHAKE_TIMEOUT_MS,
       keepaliveIntervalMs: this.#options.keepaliveIntervalMs ?? 60_000,
       onIncomingStream: (stream, fields, isLast) => {
@@ -293,8 +287,7 @@ export class GrpcServer {
       },
       onClose: () => this.#connections.delete(connection),
     });
-    connection.receiveWindow.deadlockBreaker.onRequestsRefused = (reason) =>
-      this.#reportRefused(socket, reason);
+    connection.memory.reportRefusal = (reason) => this.#reportRefused(socket, reason);
     this.#connections.set(connection, socket);
     if (this.#state === "closing") connection.drain();
     else if (this.#state === "draining" && socket.isInProcess !== true) connection.announceDrain();
@@ -330,6 +323,9 @@ export class GrpcServer {
         );
         if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admissionControl.refusalMessage);
       }
+      const { proxyHeader } = this.#options;
+      if (proxyHeader !== undefined && call.header(proxyHeader) !== null) stream.memory.markAsProxy();
+      this.#refuseIfMemoryIsSpent(stream, head.path);
       call.dispatchTo(method, typeof limit === "number" ? limit : limit(head.path));
       if (this.#options.isHighPriorityMethod?.(head.path) === true)
         stream.memory.isHighPriorityConnection = true;
@@ -339,6 +335,14 @@ export class GrpcServer {
     }
     if (isLast) call.onHeaders([], true);
     return isAdmitted;
+  }
+
+  /** Throws GrpcError for a client's call if its connection holds too much. Members and health checks are always served. */
+  #refuseIfMemoryIsSpent(stream: Stream, path: string): void {
+    const reason = stream.memory.reasonToRefuseCalls();
+    if (reason === null || (this.#options.classifyCaller?.(path) ?? "client") !== "client") return;
+    stream.memory.reportRefusal(reason);
+    throw overloadedError(reason);
   }
 }
 

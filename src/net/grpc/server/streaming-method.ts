@@ -22,8 +22,10 @@ export type ServerStreamHandler = (stream: ServerStream) => Promise<void>;
 export function createStreamingMethod(
   serve: ServerStreamHandler,
   turns: FairScheduler = defaultScheduler.get(),
+  isVital: boolean = false,
 ): GrpcMethodImplementation {
   return (call) => {
+    call.memory.holdForStreamingHandler(call.connection, isVital);
     const stream = new ServerStream(call, turns);
     void runStreamHandler(serve, stream);
     return stream;

@@ -6,6 +6,7 @@ import { SimDns } from "./address-plan.ts";
 import { installSimulatedGlobals } from "./globals.ts";
 import { HostProcess, type ArrivedCall } from "./host-process.ts";
 import { SimSocket } from "./socket.ts";
+import { giveMemoryShares } from "../../checks/memory-waits.ts";
 
 /** When an unanswered SYN is sent again, as on Linux. After the last attempt, the connect fails. */
 const SYN_RETRY_DELAYS_MS = [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000];
@@ -51,6 +52,7 @@ export class TcpNetwork {
   startProcess(host: string, clockRate: number = 1, onRan: () => void = () => {}): HostProcess {
     const process = new HostProcess(this, host, clockRate, onRan);
     this.#processes.add(process);
+    giveMemoryShares(process, this.environment);
     return process;
   }
 

@@ -151,3 +151,25 @@ test("deleting one key does not open an index that is far beyond its limit to ne
   void apply({ kind: "operation", operation, ...IDS });
   expect(capacity.limitThatCommandWouldExceed(put("new"))).toBe("memory");
 });
+
+test("new leases are refused when their memory is used up, but a repeated grant is not", async () => {
+  const { capacity, apply } = member("");
+  const grant = (lease: number): Command => ({
+    kind: "grantLease",
+    lease: BigInt(lease),
+    ttlSeconds: 9,
+    ...IDS,
+  });
+  capacity.recordResources({ memoryLimitBytes: 64 * MIB, freeDiskBytes: GIB });
+  let count = 0;
+  while (count < 20_000 && capacity.limitThatCommandWouldExceed(grant(count + 1)) === null)
+    void apply(grant(++count));
+  expect(count).toBe(16_384);
+  expect(await capacity.reclaimSpaceOrRefuseCommand(grant(count + 1))).toEqual({
+    message: expect.stringContaining("no new leases: server 0 has memory for 16384 leases"),
+  });
+  expect([grant(1), put("a")].map((each) => capacity.limitThatCommandWouldExceed(each))).toEqual([
+    null,
+    null,
+  ]);
+});

@@ -17,6 +17,7 @@ import { waitFor } from "../../../harness/waiting.ts";
 import { expectGoAway, rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
+import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 
 afterEach(closeAll);
 
@@ -169,7 +170,7 @@ longTest("a peer that causes answers without reading them is closed", async () =
 });
 
 longTest("the connection that holds most memory is closed when the server holds too much", async () => {
-  const { port, server } = await startServer({}, { memoryBudgetBytes: 4 * MEBIBYTE });
+  const { port, server } = await startServer({}, { memoryBudget: new MemoryBudget(4 * MEBIBYTE) });
   await expectServiceDuring(port, async () => {
     const small = rawClient(port);
     small.headers(1, requestFields(ECHO));
@@ -195,7 +196,7 @@ longTest("the connection that holds most memory is closed when the server holds 
 });
 
 test("complete requests whose calls do not end count as held", async () => {
-  const { port, server } = await startServer({}, { memoryBudgetBytes: 4 * MEBIBYTE });
+  const { port, server } = await startServer({}, { memoryBudget: new MemoryBudget(4 * MEBIBYTE) });
   await expectServiceDuring(port, async () => {
     const peer = rawClient(port);
     const message = frameMessage(Buffer.alloc(48_000));
@@ -217,7 +218,7 @@ longTest("answers that are not read are bounded, whatever windows the client ope
         each.end();
       }),
     },
-    { memoryBudgetBytes: 32 * MEBIBYTE, stalledClientTimeoutMs: 200 },
+    { memoryBudget: new MemoryBudget(32 * MEBIBYTE, 200) },
   );
   let mostHeldBytes = 0;
   const watch = setInterval(() => (mostHeldBytes = Math.max(mostHeldBytes, server.chargedMemoryBytes)), 1);
@@ -280,7 +281,7 @@ longTest("a slow client that asks for many large answers gets them all", async (
         each.end();
       }),
     },
-    { memoryBudgetBytes: 16 * MEBIBYTE },
+    { memoryBudget: new MemoryBudget(16 * MEBIBYTE) },
   );
   const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 100_000]]);
   const ids = Array.from({ length: 100 }, (_, i) => 2 * i + 1);

@@ -14,7 +14,7 @@ import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
-import { budgetBytesWithin, MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
+import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 
 afterEach(() => {
   jest.useRealTimers();
@@ -102,13 +102,6 @@ test("a small budget closes clients for their own memory, and no priority connec
   expect(await hold("leader", 500)).toEqual(["large", "leader"]);
 });
 
-test("the budget follows the memory limit", () => {
-  const budgets = [16, 64, 256, 1024, Infinity].map(
-    (limit) => budgetBytesWithin(limit * MEBIBYTE) / MEBIBYTE,
-  );
-  expect(budgets).toEqual([8, 16, 112, 496, 512]);
-});
-
 longTest.each([
   [300, 300_000],
   [2000, 30_000],
@@ -150,7 +143,7 @@ test("I4: a light client is served while others have filled the room for calls",
 });
 
 longTest("I4: clients that stop in the middle of large requests do not stop another one", async () => {
-  const { port } = await startServer({}, { memoryBudgetBytes: 32 * MEBIBYTE });
+  const { port } = await startServer({}, { memoryBudget: new MemoryBudget(32 * MEBIBYTE) });
   const peer = rawClient(port);
   peer.headers(1, requestFields(ECHO));
   peer.data(1, lengthPrefixOf(2 * MEBIBYTE));
@@ -163,7 +156,7 @@ longTest("I4: clients that stop in the middle of large requests do not stop anot
 longTest("I4: an answer that the client ignores does not stop its others", async () => {
   const { port } = await startServer(
     { [METHOD]: longAnswer(() => PIECE) },
-    { memoryBudgetBytes: 32 * MEBIBYTE },
+    { memoryBudget: new MemoryBudget(32 * MEBIBYTE) },
   );
   const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 1000]]);
   peer.out.appendWindowUpdate(0, 2 ** 30);
@@ -205,7 +198,7 @@ test("a client that never reads is closed when memory is short, and that is repo
   const onDropped = (address: string, reason: string): void => void reasons.push(`${address}: ${reason}`);
   const { port } = await startServer(
     { [METHOD]: eager },
-    { memoryBudgetBytes: 4 * MEBIBYTE, stalledClientTimeoutMs: 20, onConnectionDropped: onDropped },
+    { memoryBudget: new MemoryBudget(4 * MEBIBYTE, 20), onConnectionDropped: onDropped },
   );
   const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
   peer.call(1, METHOD);

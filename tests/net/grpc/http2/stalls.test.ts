@@ -9,6 +9,7 @@ import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { closeAll, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
+import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 
 afterEach(closeAll);
 
@@ -70,8 +71,7 @@ longTest(
   "connections whose requests do not fit into memory together finish one after the other",
   async () => {
     const { port } = await startServer(METHODS, {
-      memoryBudgetBytes: 32 * MEBIBYTE,
-      stalledClientTimeoutMs: 100_000,
+      memoryBudget: new MemoryBudget(32 * MEBIBYTE, 100_000),
     });
     const statuses = await Promise.all([1, 2, 3, 4].map(() => sendInTurns(port, 10)));
     expect(new Set(statuses.flat())).toEqual(new Set([STATUS.ok]));
@@ -80,8 +80,7 @@ longTest(
 
 longTest("of more requests than fit into memory, the last are refused and the first arrive", async () => {
   const { port } = await startServer(METHODS, {
-    memoryBudgetBytes: 16 * MEBIBYTE,
-    stalledClientTimeoutMs: 100,
+    memoryBudget: new MemoryBudget(16 * MEBIBYTE, 100),
   });
   const statuses = await sendInTurns(port, 20);
   expect(statuses).toEqual(statuses.toSorted((one, other) => one - other));
