@@ -3,9 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -27,14 +25,8 @@ func withSmallMemory(member *launcher.Member) (undo func()) {
 
 // inCgroup starts a member in a new control group with one limit, whose file has another name in each version of cgroups.
 func inCgroup(member *launcher.Member, controller, fileV1, fileV2 string, limit int) (undo func()) {
-	parent, file := filepath.Join("/sys/fs/cgroup", controller), fileV1
-	if _, err := os.Stat(parent); err != nil {
-		parent, file = "/sys/fs/cgroup", fileV2
-	}
-	group := must(os.MkdirTemp(parent, "raftkv-scale"))
-	must(0, os.WriteFile(filepath.Join(group, file), fmt.Append(nil, limit), 0))
-	member.Args = append([]string{"sh", "-c", `echo $$ >"$0"/cgroup.procs && exec "$@"`, group}, member.Args...)
-	return func() { must(0, os.Remove(group)) }
+	remove := must(member.InCgroup(controller, fileV1, fileV2, limit))
+	return func() { must(0, remove()) }
 }
 
 // smallMemory keeps the steady load on members of 64 MiB while a follower is away and catches up, a learner gets a snapshot, and the leader crashes.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 )
 
 // LimitMemory makes every later start of the process happen in a control group with this much memory. It needs root.
@@ -23,5 +24,14 @@ func (p *Process) InCgroup(controller, fileV1, fileV2 string, limit int) (undo f
 		return nil, err
 	}
 	p.Args = append([]string{"sh", "-c", `echo $$ >"$0"/cgroup.procs && exec "$@"`, group}, p.Args...)
-	return func() error { return os.Remove(group) }, os.WriteFile(filepath.Join(group, file), fmt.Append(nil, limit), 0)
+	return func() error { return removeWhenEmpty(group) }, os.WriteFile(filepath.Join(group, file), fmt.Append(nil, limit), 0)
+}
+
+// removeWhenEmpty waits for the children of a killed process, which end by themselves.
+func removeWhenEmpty(group string) error {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+		if err := os.Remove(group); err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
 }

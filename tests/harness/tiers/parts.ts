@@ -18,6 +18,17 @@ function simulateEvery32nd(first: number, count: number): string {
   return `seq ${first} 32 ${first + 32 * (count - 1)} | xargs -P $(nproc) -n 1 sh -c '${run}'`;
 }
 
+function overloadSmallMembers(flags: string): string {
+  return `cd tests && go run ./system/memory -program "\${RAFTKV_EXECUTABLE:-../dist/raftkv}" ${flags}`;
+}
+
+const MEMORY_SAMPLE = [
+  "rewrites@leader+lag",
+  "large-reads@leader+large-writes@follower",
+  "queued-reads@frontend+json-writes@follower",
+  "many-streams@leader+medium-writes@leader+backup-agent",
+].join(",");
+
 /** Each worker loads and compiles the sources only once. */
 const RUN_LONG_TESTS = [
   "RAFTKV_LONG_TESTS=1 TEST_TIMEOUT_MS=600000 bun test --parallel=4 --no-isolate --dots",
@@ -55,6 +66,12 @@ export const LONG_PARTS: readonly Part[] = [
     minutes: 1,
     command: "make outages ARGS='--seeds 6,17,23 --no-times --parallel 3'",
     tools: [...NETWORKS, "go", "strace"],
+  },
+  {
+    name: "memory",
+    minutes: 1,
+    command: overloadSmallMembers(`-limit 64 -only ${MEMORY_SAMPLE}`),
+    tools: ["root", "go"],
   },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=08ae288b" },
   // npm can loop without end while the registry has only a part of a new release of a dependency.
@@ -146,6 +163,12 @@ const REAL_FAULTS: readonly Part[] = [
     minutes,
     command: `bun tests/system/torture/torture.ts ${name}`,
     tools: ["root", "strace"],
+  })),
+  ...[64, 128, 256].map((limit): Part => ({
+    name: `memory/${limit}`,
+    minutes: 21,
+    command: overloadSmallMembers(`-limit ${limit} -for 20m`),
+    tools: ["root", "go"],
   })),
   { name: "archive", minutes: 4, command: "bun tests/system/torture/archive.ts" },
   { name: "chaos/client", minutes: 5, command: "bun tests/system/chaos/sdk.ts" },

@@ -107,16 +107,17 @@ func (b bystanderResult) String() string {
 }
 
 // standBy writes and reads a small key, one call at a time. Its first second does not count, because the loads are still starting.
-func standBy(running context.Context, s *site, target *launcher.Member) (result bystanderResult) {
-	client := must(launcher.Connect([]*launcher.Member{target}))
-	defer client.Close()
-	_, _ = client.Get(running, bystanderKey) // This only opens the connection.
+// It returns after the time of a round, but only once it was served, so that a slow machine fails no run. It gives up after a minute.
+func standBy(s *site, client *etcd.Client) (result bystanderResult) {
+	patience, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	end := time.Now().Add(*roundTime)
 	time.Sleep(time.Second)
-	for last := time.Now(); running.Err() == nil; time.Sleep(50 * time.Millisecond) {
-		put, err := client.Put(running, bystanderKey, "x")
+	for last := time.Now(); patience.Err() == nil && (result.served == 0 || time.Now().Before(end)); time.Sleep(50 * time.Millisecond) {
+		put, err := client.Put(patience, bystanderKey, "x")
 		if err == nil {
 			s.ledger.record(bystanderKey, put.Header.Revision)
-			_, err = client.Get(running, bystanderKey)
+			_, err = client.Get(patience, bystanderKey)
 		}
 		result.longestWait = max(result.longestWait, time.Since(last))
 		if err != nil {
@@ -142,7 +143,7 @@ func newOutcomes() *outcomes { return &outcomes{counts: map[string]int{}} }
 func (o *outcomes) record(err error) {
 	text := "served"
 	if err != nil {
-		text = fmt.Sprintf("%.110s", numbers.ReplaceAllString(strings.Replace(err.Error(), "rpc error: code = ", "", 1), "N"))
+		text = fmt.Sprintf("%.130s", numbers.ReplaceAllString(strings.Replace(err.Error(), "rpc error: code = ", "", 1), "N"))
 	}
 	o.mutex.Lock()
 	defer o.mutex.Unlock()

@@ -34,7 +34,7 @@ func (c *clients) repeat(count int, call func(caller int) error) {
 		callers.Go(func() {
 			for {
 				err := call(caller)
-				if end, _ := c.running.Deadline(); time.Until(end) < 100*time.Millisecond {
+				if c.running.Err() != nil {
 					return
 				}
 				c.outcomes.record(err)

@@ -58,6 +58,7 @@ var loads = map[string]func(*clients){
 	"leases":         leases,
 	"locks":          locks,
 	"backups":        backups,
+	"range-streams":  rangeStreams,
 
 	"json-reads":   posts(200, "/v3/kv/range", `{"key":%q}`, largeKey),
 	"json-lists":   posts(30, "/v3/kv/range", `{"key":%q,"range_end":%q}`, listPrefix, etcd.GetPrefixRangeEnd(listPrefix)),
@@ -205,6 +206,16 @@ func locks(c *clients) {
 func backups(c *clients) {
 	c.overGrpc(20, 1, func(connection *grpc.ClientConn, _ int) error {
 		stream, err := pb.NewMaintenanceClient(connection).Snapshot(c.running, &pb.SnapshotRequest{})
+		if err != nil {
+			return err
+		}
+		return readAll(stream.Recv)
+	})
+}
+
+func rangeStreams(c *clients) {
+	c.overGrpc(50, 4, func(connection *grpc.ClientConn, _ int) error {
+		stream, err := pb.NewKVClient(connection).RangeStream(c.running, everythingIn(listPrefix))
 		if err != nil {
 			return err
 		}

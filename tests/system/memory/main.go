@@ -22,7 +22,7 @@ var (
 	program   = flag.String("program", "../dist/raftkv", "the executable of RaftKV")
 	limitMiB  = flag.Int("limit", 64, "the memory of each process, in MiB")
 	duration  = flag.Duration("for", 20*time.Minute, "how long rounds are begun")
-	roundTime = flag.Duration("round", 8*time.Second, "how long the loads of a round run")
+	roundTime = flag.Duration("round", 8*time.Second, "how long the loads of a round run at least")
 	seed      = flag.Uint64("seed", 0, "chooses the rounds; the default is random")
 	only      = flag.String("only", "", "rounds to run instead of random ones, such as large-reads@leader+watches@frontend+lag,ranges@follower")
 )
@@ -130,18 +130,23 @@ func (s *site) problemsSoFar() []string {
 	return slices.Clone(s.problems)
 }
 
+// confine gives a process the memory limit, and reports if it ends by itself. The result kills it.
+func (s *site) confine(process *launcher.Process) (kill func()) {
+	undo := must(process.LimitMemory(*limitMiB << 20))
+	process.OnExit = func() { s.report("%s has ended by itself: %v", process.Name, process.Wait()) }
+	return func() {
+		process.Kill()
+		must(0, undo())
+	}
+}
+
 func run(directory string) []string {
 	command := []string{must(filepath.Abs(*program)), "etcd"}
 	s := &site{ledger: newLedger()}
 	s.Cluster = launcher.New(launcher.Config{Command: command, Directory: directory, Prefix: "m", Size: 3, ProbeTimeout: 5 * time.Second})
 	s.frontend = must(s.Frontend(7 * time.Second))
 	for _, process := range s.processes() {
-		undo := must(process.LimitMemory(*limitMiB << 20))
-		defer func() {
-			process.Kill()
-			must(0, undo())
-		}()
-		process.OnExit = func() { s.report("%s has ended by itself: %v", process.Name, process.Wait()) }
+		defer s.confine(process.Process)()
 	}
 	must(0, s.Start())
 	must(0, s.AwaitReady(startTimeout))
@@ -165,7 +170,15 @@ func (s *site) play(r round) error {
 	if err != nil {
 		return err
 	}
-	running, stop := context.WithTimeout(context.Background(), *roundTime)
+	small := must(launcher.Connect([]*launcher.Member{roles[r.loads[0].target]}))
+	defer small.Close()
+	connecting, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	// The bystander connects first, because a load may use up all connections.
+	if _, err := small.Get(connecting, bystanderKey); err != nil {
+		return err
+	}
+	running, stop := context.WithCancel(context.Background())
 	defer stop()
 	var work sync.WaitGroup
 	outcomes := newOutcomes()
@@ -175,10 +188,13 @@ func (s *site) play(r round) error {
 		})
 	}
 	var bystander bystanderResult
-	work.Go(func() { bystander = standBy(running, s, roles[r.loads[0].target]) })
-	stopWatching := s.watchMemory()
+	work.Go(func() {
+		bystander = standBy(s, small)
+		stop()
+	})
+	stopWatching := watchMemory(s.Members[0].Process, s.Members[1].Process, s.Members[2].Process, s.frontend.Process)
 	if r.fault != "" {
-		faults[r.fault](running, roles)
+		faults[r.fault](running, s, roles)
 	}
 	work.Wait()
 	err = s.settle()
@@ -189,14 +205,14 @@ func (s *site) play(r round) error {
 	return err
 }
 
-// watchMemory returns a function that ends the watching, and returns the most anonymous memory of each member and of the frontend.
-func (s *site) watchMemory() (stop func() []int) {
+// watchMemory returns a function that ends the watching, and returns the most anonymous memory of each process.
+func watchMemory(processes ...*launcher.Process) (stop func() []int) {
 	running, cancel := context.WithCancel(context.Background())
 	result := make(chan []int)
 	go func() {
-		peaks := make([]int, len(s.processes()))
+		peaks := make([]int, len(processes))
 		for ; running.Err() == nil; time.Sleep(20 * time.Millisecond) {
-			for at, process := range s.processes() {
+			for at, process := range processes {
 				peaks[at] = max(peaks[at], process.MemoryMB("RssAnon"))
 			}
 		}
