@@ -28,6 +28,11 @@ export class ApplyBacklog {
     this.#node = node;
   }
 
+  /** Whether acknowledgements wait for applying. The leader must know, or it would blame itself for entries that do not arrive. */
+  get isHoldingReplies(): boolean {
+    return this.#heldReplies.length > 0;
+  }
+
   /** Counts the entries of a request that the core has just handled. Returns its reply, which is held if the backlog is too long. */
   holdReplyIfFull(request: AppendEntries, reply: Promise<PeerReply>): Promise<PeerReply> {
     const lastIndex = request.prevLogIndex + request.entries.length;

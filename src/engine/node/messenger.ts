@@ -181,7 +181,7 @@ export class RaftPeerMessenger {
       conflict,
       diskFull,
       cannotCallLeader: selfCheckAsFollower.cannotCallLeaderInTerm(term) || undefined,
-      isWritingSlowly: selfCheckAsFollower.isWritingSlowly || undefined,
+      isWritingSlowly: selfCheckAsFollower.isWritingSlowly || this.applyBacklog.isHoldingReplies || undefined,
       isWatched: this.hasWatchingClients() || undefined,
       electionTimeoutMs: this.#node.raftOptions.electionTimeoutMs,
       roomBytes: isLowOnSpace ? availableBytes : undefined,
