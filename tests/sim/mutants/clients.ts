@@ -79,6 +79,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "stream-limit-never-raised",
+    seed: 2,
     rule: "I3",
     violates: "Convergence",
     what: "A crowded server counts open streams as waiting calls, so its clients keep their further calls.",
@@ -89,6 +90,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "handler-memory-not-released",
+    seed: 1,
     rule: "I3",
     violates: "Bounded queues",
     what: "A call keeps its memory after it has ended, so later calls wait for ever.",
