@@ -332,10 +332,10 @@ function restoreInstructions(
 
 function instructionsForSendingBackup(
   intent: AutoJoinIntent,
-  { archiveCliArguments = ["ARCHIVE"] }: PlatformState,
+  { archiveCliArguments = ["ARCHIVE"], firstOrdinal = 0 }: PlatformState,
   order: string,
 ): string {
-  const { address } = intent.peers.at(0) ?? intent.self;
+  const { address } = intent.peers.at(firstOrdinal) ?? intent.self;
   const flags = [`--to=${address}`, `--order=${order}`, "--tls=/run/raftkv-tls"];
   return `keep ${backupAgentCommand(intent, "exec -it", "snapshot", "restore", ...archiveCliArguments, ...flags)} running until the pods are ready`;
 }

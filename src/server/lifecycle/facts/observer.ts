@@ -27,7 +27,7 @@ import {
   type Platform,
   type PlatformState,
   type PlatformReadOptions,
-  peersInOrdinalRange,
+  desiredPeers,
 } from "../model/platform.ts";
 import type { StartupStep } from "../model/step.ts";
 import { confirmLeadershipAndReadStatus } from "../steps/joining.ts";
@@ -130,7 +130,7 @@ export class StartupFactCollector {
       const view = await readPlatformStateWithTimeout(intent.platform, this.#clock, poll);
       return {
         platformState: view,
-        desiredMembers: peersInOrdinalRange(intent.peers, 0, view.desiredMemberCount),
+        desiredMembers: desiredPeers(intent.peers, view),
         memberLookupFailure: "",
       };
     } catch (error) {

@@ -89,7 +89,7 @@ export function decideForAutoJoin(context: DecisionContext): StartupStep {
 }
 
 function decideWithoutFiles(context: DecisionContext, local: NoFiles): StartupStep {
-  const { intent, survey, clusters, recoveryOrder, recoveryOrderText, self } = context;
+  const { intent, survey, clusters, recoveryOrder, recoveryOrderText } = context;
   if (clusters.length > 0 || survey.platformState?.clusterRecord)
     return decideJoinOrRejoin(context) ?? decideWhenNoLeaderToJoin(context);
   const hasEvidence =
@@ -105,7 +105,7 @@ function decideWithoutFiles(context: DecisionContext, local: NoFiles): StartupSt
   }
   const obstacle = reasonToDelayBootstrap(context);
   if (obstacle !== null) return waitStep(obstacle);
-  if (self.ordinal !== 0) return waitStep("noCluster");
+  if (!isFirstMember(context)) return waitStep("noCluster");
   if (recoveryOrder?.kind === "restore") return { kind: "found", order: recoveryOrder };
   if (!hasEvidence || parseRecoveryOrder(recoveryOrderText)?.kind === "empty")
     return { kind: "found", order: null };
@@ -340,7 +340,7 @@ function decideWhenNoLeaderToJoin(context: DecisionContext): StartupStep {
  * member's job.
  *
  * - A "force" order: the survivor forms a new one-member cluster from its own files.
- * - A "restore" or "empty" order on a platform: the member with ordinal 0 bootstraps a cluster alone.
+ * - A "restore" or "empty" order on a platform: the member with the first ordinal bootstraps a cluster alone.
  * - A "restore" or "empty" order without a platform: all members set their files aside, and bootstrap together.
  *
  * On a platform, a recovery takes two steps. The first creates the new cluster's files. If the order is then still
@@ -360,7 +360,7 @@ function stepForRecoveryOrder(context: DecisionContext): StartupStep | null {
     return isPending ? { kind: "record" } : { kind: "force", isCopy: isFromOtherInstallation(intent, local) };
   }
   if (intent.platform !== null) {
-    if (self.ordinal !== 0) return null;
+    if (!isFirstMember(context)) return null;
     return isPending ? { kind: "record" } : { kind: "found", order: recoveryOrder };
   }
   if (local.kind === "files") return { kind: "putAway" };
@@ -421,4 +421,8 @@ function hasFilesOfOtherCluster(
 
 function isDesiredMember({ survey }: DecisionContext, member: SurveyedMember): boolean {
   return survey.desiredMembers.some(({ address }) => address === member.address);
+}
+
+function isFirstMember({ survey, self }: DecisionContext): boolean {
+  return self.ordinal === (survey.platformState?.firstOrdinal ?? 0);
 }

@@ -54,8 +54,10 @@ export interface PlatformClusterRecord {
 }
 
 export interface PlatformState {
-  /** The desired number of members. The members with ordinals 0 to `desiredMemberCount` - 1 should run. */
+  /** The desired number of members. They have consecutive ordinals, from `firstOrdinal` on. */
   readonly desiredMemberCount: number;
+  /** Default: 0. */
+  readonly firstOrdinal?: number;
   readonly clusterRecord: PlatformClusterRecord | null;
   /** The operator's recovery order (order.ts); "" if there is none. */
   readonly recoveryOrderText: string;
@@ -108,6 +110,14 @@ export function peersInOrdinalRange(
 ): readonly NamedPeer[] {
   const length = Math.min(end - first, MAX_MEMBERS);
   return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
+}
+
+/** Returns the members that the platform asks for. */
+export function desiredPeers(
+  peers: PeerAddressSource,
+  { firstOrdinal = 0, desiredMemberCount }: PlatformState,
+): readonly NamedPeer[] {
+  return peersInOrdinalRange(peers, firstOrdinal, firstOrdinal + desiredMemberCount);
 }
 
 /** Returns the peer called `name`, such as kv-2, if the peers are configured as a matching pattern, such as kv-{n}; else null. */

@@ -146,7 +146,8 @@ function chooseRemedyForLostQuorum({
       ? null
       : { kind: "restore", clusterId: presumedOwnClusterId, lastValidTerm: term || null };
   const voters = votersAmong(members);
-  const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
+  const size =
+    1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0)) - (survey.platformState?.firstOrdinal ?? 0);
   if (size > wantedSize) return { kind: "scale", size };
   // The unreachable members could be a majority that still serves behind a partition. If no peer has reported a
   // configuration, as during a repair, the size of a majority is unknown. In that case, wait even if only one member is
