@@ -13,7 +13,9 @@ const DEFAULT_API_TIMEOUT_MS = 3000;
 const MAX_ERROR_MESSAGE_LENGTH = 400;
 /** As in client-go, a watch lasts five to ten minutes. */
 const MAX_WATCH_DURATION_MS = 600_000;
-const MAX_RETRY_AFTER_MS = 60_000;
+const MAX_WATCH_RETRY_AFTER_MS = 60_000;
+/** After a scale-down, the surplus pods run for only 20 s, and the leader must read the new size well before that. */
+const MAX_CALL_RETRY_AFTER_MS = 5000;
 const USER_AGENT = `raftkv/${RAFTKV_VERSION} (${process.platform}/${process.arch})`;
 
 const NOT_FOUND = 404;
@@ -78,8 +80,11 @@ export function inClusterConnectionSettings(
 export class KubernetesApi {
   readonly #connectionSettings: KubernetesConnectionSettings;
   #failedCallCount = 0;
-  /** The earliest time for the next call, from the last Retry-After header. */
-  #retryAtMs = 0;
+  /**
+   * The earliest time for the next request, from the last Retry-After header. It is kept for each verb and resource,
+   * because the API server can refuse one and serve the others. It refuses only watches while its cache starts.
+   */
+  readonly #retryAtMsByKind = new Map<string, number>();
 
   constructor(access: KubernetesConnectionSettings) {
     this.#connectionSettings = access;
@@ -119,6 +124,7 @@ export class KubernetesApi {
       const response = await this.#sendObeyingRetryAfter({
         method: "GET",
         resource,
+        isWatch: true,
         urlSuffix: `?${query}`,
         signal,
       });
@@ -165,13 +171,16 @@ export class KubernetesApi {
   /** Sends a request, obeying Retry-After. Only a throttled call (429) is retried, because it had no effect. */
   async #sendObeyingRetryAfter(request: ApiRequest): Promise<Response> {
     const endMs = performance.now() + this.#connectionSettings.timeoutMs;
-    while (this.#retryAtMs < endMs) {
-      const waitMs = this.#retryAtMs - performance.now();
+    const kind = `${request.isWatch ? "WATCH" : request.method} ${request.resource}`;
+    const maxPauseMs = request.isWatch ? MAX_WATCH_RETRY_AFTER_MS : MAX_CALL_RETRY_AFTER_MS;
+    const retryAtMs = (): number => this.#retryAtMsByKind.get(kind) ?? 0;
+    while (retryAtMs() < endMs) {
+      const waitMs = retryAtMs() - performance.now();
       if (waitMs > 0) await Bun.sleep(waitMs);
       const response = await this.#send(request);
       const pauseMs = 1000 * Number(response.headers.get("retry-after"));
       if (response.ok || !(pauseMs > 0)) return response;
-      this.#retryAtMs = performance.now() + Math.min(pauseMs, MAX_RETRY_AFTER_MS);
+      this.#retryAtMsByKind.set(kind, performance.now() + Math.min(pauseMs, maxPauseMs));
       if (response.status !== TOO_MANY_REQUESTS) return response;
       await response.body?.cancel();
     }
@@ -232,6 +241,7 @@ function apiCallError(verb: string, resource: Resource, name: string, cause: unk
 interface ApiRequest {
   readonly method: string;
   readonly resource: Resource;
+  readonly isWatch?: boolean;
   /** The path or query that is appended to the collection's URL. */
   readonly urlSuffix: string;
   readonly body?: string;

@@ -28,6 +28,11 @@ function throttleOnce(api: MockApi, status: number, seconds: number): void {
   };
 }
 
+function refuse(api: MockApi, status: number, isRefused: (request: Request) => boolean): void {
+  api.deliver = (response, request) =>
+    isRefused(request) ? new Response("", { status, headers: { "retry-after": "30" } }) : response;
+}
+
 longTest("idle polls make no calls, and see changes of both objects", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
@@ -94,13 +99,47 @@ longTest("a throttled call is repeated after Retry-After", async () => {
   expect(performance.now() - startMs).toBeGreaterThan(990);
 });
 
-test.each([429, 503])("no call is sent during a long Retry-After of status %d", async (status) => {
+longTest.each([429, 503])("no call is sent during a long Retry-After of status %d", async (status) => {
   await using api = await mockApi();
   throttleOnce(api, status, 60);
-  const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 20_000 });
+  const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 2000 });
   await expect(platform.read()).rejects.toThrow();
   await expect(platform.read()).rejects.toThrow("Retry-After");
   expect(api.calls).toHaveLength(1);
+});
+
+longTest("M9 a scale-down is seen in time after a read with a Retry-After of an hour", async () => {
+  await using api = await mockApi();
+  throttleOnce(api, 429, 3600);
+  const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 3000 });
+  const startMs = performance.now();
+  await waitFor("the size is seen", () => platform.read(IDLE));
+  expect(performance.now() - startMs).toBeWithin(4990, 15_000);
+});
+
+longTest.each([429, 503])("M9 a watch that is refused with status %d delays only watches", async (status) => {
+  await using api = await mockApi();
+  refuse(api, status, ({ url }) => url.includes("watch=true"));
+  const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 3000 });
+  // The backoff alone would open each watch again within 2 s.
+  for (let size = 0; size < POLLS; size++) {
+    scale(api, size);
+    expect((await platform.read(IDLE)).desiredMemberCount).toBe(size);
+    await Bun.sleep(150);
+  }
+  expect(api.watchCalls).toBe(2);
+});
+
+longTest("M9 neither a refused write nor a refused read of a pod delays the size", async () => {
+  await using api = await mockApi();
+  refuse(api, 429, ({ method, url }) => method !== "GET" || url.includes("/pods/"));
+  const stuck = { metadata: { name: "kv" }, spec: { replicas: 3 }, status: { replicas: 3 } };
+  api.objects.set("statefulsets/kv", stuck);
+  const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 2000 });
+  expect((await platform.read()).desiredMemberCount).toBe(3);
+  const write = platform.compareAndSwapClusterRecord(null, { clusterId: "a", replaced: [] });
+  await expect(write).rejects.toThrow("Retry-After");
+  expect((await platform.read()).desiredMemberCount).toBe(3);
 });
 
 test("a call names the program", async () => {

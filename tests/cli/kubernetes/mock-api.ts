@@ -52,7 +52,7 @@ export interface MockApi extends AsyncDisposable {
   allowsWatches: boolean;
   watchCalls: number;
   /** Can replace the answer to a call that has taken effect. */
-  deliver: (response: Response) => Response | Promise<Response>;
+  deliver: (response: Response, request: Request) => Response | Promise<Response>;
 }
 
 export async function mockApi(
@@ -93,7 +93,7 @@ export async function mockApi(
     port: 0,
     idleTimeout: 0,
     tls: await createCertificate(ca, { commonName: "api", hosts: [certifiedHost], validityDays: 1 }),
-    fetch: async (request): Promise<Response> => api.deliver(await answer(request)),
+    fetch: async (request): Promise<Response> => api.deliver(await answer(request), request),
   });
   const api: MockApi = {
     access: { host, port: server.port ?? 0, serviceAccountDirectory: directory.path, timeoutMs: 60_000 },
