@@ -7,7 +7,19 @@ import manifest from "../../package.json";
 import { readFlags } from "../../src/cli/etcd/flags.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { needsProgram } from "../needs.ts";
-import { CHART, find, parse, render, renderUpgrade, ROOT, storedSpec, type Manifest } from "./rendering.ts";
+import {
+  CHART,
+  find,
+  liveOf,
+  parse,
+  RECORD,
+  render,
+  renderOver,
+  renderUpgrade,
+  ROOT,
+  storedSpec,
+  type Manifest,
+} from "./rendering.ts";
 
 const VERSION = manifest.version;
 const PLAIN = "auth.client.secureTransport=false";
@@ -289,4 +301,16 @@ longTest("the alerts are those of alerts.yaml, for the metrics of this release",
     );
   const unscoped: unknown = JSON.parse(rules.replaceAll(`{${own}}`, "").replaceAll(`${own},`, ""));
   expect(unscoped).toEqual(Bun.YAML.parse(await Bun.file(`${CHART}/alerts.yaml`).text()));
+});
+
+longTest("an upgrade names the pods from the first ordinal of the StatefulSet", async () => {
+  const set = find(await render(""));
+  const live = liveOf([{ ...set, spec: { ...set.spec, ordinals: { start: 20 } } }]);
+  const { all, notes } = await renderOver({ ...RECORD, ...live }, "recover=a:restore");
+  const backup = JSON.stringify(find(all, "StatefulSet", "raftkv-backup"));
+  expect(backup).toContain("--to=raftkv-20.");
+  expect(backup).toMatch(/--address=raftkv-20\.[^,]+,raftkv-21\.[^,]+,raftkv-22\./);
+  expect(JSON.stringify(find(all, "Role"))).toContain('"raftkv-34"');
+  expect(notes).toContain("exec raftkv-20 ");
+  expect(JSON.stringify(all) + notes).not.toMatch(/raftkv-0\b/);
 });

@@ -41,7 +41,7 @@ export interface ApiObject {
     readonly labels?: StringMap;
     readonly deletionTimestamp?: string;
   };
-  readonly spec?: { readonly replicas?: number };
+  readonly spec?: { readonly replicas?: number; readonly ordinals?: { readonly start?: number } };
   readonly status?: {
     readonly replicas?: number;
     readonly readyReplicas?: number;

@@ -50,6 +50,7 @@ export function statefulSetPlatform(
     const archive = annotations["raftkv/archive"];
     return {
       desiredMemberCount: wantedSize,
+      firstOrdinal: set.spec?.ordinals?.start ?? 0,
       clusterRecord: record && clusterRecordFromConfigMap(record),
       recoveryOrderText: annotations["raftkv/recover"] ?? "",
       outdatedPodNames: outdated,

@@ -35,9 +35,10 @@ export class StuckRolloutDetector {
     )
       return this.#cachedOutdatedPods.pods;
     const length = Math.min(spec?.replicas ?? 0, MAX_MEMBERS);
+    const first = spec?.ordinals?.start ?? 0;
     const found = await Promise.all(
-      Array.from({ length }, (_, ordinal) =>
-        this.#api.get("pods", `${name}-${ordinal}`).catch(nullIfRaftKvError),
+      Array.from({ length }, (_, at) =>
+        this.#api.get("pods", `${name}-${first + at}`).catch(nullIfRaftKvError),
       ),
     );
     const pods = found

@@ -11,7 +11,7 @@ import { findMemberById, votersOf } from "../../engine/raft/configuration.ts";
 import { probeAll } from "../../net/probe.ts";
 import type { MemberComponents } from "../options.ts";
 import { writeMembershipRecord, type StateLocation } from "../lifecycle/facts/own-files.ts";
-import type { AutoJoinSettings, PlatformState } from "../lifecycle/model/platform.ts";
+import { type AutoJoinSettings, type PlatformState, desiredPeers } from "../lifecycle/model/platform.ts";
 import {
   shouldBeRemoved,
   isBeyondDesiredSize,
@@ -66,6 +66,7 @@ export class ClusterResizer {
   #admitClientsIfRemovalCancelled: (() => void) | null = null;
   /** The last desired size read from the platform, and when it was first seen. */
   #lastChangeOfDesiredSize: { readonly wanted: number; readonly sinceMs: number } | null = null;
+  #firstOrdinal = 0;
   #isPlatformDown = false;
   #tooFewVotersWarningDueAtMs: number | null = null;
 
@@ -138,9 +139,9 @@ export class ClusterResizer {
 
   #scaleDownStillNeedsThisMember(): boolean {
     const size = this.#lastChangeOfDesiredSize?.wanted ?? null;
-    const { peers, self } = this.#autoJoinSettings;
+    const { self } = this.#autoJoinSettings;
     const { configurationIndex, commitIndex } = this.#node.status();
-    if (!isBeyondDesiredSize({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
+    if (!isBeyondDesiredSize({ ordinal: this.#relativeOrdinalOf(self.address) }, size)) return false;
     return (
       configurationIndex > commitIndex ||
       this.#membersForResize().some((member) => shouldBeRemoved(member, size))
@@ -164,7 +165,10 @@ export class ClusterResizer {
         reason,
       });
     this.#isPlatformDown = wanted === null;
-    if (wanted === null || wanted === this.#lastChangeOfDesiredSize?.wanted) return;
+    const first = view?.firstOrdinal ?? 0;
+    const isUnchanged = wanted === this.#lastChangeOfDesiredSize?.wanted && first === this.#firstOrdinal;
+    if (wanted === null || isUnchanged) return;
+    this.#firstOrdinal = first;
     this.#lastChangeOfDesiredSize = { wanted, sinceMs: this.#clock.nowMs() };
     if (
       this.#membersForResize().some(
@@ -263,7 +267,9 @@ export class ClusterResizer {
       STATUS_TIMEOUT_MS,
     );
     const unstarted = this.#members.listUnstarted();
-    const members = Array.from(listed, (member, at) => {
+    const view = await this.#refreshPlatformState();
+    // List the members again, because the first ordinal may just have changed.
+    const members = Array.from(this.#membersForResize(), (member, at) => {
       const status = statuses[at];
       const keepsUp =
         status?.abstains === false &&
@@ -274,7 +280,6 @@ export class ClusterResizer {
         isCaughtUp: member.id === id || (keepsUp && findMemberById(unstarted, member.id) === null),
       };
     });
-    const view = await this.#refreshPlatformState();
     const change = nextResize(members, id, this.#desiredSizeOf(view));
     // With three voters, writes can commit without the member that bootstrapped the cluster. An old copy of that
     // member's files lists it as the only voter, so a start from the copy would lose those writes. So before promoting
@@ -302,11 +307,16 @@ export class ClusterResizer {
    * fill it in.
    */
   #membersForResize(): readonly MemberResizeStatus[] {
-    const { peers, platform } = this.#autoJoinSettings;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
-      const ordinal = platform === null ? null : peers.ordinalOf(address);
+      const ordinal = this.#relativeOrdinalOf(address);
       return { id, ordinal, voter, mayBeAutoPromoted: isSelfJoined || ordinal !== null, isCaughtUp: true };
     });
+  }
+
+  #relativeOrdinalOf(address: string): number | null {
+    const { peers, platform } = this.#autoJoinSettings;
+    const ordinal = platform === null ? null : peers.ordinalOf(address);
+    return ordinal === null ? null : ordinal - this.#firstOrdinal;
   }
 }
 
@@ -322,11 +332,8 @@ export async function reasonToRefuseNewMember(
   if (intent.kind === "manual")
     return 'it runs without --auto-join: add the member with "etcdctl member add"';
   if (intent.platform === null) return null;
-  const { desiredMemberCount, clusterRecord } = await readPlatformStateWithTimeout(
-    intent.platform,
-    system.clock,
-  );
-  if (clusterRecord?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;
-  const isWanted = (intent.peers.ordinalOf(address) ?? Infinity) < desiredMemberCount;
-  return isWanted ? null : `${address} is not among the ${desiredMemberCount} wanted members`;
+  const view = await readPlatformStateWithTimeout(intent.platform, system.clock);
+  if (view.clusterRecord?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;
+  const isWanted = desiredPeers(intent.peers, view).some((peer) => peer.address === address);
+  return isWanted ? null : `${address} is not among the ${view.desiredMemberCount} wanted members`;
 }

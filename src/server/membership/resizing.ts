@@ -9,7 +9,10 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 
 export interface MemberResizeStatus {
   readonly id: MemberId;
-  /** The member's pod ordinal; null if the platform did not start it, in which case it is never removed. */
+  /**
+   * The member's pod ordinal, minus the platform's first ordinal. It is null if the platform did not start the member,
+   * which is then never removed.
+   */
   readonly ordinal: number | null;
   readonly voter: boolean;
   /** Whether the member is promoted automatically. */
@@ -29,14 +32,14 @@ export interface ResizeAction {
 type MemberOrdinalAndRole = Pick<MemberResizeStatus, "ordinal" | "voter">;
 
 /**
- * Returns whether a member's pod ordinal is beyond the desired cluster size. Scaling to 0 only stops the cluster, and
+ * Returns whether a member's pod ordinal is outside the desired range. Scaling to 0 only stops the cluster, and
  * removes no member.
  */
 export function isBeyondDesiredSize(
   { ordinal }: Pick<MemberOrdinalAndRole, "ordinal">,
   size: DesiredMemberCount,
 ): boolean {
-  return size !== null && size > 0 && ordinal !== null && ordinal >= size;
+  return size !== null && size > 0 && ordinal !== null && (ordinal < 0 || ordinal >= size);
 }
 
 /** Returns whether a member should be removed. Voters with ordinals 0 to 2 are kept, however small the desired size is. */

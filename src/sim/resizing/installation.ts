@@ -132,9 +132,10 @@ export class StatefulSetInstallation {
    * again has the same address but a new id.
    */
   #checkNoNeedlessRemoval(before: ServerStatus, after: ServerStatus): void {
+    const { firstOrdinal } = this.statefulSet.platform;
     for (const { host, address } of this.site.machines.slice(
-      0,
-      Math.max(3, this.statefulSet.minReplicasSeen),
+      firstOrdinal,
+      firstOrdinal + Math.max(3, this.statefulSet.minReplicasSeen),
     )) {
       const voter = before.members.find((member) => member.voter && member.address === address);
       const isKept = voter === undefined || after.members.some(({ id }) => id === voter.id);

@@ -8,6 +8,7 @@ const CALL_TIMEOUT_MS = 1000;
 
 export class SimPlatform {
   desiredMemberCount = 0;
+  firstOrdinal = 0;
   recoveryOrder = "";
   clusterRecord: PlatformClusterRecord | null = null;
   isDown = false;
@@ -27,8 +28,8 @@ export class SimPlatform {
     return {
       read: () =>
         this.#call(clock, () => {
-          const { desiredMemberCount, clusterRecord, recoveryOrder } = this;
-          return { desiredMemberCount, clusterRecord, recoveryOrderText: recoveryOrder };
+          const { desiredMemberCount, firstOrdinal, clusterRecord, recoveryOrder } = this;
+          return { desiredMemberCount, firstOrdinal, clusterRecord, recoveryOrderText: recoveryOrder };
         }),
       compareAndSwapClusterRecord: (former, next) =>
         this.#call(clock, () => this.#compareAndSwap(former, next)),

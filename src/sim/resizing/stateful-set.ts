@@ -68,7 +68,8 @@ export class StatefulSet {
   }
 
   get pods(): readonly SimMachine[] {
-    return this.#site.machines.slice(0, this.platform.desiredMemberCount);
+    const { firstOrdinal, desiredMemberCount } = this.platform;
+    return this.#site.machines.slice(firstOrdinal, firstOrdinal + desiredMemberCount);
   }
 
   randomPod(): SimMachine {
@@ -85,7 +86,16 @@ export class StatefulSet {
     await Promise.all(unwanted.map((pod) => this.delete(pod)));
   }
 
-  /** Stops a pod, and resolves when it has exited. It is recreated if its ordinal is below the replica count. */
+  /** Sets `spec.ordinals.start`. Resolves when any surplus pods have exited. */
+  async startOrdinalsAt(firstOrdinal: number): Promise<void> {
+    this.#site.traceOperatorAction(`starts the ordinals at ${firstOrdinal}`);
+    const former = this.pods;
+    this.platform.firstOrdinal = firstOrdinal;
+    for (const pod of this.pods) this.#startSoon(pod);
+    await Promise.all(former.filter((pod) => !this.pods.includes(pod)).map((pod) => this.delete(pod)));
+  }
+
+  /** Stops a pod, and resolves when it has exited. It is recreated if it is still one of `pods`. */
   async delete(pod: SimMachine): Promise<void> {
     if (this.#terminatingPods.has(pod)) return;
     this.#terminatingPods.add(pod);

@@ -35,6 +35,21 @@ test("each read has the present size and order", async () => {
   await expect(platform.read()).rejects.toMatchObject(unavailable("no StatefulSet kv"));
 });
 
+test("the pods are counted from the first ordinal of the StatefulSet", async () => {
+  await using api = await mockApi();
+  api.objects.set("statefulsets/kv", {
+    metadata: { name: "kv" },
+    spec: { replicas: 2, ordinals: { start: 1 } },
+    status: { replicas: 2, updateRevision: "new" },
+  });
+  for (const name of ["kv-0", "kv-1", "kv-2"]) api.objects.set(`pods/${name}`, { metadata: { name } });
+  expect(await statefulSetPlatform("kv", api.access).read()).toMatchObject({
+    desiredMemberCount: 2,
+    firstOrdinal: 1,
+    outdatedPodNames: ["kv-1", "kv-2"],
+  });
+});
+
 longTest("only a swap from the present record succeeds", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);

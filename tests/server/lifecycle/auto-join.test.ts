@@ -75,6 +75,38 @@ story("M9: from 7 to 3, the pods vote after SIGTERM until they are removed, also
   await it.awaitDesiredSize();
 });
 
+story("M7, M9: a StatefulSet whose ordinals start at 1 gets its voters, grows and shrinks", async (it) => {
+  await it.statefulSet.startOrdinalsAt(1);
+  await it.resize(3, 5, 3);
+});
+
+story("M9: the members follow a change of the first ordinal", async (it) => {
+  await it.resize(3);
+  for (const firstOrdinal of [1, 3, 2, 0]) {
+    await it.statefulSet.startOrdinalsAt(firstOrdinal);
+    await it.awaitDesiredSize();
+  }
+});
+
+story("M9: a first ordinal that leaves out the only voter is mended by setting it back", async (it) => {
+  await it.resize(1);
+  await it.statefulSet.startOrdinalsAt(1);
+  await it.site.sleep(30_000);
+  expect(await it.clients.put(it.pod(1))).toBe(false);
+  await it.statefulSet.startOrdinalsAt(0);
+  await it.awaitDesiredSize();
+});
+
+story("M9: a first ordinal that leaves out all voters loses no write", async (it) => {
+  await it.resize(3, 0);
+  await it.statefulSet.startOrdinalsAt(4);
+  await it.statefulSet.scale(3);
+  await it.site.sleep(60_000);
+  expect(await it.clients.put(it.pod(4))).toBe(false);
+  await it.statefulSet.startOrdinalsAt(0);
+  await it.awaitDesiredSize();
+});
+
 story("M9: SIGTERM and silence remove no wanted member, and it stops at once", async (it) => {
   await it.resize(5);
   const startMs = it.site.clock.nowMs();

@@ -13,9 +13,15 @@
 {{ include "raftkv.name" . }}-{{ .Values.fromManifests | ternary "peers" "headless" }}
 {{- end }}
 
-{{/* Returns the names of the members at the largest size, as JSON. */}}
+{{/* Returns the names of the members at the largest size, as JSON. The chart never sets spec.ordinals, but a patch may. */}}
 {{- define "raftkv.podNames" -}}
-[{{ range $n := until 15 }}{{ if $n }}, {{ end }}"{{ include "raftkv.name" $ }}-{{ $n }}"{{ end }}]
+{{- $name := include "raftkv.name" . -}}
+{{- $first := dig "spec" "ordinals" "start" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+[{{ range $n := until 15 }}{{ if $n }}, {{ end }}"{{ $name }}-{{ add $first $n }}"{{ end }}]
+{{- end }}
+
+{{- define "raftkv.firstPod" -}}
+{{ include "raftkv.podNames" . | fromJsonArray | first }}
 {{- end }}
 
 {{/* A member's host name is POD.DOMAIN. */}}
@@ -93,8 +99,8 @@ What the agents call. At the peer port, the members' certificate has all rights,
 The first three pods are the last ones to be removed.
 */}}
 {{- define "raftkv.agentAddresses" -}}
-{{- range $n := until 3 -}}
-{{ if $n }},{{ end }}{{ include "raftkv.name" $ }}-{{ $n }}.{{ include "raftkv.domain" $ }}:2380
+{{- range $n, $pod := slice (include "raftkv.podNames" . | fromJsonArray) 0 3 -}}
+{{ if $n }},{{ end }}{{ $pod }}.{{ include "raftkv.domain" $ }}:2380
 {{- end -}}
 {{- end }}
 

@@ -53,7 +53,7 @@ volumes:
   command: [raftkv, snapshot, restore]
   args:
     - {{ quote $source }}
-    - --to={{ include "raftkv.name" $root }}-0.{{ include "raftkv.domain" $root }}:2380
+    - --to={{ include "raftkv.firstPod" $root }}.{{ include "raftkv.domain" $root }}:2380
     - {{ print "--order=" $root.Values.recover | quote }}
     - --tls=/run/raftkv-tls
     {{- if $root.Values.backup.keySecret }}

@@ -21,7 +21,7 @@ const BACKUP_OFFER_INTERVAL_MS = 2000;
 const BACKUP_RESEND_DELAY_MS = 15_000;
 
 export interface BackupUploadOptions {
-  /** The peer address of the member that restores the backup, which is the one with ordinal 0. */
+  /** The peer address of the member that restores the backup, which is the one with the first ordinal. */
   readonly receiverAddress: string;
   readonly dialer: Dialer;
   /**
