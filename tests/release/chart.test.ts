@@ -314,3 +314,24 @@ longTest("an upgrade names the pods from the first ordinal of the StatefulSet", 
   expect(notes).toContain("exec raftkv-20 ");
   expect(JSON.stringify(all) + notes).not.toMatch(/raftkv-0\b/);
 });
+
+longTest.each([
+  ["", "fullnameOverride=kv", "rename the StatefulSet raftkv to kv"],
+  ["", "nameOverride=etcd", "rename the StatefulSet raftkv to raftkv-etcd"],
+  ["fullnameOverride=kv", "", "rename the StatefulSet kv to raftkv"],
+  ["fullnameOverride=kv", "fullnameOverride=kv,nameOverride=other", "set nameOverride=raftkv"],
+])("an upgrade from %p to %p is refused", async (before, values, why) => {
+  await expect(renderOver(liveOf(await render(before)), values, "--is-upgrade")).rejects.toThrow(why);
+});
+
+longTest("an upgrade creates its StatefulSet beside those of other releases and subcharts", async () => {
+  const installed = await render("fullnameOverride=kv");
+  const set = JSON.stringify(find(installed, "StatefulSet", "kv"));
+  const others: readonly Manifest[] = [
+    find(installed, "StatefulSet", "kv-backup"),
+    JSON.parse(set.replaceAll('instance":"raftkv"', 'instance":"other"')),
+    JSON.parse(set.replace('"name":"kv"', '"name":"sub"').replace('prefix":""', 'prefix":"sub."')),
+    { kind: "StatefulSet", metadata: { name: "bare" } },
+  ];
+  expect(find((await renderOver(liveOf(others), "", "--is-upgrade")).all).spec["replicas"]).toBe(3);
+});

@@ -68,6 +68,13 @@ describe.each(["0.5", "0.6"] as const)("release %s", (release) => {
     expect(pathsOf(schema).filter((path) => !files.some((values) => hasPath(values, path)))).toEqual([]);
   });
 
+  longTest("an upgrade that renames the StatefulSet is refused", async () => {
+    await using released = await temporaryDirectory();
+    await $`git archive ${CHARTS[release]} | tar -x -C ${released.path}`.cwd(ROOT);
+    const upgrade = renderUpgrade(await render("", released.path), 3, "fullnameOverride=kv");
+    await expect(upgrade).rejects.toThrow("fullnameOverride=raftkv");
+  });
+
   longTest.each([
     ["no", ""],
     ["no", "persistence.enabled=false,backup.enabled=false,replicaCount=1,podAntiAffinityPreset="],

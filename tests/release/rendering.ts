@@ -57,8 +57,15 @@ export async function renderOver(
 ): Promise<{ readonly all: readonly Manifest[]; readonly notes: string }> {
   await using directory = await temporaryDirectory();
   await cp(CHART, directory.path, { recursive: true });
-  await Bun.write(`${directory.path}/live.json`, JSON.stringify(live));
-  const lookup = /lookup "\S+" "(\w+)" (\S*)\.Release\.Namespace (\([^()]*\)|[$.\w]+)/g;
+  // A lookup without a name returns a list.
+  const sets = Object.entries(live).flatMap(([key, object]) =>
+    key.startsWith("StatefulSet/") ? [object] : [],
+  );
+  await Bun.write(
+    `${directory.path}/live.json`,
+    JSON.stringify({ ...live, "StatefulSet/": { items: sets } }),
+  );
+  const lookup = /lookup "\S+" "(\w+)" (\S*)\.Release\.Namespace (\([^()]*\)|[$.\w]+|"")/g;
   for (const path of new Bun.Glob("templates/*").scanSync({ cwd: directory.path, absolute: true })) {
     const text = await Bun.file(path).text();
     await Bun.write(
@@ -84,7 +91,7 @@ export async function renderUpgrade(
 ): Promise<readonly Manifest[]> {
   const set = find(installed);
   const live = liveOf([...installed, { ...set, spec: { ...set.spec, replicas } }]);
-  return (await renderOver({ ...RECORD, ...live }, values, ...flags)).all;
+  return (await renderOver({ ...RECORD, ...live }, values, "--is-upgrade", ...flags)).all;
 }
 
 /** Returns the spec with the type that the API server adds to each claim template. */

@@ -22,7 +22,7 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# NAME below is fullnameOverride, or RELEASE-raftkv, or RELEASE if that contains "raftkv".
+# NAME below is fullnameOverride, or RELEASE-raftkv, or RELEASE if that contains "raftkv". An upgrade cannot change it.
 nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local

@@ -39,6 +39,7 @@
 {{/* Checks an installation that has no StatefulSet yet. */}}
 {{- define "raftkv.checkInstall" -}}
 {{- $name := include "raftkv.name" . -}}
+{{- if .Release.IsUpgrade }}{{ include "raftkv.checkRename" . }}{{ end -}}
 {{- range include "raftkv.unknownSecurityFields" . | fromJsonArray -}}
   {{- fail (printf "podSecurityContext.%s is no field of a pod's securityContext" .) -}}
 {{- end -}}
@@ -63,12 +64,34 @@
 {{- end -}}
 {{- end }}
 
+{{/*
+Refuses an upgrade if the members' StatefulSet exists under another name. Helm would delete it, and the new pods would get new claims.
+A release can have this chart as several subcharts, which differ in the prefix of their values.
+*/}}
+{{- define "raftkv.checkRename" -}}
+{{- $prefix := include "raftkv.valuesPrefix" . -}}
+{{- range get (lookup "apps/v1" "StatefulSet" .Release.Namespace "") "items" | default list -}}
+  {{- $isOfRelease := eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" .) $.Release.Name -}}
+  {{- if and $isOfRelease (eq (dig "metadata" "annotations" "raftkv/values-prefix" "none" .) $prefix) -}}
+    {{- fail (cat
+      (printf "this upgrade would rename the StatefulSet %s to %s, which replaces its pods with empty ones." .metadata.name (include "raftkv.name" $))
+      (printf "Keep the earlier nameOverride and fullnameOverride, or set %sfullnameOverride=%s." $prefix .metadata.name)
+      "For another name, restore the backup into a new installation") -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* Takes a list of the context and the StatefulSet that exists. */}}
 {{- define "raftkv.checkChange" -}}
 {{- $root := first . -}}
 {{- $live := last . -}}
 {{- if ne $live.spec.serviceName (include "raftkv.headless" $root) -}}
   {{- fail (printf "the StatefulSet has the Service %s, which cannot change: a cluster from kubernetes.yaml needs the values of adopt.yaml" $live.spec.serviceName) -}}
+{{- end -}}
+{{- /* Kubernetes refuses another selector, but only after Helm has changed the Services, which then select no pod. */ -}}
+{{- $app := dig "spec" "selector" "matchLabels" "app.kubernetes.io/name" "" $live -}}
+{{- if and $app (ne $app (include "raftkv.app" $root)) -}}
+  {{- fail (printf "the StatefulSet selects its pods by the name %s, which cannot change: set %snameOverride=%s" $app (include "raftkv.valuesPrefix" $root) $app) -}}
 {{- end -}}
 {{- end }}
 

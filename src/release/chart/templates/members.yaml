@@ -14,7 +14,7 @@ kind: StatefulSet
     raftkv/recover-value: {{ quote .Values.recover }}
     {{- end }}
     raftkv/archive: {{ include "raftkv.archiveArguments" . | quote }}
-    {{- /* Only members of release 0.5 read these two. */}}
+    {{- /* Members of release 0.5 read these two. "raftkv.checkRename" reads the second. */}}
     raftkv/upgrade-command: {{ include "raftkv.upgradeCommand" . | quote }}
     raftkv/values-prefix: {{ include "raftkv.valuesPrefix" . | quote }}
     raftkv/replica-count: {{ quote .Values.replicaCount }}

@@ -1,5 +1,5 @@
 /** An installation without any value, and later ones over what it has left. */
-import { equal, match, ok } from "node:assert/strict";
+import { equal, match, ok, rejects } from "node:assert/strict";
 import manifest from "../../../../package.json";
 import { connect } from "../../../../src/sdk/index.ts";
 import { podNames, type Installation } from "../installation.ts";
@@ -35,6 +35,10 @@ export async function tryReinstalling(cluster: Installation, steps: Steps): Prom
     await cluster.settled(3);
     await using client = await slowly("the client connects", () => connect(cluster.target));
     await archived(cluster, (await client.put("key", "kept")).revision);
+  });
+  await steps.run("an upgrade that renames the StatefulSet is refused", async () => {
+    const upgrade = ["upgrade", "raftkv", "./chart", "-n", namespace.name, "--set=fullnameOverride=kv"];
+    await rejects(run("helm", ...upgrade), /rename the StatefulSet raftkv to kv/);
   });
   await steps.run("none:restore from a claim, over a left record", async () => {
     await uninstall(cluster);
