@@ -4,7 +4,12 @@
  */
 import { MIN_VERSION_FOR_INCARNATIONS, clusterVersionOrDefault } from "../engine/kv/cluster-version.ts";
 import { majority } from "../engine/raft/quorum.ts";
-import { quotedCommand, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
+import {
+  offlineCommandText,
+  quotedCommand,
+  raftkvCommandText,
+  type SuggestedConnectionFlags,
+} from "./command-text.ts";
 import { connectFailureSentence, connectFailureAdvice, hasDnsTlsOrAddressFault } from "./connections.ts";
 import { createLabelerShowingIds, parenthesizedMemberName, type MemberLabeler } from "./naming.ts";
 import type { MemberStatus, ServerStatus } from "../../proto/raft.ts";
@@ -208,7 +213,7 @@ function damagedMembersAdvice(
   const waiting = members.filter(({ waitsFor, supervised }) => waitsFor && !supervised).map(({ id }) => id);
   if (waiting.length === 0 || survivor?.lastLogTerm === undefined) return "";
   const end = `term ${survivor.lastLogTerm}, index ${survivor.lastLogIndex}`;
-  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.shortLabelFor(waiting, " or ")}, force that one instead. `;
+  return `But if ${offlineCommandText("inspect")} shows a survivor beyond ${end} in the directory of ${naming.shortLabelFor(waiting, " or ")}, force that one instead. `;
 }
 
 /** Returns advice for a member with damaged files, in case no other member can supply the data. */
@@ -220,7 +225,7 @@ export function damagedFilesAdvice(stateDirectory: string, stateFile: string): s
 }
 
 export function salvageAdvice(stateFile: string): string {
-  const salvage = quotedCommand("raftkv", "salvage", stateFile, "salvaged.jsonl");
+  const salvage = offlineCommandText("salvage", stateFile, "salvaged.jsonl");
   return `As a last resort, ${salvage} exports the keys that it can still read, without users and history`;
 }
 

@@ -2,7 +2,14 @@
  * Builds warnings and notes about a member's past incidents (server/recording/incidents.ts). The caller puts the
  * member's name before each text.
  */
-import { quotedCommand, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
+import {
+  kubectlCommandText,
+  offlineBackupCommand,
+  podNameAt,
+  quotedCommand,
+  raftkvCommandText,
+  type SuggestedConnectionFlags,
+} from "./command-text.ts";
 import type { ServerStatus } from "../../proto/raft.ts";
 
 /** This many crashes in a day cause a warning. Fewer may be just a power cut and a reboot. */
@@ -26,6 +33,7 @@ type IncidentWarning = readonly [
 export function incidentWarnings(
   server: ServerStatus,
   flags: SuggestedConnectionFlags,
+  address: string = "",
 ): readonly IncidentWarning[] {
   const {
     ignoresRestore,
@@ -58,8 +66,7 @@ export function incidentWarnings(
   for (const path of setAsideWrites?.split("\n") ?? [])
     warnings.push([
       "writesSetAside",
-      `keeps old files that may have acknowledged writes which the cluster lacks. On its machine, save them with ${backupCommandForSetAsideDir(server, path)}, ` +
-        `or copy that directory if it is damaged. Then discard them with ${quotedCommand("rm", "-r", path)}.`,
+      `keeps old files that may have acknowledged writes which the cluster lacks. ${setAsideDirAdvice(server, address, path)}`,
     ]);
   const relation = hasRival ? "shares a former history with it" : "lists a member at its address";
   if (claimedBy)
@@ -83,15 +90,19 @@ export function incidentNotes(server: ServerStatus, flags: SuggestedConnectionFl
   ];
 }
 
-/** Returns the command that backs up a set-aside directory. Each directory gets its own output file, so none is overwritten. */
-function backupCommandForSetAsideDir({ id }: ServerStatus, path: string): string {
-  return quotedCommand(
-    "raftkv",
-    "snapshot",
-    "save",
-    `${path.split("/").at(-1)}-of-${id}.backup`,
-    "--data-dir",
-    path,
+/** Returns how to back up and discard a set-aside directory. Each directory gets its own output file, so none is overwritten. */
+function setAsideDirAdvice({ id }: ServerStatus, address: string, path: string): string {
+  const copy = `${path.split("/").at(-1)}-of-${id}`;
+  const pod = podNameAt(address);
+  if (pod === null)
+    return (
+      `On its machine, save them with ${offlineBackupCommand(path, `${copy}.backup`)}, ` +
+      `or copy that directory if it is damaged. Then discard them with ${quotedCommand("rm", "-r", path)}.`
+    );
+  const save = quotedCommand("raftkv", "snapshot", "save", `${copy}.backup`, "--data-dir", copy);
+  return (
+    `Saving them takes as much memory as a member, so copy them out of its pod with ${kubectlCommandText(address, "cp", `${pod}:${path}`, copy)}. ` +
+    `Run ${save}, or keep the copy if it is damaged. Then discard them with ${kubectlCommandText(address, "exec", pod, "--", "rm", "-r", path)}.`
   );
 }
 

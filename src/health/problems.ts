@@ -188,7 +188,7 @@ export function clusterProblems(
       ...resourceWarnings(server).map(([kind, text]) =>
         problem(kind, id, `${naming.labelAtSentenceStart(id)} ${text}`),
       ),
-      ...incidentWarnings(server, flags).map(([kind, text]) =>
+      ...incidentWarnings(server, flags, address).map(([kind, text]) =>
         problem(kind, id, `${naming.labelAtSentenceStart(id)} ${text}`),
       ),
       ...clockWarnings(server, servers, callerMs).map((text) =>

@@ -102,3 +102,19 @@ test.each<[Partial<ServerStatus>, boolean]>([
 ])("whether a server with %j hangs is %j", (parts, expected) => {
   expect(isNotServing(serverProblems(serverStatus(parts)))).toBe(expected);
 });
+
+function setAsideAdviceAt(address: string): string | undefined {
+  const [member] = members(vitals({ setAsideWrites: "/data/set-aside-1" }));
+  return clusterProblems(member ? [{ ...member, address }] : [])[0]?.text;
+}
+
+test("set-aside files are saved outside the pod of their member", () => {
+  expect(setAsideAdviceAt("kv-2.kv-headless.storage.svc:2380")?.match(/"[^"]+"/g)).toEqual([
+    '"kubectl cp -n storage kv-2:/data/set-aside-1 set-aside-1-of-0"',
+    '"raftkv snapshot save set-aside-1-of-0.backup --data-dir set-aside-1-of-0"',
+    '"kubectl exec -n storage kv-2 -- rm -r /data/set-aside-1"',
+  ]);
+  expect(setAsideAdviceAt("db.eu.example.com:2380")).toContain(
+    '--data-dir /data/set-aside-1" (if the member has a container',
+  );
+});
