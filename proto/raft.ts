@@ -539,6 +539,7 @@ export interface Vitals {
   readonly lostEnds?: string;
   readonly lossyStart?: string;
   readonly hasRival?: boolean;
+  readonly needsThirdMember?: boolean;
 }
 
 export interface LongIds {

@@ -67,6 +67,7 @@ const PROBLEM_KINDS = {
   backupSilent: { severity: "warning", title: "No backup agent" },
   backupBehind: { severity: "warning", title: "Backup behind" },
   unreachable: { severity: "warning", title: "Degraded" },
+  needsThirdMember: { severity: "warning", title: "Degraded" },
   cutOff: { severity: "warning", title: "Degraded" },
   catchingUp: { severity: "warning", title: "Degraded" },
   behind: { severity: "warning", title: "Degraded" },
@@ -133,6 +134,13 @@ export const NO_LEADER_PROBLEM: Problem = problem(
   "noLeader",
   null,
   "There is no leader, so writes wait for an election.",
+);
+
+const THIRD_MEMBER_PROBLEM: Problem = problem(
+  "needsThirdMember",
+  null,
+  "The cluster has one voter, so a write may be on one disk only. Its learner is not promoted, because two voters would tolerate no failure either. " +
+    "Start a third member with --auto-join, or find out why its pod does not run. Both then become voters.",
 );
 
 /** Returns the problems that affect the clients of this one server. */
@@ -204,6 +212,9 @@ export function clusterProblems(
     ...(leaderId === null ? [noLeaderProblem(situation, naming)] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, naming, situation)),
     ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [prefixQuotaProblem(flags)] : []),
+    ...(servers.some(({ id, vitals }) => id === leaderId && vitals?.needsThirdMember)
+      ? [THIRD_MEMBER_PROBLEM]
+      : []),
     ...mergeArchiveStatuses(members)
       .flatMap((archive) => archiveWarnings(archive, flags))
       .map(([kind, text]) => problem(kind, null, text)),

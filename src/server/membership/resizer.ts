@@ -16,6 +16,7 @@ import {
   shouldBeRemoved,
   isBeyondDesiredSize,
   mayServeClients,
+  needsThirdMember,
   nextResize,
   type MemberResizeStatus,
   type DesiredMemberCount,
@@ -115,7 +116,9 @@ export class ClusterResizer {
         await this.#saveConfigurationIndexOnPlatform(platformState).catch(nullIfRaftKvError);
       while (await this.#tryNextResizeStep());
     }
-    await this.#admitOrRefuseClients(this.#desiredSizeOf(platformState));
+    const size = this.#desiredSizeOf(platformState);
+    this.#memberComponents.incidents.needsThirdMember = needsThirdMember(this.#membersForResize(), size);
+    await this.#admitOrRefuseClients(size);
   }
 
   /**

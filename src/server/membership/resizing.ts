@@ -75,6 +75,12 @@ export function nextResize(
   return successor === undefined ? null : { kind: "transfer", id: successor.id };
 }
 
+/** Returns whether a learner waits for a third member, without which `nextResize` does not promote it. */
+export function needsThirdMember(members: readonly MemberResizeStatus[], size: DesiredMemberCount): boolean {
+  const counted = members.filter(({ voter, mayBeAutoPromoted }) => voter || mayBeAutoPromoted);
+  return (size ?? 0) >= MIN_VOTERS_FOR_REJOIN && counted.length === 2 && counted.some(({ voter }) => !voter);
+}
+
 /**
  * Returns whether a new member may begin to serve clients. If the platform wants three or more members, this member
  * must be one of at least three voters, so that even the first writes survive a failure.

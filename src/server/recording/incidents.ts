@@ -49,6 +49,7 @@ export class IncidentTracker {
   /** The last recovery order that this member has permanently refused because the cluster still worked; "" if there is none. */
   invalidatedRecoveryOrderText = "";
   forceNewClusterMarkerPath = "";
+  needsThirdMember = false;
   readonly #journal: Journal;
   readonly #system: Pick<OperatingSystem, "clock" | "nowEpochMs">;
   /** The wall-clock times of the crashes since the last clean stop. */
@@ -123,6 +124,7 @@ export class IncidentTracker {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
       ...(this.invalidatedRecoveryOrderText !== "" && { refusedOrder: this.invalidatedRecoveryOrderText }),
       ...(this.forceNewClusterMarkerPath !== "" && { forceMark: this.forceNewClusterMarkerPath }),
+      ...(this.needsThirdMember && { needsThirdMember: true }),
       ...(writes && { setAsideWrites: formatPathsAsLines(writes) }),
       ...(lostEnd && { lostEnds: formatPathsAsLines(lostEnd) }),
       ...(this.#lastStartupThatMayHaveLostData &&

@@ -107,6 +107,23 @@ story("M9: a first ordinal that leaves out all voters loses no write", async (it
   await it.awaitDesiredSize();
 });
 
+story("M9: a sole voter asks for a third member only if three are wanted", async (it) => {
+  const asks = async (): Promise<boolean> => {
+    await it.site.sleep(10_000);
+    return (await it.site.statusOf(it.pod(0)))?.vitals?.needsThirdMember === true;
+  };
+  for (const size of [1, 2]) {
+    await it.resize(size);
+    expect(await asks()).toBe(false);
+  }
+  it.site.isolatedHosts.add("m2");
+  await it.statefulSet.scale(3);
+  expect(await asks()).toBe(true);
+  it.site.isolatedHosts.clear();
+  await it.awaitDesiredSize();
+  expect(await asks()).toBe(false);
+});
+
 story("M9: SIGTERM and silence remove no wanted member, and it stops at once", async (it) => {
   await it.resize(5);
   const startMs = it.site.clock.nowMs();

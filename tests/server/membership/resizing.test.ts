@@ -1,20 +1,25 @@
 import { expect, test } from "bun:test";
 import {
   mayServeClients,
+  needsThirdMember,
   nextResize,
   type DesiredMemberCount,
+  type MemberResizeStatus,
 } from "../../../src/server/membership/resizing.ts";
 
 /** One letter for each ordinal: a Voter, a Learner, a learner of an Operator, or a voter Elsewhere. Lower case: not caught up. */
-function changeOf(letters: string, size: DesiredMemberCount, leader: number): string {
-  const members = Array.from(letters, (letter, id) => ({
+function membersOf(letters: string): readonly MemberResizeStatus[] {
+  return Array.from(letters, (letter, id) => ({
     id,
     ordinal: /[oe]/i.test(letter) ? null : id,
     voter: /[ve]/i.test(letter),
     mayBeAutoPromoted: !/o/i.test(letter),
     isCaughtUp: /[A-Z]/.test(letter),
   }));
-  const change = nextResize(members, leader, size);
+}
+
+function changeOf(letters: string, size: DesiredMemberCount, leader: number): string {
+  const change = nextResize(membersOf(letters), leader, size);
   return change === null ? "none" : `${change.kind} ${change.id}`;
 }
 
@@ -60,4 +65,18 @@ test.each<[boolean, number, DesiredMemberCount, boolean]>([
   [false, 3, Infinity, true],
 ])("M10: a new member (voter: %p) with %d voters at size %p serves: %p", (isVoter, voters, size, serves) => {
   expect(mayServeClients(isVoter, voters, size)).toBe(serves);
+});
+
+test.each<[string, DesiredMemberCount, boolean]>([
+  ["VL", Infinity, true],
+  ["VLO", Infinity, true],
+  ["VL", 3, true],
+  ["VL", 2, false],
+  ["VL", null, false],
+  ["V", Infinity, false],
+  ["VO", Infinity, false],
+  ["VLl", 3, false],
+  ["VVVL", Infinity, false],
+])("M9: the members %s at size %p need a third one: %p", (letters, size, isNeeded) => {
+  expect(needsThirdMember(membersOf(letters), size)).toBe(isNeeded);
 });
