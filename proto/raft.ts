@@ -579,6 +579,7 @@ export interface KeptId {
 export interface MemberName {
   readonly id: number;
   readonly name: string;
+  readonly hasClientUrls?: boolean;
 }
 
 export interface Usage {

@@ -52,9 +52,9 @@ export function incidentWarnings(
   if (ignoresRestore)
     warnings.push([
       "restoreUndone",
-      "was started with --restore, but has rejoined the running cluster, so nothing was restored. " +
+      "was started with --restore or with files from etcdutl, but has rejoined the running cluster, so nothing was restored. " +
         `To restore, run ${raftkvCommandText(flags, "snapshot", "save", "before-restore.backup")}, stop all members, move their files away, and only then ` +
-        "start them with --restore. That loses the writes since the backup. To keep the present data, restart it without --restore.",
+        "restore the backup at each. That loses the writes since the backup. To keep the present data, restart it without --restore.",
     ]);
   for (const path of lostEnds?.split("\n") ?? [])
     warnings.push([

@@ -160,7 +160,11 @@ export function serverStatus({
     ...(backupLagMs === null ? {} : { backupLagMs, archives: node.logFeed.archiveProgress.statuses() }),
     unstarted: members.listUnstarted(),
     ...clusterWideIdentityFields(identity),
-    names: members.list().map(({ id, name }) => ({ id, name: Buffer.from(name, "latin1").toString() })),
+    names: members.list().map(({ id, name, clientUrls }) => ({
+      id,
+      name: Buffer.from(name, "latin1").toString(),
+      hasClientUrls: clientUrls.length > 0,
+    })),
   };
 }
 

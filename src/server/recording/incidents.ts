@@ -18,6 +18,7 @@ const REPORT_ADDRESS_CONFLICT_FOR_MS = 15_000;
 
 const TEXTS_FOR_RESTORE_WITHOUT_EFFECT = {
   flag: "was started with --restore, but rejoined the running cluster: nothing was restored",
+  etcdutl: "was started with files from etcdutl, but rejoined the running cluster: nothing was restored",
   retired: "was started with files from before a rejoin, and set them aside: nothing was restored from them",
 } as const;
 
@@ -132,7 +133,7 @@ export class IncidentTracker {
           lossyStart: this.#lastStartupThatMayHaveLostData.kind,
         }),
       ...(crashes > 0 && { crashes }),
-      ...(cause === "flag" && { ignoresRestore: true }),
+      ...((cause === "flag" || cause === "etcdutl") && { ignoresRestore: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),
       ...(clock.nowMs() - claimedMs < REPORT_ADDRESS_CONFLICT_FOR_MS && claim),
     };

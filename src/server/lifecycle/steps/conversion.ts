@@ -77,7 +77,11 @@ export async function convertEtcdDirectory(
     throw new RaftKvError("failedPrecondition", `etcd is running on ${etcd.path}: stop it first`);
   const log = createLogger("server", String(server.id));
   log.info("converting the files of etcd", { directory: etcd.path, member: etcd.memberId });
-  const setAside = await new ServerConvertingFromEtcd(server, conversion, log, stop).run();
+  const converting = new ServerConvertingFromEtcd(server, conversion, log, stop);
+  const setAside = await converting.run();
+  // Files from etcdutl have no client URLs. If the cluster has some for this member, it has run before, and is not just late.
+  if (converting.hasClientUrlsInCluster && etcd.members.get(etcd.memberId)?.clientUrls.length === 0)
+    server.incidents?.recordRestoreWithoutEffect("etcdutl");
   log.info("converted the files of etcd", { setAside });
   server.journal?.storeLocally({ kind: "converted", text: "converted the files of etcd" });
   if (etcd.areWritesFenced) log.info("dropped the fence of etcd, which stays in its files", { setAside });
@@ -86,6 +90,7 @@ export async function convertEtcdDirectory(
 }
 
 class ServerConvertingFromEtcd {
+  hasClientUrlsInCluster = false;
   readonly #setupContext: MemberSetupContext;
   readonly #pendingEtcdConversion: PendingEtcdConversion;
   readonly #log: Logger;
@@ -148,6 +153,7 @@ class ServerConvertingFromEtcd {
       async (status, member) => {
         this.#keepsEtcdIds &&= usesEtcdStyleMemberIds(status);
         isLate ||= status.commitIndex > LOG_POSITION_AFTER_CONVERSION.index;
+        this.hasClientUrlsInCluster ||= status.names?.find((each) => each.id === id)?.hasClientUrls === true;
         if (member !== this.#firstVoter()) return true;
         const address = this.#setupContext.addresses.addressToDial(member);
         await fetchSecret(this.#setupContext, address);

@@ -20,6 +20,7 @@ import {
 } from "../../../engine/kv/cluster-version.ts";
 import { ListeningPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
+import type { IncidentTracker } from "../../recording/incidents.ts";
 import type { OperatingSystem } from "../../system.ts";
 import { clientPortGuard, portAccessRules, type PortPolicy } from "../../port-guard.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
@@ -54,6 +55,7 @@ export interface MemberSetupContext extends PortTlsSettings {
   readonly listeningPorts?: ListeningPorts;
   /** The process's event journal. If absent, no events are recorded. */
   readonly journal?: Pick<Journal, "storeLocally" | "events">;
+  readonly incidents?: Pick<IncidentTracker, "recordRestoreWithoutEffect">;
   /** The users that may make calls while the member has no data files yet. If absent, authentication is disabled. */
   readonly userAuthView?: UserAuthView;
   /** Settings for answering calls while the member has no data files yet. */
