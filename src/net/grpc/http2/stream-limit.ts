@@ -14,7 +14,10 @@ import type { StreamTable } from "./stream-table.ts";
 import type { Http2ConnectionOptions } from "./connection-options.ts";
 
 /** How the clients of releases up to 0.6 begin their SETTINGS frame: its header, no push, and no streams of the server. */
-const OLD_CLIENT_SETTINGS = Buffer.from("000018040000000000" + "000200000000" + "000300000000", "hex");
+const OLD_CLIENT_SETTINGS = Buffer.from(
+  ["000018040000000000", "000200000000", "000300000000"].join(""),
+  "hex",
+);
 
 /**
  * Returns whether these first frames come from the client of a release up to 0.6. It does not notice when the limit rises, so

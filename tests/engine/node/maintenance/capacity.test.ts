@@ -152,14 +152,15 @@ test("deleting one key does not open an index that is far beyond its limit to ne
   expect(capacity.limitThatCommandWouldExceed(put("new"))).toBe("memory");
 });
 
+const grant = (lease: number): Command => ({
+  kind: "grantLease",
+  lease: BigInt(lease),
+  ttlSeconds: 9,
+  ...IDS,
+});
+
 test("new leases are refused when their memory is used up, but a repeated grant is not", async () => {
   const { capacity, apply } = member("");
-  const grant = (lease: number): Command => ({
-    kind: "grantLease",
-    lease: BigInt(lease),
-    ttlSeconds: 9,
-    ...IDS,
-  });
   capacity.recordResources({ memoryLimitBytes: 64 * MIB, freeDiskBytes: GIB });
   let count = 0;
   while (count < 20_000 && capacity.limitThatCommandWouldExceed(grant(count + 1)) === null)
