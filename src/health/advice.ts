@@ -90,6 +90,7 @@ export function unreachableMemberText(situation: AdviceContext, member: MemberSt
 export function adviceOnReplacingMemberFiles(
   { members, connectionFlags }: AdviceContext,
   member: MemberStatus,
+  loss: string = "It gets the data from the others, and the cluster loses nothing.",
 ): string | null {
   const { id, address, supervised } = member;
   const voters = members.filter(({ voter }) => voter);
@@ -99,7 +100,6 @@ export function adviceOnReplacingMemberFiles(
   const needsAll =
     supervised || clusterVersionOrDefault(latest.clusterVersion) < MIN_VERSION_FOR_INCARNATIONS;
   const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? parenthesizedMemberName(members, id) !== "";
-  const loss = "It gets the data from the others, and the cluster loses nothing.";
   if (voters.length >= MIN_VOTERS_FOR_REJOIN && (!needsAll || others.every(canVote))) {
     if (supervised) return `run ${raftkvCommandText(connectionFlags, "replace", id)}. ${loss}`;
     if (latest.vitals?.recoveryAdvice !== undefined) return `start it with an empty volume. ${loss}`;
@@ -232,7 +232,8 @@ export function salvageAdvice(stateFile: string): string {
 /** Returns advice on replacing a member whose files must not be used again. */
 export function discardFilesAdvice(situation: AdviceContext, id: number): string {
   const member = situation.members.find((each) => each.id === id);
-  const replacement = member === undefined ? null : adviceOnReplacingMemberFiles(situation, member);
+  const loss = "It gets the data from the others, without anything that only its old files have.";
+  const replacement = member === undefined ? null : adviceOnReplacingMemberFiles(situation, member, loss);
   if (replacement === null) return "It can be replaced only while a majority runs without it.";
   const setsAside = member?.supervised && situation.members.every((each) => each.id === id || canVote(each));
   return `When it has stopped, ${setsAside ? "" : "move its files away, and "}${replacement}`;

@@ -11,6 +11,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import { openReverseConnection, acceptReverseConnections } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_REVERSE_CONNECTIONS, type PeerUrlSelector } from "../net/peer-urls.ts";
+import type { StartupIntent } from "./lifecycle/model/intent.ts";
 import { announceNewPeerUrl } from "./membership/moved-member.ts";
 import { msUntilNextPoll, type Clock } from "../base/clock.ts";
 
@@ -25,6 +26,7 @@ interface LocalMemberContext {
   readonly clock: Clock;
   readonly id: MemberId;
   readonly clusterId: string;
+  readonly intent: StartupIntent;
   readonly members: Members;
   /** This member's peer port. */
   readonly peerPort: number;
@@ -43,7 +45,15 @@ export function dialPeersAtAdvertisedUrls(member: LocalMemberContext, stop: Abor
   const { urls: peerUrls } = member.authenticator.dialer;
   if (peerUrls === null) return;
   peerUrls.members = () => member.members.listWithPeerUrls();
-  void announceNewPeerUrl(member.clock, member.authenticator, peerUrls, member.id, member.clusterId, stop);
+  void announceNewPeerUrl(
+    member.clock,
+    member.authenticator,
+    peerUrls,
+    member.id,
+    member.clusterId,
+    stop,
+    member.intent,
+  );
   if (!member.isTls)
     acceptReverseConnections(member.peerPort, (offer, text) =>
       acceptReverseConnection(peerUrls, member, offer, text),

@@ -1,16 +1,20 @@
-/** Saves the other members' addresses in a separate file, which can be read without the log or the checkpoint. */
+/** Saves what this member knows of the other members in a separate file, which can be read without the log or the checkpoint. */
 import { dirname } from "node:path";
 import { nullIfRaftKvError } from "../base/errors.ts";
-import { waitForNextPoll, type Clock } from "../base/clock.ts";
+import { waitForNextPoll } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { LAST_KNOWN_PEERS_FILE, serverPaths } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
-import type { Node } from "../engine/node/node.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
+import { probeAll } from "../net/probe.ts";
+import type { Engine } from "./engine.ts";
+import { type SeenTerms, withSeenTerm } from "./lifecycle/model/order.ts";
 import type { MemberComponents } from "./options.ts";
+import { otherMembersOf } from "./peer-watch.ts";
 
 const PEER_ADDRESS_CHECK_INTERVAL_MS = 1000;
+const STATUS_TIMEOUT_MS = 1000;
 
 interface SavedPeerAddresses {
   /**
@@ -21,6 +25,8 @@ interface SavedPeerAddresses {
   readonly peers: readonly string[];
   /** Maps each member's host name to its last known IP address, so that this member can start while DNS is down. */
   readonly ips: Readonly<Record<string, string>>;
+  /** By address. Filled only with --auto-join and no platform. */
+  readonly terms: Readonly<Record<string, SeenTerms>>;
 }
 
 export class PeerAddressFile {
@@ -34,24 +40,24 @@ export class PeerAddressFile {
     this.#clusterId = clusterId;
   }
 
-  /** Resolves to the saved peer addresses; none if the file is missing, damaged, unreadable or from another cluster. */
-  async read(): Promise<readonly string[]> {
-    return (await this.#readSaved()).peers;
+  /** Resolves to an empty hint if the file is missing, damaged, unreadable or from another cluster. */
+  async read(): Promise<SavedPeerAddresses> {
+    const { clusterId, peers = [], ips = {}, terms = {} } = await readSavedAddresses(this.#fs, this.#path);
+    return clusterId === this.#clusterId ? { peers, ips, terms } : { peers: [], ips: {}, terms: {} };
   }
 
-  /** Writes the file whenever the result of `hintNow` changes, until `stop` is aborted. A failed write is repeated. */
-  async keepUpToDate(hintNow: () => SavedPeerAddresses, clock: Clock, stop: AbortSignal): Promise<void> {
-    let saved: SavedPeerAddresses | null = await this.#readSaved();
-    for (; !stop.aborted; await waitForNextPoll(clock, PEER_ADDRESS_CHECK_INTERVAL_MS)) {
-      const hint = hintNow();
-      if (JSON.stringify(hint) !== JSON.stringify(saved))
+  /** Writes the file whenever the result of `nextHint` changes, until `stop` is aborted. A failed write is repeated. */
+  async keepUpToDate(
+    nextHint: (last: SavedPeerAddresses) => Promise<SavedPeerAddresses>,
+    wait: () => Promise<void>,
+    stop: AbortSignal,
+  ): Promise<void> {
+    let hint = await this.read();
+    for (let saved: SavedPeerAddresses | null = hint; !stop.aborted; await wait()) {
+      hint = await nextHint(hint);
+      if (!stop.aborted && JSON.stringify(hint) !== JSON.stringify(saved))
         saved = await this.#write(hint).then(() => hint, nullIfRaftKvError);
     }
-  }
-
-  async #readSaved(): Promise<SavedPeerAddresses> {
-    const { clusterId, peers = [], ips = {} } = await readSavedAddresses(this.#fs, this.#path);
-    return clusterId === this.#clusterId ? { peers, ips } : { peers: [], ips: {} };
   }
 
   async #write(hint: SavedPeerAddresses): Promise<void> {
@@ -83,11 +89,13 @@ export async function seedDnsCacheFromSavedIps({ options, system }: MemberCompon
 
 /** Keeps the file of peer addresses up to date until `stop` is aborted. */
 export function maintainPeerAddressFile(
-  { options: { id, stateDirectory, dialer }, addresses, system }: MemberComponents,
+  server: MemberComponents,
   { fs, identity }: { readonly fs: FileSystem; readonly identity: ServerIdentity },
-  node: Pick<Node, "status">,
+  { node, addAppliedListener }: Pick<Engine, "node" | "addAppliedListener">,
   stop: AbortSignal,
 ): Promise<void> {
+  const { addresses, system } = server;
+  const { id, intent, stateDirectory, dialer } = server.options;
   const { resolver } = dialer.network;
   const ipEntry = (address: string): (readonly [string, string])[] => {
     const { host } = splitAddress(address);
@@ -96,14 +104,36 @@ export function maintainPeerAddressFile(
     const ip = dialer.lastKnownIp(address) ?? resolver.cachedAddresses(host).toSorted()[0];
     return ip === undefined || resolver.needsNoLookup(host) ? [] : [[host, ip]];
   };
-  const hintNow = (): SavedPeerAddresses => {
-    const { configuration } = node.status();
-    const others = identity.members.length > 1 ? [] : configuration.filter((member) => member.id !== id);
+  const savesTerms = intent.kind === "automatic" && intent.platform === null;
+  const nextHint = async (last: SavedPeerAddresses): Promise<SavedPeerAddresses> => {
+    const { configuration, leaderId, currentTerm } = node.status();
+    const others = otherMembersOf(node);
+    const terms = { ...last.terms };
+    const changed = (savesTerms && leaderId !== null ? others : []).filter(
+      ({ address, incarnation = 0 }) =>
+        terms[address]?.last !== currentTerm || terms[address].incarnation !== incarnation,
+    );
+    const statuses = await probeAll(server, changed, identity.clusterId, STATUS_TIMEOUT_MS);
+    for (const [at, { address, incarnation = 0 }] of changed.entries())
+      if (statuses[at]?.lastLogTerm === currentTerm)
+        terms[address] = withSeenTerm(terms[address], incarnation, currentTerm);
     return {
-      peers: others.map((member) => addresses.addressToDial(member)),
+      peers: identity.members.length > 1 ? [] : others.map((member) => addresses.addressToDial(member)),
       ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.addressToDial(member)))),
+      terms,
     };
   };
+  // A peer may fail soon after an election, so the first entry of a term ends the wait.
+  let appliedTerm = 0;
+  let newTerm = Promise.withResolvers<void>();
+  addAppliedListener(() => {
+    if (savesTerms && appliedTerm !== node.currentTerm) newTerm.resolve();
+    appliedTerm = node.currentTerm;
+  });
+  const wait = async (): Promise<void> => {
+    await Promise.race([newTerm.promise, waitForNextPoll(system.clock, PEER_ADDRESS_CHECK_INTERVAL_MS)]);
+    newTerm = Promise.withResolvers();
+  };
   const hint = new PeerAddressFile(fs, serverPaths(stateDirectory, id).directory, identity.clusterId);
-  return hint.keepUpToDate(hintNow, system.clock, stop);
+  return hint.keepUpToDate(nextHint, wait, stop);
 }

@@ -169,6 +169,7 @@ export async function startServer(
       clock,
       id,
       clusterId,
+      intent: options.intent,
       members,
       authenticator,
       isTls: peerListenOptions.tls !== null,
@@ -232,7 +233,7 @@ export async function startServer(
   supervision.runUntilRestartNeeded(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchForReplacedDirectory(files, clock, stopping.signal).catch(ended.reject);
-  maintainPeerAddressFile(server, files, node, stopping.signal).catch(ended.reject);
+  maintainPeerAddressFile(server, files, engine, stopping.signal).catch(ended.reject);
   const askForUsers = (): void => usersWatch.pollPeersUntilCaughtUp(stopping.signal);
   askForUsers();
   new PeerConnectionMonitor(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);

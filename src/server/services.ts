@@ -31,6 +31,7 @@ import { startRateLimiting, type RateLimitingService } from "./rate-limits.ts";
 import { createMemoryAndDiskUsageMeter } from "./usage-meter.ts";
 import { listPeerDialFailures } from "./peer-watch.ts";
 import { collectVitals } from "./vitals.ts";
+import { addressesToWhichMembersMayMove } from "./membership/moved-member.ts";
 import { reasonToRefuseNewMember } from "./membership/resizer.ts";
 import { portAccessRules } from "./port-guard.ts";
 import { createClaimRpcHandler } from "./lifecycle/facts/callers.ts";
@@ -276,6 +277,7 @@ function nativeApiContext(
     processId: server.processId,
     onClaimedAsClusterMember: createClaimRpcHandler(server, identity, node),
     joinRefusalReason: (address) => reasonToRefuseNewMember(server, identity.clusterId, address),
+    addressesFromFlags: () => addressesToWhichMembersMayMove(server.options.intent),
     readFile: createReadFileRpcHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
     health: () => collectServerHealth(node, machine, capacity, metrics.repairs, system.nowEpochMs()),
     usage: createMemoryAndDiskUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),

@@ -24,13 +24,14 @@ import { hasValidNameAndUrls, type Members } from "../members.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { admitJoiningServer, type MemberAdmissionContext } from "./admission.ts";
+import { listMemberAtNewUrl, type MemberMoveContext } from "./member-move.ts";
 import { tellProcessItBelongsToCluster } from "./peer-check.ts";
 import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
-export interface PeerContext extends MemberAdmissionContext {
+export interface PeerContext extends MemberAdmissionContext, MemberMoveContext {
   readonly node: Node;
   readonly forwardHandler: ForwardHandler;
   readonly members: Members;
@@ -183,7 +184,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
       if (url !== null) {
-        context.authenticator.dialer.urls?.recordReportedUrl(id, url);
+        if (id !== identity.serverId) context.authenticator.dialer.urls?.recordReportedUrl(id, url);
+        await listMemberAtNewUrl(context, id, url);
         return {};
       }
       if (!hasValidNameAndUrls({ name, clientUrls }))

@@ -20,7 +20,8 @@ export type ConfigurationChange =
   /** Promotes a non-voter that has caught up. */
   | { readonly kind: "promote"; readonly id: MemberId }
   /** Gives a member another address. The voters stay the same. */
-  | { readonly kind: "move"; readonly id: MemberId; readonly address: string }
+  /** `isVerified`: the member has just answered at `address`, so the change cannot cut it off. */
+  | { readonly kind: "move"; readonly id: MemberId; readonly address: string; readonly isVerified?: true }
   | { readonly kind: "remove"; readonly id: MemberId };
 
 /** Why a change was refused. Nothing was changed. */

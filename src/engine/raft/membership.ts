@@ -47,7 +47,7 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   const voters = votersOf(configuration);
   if (!isMajorityReachable(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
   if (
-    (change.kind === "move" || change.kind === "reincarnate") &&
+    ((change.kind === "move" && change.isVerified !== true) || change.kind === "reincarnate") &&
     !hasQuorumWithout(state, leader, change.id)
   )
     return { kind: "refused", why: "noQuorum" };

@@ -259,7 +259,7 @@ export class StartupStepRunner {
           "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
         );
       if (intent.kind === "automatic")
-        return forceNewClusterForRecoveryOrder(server, intent, isCopy, server.system.randomId(), announce);
+        return forceNewClusterForRecoveryOrder(server, facts, isCopy, server.system.randomId(), announce);
       const { revisionBump } = requireDefined(intent.forceNewCluster, "the operator has asked for a force");
       const mark = new ForcedStartMarker(server.fs, server.stateDirectory, id);
       await forceNewCluster(server, mark, revisionBump, server.system.randomId(), announce);

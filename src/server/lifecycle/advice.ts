@@ -9,7 +9,7 @@ import {
   type SurvivingLog,
   adviceOnBestRecoverySource,
 } from "../../health/archive-choice.ts";
-import { quotedCommand, offlineBackupCommand } from "../../health/command-text.ts";
+import { kubectlCommandText, quotedCommand, offlineBackupCommand } from "../../health/command-text.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { groupPeersByCluster } from "./model/clusters.ts";
 import {
@@ -29,7 +29,7 @@ import {
   parseRecoveryOrder,
 } from "./model/order.ts";
 import { isFromOtherInstallation } from "./model/own-peer-state.ts";
-import type { NamedPeer, PlatformState } from "./model/platform.ts";
+import type { PlatformState } from "./model/platform.ts";
 import type { RecoveryAdvice, WaitStep } from "./model/step.ts";
 import {
   CONSIDERED_LEADERLESS_AFTER_MS,
@@ -64,7 +64,7 @@ export function waitingText(
     case "noPlatform":
       return `the StatefulSet and the record of the cluster cannot be read: ${memberLookupFailure}. Check the API server and the Role of this pod`;
     case "notWanted":
-      return `the wanted size is ${platformState?.desiredMemberCount}, which leaves this member out. It joins when the size rises`;
+      return `the wanted size is ${platformState?.desiredMemberCount}, which leaves this member out. It joins when the StatefulSet includes its ordinal`;
     case "notAllEmpty": {
       const others = desiredMembers.filter(({ address }) =>
         peers.some((peer) => peer.address === address && peer.kind !== "empty"),
@@ -95,14 +95,18 @@ export function waitingText(
       return `the clusters ${running} answer. Stop the members of the wrong one`;
     case "removed":
       return `this member has been removed from its cluster. Stop it. To add it again, empty ${directory}`;
-    case "otherCluster":
+    case "otherCluster": {
+      const found = `${directory} has files of cluster ${own?.clusterId}, but this is the address of a member of cluster ${meant}.`;
+      const giveUp = `the right volume, or empty this one after ${offlineBackupCommand(directory)}`;
+      if (platformState?.clusterRecord)
+        return `${found} Mount ${giveUp}. If the record is left from an earlier installation, delete its ConfigMap`;
       return (
-        `${directory} has files of cluster ${own?.clusterId}, but this is the address of a member of cluster ${meant}. Mount the right ` +
-        `volume, or empty this one after ${offlineBackupCommand(directory)}` +
-        (platformState?.clusterRecord
-          ? ". If the record is left from an earlier installation, delete its ConfigMap"
-          : "")
+        `${found} That cluster may have begun empty, because volumes were not mounted. To keep these files, save what was written to it, stop its members, ` +
+        `mount their volumes or move their files away, and start them again. To keep that cluster instead, mount ${giveUp}`
       );
+    }
+    case "outvoted":
+      return `this member has another history than the others, because disks were rolled back. It may have the only copy of acknowledged writes. ${remedy} To keep the data of the others instead, empty ${directory} after ${offlineBackupCommand(directory)}`;
     case "namedAsLost":
       return `the order ${advice?.recoveryOrderText} names this member as lost, so its files do not run. It joins the new cluster when the survivor answers. ${remedy}`;
     case "copy":
@@ -175,9 +179,13 @@ function remedyText(advice: RecoveryAdvice, facts: StartupFacts): string {
         "Otherwise stop all members of that cluster, move their files away, and start them again: this member then prints an order."
       );
     case "scale":
-      return `The wanted size leaves voters out. Run ${kubectlCommand(intent.self, `scale statefulset ${statefulSetName(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
+      return `The wanted size leaves voters out. Run ${kubectlCommandText(intent.self.address, `scale statefulset ${statefulSetName(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
+    case "lowerFirstOrdinal":
+      return `The StatefulSet leaves voters out. Set its spec.ordinals.start back to ${remedy.ordinal}, which loses nothing.`;
     case "force": {
       const force = `${recoveryOrderInstructions(intent, view, remedy)} to go on with`;
+      if (view === null && facts.local.kind === "files" && facts.local.condition === "forked")
+        return `Stop all members, and ${force} the files of ${remedy.survivorName}. That loses the history, and sets aside the writes that only the others have.`;
       if (facts.local.kind === "files" && isFromOtherInstallation(intent, facts.local))
         return `${unreachableMembersText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivorName}. That keeps its keys without their history. First give the backup agent an archive that the original does not use.`.trim();
       return (
@@ -204,7 +212,7 @@ function stuckRolloutAdvice({ intent, survey }: StartupFacts): string {
   const silent = new Set(peers.filter(({ kind }) => kind === "silent").map(({ address }) => address));
   const stuck = desiredMembers.filter(({ name, address }) => outdated.includes(name) && silent.has(address));
   if (stuck.length === 0 || outdated.includes(self.name)) return "";
-  const command = kubectlCommand(self, `delete pod ${stuck.map(({ name }) => name).join(" ")}`);
+  const command = kubectlCommandText(self.address, `delete pod ${stuck.map(({ name }) => name).join(" ")}`);
   return `Pods with earlier settings do not answer, and Kubernetes does not replace them while no pod is ready. Run ${command}, which keeps their volume claims.`;
 }
 
@@ -272,8 +280,8 @@ function adviceToForceNewClusterOrRestore(
       return { ...manualRestoreInstructions(location, null), howToRestoreText: restore };
     }
     const archive = view.archiveCliArguments?.[0] === location ? view.archiveCliArguments : [location];
-    const save = kubectlCommand(
-      intent.self,
+    const save = kubectlCommandText(
+      intent.self.address,
       `exec ${survivor.name}`,
       "--",
       "raftkv",
@@ -286,7 +294,7 @@ function adviceToForceNewClusterOrRestore(
       statusCommand: backupAgentCommand(intent, "exec", "backup", "status", ...archive, "--json"),
       howToRestoreText:
         `check it with ${backupAgentCommand(intent, "exec", "backup", "verify", ...archive)}, save the output of ${save} to a file, ` +
-        `and run ${kubectlCommand(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
+        `and run ${kubectlCommandText(intent.self.address, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
     };
   };
   return adviceOnBestRecoverySource(
@@ -303,7 +311,7 @@ function allFilesLostText(
 ): string {
   const how = restoreInstructions(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
-  const anew = ` To restore the source of ${view.recoveryOrderText} instead, run ${kubectlCommand(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
+  const anew = ` To restore the source of ${view.recoveryOrderText} instead, run ${kubectlCommandText(intent.self.address, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
     `Go on only if they are lost for good. ${how}${view.recoveryOrderText === `${NO_CLUSTER_ID}:restore` ? anew : ""}`
@@ -354,7 +362,7 @@ function recoveryOrderInstructions(
       order.kind === "force" && intent.origin.backupPath !== null ? " and without --restore" : "";
     return `start the members with ${quotedCommand("--replace-cluster", formatRecoveryOrder(order))}${leftOver}`;
   }
-  return `run ${kubectlCommand(intent.self, `annotate statefulset ${statefulSetName(intent)}`, "--overwrite", `raftkv/recover=${formatRecoveryOrder(order)}`)}`;
+  return `run ${kubectlCommandText(intent.self.address, `annotate statefulset ${statefulSetName(intent)}`, "--overwrite", `raftkv/recover=${formatRecoveryOrder(order)}`)}`;
 }
 
 function backupAgentCommand(
@@ -362,18 +370,17 @@ function backupAgentCommand(
   exec: "exec" | "exec -it",
   ...args: readonly string[]
 ): string {
-  return kubectlCommand(intent.self, `${exec} ${statefulSetName(intent)}-backup-0`, "--", "raftkv", ...args);
+  return kubectlCommandText(
+    intent.self.address,
+    `${exec} ${statefulSetName(intent)}-backup-0`,
+    "--",
+    "raftkv",
+    ...args,
+  );
 }
 
 function statefulSetName({ self }: AutoJoinIntent): string {
   return self.name.replace(/-?\d+$/, "");
-}
-
-/** Builds a kubectl command. The namespace comes from the pod's host name, STATEFULSET-N.SERVICE.NAMESPACE.svc. */
-function kubectlCommand({ address }: NamedPeer, action: string, ...args: readonly string[]): string {
-  const namespace = address.replace(/:\d+$/, "").split(".")[2];
-  const location = namespace === undefined ? [] : ["-n", namespace];
-  return quotedCommand("kubectl", ...action.split(" "), ...location, ...args);
 }
 
 function joinMemberNames(members: readonly { readonly name: string }[]): string {

@@ -109,7 +109,7 @@ async function operatorAdviceFor(
   error: unknown,
   known: Configuration,
 ): Promise<string | null> {
-  const { id, stateDirectory, stop } = server.options;
+  const { id, intent, stateDirectory, stop } = server.options;
   if (stop.aborted || error instanceof NeedsRebuildError) return null;
   if (error instanceof NoDataFilesError) {
     const situation = await gatherAdviceContext(server, known);
@@ -119,6 +119,8 @@ async function operatorAdviceFor(
   }
   if (error instanceof LeftOutOfForcedClusterError)
     return `${await adviceToBackUpOwnData(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
+  if (error instanceof DivergedHistoryError && intent.kind === "automatic" && intent.platform === null)
+    return "Start it again: it then prints an order that keeps its data";
   if (error instanceof CorruptStateError || error instanceof DivergedHistoryError) {
     const situation = await gatherAdviceContext(server, known);
     const discard = situation === null ? NO_PEERS_ADVICE : discardFilesAdvice(situation, id);
@@ -174,7 +176,7 @@ async function gatherAdviceContext(
   const fs = server.system.createFileSystem();
   const identities = (await readIdentities(fs, stateDirectory).catch(nullIfRaftKvError)) ?? [];
   const { directory } = serverPaths(stateDirectory, id);
-  const hinted = await new PeerAddressFile(fs, directory, identities[0]?.clusterId ?? "").read();
+  const { peers: hinted } = await new PeerAddressFile(fs, directory, identities[0]?.clusterId ?? "").read();
   const listed = [...known, ...identities.flatMap(({ members }) => members)]
     .filter((member) => member.id !== id)
     .map((member) => server.addresses.addressToDial(member));

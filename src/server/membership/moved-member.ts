@@ -5,16 +5,22 @@
  * In etcd it is enough that the member can connect to its peers. In RaftKV the leader opens the connection. So the
  * member keeps announcing its new URL to all peers, until the member list has it. The peers keep that URL in memory,
  * and use it when the listed URLs fail (net/peer-urls.ts).
+ *
+ * With --auto-join, the peers may have moved, too, so the announcement also goes to the addresses in the flags. The
+ * leader then corrects the member list, if its own flags name the new address (rule B13).
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll } from "../../base/ask-all.ts";
 import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { waitForNextPoll, type Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { PeerUrlSelector } from "../../net/peer-urls.ts";
 import { probeMember, callMemberOnce } from "../../net/probe.ts";
+import type { StartupIntent } from "../lifecycle/model/intent.ts";
+import { peersInOrdinalRange } from "../lifecycle/model/platform.ts";
 
 const ANNOUNCE_PEER_URL_INTERVAL_MS = 1000;
 const RPC_TIMEOUT_MS = 1000;
@@ -27,6 +33,7 @@ export async function announceNewPeerUrl(
   id: MemberId,
   clusterId: string,
   stop: AbortSignal,
+  intent: StartupIntent,
 ): Promise<void> {
   /**
    * The address at which a probe last reached this member. While the member list has this address, the peers can reach
@@ -38,9 +45,12 @@ export async function announceNewPeerUrl(
   for (; !stop.aborted; await waitForNextPoll(clock, ANNOUNCE_PEER_URL_INTERVAL_MS)) {
     const members = urls.members();
     const self = members.find((member) => member.id === id);
-    if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
+    if (self === undefined || self.address === answeredAt) continue;
     const url = peerUrlToAnnounce(urls.advertisedUrls, self.urls);
     if (url === null) continue;
+    const listed = members.filter((member) => member !== self).map(({ address }) => address);
+    const contacts = new Set([...listed, ...(await addressesToWhichMembersMayMove(intent))]);
+    if (contacts.size === 0) continue;
     if (
       (await probeMember(authenticator.dialer, self.address, id, clusterId, RPC_TIMEOUT_MS)).kind ===
       "answered"
@@ -55,14 +65,22 @@ export async function announceNewPeerUrl(
       createLogger("server", String(id)).warn(message, { listed: self.urls.map(formatUrl), peerUrl });
       hasWarned = true;
     }
-    const others = members.filter((member) => member !== self);
     // Earlier releases cannot learn a peer URL through Publish. They require a member name, which this request omits,
     // so they refuse it without changing anything. The refusal is ignored.
     const request = { clusterId, id, peerUrl };
-    await askAll(others, ({ address }) =>
+    await askAll([...contacts], (address) =>
       callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, RPC_TIMEOUT_MS),
     );
   }
+}
+
+/** Resolves to the addresses that the flags of --auto-join name, including this member's. On a platform, there are none. */
+export async function addressesToWhichMembersMayMove(intent: StartupIntent): Promise<readonly string[]> {
+  if (intent.kind === "manual" || intent.platform !== null) return [];
+  const initial = (await intent.peers.initialMembers().catch(nullIfRaftKvError)) ?? [];
+  return [intent.self, ...initial, ...peersInOrdinalRange(intent.peers, 0, Infinity)].map(
+    ({ address }) => address,
+  );
 }
 
 /**

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import type { PeerUrlSelector } from "../../../src/net/peer-urls.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 import { serve } from "../lifecycle/scripted-member.ts";
+import { EXISTING_FILES_ONLY_INTENT } from "../../../src/server/lifecycle/model/intent.ts";
 import { announceNewPeerUrl } from "../../../src/server/membership/moved-member.ts";
 import { watchOwnAddress } from "../../../src/server/membership/own-address.ts";
 import { capturedLog } from "../lifecycle/steps/captured-log.ts";
@@ -60,7 +61,15 @@ function moved(peers: ScriptedPeers, own: readonly string[], listed: string, ids
     urls: [urlOf(id === 0 ? listed : "other")],
   }));
   const urls = { advertisedUrls: own.map(urlOf), members: () => members } as unknown as PeerUrlSelector;
-  return announceNewPeerUrl(peers.clock, peers.server.authenticator, urls, 0, "c", peers.stop);
+  return announceNewPeerUrl(
+    peers.clock,
+    peers.server.authenticator,
+    urls,
+    0,
+    "c",
+    peers.stop,
+    EXISTING_FILES_ONLY_INTENT,
+  );
 }
 
 test.each([

@@ -1,5 +1,4 @@
 /** An operator runs what RaftKV prints, and gets one cluster with its data. */
-import { rmSync } from "node:fs";
 import { $ } from "bun";
 import { expect } from "bun:test";
 import { Deployment } from "../../harness/deployment.ts";
@@ -7,70 +6,17 @@ import type { LaunchOptions } from "../../harness/layout.ts";
 import { earlierRelease } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
-
-const FOUNDERS = [0, 1, 2];
-const PAIR = { key: btoa("key"), value: btoa("value") };
-
-interface ListedMember {
-  readonly ID: string;
-  readonly name?: string;
-  readonly isLearner?: boolean;
-}
-
-/** Starts members with --auto-join and a pattern. Member n has its peer port at 127.0.0.1n. */
-function launch(
-  cluster: Deployment,
-  ids: readonly number[],
-  order: readonly string[] = [],
-  more: LaunchOptions = {},
-): void {
-  const urlOf = (n: number | string): string => `http://127.0.0.1${n}:${cluster.basePort}`;
-  for (const n of ids) {
-    const own = [`--listen-peer-urls=${urlOf(n)}`, `--initial-advertise-peer-urls=${urlOf(n)}`];
-    cluster.launch(n, {
-      flags: ["--auto-join", `--initial-cluster=m{n}=${urlOf("{n}")}`, ...own, ...order],
-      ...more,
-    });
-  }
-}
-
-async function membersAt(cluster: Deployment, n: number): Promise<readonly ListedMember[]> {
-  return ((await cluster.call(n, "cluster/member/list", {})) as { members: ListedMember[] }).members;
-}
-
-/** Resolves when all members vote, and have the key. */
-async function create(cluster: Deployment, ids: readonly number[]): Promise<void> {
-  launch(cluster, ids);
-  await waitFor("a write", () => cluster.call(0, "kv/put", PAIR));
-  await waitFor("all members vote", async () => {
-    return (await membersAt(cluster, 0)).filter(({ isLearner }) => !isLearner).length === ids.length;
-  });
-  await expectOneCluster(cluster, ids);
-}
-
-async function expectOneCluster(cluster: Deployment, ids: readonly number[]): Promise<void> {
-  const clusterIds = new Set<string>();
-  for (const n of ids) {
-    const answer = await waitFor(`m${n} serves`, () => cluster.call(n, "kv/range", { key: PAIR.key }));
-    expect(answer).toMatchObject({ kvs: [PAIR] });
-    clusterIds.add((answer as { header: { cluster_id: string } }).header.cluster_id);
-  }
-  expect(clusterIds.size).toBe(1);
-}
-
-async function loseDisks(cluster: Deployment, ids: readonly number[]): Promise<void> {
-  await cluster.kill(ids);
-  for (const n of ids) rmSync(cluster.dataDirectory(n), { recursive: true });
-}
-
-function logged(cluster: Deployment, n: number, pattern: RegExp): Promise<string> {
-  return waitFor(`m${n} logs ${pattern}`, () => pattern.exec(cluster.process(n).output())?.[0]);
-}
-
-async function printedOrder(cluster: Deployment, n: number): Promise<readonly string[]> {
-  const printed = await logged(cluster, n, /--replace-cluster [^"\\]+/);
-  return printed.replaceAll("'", "").split(" ");
-}
+import {
+  FOUNDERS,
+  PAIR,
+  create,
+  expectOneCluster,
+  launch,
+  logged,
+  loseDisks,
+  membersAt,
+  printedOrder,
+} from "./auto-joined.ts";
 
 longTest("B9: founders that have lost their disks wait for the survivor that the order names", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });

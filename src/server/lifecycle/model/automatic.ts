@@ -21,6 +21,7 @@
  *   abandoned  row 1 or 2 would match if the member had no files           "putAway"
  *   active     the stored id (if none, a leader) names another cluster     "wait"
  *   active     the order declares this member lost                         "wait" while the order is valid
+ *   active     the peers have another history, and there is no order       "wait"
  *   active     the cluster still works despite an order                    "refuseOrder": invalidate the order
  *   any        this member has a valid order to carry out (verdict.ts)     see `stepForRecoveryOrder`
  *   active     the files are neither another installation's copy           "serve"
@@ -46,6 +47,7 @@ import {
   type OrderToForceNewCluster,
   isRecoveryOrderInvalidated,
   formatRecoveryOrder,
+  hasOutlivedOrder,
   parseRecoveryOrder,
 } from "./order.ts";
 import { isFromOtherInstallation, isActiveMembership, needsManualRecovery } from "./own-peer-state.ts";
@@ -57,6 +59,7 @@ import {
   hasOrCanElectLeader,
   hasNewLeaderSinceRecoveryOrder,
   isInMinority,
+  isOutvoted,
   reasonToRefuseRecovery,
 } from "./verdict.ts";
 
@@ -133,6 +136,7 @@ function bootstrapStep(context: DecisionContext): StartupStep {
       members,
       origin,
       flagNamesForMismatchError: "flags",
+      yieldsAfterRestore: true,
     }
   );
 }
@@ -198,13 +202,15 @@ function decideAsActiveMember(context: DecisionContext, local: OwnFilesState): S
     recoveryOrder !== null ||
     needsManualRecovery(local) ||
     (local.startupPhase === "repairing" && isLeaderless);
-  if (local.logSummary === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
-    return { kind: "examine" };
+  const needsLog = isCopy || isNamedAsLost || local.condition === "forked" || (needsVerdict && !hasLeader);
+  if (local.logSummary === "unread" && needsLog) return { kind: "examine" };
   if (isCopy) return stepForRecoveryOrder(context) ?? waitStep("copy", buildRecoveryAdvice(context));
   // A member that the recovery order declares lost must wait, unless it is already serving and has a leader. In that
   // case the cluster may still work. If it does, the leader invalidates the order within seconds.
   if (isNamedAsLost && (!isServing || isLeaderless))
-    return decideAsMemberDeclaredLost(context, recoveryOrder);
+    return decideAsMemberDeclaredLost(context, local, recoveryOrder);
+  if (isOutvoted(context))
+    return stepForRecoveryOrder(context) ?? waitStep("outvoted", buildRecoveryAdvice(context));
   if (intent.platform !== null && survey.platformState === null) {
     const mayBeOldCopy = local.startupPhase === "opened" && self.kind === "holder" && isOnlyVoter(self);
     if (mayBeOldCopy && context.waitedForPeersOrPlatformMs < SOLE_VOTER_WAIT_FOR_PLATFORM_MS)
@@ -284,12 +290,16 @@ function mayWaitForRecovery(context: DecisionContext, local: OwnFilesState): boo
  * - If a platform stores the cluster's id: when the old cluster has a majority without the survivor.
  * - In all other cases: when the survivor has cancelled the recovery.
  */
-function decideAsMemberDeclaredLost(context: DecisionContext, order: OrderToForceNewCluster): StartupStep {
+function decideAsMemberDeclaredLost(
+  context: DecisionContext,
+  local: OwnFilesState,
+  order: OrderToForceNewCluster,
+): StartupStep {
   const { intent, survey, members, recoveryOrderText } = context;
   if (intent.platform !== null && survey.platformState === null) return waitStep("noPlatform");
   const isReleased = survey.platformState?.clusterRecord
     ? hasOrCanElectLeader(members, order.survivorName)
-    : hasSurvivorCancelledRecovery(context, order);
+    : hasSurvivorCancelledRecovery(context, local, order);
   if (isReleased) return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
   const advice = buildRecoveryAdvice(context);
   return waitStep(
@@ -302,6 +312,7 @@ function decideAsMemberDeclaredLost(context: DecisionContext, order: OrderToForc
 
 function hasSurvivorCancelledRecovery(
   { members, clusters, presumedOwnClusterId, recoveryOrderText }: DecisionContext,
+  { savedPeerTerms }: OwnFilesState,
   order: OrderToForceNewCluster,
 ): boolean {
   // "Cancelled" means that the survivor will never carry out the order. The other members in `lostMemberNames` run this
@@ -314,7 +325,9 @@ function hasSurvivorCancelledRecovery(
     return true;
   const survivor = members.find(({ name }) => name === order.survivorName);
   // The survivor has cancelled if its log has a term after `lastValidTerm`, or if it has invalidated the order. Having
-  // a leader is not enough: the survivor could lose that leader, and still carry out the order.
+  // a leader is not enough: the survivor could lose that leader, and still carry out the order. Nor is a later term
+  // in this member's own log, because the survivor may have missed that term.
+  if (hasOutlivedOrder(savedPeerTerms[survivor?.address ?? ""], order)) return true;
   if (survivor?.kind === "holder" && survivor.forceState === null)
     return (
       hasNewLeaderSinceRecoveryOrder(survivor, order) ||

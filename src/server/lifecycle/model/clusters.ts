@@ -12,6 +12,7 @@ import {
   ownReplicaState,
 } from "./facts.ts";
 import { prefersJoiningToBootstrapping } from "./intent.ts";
+import { parseRecoveryOrder } from "./order.ts";
 import { type RecoveryAdvice, type StartupStep, type WaitStep, waitStep } from "./step.ts";
 
 /** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
@@ -73,8 +74,13 @@ export function decideToServeUnlessSplitBrain(
   const peers = survey?.platformState ? [] : (survey?.peers ?? []);
   const rivals = membersOfCompetingClusters(local, peers);
   if (log?.members.length === 1) {
+    // A cluster that an order has restored does not yield to the cluster that it replaces.
+    const order = intent.kind === "automatic" ? parseRecoveryOrder(intent.recoveryOrderText) : null;
+    const isReplaced =
+      order?.kind === "restore" && order.clusterId === rememberedFacts.lastSeenCluster?.clusterId;
     if (
       local.yieldsToClaims &&
+      !isReplaced &&
       prefersJoiningToBootstrapping(intent) &&
       rememberedFacts.ownAddressInOtherCluster !== null
     )

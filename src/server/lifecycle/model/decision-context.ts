@@ -12,6 +12,7 @@ import {
   type SurveyedPeer,
   peersWithData,
 } from "./facts.ts";
+import { asStoppedIfGivenUp } from "./force-guard.ts";
 import type { AutoJoinIntent } from "./intent.ts";
 import {
   NO_CLUSTER_ID,
@@ -40,7 +41,7 @@ export interface DecisionContext extends StartupFacts {
   readonly members: readonly SurveyedMember[];
   readonly self: SurveyedMember;
   /**
-   * The members whose addresses are now in the member list of another cluster that has a leader. For example, the peers
+   * The members whose addresses are now in the member list of another cluster. For example, the peers
    * may have restored a backup while this member was down. Computed only without a platform; on a platform it is empty.
    */
   readonly membersInOtherCluster: readonly SurveyedMember[];
@@ -83,12 +84,12 @@ export function buildDecisionContext(
   const refused = view?.clusterRecord?.refused ?? local.refusedOrder;
   const whyInvalid = given === "" ? "" : whyRecoveryOrderIsInvalid(parsed, clusterId, refused);
   const order = whyInvalid === "" ? parsed : null;
-  const members = collectAllKnownMembers(base, clusterId, order);
+  const members = withoutGivenUpFiles(base, order, collectAllKnownMembers(base, clusterId, order));
   const self = requireDefined(
     members.find(({ address }) => address === intent.self.address),
     "a member counts itself",
   );
-  const others = clusters.filter((other) => other.clusterId !== clusterId && other.leaderAddress !== null);
+  const others = clusters.filter((other) => other.clusterId !== clusterId);
   const taken = intent.platform === null ? others.flatMap((other) => other.members) : [];
   const inOtherCluster = members.filter(
     ({ kind, address }) => kind === "stranger" && taken.some((member) => member.address === address),
@@ -146,10 +147,12 @@ function collectAllKnownMembers(
 ): readonly SurveyedMember[] {
   const { intent, local, survey, rememberedFacts } = base;
   const own = { ...stateToReportToPeers(intent, local, survey.platformState), address: intent.self.address };
-  const found = [own, ...survey.peers.map((peer) => asStrangerIfIdentityDiffers(clusterId, peer))];
+  const found = [own, ...survey.peers.map((peer) => asStrangerIfIdentityDiffers(base, clusterId, peer))];
   const replicas = peersWithData(found);
-  const ownId = own.kind === "holder" ? own.id : null;
-  const listed = replicas.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
+  // A member that has answered counts at the address of its answer, because the listed address may be a former one.
+  const listed = replicas
+    .flatMap(({ members }) => members)
+    .filter((member) => replicas.every(({ id }) => id !== member.id));
   const withFiles = found.filter(
     ({ kind }) => kind === "holder" || kind === "starting" || kind === "stopped",
   );
@@ -176,11 +179,34 @@ function collectAllKnownMembers(
 
 /**
  * Marks a peer as a "stranger" if it belongs to another cluster or was reached through stale DNS. This keeps its answer
- * from being attributed to the member that should be at that address.
+ * from being attributed to the member that should be at that address. Without a platform, a member may also have moved:
+ * it then answers only at an address that the cluster does not list.
  */
-function asStrangerIfIdentityDiffers(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
+function asStrangerIfIdentityDiffers(
+  { intent, survey }: PartialDecisionContext,
+  clusterId: string,
+  peer: SurveyedPeer,
+): SurveyedPeer {
   if (peer.kind !== "holder") return peer;
-  const { address } = peer;
-  const listedAt = peer.members.find(({ id }) => id === peer.id)?.address ?? address;
-  return peer.clusterId === clusterId && listedAt === address ? peer : { kind: "stranger", address };
+  const { address, members } = peer;
+  const listedAt = members.find(({ id }) => id === peer.id)?.address ?? address;
+  const hasMoved =
+    intent.platform === null &&
+    members.every((member) => member.address !== address) &&
+    !peersWithData(survey.peers).some((other) => other.address === listedAt && other.id === peer.id);
+  const isMember = peer.clusterId === clusterId && (listedAt === address || hasMoved);
+  return isMember ? peer : { kind: "stranger", address };
+}
+
+/** Applies `asStoppedIfGivenUp` if this member is the survivor of the order. */
+function withoutGivenUpFiles(
+  { intent, local }: PartialDecisionContext,
+  order: RecoveryOrder | null,
+  members: readonly SurveyedMember[],
+): readonly SurveyedMember[] {
+  const self = members.find(({ address }) => address === intent.self.address);
+  if (local.kind === "empty" || self?.kind !== "holder") return members;
+  if (order?.kind !== "force" || order.survivorName !== self.name) return members;
+  const survivor = { ...intent, condition: local.condition, logEnd: self.last };
+  return members.map((member) => ({ ...member, ...asStoppedIfGivenUp(survivor, member) }));
 }

@@ -5,6 +5,7 @@ import { type Configuration, votersOf } from "../../../engine/raft/configuration
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogEnd, SurvivorRankCriteria } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import type { StartupIntent } from "./intent.ts";
+import type { SeenTerms } from "./order.ts";
 import type { NamedPeer, PlatformState } from "./platform.ts";
 
 export interface StartupFacts {
@@ -41,11 +42,13 @@ export interface OwnFilesState extends OwnMembershipRecord {
    * outdated.
    */
   readonly savedMemberAddresses: readonly string[];
+  /** What this member has seen of each peer's log, by address (peer-hint.ts). */
+  readonly savedPeerTerms: Readonly<Record<string, SeenTerms>>;
   readonly formerClusters: readonly string[];
   /**
-   * Whether this member must stop if another cluster lists its address (Claim RPC). Set if the member bootstrapped an
-   * empty one-member cluster. That bootstrap may have been a mistake: the member may belong to an existing cluster that
-   * was merely down at the time.
+   * Whether this member must stop if another cluster lists its address (Claim RPC). Set if the member bootstrapped a
+   * one-member cluster, either empty or with --auto-join. That bootstrap may have been a mistake: the member may belong
+   * to an existing cluster that was merely down at the time.
    */
   readonly yieldsToClaims: boolean;
   /**
@@ -159,6 +162,8 @@ export interface ReplicaState extends SurvivorRankCriteria {
   readonly needsForce: boolean;
   /** The member's progress in forcing a new cluster; null if it is not doing so. */
   readonly forceState: "asking" | "decided" | "refused" | null;
+  /** Set while the member waits because this recovery order names it as lost. */
+  readonly heldByOrder?: string | undefined;
   /** The commit index and archives are used only for advice to the operator. Absent unless the member serves. */
   readonly commitIndex?: number | undefined;
   readonly archives?: readonly ArchiveProgressReport[] | undefined;

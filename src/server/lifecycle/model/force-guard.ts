@@ -17,7 +17,13 @@ import {
   isLogLessUpToDate,
   rankSurvivors,
 } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import { type ReplicaState, type SurveyedPeer, peersWithData, isLeading } from "./facts.ts";
+import {
+  type FilesCondition,
+  type ReplicaState,
+  type SurveyedPeer,
+  peersWithData,
+  isLeading,
+} from "./facts.ts";
 
 export interface MemberForcingNewCluster {
   readonly clusterId: string;
@@ -28,6 +34,25 @@ export interface MemberForcingNewCluster {
 /** Whether a new cluster may be forced. A refusal's `why` ends with what the operator should do instead. */
 export type ForceNewClusterVerdict =
   { readonly kind: "allow" | "askAgain" } | { readonly kind: "refuse"; readonly why: string };
+
+/** The member whose files a recovery order keeps. */
+export interface OrderedSurvivor {
+  readonly recoveryOrderText: string;
+  readonly condition: FilesCondition;
+  readonly logEnd: LogEnd;
+}
+
+/**
+ * Treats a peer's files as given up if the order names it as lost, and going on with it could lose the survivor's
+ * writes. Members that have returned from older copies of their disks could otherwise outvote the survivor.
+ */
+export function asStoppedIfGivenUp(survivor: OrderedSurvivor, peer: SurveyedPeer): SurveyedPeer {
+  const { recoveryOrderText, condition, logEnd } = survivor;
+  if (peer.kind !== "holder" || peer.heldByOrder !== recoveryOrderText) return peer;
+  const mayLackWrites =
+    condition === "forked" || (condition === "intact" && isLogLessUpToDate(peer.last, logEnd));
+  return mayLackWrites ? { kind: "stopped", address: peer.address } : peer;
+}
 
 type SurveyedReplica = SurveyedPeer & ReplicaState;
 

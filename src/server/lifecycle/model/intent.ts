@@ -99,6 +99,8 @@ export interface NewClusterSpec {
   readonly clusterId?: string;
   /** The text that error messages use to name the flags which must be the same at all members. */
   readonly flagNamesForMismatchError: string;
+  /** Whether a restored cluster of one member gets `OwnFilesState.yieldsToClaims`, as an empty one does. */
+  readonly yieldsAfterRestore?: true;
 }
 
 export const NO_CLUSTER_TOKEN_OR_BACKUP: ClusterTokenAndBackup = {

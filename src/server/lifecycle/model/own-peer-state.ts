@@ -94,7 +94,12 @@ export function stateToReportWhileWaiting(
 ): PeerState {
   if (local.kind === "etcd") return STATE_REPORTED_IF_FILES_UNKNOWN;
   if (step?.waitReason === "otherCluster") return { kind: "stopped" };
-  if (intent.kind === "automatic") return stateToReportToPeers(intent, local, survey?.platformState ?? null);
+  if (intent.kind === "automatic") {
+    const state = stateToReportToPeers(intent, local, survey?.platformState ?? null);
+    // On a platform, a member that is named as lost can cancel the order without the survivor, so it is not held.
+    const isHeld = step?.waitReason === "namedAsLost" && intent.platform === null;
+    return isHeld && state.kind === "holder" ? { ...state, heldByOrder: intent.recoveryOrderText } : state;
+  }
   // The member may be waiting for a cluster to send its member list (the Claim RPC). A cluster sends the list only
   // after a successful Status request. A "starting" member rejects Status requests, so report "empty" instead.
   const awaitsClaim =

@@ -91,6 +91,7 @@ export type WaitReason =
   | "removed"
   | "otherCluster"
   | "namedAsLost"
+  | "outvoted"
   | "copy"
   | "cannotRun";
 
@@ -111,6 +112,7 @@ export interface RecoveryAdvice {
 export type Remedy =
   | RecoveryOrder
   | { readonly kind: "scale"; readonly size: number }
+  | { readonly kind: "lowerFirstOrdinal"; readonly ordinal: number }
   | { readonly kind: "removeOrder" }
   /**
    * There are two clusters: `RecoveryAdvice.clusterId`, and the cluster that `others` serve. Only the operator knows

@@ -31,14 +31,14 @@ export interface RecoveryRefusal {
  */
 export function reasonToRefuseRecovery(
   order: RecoveryOrder,
-  { members, intent, self, membersInOtherCluster }: DecisionContext,
+  { members, intent, self, clusters, membersInOtherCluster }: DecisionContext,
 ): RecoveryRefusal | null {
   const replicas = eligibleSurvivorsBestFirst(members);
   if (replicas.some((holder) => hasNewLeaderSinceRecoveryOrder(holder, order)))
     return { kind: "goesOn", why: INVALIDATED_RECOVERY_ORDER_REASON };
   if (hasOrCanElectLeader(members))
     return { kind: "goesOn", why: "the cluster has a leader, or a majority of its voters is running" };
-  if (order.kind === "force" && membersInOtherCluster.length > 0)
+  if (order.kind === "force" && membersInOtherCluster.length > 0 && clusters[0]?.leaderAddress)
     return { kind: "betterData", why: "it would make a second cluster" };
   const lost = order.kind === "force" ? order.lostMemberNames : membersInOtherCluster.map(({ name }) => name);
   const unknown = namesOfPeersWithUnknownDiskState(members.filter((member) => member !== self)).filter(
@@ -124,21 +124,27 @@ function isRecoveryInProgress(order: RecoveryOrder, actor: SurveyedMember): bool
 }
 
 /** Returns what the operator should do; null if nothing is needed, or the answer depends on unreachable members. */
-function chooseRemedyForLostQuorum({
-  presumedOwnClusterId,
-  members,
-  survey,
-  lastInvalidatedRecoveryOrder,
-  leaderlessMs,
-}: DecisionContext): Remedy | null {
+function chooseRemedyForLostQuorum(context: DecisionContext): Remedy | null {
+  const { intent, presumedOwnClusterId, members, self, survey, lastInvalidatedRecoveryOrder, leaderlessMs } =
+    context;
   const wantedSize = survey.platformState?.desiredMemberCount ?? Infinity;
-  if (hasOrCanElectLeader(members) || wantedSize === 0) return null;
   const replicas = peersWithData(members);
   const refusals = [lastInvalidatedRecoveryOrder, ...replicas.map(({ refusedOrder }) => refusedOrder)];
   const term = Math.max(
     ...refusals.map((text) => minTermForNextRecoveryOrder(presumedOwnClusterId, text)),
     ...replicas.map((each) => each.term),
   );
+  const force = (survivor: SurveyedMember, isLost: (member: SurveyedMember) => boolean): Remedy => ({
+    kind: "force",
+    clusterId: presumedOwnClusterId,
+    lastValidTerm: term,
+    survivorName: survivor.name,
+    lostMemberNames: members
+      .filter((member) => member !== survivor && isLost(member))
+      .map(({ name }) => name),
+  });
+  if (isOutvoted(context)) return force(self, () => true);
+  if (hasOrCanElectLeader(members) || wantedSize === 0) return null;
   const [best] = eligibleSurvivorsBestFirst(members);
   const lost = namesOfPeersWithUnknownDiskState(members);
   if (best === undefined)
@@ -146,21 +152,30 @@ function chooseRemedyForLostQuorum({
       ? null
       : { kind: "restore", clusterId: presumedOwnClusterId, lastValidTerm: term || null };
   const voters = votersAmong(members);
-  const size =
-    1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0)) - (survey.platformState?.firstOrdinal ?? 0);
+  const first = survey.platformState?.firstOrdinal ?? 0;
+  const ordinals = [first, ...voters.flatMap(({ ordinal }) => ordinal ?? [])];
+  if (Math.min(...ordinals) < first) return { kind: "lowerFirstOrdinal", ordinal: Math.min(...ordinals) };
+  const size = 1 + Math.max(...ordinals) - first;
   if (size > wantedSize) return { kind: "scale", size };
   // The unreachable members could be a majority that still serves behind a partition. If no peer has reported a
   // configuration, as during a repair, the size of a majority is unknown. In that case, wait even if only one member is
   // unreachable.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : isMajorityUnreachable(members);
   if (mayBeCutOff && leaderlessMs < WAIT_FOR_PARTITION_TO_HEAL_MS) return null;
-  return {
-    kind: "force",
-    clusterId: presumedOwnClusterId,
-    lastValidTerm: term,
-    survivorName: best.name,
-    lostMemberNames: lost,
-  };
+  // A member without usable files may get its volume back. Without a platform's record, only the order keeps it from
+  // serving the old cluster then.
+  return force(
+    best,
+    intent.platform === null
+      ? (member) => member.kind !== "holder" || !member.mayVote
+      : isPeerDiskStateUnknown,
+  );
+}
+
+/** Returns whether this member has stopped because its peers have another history, as after a rollback of their disks. */
+export function isOutvoted({ intent, local, self }: DecisionContext): boolean {
+  const isForked = local.kind === "files" && local.condition === "forked";
+  return isForked && intent.platform === null && self.kind === "holder" && self.members.length > 1;
 }
 
 export function isPeerDiskStateUnknown({ kind }: PeerState): boolean {
@@ -214,5 +229,9 @@ function mostCurrentConfiguration(members: readonly SurveyedMember[]): Configura
 
 function votersAmong(members: readonly SurveyedMember[]): readonly SurveyedMember[] {
   const voters = mostCurrentConfiguration(members).filter(({ voter }) => voter);
-  return members.filter(({ address }) => voters.some((voter) => voter.address === address));
+  return members.filter((member) =>
+    voters.some(
+      ({ id, address }) => address === member.address || (member.kind === "holder" && id === member.id),
+    ),
+  );
 }

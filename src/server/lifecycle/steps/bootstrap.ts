@@ -283,7 +283,8 @@ class BootstrappingServer {
   }
 
   get #willStopIfListedByOtherCluster(): boolean {
-    return this.#existingClusterDetector !== null && this.#members.length === 1 && this.#backup === null;
+    const mayYield = this.#backup === null || this.#clusterSpec.yieldsAfterRestore === true;
+    return this.#existingClusterDetector !== null && this.#members.length === 1 && mayYield;
   }
 
   get whyWaiting(): string {

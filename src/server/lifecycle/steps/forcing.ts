@@ -15,8 +15,9 @@ import {
 import type { ForcedStartMarker } from "../facts/force-mark.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
 import { type ForcedStartAnnouncement, type SurveyDependencies, surveyPeers } from "../facts/survey.ts";
-import { checkForceNewCluster } from "../model/force-guard.ts";
-import type { AutoJoinIntent } from "../model/intent.ts";
+import { type StartupFacts, requireOwnFiles } from "../model/facts.ts";
+import { type OrderedSurvivor, asStoppedIfGivenUp, checkForceNewCluster } from "../model/force-guard.ts";
+import { asAutoJoinIntent } from "../model/intent.ts";
 
 /** A peer that does not answer within this time counts as lost. */
 const PEER_ANSWER_TIMEOUT_MS = 10_000;
@@ -80,16 +81,29 @@ export async function forceNewCluster(
  */
 export async function forceNewClusterForRecoveryOrder(
   server: ForceNewClusterDependencies,
-  { platform, self }: AutoJoinIntent,
+  facts: StartupFacts,
   isCopy: boolean,
   clusterId: string,
   announce: ForcedStartAnnouncer,
 ): Promise<void> {
   const { fs, stateDirectory, id, log } = server;
+  const { platform, self, recoveryOrderText } = asAutoJoinIntent(facts.intent);
+  const { condition } = requireOwnFiles(facts);
   const check = async (former: FormerCluster): Promise<void> => {
+    const survivor = { recoveryOrderText, condition, logEnd: former.lastEntry };
+    // The members may have moved from their listed addresses to those in the flags.
+    const desired = platform === null ? (facts.survey?.desiredMembers ?? []) : [];
+    const further = desired.map(({ address }) => address).filter((address) => address !== self.address);
+    const moved = { ...former, localMember: { ...former.localMember, address: self.address } };
     const objection = isCopy
       ? null
-      : await reasonNotToForceNewCluster(server, former, platform === null ? announce : null);
+      : await reasonNotToForceNewCluster(
+          server,
+          moved,
+          platform === null ? announce : null,
+          further,
+          survivor,
+        );
     if (objection !== null) throw new RaftKvError("unavailable", objection);
     if (platform !== null)
       await writeMembershipRecord(server, {
@@ -118,6 +132,8 @@ async function reasonNotToForceNewCluster(
   server: ForceNewClusterDependencies,
   former: FormerCluster,
   announce: ForcedStartAnnouncer | null,
+  extraAddressesToAsk: readonly string[] = [],
+  survivor: OrderedSurvivor | null = null,
 ): Promise<string | null> {
   const { id } = server;
   const { clusterId, lastEntry, otherMembers } = former;
@@ -125,13 +141,17 @@ async function reasonNotToForceNewCluster(
   await announce?.(former, notice);
   for (; ; await pause(server.authenticator.dialer.network.clock, COMPETING_SURVIVOR_POLL_MS)) {
     const peers = await surveyPeers(server, {
+      extraAddressesToAsk,
       members: otherMembers,
       clusterId,
       ownId: id,
       timeoutMs: PEER_ANSWER_TIMEOUT_MS,
       detailLevel: "patiently",
     });
-    const verdict = checkForceNewCluster({ clusterId, id, logEnd: lastEntry }, peers);
+    const verdict = checkForceNewCluster(
+      { clusterId, id, logEnd: lastEntry },
+      survivor === null ? peers : peers.map((peer) => asStoppedIfGivenUp(survivor, peer)),
+    );
     if (verdict.kind === "askAgain") continue;
     notice.state = verdict.kind === "refuse" ? "refused" : "decided";
     return verdict.kind === "refuse" ? verdict.why : null;

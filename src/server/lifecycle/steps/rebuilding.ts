@@ -143,7 +143,7 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
   let recoverable = await readRecoverableState(fs, filePaths, id);
   if (!isRetired && (await rebuildFiles(fs, filePaths, recoverable, []).catch(falseIfDiskFull))) return;
   const { clusterId, configuration } = recoverable;
-  const hinted = await new PeerAddressFile(fs, filePaths.directory, clusterId ?? "").read();
+  const { peers: hinted } = await new PeerAddressFile(fs, filePaths.directory, clusterId ?? "").read();
   const contacts = [...new Set([...(await knownPeerAddresses(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
   const event = isRetired ? undefined : "damage";

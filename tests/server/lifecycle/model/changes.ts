@@ -90,7 +90,7 @@ export function peers(...answers: readonly SurveyedPeer[]): Change {
   return surveyed({ peers: answers });
 }
 
-function view(more: Partial<PlatformState>): Change {
+export function view(more: Partial<PlatformState>): Change {
   return (facts) => surveyed({ platformState: { ...VIEW, ...facts.survey?.platformState, ...more } })(facts);
 }
 

@@ -1,4 +1,4 @@
-import { AUTOMATIC, files, flags, log, order, peers, serving, set, size, surveyed } from "./changes.ts";
+import { AUTOMATIC, all, files, flags, log, order, peers, serving, set, size, surveyed } from "./changes.ts";
 import {
   ALONE,
   AS_M1,
@@ -23,27 +23,39 @@ import { found, holder, leader, peerName, voters } from "./examples.ts";
 
 const REPAIRING = files({ startupPhase: "repairing" });
 const SURVIVES_ALONE = order("a@2:force:m0:m1+m2");
+const FORKED = all(log(), files({ condition: "forked" }));
+const seenIn = (last: number, rejoinedIn = 0) => ({ incarnation: 0, rejoinedIn, last });
+const HELD = { heldByOrder: "a@2:force:m0:m1+m2" };
+const MOVED = { members: voters(0, 1, 2).map(({ id }) => ({ id, address: `old${id}:1`, voter: true })) };
 
 table("B9: advice", AUTOMATIC, [
   ["an election", "serve", [serving(), EARLY]],
   ["an election, without files", "wait noLeader", [peers(holder(1), EMPTY_2), EARLY]],
-  ["two lost disks", "serve -> a@2:force:m0", [serving(), set({ leaderlessMs: 5000 })]],
+  ["two lost disks", "serve -> a@2:force:m0:m1+m2", [serving(), set({ leaderlessMs: 5000 })]],
   [
     "two lost disks, without files",
-    "wait noLeader -> a@2:force:m1:m2",
+    "wait noLeader -> a@2:force:m1:m0+m2",
     [peers(holder(1)), set({ leaderlessMs: 5000 })],
   ],
   ["a short partition", "serve", [serving(), SILENCE, set({ leaderlessMs: 19_999 })]],
   ["a long silence", "serve -> a@2:force:m0:m1+m2", [serving(), SILENCE, set({ leaderlessMs: 20_000 })]],
-  ["strangers", "serve -> a@2:force:m0:m1+m2", [serving(), peers(holder(1, OTHER), holder(2, { id: 1 }))]],
+  ["strangers", "serve -> chooseCluster", [serving(), peers(holder(1, OTHER), holder(2, { id: 1 }))]],
   [
     "a later term",
     "serve -> a@3:force:m1:m2+m3+m4",
     [serving(FIVE), peers(holder(1, { ...FIVE, ...LATER }))],
   ],
   ["a blank member", "wait noLeader -> a@2:restore", [peers(holder(1, { isBlank: true }), EMPTY_2)]],
-  ["a member that may not vote", "serve -> a@2:force:m1:m2", [serving({ mayVote: false }), peers(holder(1))]],
-  ["a void order", "serve -> a@3:force:m0", [serving(), SURVIVES, files({ refusedOrder: "a@2:empty" })]],
+  [
+    "a member that may not vote",
+    "serve -> a@2:force:m1:m0+m2",
+    [serving({ mayVote: false }), peers(holder(1))],
+  ],
+  [
+    "a void order",
+    "serve -> a@3:force:m0:m1+m2",
+    [serving(), SURVIVES, files({ refusedOrder: "a@2:empty" })],
+  ],
   [
     "unknown voters and silence",
     "wait noLeader",
@@ -51,7 +63,7 @@ table("B9: advice", AUTOMATIC, [
   ],
   [
     "unknown voters",
-    "wait noLeader -> a@2:force:m1",
+    "wait noLeader -> a@2:force:m1:m0+m2",
     [peers(holder(1, { members: [] }), EMPTY_2), set({ leaderlessMs: 5000 })],
   ],
   [
@@ -61,23 +73,23 @@ table("B9: advice", AUTOMATIC, [
   ],
   [
     "silent founders that do not vote",
-    "serve -> a@2:force:m0:m1+m2+m4",
+    "serve -> a@2:force:m0:m1+m2+m3+m4",
     [serving({ members: voters(0, 3, 4) }), peers(found("empty", 3)), set({ leaderlessMs: 5000 })],
   ],
   [
     "silence at guessed and former addresses",
-    "serve -> a@2:force:m0:m1",
+    "serve -> a@2:force:m0:m1+m2",
     [serving(), HAS_SEEN, peers(EMPTY_2, found("silent", 4))],
   ],
-  ["files at an address that none lists", "wait noLeader -> a@2:force:m4:m1+m2", [peers(holder(4))]],
+  ["files at an address that none lists", "wait noLeader -> a@2:force:m4:m0+m1+m2", [peers(holder(4))]],
   [
     "its own former address",
-    "serve -> a@2:force:m5",
+    "serve -> a@2:force:m5:m1+m2",
     [serving(), flags({ self: peerName(5) }), size(0), surveyed({ platformState: null })],
   ],
   [
     "the successor of replaced files",
-    "wait noLeader -> b@2:force:m1:m2",
+    "wait noLeader -> b@2:force:m1:m0+m2",
     [REPLACED, peers(holder(1, OTHER))],
   ],
   [
@@ -92,7 +104,7 @@ table("B9: advice", AUTOMATIC, [
   ],
   [
     "forked files without any leader",
-    "wait cannotRun -> a@2:force:m1:m2",
+    "wait outvoted -> a@2:force:m0:m1+m2",
     [log(), files({ condition: "forked" }), peers(holder(1))],
   ],
   [
@@ -100,12 +112,28 @@ table("B9: advice", AUTOMATIC, [
     "wait cannotRun -> chooseCluster",
     [log(), BROKEN, peers(leader(1, RIVAL))],
   ],
+  [
+    "forked files beside a leader",
+    "wait outvoted -> a@2:force:m0:m1+m2",
+    [FORKED, peers(leader(1), holder(2))],
+  ],
+  ["a majority at new addresses", "serve", [serving(MOVED), peers(holder(1, MOVED))]],
+  [
+    "a longer log at a new address",
+    "serve -> a@2:force:m1:m0+m2+old2_1",
+    [serving({ ...MOVED, mayVote: false }), peers(holder(1, { ...MOVED, ...LONGER }))],
+  ],
+  [
+    "a stale name of a member that answers",
+    "serve",
+    [serving(), peers(holder(1), holder(4, { id: 1, ...LONGER }))],
+  ],
   ["a short repair", "serve", [REPAIRING, EARLY]],
   ["a long repair", "examine", [REPAIRING]],
   ["broken files, at first", "examine", [BROKEN]],
   ["forked files, at first", "examine", [files({ condition: "forked" })]],
   ["claimed files, at first", "examine", [files({ condition: "claimed" })]],
-  ["broken files", "wait cannotRun -> a@2:force:m1:m2", [BROKEN, log(), peers(holder(1))]],
+  ["broken files", "wait cannotRun -> a@2:force:m1:m0+m2", [BROKEN, log(), peers(holder(1))]],
   ["broken files beside a majority", "serve", [BROKEN, log(), peers(holder(1), holder(2))]],
   ["an unreadable log", "serve -> a:restore", [files({ logSummary: "unreadable" })]],
 ]);
@@ -124,16 +152,46 @@ table("B9: orders", AUTOMATIC, [
   ["unexpected silence during a repair", "serve", [log(), REPAIRING, SURVIVES, SILENCE, EARLY]],
   [
     "a better log",
-    "serve -> a@2:force:m1",
+    "serve -> a@2:force:m1:m2",
     [log(), SURVIVES, peers(holder(1, { ...LONGER, mayVote: false }), EMPTY_2), EARLY],
   ],
   ["an unreadable survivor", "wait cannotRun -> a:restore", [files({ logSummary: "unreadable" }), SURVIVES]],
-  ["an empty survivor", "wait noLeader -> a@2:force:m1", [SURVIVES, peers(holder(1), EMPTY_2)]],
+  ["an empty survivor", "wait noLeader -> a@2:force:m1:m0+m2", [SURVIVES, peers(holder(1), EMPTY_2)]],
   ["a leader", "serve", [files(), SURVIVES, peers(leader(1), holder(2))]],
   ["a leader while it serves", "refuseOrder after read", [serving({ leaderId: 1 }), SURVIVES]],
   ["a majority", "serve", [log(), SURVIVES, peers(holder(1), EMPTY_2)]],
   ["a lost member that is back", "refuseOrder", [log(), SURVIVES_ALONE, peers(holder(1))]],
-  ["an election since", "serve -> a@3:force:m0", [log(LATER), SURVIVES, peers(found("empty", 1), EMPTY_2)]],
+  ["a held member with the same log", "refuseOrder", [log(), SURVIVES_ALONE, peers(holder(1, HELD))]],
+  [
+    "a held member that is ahead",
+    "refuseOrder",
+    [log(), SURVIVES_ALONE, peers(holder(1, { ...HELD, ...LONGER }))],
+  ],
+  [
+    "held members that are behind",
+    "force",
+    [log(LONGER), SURVIVES_ALONE, peers(holder(1, HELD), holder(2, HELD))],
+  ],
+  [
+    "a member that is behind, and has no order",
+    "refuseOrder",
+    [log(LONGER), SURVIVES_ALONE, peers(holder(1))],
+  ],
+  [
+    "held members with another history",
+    "force",
+    [FORKED, SURVIVES_ALONE, peers(holder(1, { ...HELD, ...LATER }), holder(2, HELD))],
+  ],
+  [
+    "a member with another history, and no order",
+    "wait outvoted -> a@3:force:m0:m1+m2",
+    [FORKED, SURVIVES_ALONE, peers(holder(1, LATER), holder(2, HELD))],
+  ],
+  [
+    "an election since",
+    "serve -> a@3:force:m0:m1+m2",
+    [log(LATER), SURVIVES, peers(found("empty", 1), EMPTY_2)],
+  ],
   ["another cluster's order", "serve", [files(), order("z@2:force:m0")]],
   ["no order at all", "serve", [files(), order("force")]],
   [
@@ -195,6 +253,27 @@ table("B9: orders", AUTOMATIC, [
     [flags({ origin: { token: null, backupPath: "x", revisionBump: 5 } })],
   ],
   ["released by an election", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, LATER))]],
+  [
+    "released by an election that it has seen",
+    "refuseOrder",
+    [NAMED_AS_LOST, SILENCE, files({ savedPeerTerms: { "m1:1": seenIn(3) } })],
+  ],
+  [
+    "not released by an election without the survivor",
+    "wait namedAsLost -> await m1",
+    [
+      NAMED_AS_LOST,
+      log(LATER),
+      SILENCE,
+      EARLY,
+      files({ savedPeerTerms: { "m1:1": seenIn(2), "m2:1": seenIn(3) } }),
+    ],
+  ],
+  [
+    "not released by other files of the survivor",
+    "wait namedAsLost -> await m1",
+    [NAMED_AS_LOST, SILENCE, EARLY, files({ savedPeerTerms: { "m1:1": seenIn(3, 2) } })],
+  ],
   ["released by a refusal", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, { refusedOrder: "a@2:empty" }))]],
   [
     "released by the survivor's removal",

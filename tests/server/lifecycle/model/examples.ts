@@ -26,6 +26,7 @@ export const FILES: OwnFilesState = {
   condition: "intact",
   lastForceNewClusterOutcome: "none",
   savedMemberAddresses: [],
+  savedPeerTerms: {},
   formerClusters: [],
   yieldsToClaims: false,
   logSummary: "unread",

@@ -1,15 +1,22 @@
 /** The events that count against the bound on faults. members.ts has the crashes within a step. */
 import type { FaultKind } from "./scenarios.ts";
+import { firstFiles } from "./steps.ts";
 import {
   DOWN,
   EMPTY_DISK,
   type Transition,
   type World,
+  atEach,
+  filesAt,
   idsOf,
+  idsWhere,
+  machineOf,
   newMachine,
   spend,
   stopped,
   subsetsOf,
+  withCluster,
+  withFiles,
   withMachine,
   withOutside,
   withView,
@@ -21,6 +28,12 @@ const FAULTS: Record<FaultKind, (world: World) => Iterable<Transition>> = {
   oldDisk,
   partition,
   spare,
+  lateMount,
+  rollback,
+  move,
+  replacement,
+  // operator.ts has this event, which counts against the bound on orders.
+  writtenOrder: () => [],
 };
 
 export function* faults(world: World): Generator<Transition> {
@@ -87,4 +100,69 @@ function* spare(world: World): Generator<Transition> {
     `the spare m${id} is installed`,
     world.outside.view === null ? next : withView(next, { desiredMemberCount: id + 1 }),
   ];
+}
+
+/** Machines boot without their volumes. At another boot of all machines, the volumes are back. */
+function* lateMount(world: World): Generator<Transition> {
+  const mounted = idsWhere(
+    world.machines,
+    ({ disk, lostDisk: lost }) => disk.files !== null && lost === null,
+  );
+  for (const ids of subsetsOf(mounted).slice(1))
+    yield [
+      `m${ids.join("+m")} boot without their volumes`,
+      atEach(world, ids, (next, id) =>
+        withMachine(next, id, { disk: EMPTY_DISK, lostDisk: machineOf(next, id).disk, process: DOWN }),
+      ),
+    ];
+  if (world.machines.some(({ lostDisk: lost }) => lost !== null))
+    yield [
+      "all machines boot with their volumes",
+      atEach(world, idsOf(world.machines), (next, id) => {
+        const { disk, lostDisk: lost } = machineOf(next, id);
+        return withMachine(next, id, { disk: lost ?? disk, lostDisk: null, process: DOWN });
+      }),
+    ];
+}
+
+/** All machines but one go back to copies from before the first write. No order can keep its promise after that. */
+function* rollback(world: World): Generator<Transition> {
+  const { machines, clusters, scenario } = world;
+  if (clusters.length !== 1 || machines.some(({ flags, disk }) => flags.order !== "" || disk.files === null))
+    return;
+  const hasFormerAddresses = machines.some(({ disk }) => disk.files?.hasFormerAddresses);
+  const copied = (next: World, id: number): World => {
+    const files = { ...firstFiles(filesAt(next, id).mark, scenario.members, []), hasFormerAddresses };
+    return withMachine(next, id, { disk: { ...EMPTY_DISK, files }, process: DOWN });
+  };
+  for (const spared of scenario.members) {
+    const ids = scenario.members.filter((id) => id !== spared);
+    yield [
+      `m${ids.join("+m")} go back to older copies`,
+      atEach(withCluster(world, "a", { isRolledBack: true }), ids, copied),
+    ];
+  }
+}
+
+/** The flags always have the present addresses, so a move changes the addresses in the files. */
+function* move(world: World): Generator<Transition> {
+  yield [
+    "all machines move to another subnet",
+    atEach(world, idsOf(world.machines), (next, id) =>
+      stopped(
+        machineOf(next, id).disk.files === null ? next : withFiles(next, id, { hasFormerAddresses: true }),
+        id,
+      ),
+    ),
+  ];
+}
+
+/** The new machine has neither the files nor the order of the old one. */
+function* replacement(world: World): Generator<Transition> {
+  for (const { id, disk } of world.machines)
+    if (disk.files !== null)
+      yield [
+        `m${id} is replaced`,
+        withMachine(world, id, { ...newMachine(id, "bootstrap"), lostDisk: disk }),
+      ];
 }

@@ -205,7 +205,7 @@ function intentOf({ scenario }: World, { id, flags }: Machine): StartupIntent {
 
 const localOf = memoized(
   (own: Machine, hasReadLog: boolean, phase: "closed" | "opened" = "closed"): NoFiles | OwnFilesState => {
-    const { files, earlier, refusedOrder, lastForce } = own.disk;
+    const { files, earlier, refusedOrder, lastForce, peerTerms } = own.disk;
     if (files === null) return { kind: "empty", clusterOfSetAsideFiles: earlier, refusedOrder };
     return {
       ...files.mark,
@@ -214,6 +214,7 @@ const localOf = memoized(
       lastForceNewClusterOutcome: lastForce,
       condition: files.condition,
       savedMemberAddresses: membersOf(files).map(({ address }) => address),
+      savedPeerTerms: peerTerms,
       formerClusters: files.formerClusters,
       yieldsToClaims: false,
       logSummary: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
@@ -222,8 +223,13 @@ const localOf = memoized(
   },
 );
 
-function membersOf({ voters, learners }: Files): Configuration {
-  return [...voters, ...learners].map((id) => ({ id, address: addressOf(id), voter: voters.includes(id) }));
+function membersOf({ voters, learners, hasFormerAddresses }: Files): Configuration {
+  const prefix = hasFormerAddresses ? "former-" : "";
+  return [...voters, ...learners].map((id) => ({
+    id,
+    address: prefix + addressOf(id),
+    voter: voters.includes(id),
+  }));
 }
 
 export const holderOf = memoized((files: Files, leaderId: number | null): ReplicaState => {

@@ -3,7 +3,7 @@ import { rankSurvivors } from "../../../../src/engine/storage/recovery/survivor-
 import { type RecoveryOrder, formatRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import type { StartupStep } from "../../../../src/server/lifecycle/model/step.ts";
 import { decisionOf, holderOf } from "./observer.ts";
-import { addLearner, leaderIdOf, leadersOf, lists } from "./raft.ts";
+import { addLearner, hasWritesOf, leaderIdOf, leadersOf, lists } from "./raft.ts";
 import { isManual } from "./scenarios.ts";
 import {
   DOWN,
@@ -12,12 +12,14 @@ import {
   type Transition,
   type World,
   atEach,
+  clusterOf,
   filesAt,
   idsOf,
   subsetsOf,
   machineOf,
   reaches,
   spend,
+  withCluster,
   withDisk,
   withMachine,
   withView,
@@ -53,8 +55,7 @@ export function* interventions(world: World): Generator<Transition> {
       left.orders > 0 && process.kind !== "down" ? printedOrder(decisionOf(world, id).step) : null;
     if (scenario.timing === "atRest") {
       const groups = outside.view === null ? subsetsOf(idsOf(world.machines)).slice(1) : [[id]];
-      if (order !== null)
-        for (const ids of groups) yield ordering(spend(world, "orders"), ids, formatRecoveryOrder(order));
+      if (order !== null) yield* orderings(spend(world, "orders"), groups, order);
       continue;
     }
     if (order !== null && formatRecoveryOrder(order) !== printed)
@@ -64,6 +65,33 @@ export function* interventions(world: World): Generator<Transition> {
       ];
     if (printed !== (outside.view?.recoveryOrderText ?? flags.order)) yield ordering(world, [id], printed);
   }
+}
+
+function* orderings(
+  world: World,
+  groups: readonly (readonly number[])[],
+  order: RecoveryOrder,
+): Generator<Transition> {
+  const text = formatRecoveryOrder(order);
+  const all = idsOf(world.machines);
+  for (const ids of groups)
+    yield ordering(ids.length === all.length ? withPromise(world, order) : world, ids, text);
+  if (world.scenario.faultKinds.includes("writtenOrder"))
+    yield [
+      `the operator writes the order "${text}" down, and restarts nothing`,
+      atEach(world, all, (next, id) =>
+        withMachine(next, id, { flags: { ...machineOf(next, id).flags, written: text } }),
+      ),
+    ];
+}
+
+/** A survivor that has never met the members that went on without its writes takes them for members that are ahead. */
+function withPromise(world: World, order: RecoveryOrder): World {
+  if (order.kind !== "force") return world;
+  const files = filesAt(world, idNamed(order.survivorName));
+  const { clusterId, committed, isRolledBack } = clusterOf(world, files);
+  const canKnow = files.condition === "forked" || hasWritesOf(committed, files.log);
+  return isRolledBack && canKnow ? withCluster(world, clusterId, { promised: files.log }) : world;
 }
 
 /** Returns the commands that a careful operator finds at the members `ids`. It gives an order to all of them. */
@@ -103,9 +131,11 @@ function printedCommand(world: World, id: number, ids: readonly number[]): Comma
       transition: ordering(world, ids, formatRecoveryOrder(order)),
       ...(order.kind === "force" && { survivor: idNamed(order.survivorName) }),
     };
-  if (step.kind === "refuse" || (step.kind === "wait" && step.waitReason === "otherCluster"))
-    return { transition: [`the operator saves and empties the disk of m${id}`, emptied(world, id)] };
   const advice = "advice" in step ? step.advice : null;
+  const meetsOtherCluster =
+    advice?.remedy?.kind === "chooseCluster" || (step.kind === "wait" && step.waitReason === "otherCluster");
+  if (step.kind === "refuse" || (meetsOtherCluster && machineOf(world, id).disk.files !== null))
+    return { transition: [`the operator saves and empties the disk of m${id}`, emptied(world, id)] };
   if (!advice?.remedy) return null;
   const isGiven = ids.every(
     (each) =>
@@ -158,5 +188,6 @@ function emptied(world: World, id: number): World {
 }
 
 function restart(world: World, id: number, change: Partial<Flags>): World {
-  return withMachine(world, id, { flags: { ...machineOf(world, id).flags, ...change }, process: DOWN });
+  const { order, force, creation } = machineOf(world, id).flags;
+  return withMachine(world, id, { flags: { order, force, creation, ...change }, process: DOWN });
 }

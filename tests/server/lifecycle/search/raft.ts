@@ -1,5 +1,7 @@
 /** Raft, reduced to "a majority commits". An election is an event. Replication and the loss of a leader take no time. */
 import { MIN_VOTERS_FOR_REJOIN } from "../../../../src/health/advice.ts";
+import { withSeenTerm } from "../../../../src/server/lifecycle/model/order.ts";
+import { addressOf } from "../model/examples.ts";
 import { memoized, shared } from "./sharing.ts";
 import {
   type Entry,
@@ -14,6 +16,7 @@ import {
   machineOf,
   reaches,
   replacing,
+  stopped,
   withFiles,
   withMachine,
   withView,
@@ -30,6 +33,11 @@ export function termOf(log: readonly Entry[]): number {
 export function writesIn(log: readonly Entry[]): readonly string[] {
   return log.map(([, content]) => content).filter((content) => content.startsWith("write"));
 }
+
+export const hasWritesOf = memoized((log: readonly Entry[], other: readonly Entry[]): boolean => {
+  const present = writesIn(log);
+  return writesIn(other).every((write) => present.includes(write));
+});
 
 export function leaderIdOf({ process }: Machine): number | null {
   return process.kind === "serving" ? process.leaderId : null;
@@ -84,7 +92,7 @@ export function* elections(world: World): Generator<Transition> {
     if (group.find((each) => canWin(world, each, group)) !== id) continue;
     const files = filesAt(world, id);
     const term = 1 + Math.max(termOf(files.log), termOf(clusterOf(world, files).committed));
-    yield [`m${id} is elected, and commits a write`, commit(world, id, [term, newWrite(files)])];
+    yield [`m${id} is elected, and commits a write`, commit(world, id, [term, newWrite(files, term)])];
   }
 }
 
@@ -110,12 +118,12 @@ function withWrite(world: World, leader: number): World {
         termOf(other.log) === termOf(files.log),
     );
   return world.machines.some(isLeftBehind)
-    ? commit(world, leader, [termOf(files.log), newWrite(files)])
+    ? commit(world, leader, [termOf(files.log), newWrite(files, termOf(files.log))])
     : world;
 }
 
-function newWrite({ mark, log }: Files): string {
-  return `write ${mark.clusterId}${log.length + 1}`;
+function newWrite({ mark, log }: Files, term: number): string {
+  return `write ${mark.clusterId}${log.length + 1} of term ${term}`;
 }
 
 export function addLearner(world: World, leader: number, id: number): World {
@@ -160,16 +168,47 @@ const following = memoized((machine: Machine, files: Files): Machine =>
 );
 
 function replicate(world: World, files: Files, ids: readonly number[]): World {
-  return atEach(world, ids, (next, id) =>
-    lists(files, id) ? replacing(next, following(machineOf(next, id), files)) : next,
-  );
+  const { isRolledBack } = clusterOf(world, files);
+  const next = atEach(world, ids, (before, id) => {
+    if (!lists(files, id)) return before;
+    if (isRolledBack && !hasWritesOf(files.log, filesAt(before, id).log))
+      return withFiles(stopped(before, id), id, { condition: "forked" });
+    return replacing(before, following(machineOf(before, id), files));
+  });
+  return ids.length > 0 && world.scenario.intent === "automatic" ? withPeerTerms(next, files) : next;
 }
+
+/** The members that follow one leader note each other's term (peer-hint.ts). */
+function withPeerTerms(world: World, { mark, log }: Files): World {
+  const ids = followersOf(world, mark.id);
+  return atEach(world, ids, (next, id) => replacing(next, noting(machineOf(next, id), ids, log)));
+}
+
+const noting = memoized((machine: Machine, ids: readonly number[], log: readonly Entry[]): Machine => {
+  const peerTerms = { ...machine.disk.peerTerms };
+  for (const id of ids.filter((each) => each !== machine.id)) {
+    const incarnation = log.findLastIndex(([, content]) => content === `rejoin ${id}`);
+    peerTerms[addressOf(id)] = withSeenTerm(peerTerms[addressOf(id)], incarnation, termOf(log));
+  }
+  return shared({ ...machine, disk: { ...machine.disk, peerTerms } });
+});
 
 /** Returns the state after all that Raft does at once. */
 export function settled(world: World): World {
   const led = atEach(world, leadersOf(world), settleLeader);
   const followed = atEach(led, servingIn(led), settleFollower);
-  return atEach(followed, leadersOf(followed), withWrite);
+  return withWrittenOrders(atEach(followed, leadersOf(followed), withWrite));
+}
+
+function withWrittenOrders(world: World): World {
+  const ids = idsWhere(
+    world.machines,
+    ({ flags, process }) => flags.written !== undefined && process.kind === "down",
+  );
+  return atEach(world, ids, (next, id) => {
+    const { written = "", ...flags } = machineOf(next, id).flags;
+    return withMachine(next, id, { flags: { ...flags, order: written } });
+  });
 }
 
 function settleLeader(world: World, leader: number): World {
@@ -179,6 +218,8 @@ function settleLeader(world: World, leader: number): World {
     const tail = Array.from({ length: UNCOMMITTED }, (): Entry => [termOf(files.log), ""]);
     return withoutLeader(withFiles(world, leader, { log: [...files.log, ...tail] }), leader);
   }
+  // The members have announced their new addresses (moved-member.ts).
+  if (files.hasFormerAddresses) return reconfigure(world, leader, "members", { hasFormerAddresses: false });
   const group = groupOf(world, leader);
   const next = replicate(
     world,

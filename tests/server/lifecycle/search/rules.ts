@@ -1,12 +1,13 @@
 /** The rules of model/decide.ts, judged by what is true in the state. recovery.ts has the rest of rule 7. */
-import { parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
+import { hasOutlivedOrder, parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
+import { addressOf } from "../model/examples.ts";
 import { type Decision, LONG_MS, answerOf, callersOf } from "./observer.ts";
 import { idNamed, printedOrder } from "./operator.ts";
-import { isMajority, isRetiredBy, leaderIdOf, leadersOf, mayVote, writesIn } from "./raft.ts";
+import { hasWritesOf, isMajority, isRetiredBy, leaderIdOf, leadersOf, mayVote } from "./raft.ts";
 import { isUnpreventable } from "./splits.ts";
 import { memoized } from "./sharing.ts";
 import {
-  type Entry,
+  type Cluster,
   type Machine,
   type World,
   clusterOf,
@@ -26,11 +27,6 @@ export class Violation extends Error {
 }
 
 const parsedOrder = memoized((text: string) => ({ order: parseRecoveryOrder(text) }));
-
-export const hasWritesOf = memoized((log: readonly Entry[], other: readonly Entry[]): boolean => {
-  const present = writesIn(log);
-  return writesIn(other).every((write) => present.includes(write));
-});
 
 export function checkDecision(world: World, id: number, decision: Decision): void {
   const { kind } = decision.step;
@@ -79,11 +75,16 @@ function checkAdvice(world: World, id: number, { step, waitedMs }: Decision): vo
   const order = printedOrder(step);
   if (order?.kind !== "force") return;
   const members = world.machines.filter(({ disk }) => disk.files?.mark.clusterId === order.clusterId);
+  // After a rollback, no log may have all writes. The operator then chooses between the histories.
+  if (machineOf(world, id).disk.files?.condition === "forked") return;
   if (waitedMs < LONG_MS && members.some((each) => leaderIdOf(each) !== null))
     throw new Violation(7, `m${id} advises a force after a short partition, while its cluster serves`);
   const { log } = filesAt(world, idNamed(order.survivorName));
   const better = members.find(
-    (each) => answerOf(world, id, each).kind === "holder" && !hasWritesOf(log, filesAt(world, each.id).log),
+    (each) =>
+      answerOf(world, id, each).kind === "holder" &&
+      !hasWritesOf(log, filesAt(world, each.id).log) &&
+      hasWritesOf(filesAt(world, each.id).log, log),
   );
   if (better)
     throw new Violation(
@@ -102,7 +103,8 @@ export function checkTransition(before: World, after: World): void {
   if (before.clusters === after.clusters) return;
   for (const [at, cluster] of after.clusters.entries()) {
     const earlier = before.clusters[at];
-    if (earlier !== undefined && !hasWritesOf(cluster.committed, earlier.committed))
+    if (earlier !== undefined && earlier.committed !== cluster.committed) checkOrderIsKept(after, cluster);
+    if (earlier !== undefined && !cluster.isRolledBack && !hasWritesOf(cluster.committed, earlier.committed))
       throw new Violation(3, `cluster ${cluster.clusterId} overwrites committed entries`);
     const isUnnoticed =
       earlier === undefined && cluster.began === "unordered" && !isUnpreventable(cluster, after);
@@ -116,6 +118,21 @@ export function checkTransition(before: World, after: World): void {
   const [, ...later] = after.clusters.filter((cluster) => led.has(cluster));
   if (!later.every((cluster) => isUnpreventable(cluster, after)))
     throw new Violation(2, "two clusters serve, and splits.ts does not list the cause");
+}
+
+/** For a cluster that has just committed an entry. Applies if all machines have the same order to force. */
+function checkOrderIsKept({ machines }: World, { clusterId, committed, promised = [] }: Cluster): void {
+  const text = machines[0]?.flags.order ?? "";
+  const { order } = parsedOrder(text);
+  if (order?.kind !== "force" || order.clusterId !== clusterId) return;
+  if (machines.some(({ flags }) => flags.order !== text)) return;
+  if (machines.some(({ disk }) => disk.acted.includes(text)))
+    throw new Violation(
+      2,
+      `cluster ${clusterId} acknowledges a write after the order of all members has replaced it`,
+    );
+  if (!hasWritesOf(committed, promised))
+    throw new Violation(7, `cluster ${clusterId} goes on without writes that the order has promised`);
 }
 
 /** For a state in which no running member has a step left. */
@@ -149,5 +166,12 @@ function isAbleToServe(world: World, machine: Machine): boolean {
   const mayGiveWay = isSecond || cluster !== world.clusters.at(-1);
   // A member remembers the order when its platform fails.
   const connected = { ...world, outside: { ...world.outside, withoutApi: [] } };
-  return !mayGiveWay && !isRetiredBy(cluster.committed, files) && !isNamedAsLost(connected, machine);
+  return !mayGiveWay && !isRetiredBy(cluster.committed, files) && !isHeldByOrder(connected, machine);
+}
+
+/** An order no longer holds a member that has seen the same files of the survivor in a later term. */
+function isHeldByOrder(world: World, machine: Machine): boolean {
+  const { order } = parsedOrder(givenOrder(world, machine));
+  if (order?.kind !== "force" || !isNamedAsLost(world, machine)) return false;
+  return !hasOutlivedOrder(machine.disk.peerTerms[addressOf(idNamed(order.survivorName))], order);
 }

@@ -1,7 +1,7 @@
 /** Searches the named scenarios, or all, and prints the result of each. tests/README.md has an example. */
 import { parseArgs } from "node:util";
 import { assert } from "../../../../src/base/assert.ts";
-import { FAULT_KINDS, scenariosOf, withCarefulOperator } from "./scenarios.ts";
+import { FAULT_KINDS, MACHINE_FAULT_KINDS, scenariosOf, withCarefulOperator } from "./scenarios.ts";
 import { resultText, search } from "./search.ts";
 
 const { values, positionals: names } = parseArgs({
@@ -15,8 +15,9 @@ const { values, positionals: names } = parseArgs({
   },
 });
 const kinds = values.kinds.split(",");
-const faultKinds = FAULT_KINDS.filter((kind) => kinds.includes(kind));
-assert(faultKinds.length === kinds.length, `the kinds are among ${FAULT_KINDS.join()}`);
+const allKinds = [...FAULT_KINDS, ...MACHINE_FAULT_KINDS];
+const faultKinds = allKinds.filter((kind) => kinds.includes(kind));
+assert(faultKinds.length === kinds.length, `the kinds are among ${allKinds.join()}`);
 assert(
   Number(values.members) >= 3 && Number(values.faults) >= 1,
   "there are three members and a fault at least",

@@ -3,7 +3,9 @@ import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
 import type { Bounds } from "./world.ts";
 
 export const FAULT_KINDS = ["crash", "lostDisk", "oldDisk", "partition", "spare"] as const;
-export type FaultKind = (typeof FAULT_KINDS)[number];
+/** What happens to whole machines with --auto-join and no platform. Only scenarios that name these kinds have them. */
+export const MACHINE_FAULT_KINDS = ["lateMount", "rollback", "move", "replacement", "writtenOrder"] as const;
+export type FaultKind = (typeof FAULT_KINDS | typeof MACHINE_FAULT_KINDS)[number];
 
 export interface Scenario {
   readonly name: string;

@@ -1,10 +1,25 @@
 import { expect, test } from "bun:test";
 import { longTest } from "../../../long-test.ts";
-import { type Scenario, scenariosOf, withCarefulOperator } from "./scenarios.ts";
+import {
+  type FaultKind,
+  MACHINE_FAULT_KINDS,
+  type Scenario,
+  scenarioOf,
+  scenariosOf,
+  withCarefulOperator,
+} from "./scenarios.ts";
 import { boundsText, resultText, search } from "./search.ts";
 
 function titled(scenarios: readonly Scenario[]): [string, Scenario][] {
   return scenarios.map((scenario) => [boundsText(scenario), scenario]);
+}
+
+function automatic(
+  faults: number,
+  timing: Scenario["timing"],
+  ...faultKinds: readonly FaultKind[]
+): Scenario {
+  return { ...scenarioOf("automatic", 3, { faults, orders: 1 }), timing, faultKinds };
 }
 
 const QUICK = scenariosOf(3, 1, "atRest", ["lostDisk"]).filter(({ bounds }) => bounds.faults > 0);
@@ -18,6 +33,11 @@ const LONG = [
     ({ bounds }) => bounds.faults === 2 && bounds.orders === 1,
   ),
   ...scenariosOf(3, 3, "atRest", ["crash", "partition"]).filter(({ bounds }) => bounds.orders === 2),
+  automatic(2, "atRest", ...MACHINE_FAULT_KINDS, "crash", "oldDisk"),
+  automatic(3, "atRest", "lateMount", "crash"),
+  automatic(3, "atRest", "writtenOrder", "partition", "crash"),
+  automatic(1, "anyTime", ...MACHINE_FAULT_KINDS),
+  ...withCarefulOperator([automatic(2, "anyTime", ...MACHINE_FAULT_KINDS, "crash")]),
 ];
 
 test.each(titled(QUICK))("the rules of a start hold for %s", (_, scenario) => {

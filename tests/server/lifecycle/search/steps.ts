@@ -5,13 +5,17 @@ import {
   type PeerState,
   replicaStateFromLogEnd,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { checkForceNewCluster } from "../../../../src/server/lifecycle/model/force-guard.ts";
+import {
+  asStoppedIfGivenUp,
+  checkForceNewCluster,
+} from "../../../../src/server/lifecycle/model/force-guard.ts";
 import {
   NO_CLUSTER_ID,
   type RecoveryOrder,
   formatRecoveryOrder,
 } from "../../../../src/server/lifecycle/model/order.ts";
 import { STATE_REPORTED_IF_FILES_UNKNOWN } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
+import { addressOf } from "../model/examples.ts";
 import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
 import { addLearner, leadersOf, lists, reconfigure, termOf } from "./raft.ts";
 import { relevantAddresses, relevantRecall } from "./reductions.ts";
@@ -117,18 +121,23 @@ function putAway(world: World, id: number): World {
   const { files, earlier } = machineOf(world, id).disk;
   if (files === null) return world;
   const addresses = [...new Set([...(earlier?.addresses ?? []), ...(files.mark.contacts ?? [])])];
-  return withDisk(world, id, { files: null, earlier: { clusterId: files.mark.clusterId, addresses } });
+  return withDisk(world, id, {
+    files: null,
+    peerTerms: {},
+    earlier: { clusterId: files.mark.clusterId, addresses },
+  });
 }
 
 function create(world: World, files: Files): World {
   const { id } = files.mark;
   return withDisk(stopped(world, id), id, {
     files,
+    peerTerms: {},
     lastForce: machineOf(world, id).flags.force ? "done" : "none",
   });
 }
 
-function firstFiles(
+export function firstFiles(
   mark: OwnMembershipRecord,
   voters: readonly number[],
   formerClusters: readonly string[],
@@ -268,8 +277,13 @@ function force(world: World, id: number, decision: Decision): Outcomes {
     ask(
       world,
       id,
-      members.map(({ address }) => address),
+      [
+        ...members.map(({ address }) => address),
+        ...(world.scenario.intent === "automatic" ? world.scenario.founders.map(addressOf) : []),
+      ],
       "logs",
+    ).map((peer) =>
+      asStoppedIfGivenUp({ recoveryOrderText: flags.order, condition: files.condition, logEnd: last }, peer),
     ),
   );
   if (verdict.kind === "askAgain") return [world];

@@ -49,6 +49,8 @@ export interface Machine {
 
 export interface Flags {
   readonly order: string;
+  /** An order that is in the configuration, and replaces `order` at the next start. */
+  readonly written?: string;
   readonly force: boolean;
   readonly creation: "bootstrap" | "added" | "lost";
 }
@@ -67,6 +69,8 @@ export interface Disk {
   readonly earlier: ClusterIdAndAddresses | null;
   readonly refusedOrder: string;
   readonly lastForce: OwnFilesState["lastForceNewClusterOutcome"];
+  /** The terms in which this member and each peer have followed one leader. */
+  readonly peerTerms: OwnFilesState["savedPeerTerms"];
   /** The orders that have acted on this disk. Only the rules read this. */
   readonly acted: readonly string[];
 }
@@ -80,6 +84,8 @@ export interface Files {
   readonly voters: readonly number[];
   readonly learners: readonly number[];
   readonly configurationIndex: number;
+  /** Set if the machines have moved, and the configuration has their former addresses. */
+  readonly hasFormerAddresses?: boolean;
 }
 
 export type Entry = readonly [term: number, content: string];
@@ -90,6 +96,10 @@ export interface Cluster {
   /** Whether files of an earlier cluster were out of reach when this one began. */
   readonly missedFiles: boolean;
   readonly committed: readonly Entry[];
+  /** Set if a majority has gone back to older copies, so that Raft may overwrite committed entries. */
+  readonly isRolledBack?: true;
+  /** The log of the survivor, when all machines got an order to force at once. */
+  readonly promised?: readonly Entry[];
 }
 
 /** An event, and the state after it. */
@@ -101,6 +111,7 @@ export const EMPTY_DISK: Disk = {
   earlier: null,
   refusedOrder: "",
   lastForce: "none",
+  peerTerms: {},
   acted: [],
 };
 
@@ -178,6 +189,13 @@ export function withDisk(world: World, id: number, change: Partial<Disk>): World
 
 export function withFiles(world: World, id: number, change: Partial<Files>): World {
   return withDisk(world, id, { files: { ...filesAt(world, id), ...change } });
+}
+
+export function withCluster(world: World, clusterId: string, change: Partial<Cluster>): World {
+  const clusters = world.clusters.map((each) =>
+    each.clusterId === clusterId ? { ...each, ...change } : each,
+  );
+  return { ...world, clusters: shared(clusters) };
 }
 
 export function withOutside(world: World, change: Partial<Outside>): World {
