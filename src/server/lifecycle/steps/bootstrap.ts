@@ -33,11 +33,7 @@ import type { Handlers } from "../../../api/rpc-server.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import type { RestoreSource } from "../../../backup/restore-source.ts";
 import { isServerDataFile, serverPaths } from "../../../engine/storage/server-files.ts";
-import {
-  createServerStorage,
-  eraseServer,
-  type InitialServerState,
-} from "../../../engine/storage/server-storage.ts";
+import { createServerStorage, eraseServer } from "../../../engine/storage/server-storage.ts";
 import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../../engine/storage/storage.ts";
 import { callMemberOnce } from "../../../net/probe.ts";
 import { reportRestoredBackup, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
@@ -114,8 +110,9 @@ export async function bootstrap(
 export async function createFilesOrRollBack(
   { fs, stateDirectory, id }: MemberSetupContext,
   identity: ServerIdentity,
-  beginning: InitialServerState,
+  backup: RestoreSource | null,
 ): Promise<void> {
+  const beginning = backup === null ? {} : restoredInitialState(backup, identity);
   const { directory, stateFile } = serverPaths(stateDirectory, id);
   const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerDataFile);
   try {
@@ -388,9 +385,8 @@ class BootstrappingServer {
       ...(hasLongIds ? { ...NEW_CLUSTER_IDENTITY_DEFAULTS, firstVersion } : {}),
       ...(this.#willStopIfListedByOtherCluster ? { yieldsToClaims: true } : {}),
     };
-    const beginning = this.#backup === null ? {} : restoredInitialState(this.#backup, identity);
     this.#filesCreatedPromise = fetchSecret(this.#setupContext, addresses.addressToDial(lowest)).then(() =>
-      createFilesOrRollBack(this.#setupContext, identity, beginning),
+      createFilesOrRollBack(this.#setupContext, identity, this.#backup),
     );
     return this.#filesCreatedPromise;
   }

@@ -6,7 +6,6 @@
 import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
-import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../../engine/storage/storage.ts";
 import type { MemberComponents } from "../../options.ts";
 import { writeMembershipRecord } from "../facts/own-files.ts";
@@ -50,11 +49,7 @@ export async function bootstrapAlone(
       replaces,
       ...(order && { order: formatRecoveryOrder(order) }),
     });
-    await createFilesOrRollBack(
-      server,
-      identity,
-      backup === null ? {} : restoredInitialState(backup, identity),
-    );
+    await createFilesOrRollBack(server, identity, backup);
   });
   if (backupPath !== null && backup !== null) reportRestoredBackup(server, backupPath, backup, revisionBump);
   else if (order !== null) log.warn("began an empty cluster, as ordered", { replaces });
