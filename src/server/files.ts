@@ -72,7 +72,6 @@ export async function openMemberFiles(
     filePaths: files,
     id,
     stateDirectory,
-    memberComponents: server,
     onWaitingForPeers: onWaiting,
   };
   metrics.repairs.setRebuildCount(await countRebuilds(fs, files));

@@ -32,10 +32,9 @@ import { readRecoverableState } from "../../../engine/storage/rebuild/recoverabl
 import { recordLostLogTail } from "../../../engine/storage/rebuild/set-aside.ts";
 import { unreferencedFiles } from "../../../engine/storage/recovery/left-overs.ts";
 import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
-import { isSegmentFile, type ServerPaths } from "../../../engine/storage/server-files.ts";
+import { isSegmentFile } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import type { MemberComponents } from "../../options.ts";
-import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
+import { whileHoldingPort, type FileRepairContext } from "./new-server.ts";
 import { announceReadingCopy, findMembersReadingCopies } from "./reading-notice.ts";
 import { mayHaveAuthEnabled } from "./saved-users.ts";
 import { type TermPollResult, pollTerms } from "./term-poll.ts";
@@ -57,40 +56,31 @@ const SHORT_LOG_WARNING =
 const POLL_TIMEOUT_WARNING =
   "some voters have not reported where their logs end. A leader that is elected without them may lack their latest writes";
 
-interface CopiedFilesContext extends MemberSetupContext {
-  readonly filePaths: ServerPaths;
-  readonly memberComponents: MemberComponents;
-}
-
 /**
  * Prepares the member's files for a start if they are a copy. Resolves to true if a usable checkpoint and log were
  * recovered from the copy.
  */
-export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Promise<boolean> {
-  const { fs, filePaths, id, memberComponents } = server;
-  const { listeningPorts } = memberComponents;
+export async function recoverIfFilesWereCopied(server: FileRepairContext): Promise<boolean> {
+  const { fs, filePaths, id, log } = server;
   const copy = await detectCopiedFiles(fs, filePaths);
   if (copy === null) return false;
   const lock = await takeLock(fs, filePaths, id);
   try {
     // Intact files that are merely "touched" start like originals, because Kubernetes may chown them at every start.
-    if (copy.kind === "copy") await announceReadingCopy(server, listeningPorts);
+    if (copy.kind === "copy") await announceReadingCopy(server);
     const isLive = copy.kind === "copy" && !copy.wasStoppedCleanly;
     const isReady = !isLive && (await findDamage(fs, filePaths, id)) === null;
-    if (copy.kind === "touched" && !isReady) await announceReadingCopy(server, listeningPorts);
+    if (copy.kind === "touched" && !isReady) await announceReadingCopy(server);
     const candidate = isReady ? null : await findUsableStateInCopy(server, copy);
     const fields = {
       ...(candidate && { lastLogIndex: candidate.lastPosition.index }),
       syncedIndex: copy.endMark.index,
     };
-    if (copy.kind === "copy" || candidate !== null)
-      memberComponents.log.warn(COPY_WARNING, fields, "startedFromCopy");
+    if (copy.kind === "copy" || candidate !== null) log.warn(COPY_WARNING, fields, "startedFromCopy");
     if (candidate === null) return false;
-    if (isLessUpToDate(candidate.lastPosition, copy.endMark))
-      memberComponents.log.warn(SHORT_LOG_WARNING, fields);
+    if (isLessUpToDate(candidate.lastPosition, copy.endMark)) log.warn(SHORT_LOG_WARNING, fields);
     // Opening the accepted files reads them again, and the other voters may not have polled this member yet.
-    if (await pollVotersAndAcceptCopiedFiles(server, candidate, copy))
-      await announceReadingCopy(server, listeningPorts);
+    if (await pollVotersAndAcceptCopiedFiles(server, candidate, copy)) await announceReadingCopy(server);
     return true;
   } finally {
     await lock.release();
@@ -102,7 +92,7 @@ export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Prom
  * not a copy, or if `tryAcceptCopiedFiles` has already accepted them.
  */
 export async function findUsableStateIfFilesWereCopied(
-  server: CopiedFilesContext,
+  server: FileRepairContext,
 ): Promise<RecoverableFileSet | null> {
   const copy = await detectCopiedFiles(server.fs, server.filePaths);
   return copy && findUsableStateInCopy(server, copy);
@@ -113,7 +103,7 @@ export async function findUsableStateIfFilesWereCopied(
  * entries, because only --force-new-cluster may accept such a loss.
  */
 async function findUsableStateInCopy(
-  { fs, filePaths }: CopiedFilesContext,
+  { fs, filePaths }: FileRepairContext,
   copy: CopiedFiles,
 ): Promise<RecoverableFileSet | null> {
   const candidate = await findRecoverableFileSetInCopy(fs, filePaths, copy);
@@ -133,7 +123,7 @@ async function findUsableStateInCopy(
  * catch up to `highestLogPosition`. If the term poll could not determine that position, the files are not accepted.
  */
 export async function tryAcceptCopiedFiles(
-  { fs, filePaths, id }: CopiedFilesContext,
+  { fs, filePaths, id }: FileRepairContext,
   candidate: RecoverableFileSet,
   { highestLogPosition, highestTerm }: TermPollResult,
 ): Promise<boolean> {
@@ -159,7 +149,7 @@ export async function tryAcceptCopiedFiles(
 
 /** Answers the other voters' polls while it polls them. Resolves to whether the files were accepted. */
 async function pollVotersAndAcceptCopiedFiles(
-  server: CopiedFilesContext,
+  server: FileRepairContext,
   candidate: RecoverableFileSet,
   copy: CopiedFiles,
 ): Promise<boolean> {
@@ -185,11 +175,11 @@ async function pollVotersAndAcceptCopiedFiles(
  * member is asked to stop, because opening the files would make the next start take them for originals.
  */
 async function pollUntilAcceptedOrTimedOut(
-  server: CopiedFilesContext,
+  server: FileRepairContext,
   candidate: RecoverableFileSet,
   copy: CopiedFiles,
 ): Promise<boolean> {
-  const { log, options } = server.memberComponents;
+  const { log, options } = server;
   const { clock } = server.system;
   const { configuration, stateFileContent } = candidate;
   const addressesOf = (members: Configuration): readonly string[] =>

@@ -13,7 +13,7 @@ import { httpService } from "../../../api/http/http-service.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../../../api/http/other-sites.ts";
 import { NO_LEADER_PROBLEM } from "../../../health/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
-import type { ClientPort, PeerListenOptions, ServerOptions } from "../../options.ts";
+import type { ClientPort, MemberComponents, PeerListenOptions, ServerOptions } from "../../options.ts";
 import {
   MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
   clusterVersionOrDefault,
@@ -25,7 +25,7 @@ import type { OperatingSystem } from "../../system.ts";
 import { clientPortGuard, portAccessRules, type PortPolicy } from "../../port-guard.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
-import { serverPaths } from "../../../engine/storage/server-files.ts";
+import { type ServerPaths, serverPaths } from "../../../engine/storage/server-files.ts";
 import { methodPathsWhere } from "../../../net/methods.ts";
 import type { Journal } from "../../../api/journal/journal.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../../leader-proxy/server-clients.ts";
@@ -65,6 +65,14 @@ export interface MemberSetupContext extends PortTlsSettings {
       "clientPorts" | "siteAllowlist" | "releaseVersion" | "intent" | "requestLimits" | "servesJson"
     >;
 }
+
+/** A server whose files are damaged, retired or copied. */
+export type FileRepairContext = MemberSetupContext &
+  MemberComponents & {
+    readonly filePaths: ServerPaths;
+    /** Called whenever a repair attempt fails because the other members could not supply the data. */
+    readonly onWaitingForPeers?: () => void;
+  };
 
 /**
  * Runs `create` while listening on the server's port. Holding the port proves that the server's previous process has

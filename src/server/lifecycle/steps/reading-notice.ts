@@ -11,18 +11,17 @@ import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { askStatus } from "../../../net/probe.ts";
-import type { ListeningPorts } from "../../open-ports.ts";
-import { type MemberSetupContext, serveRpcsDuringStartup } from "./new-server.ts";
+import { type FileRepairContext, type MemberSetupContext, serveRpcsDuringStartup } from "./new-server.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 const READING_MESSAGE = "is reading a copy of its files";
 
 /** Opens the ports if necessary, and gives the notice until the next stage of the startup installs its own handlers. */
-export function announceReadingCopy(server: MemberSetupContext, ports: ListeningPorts): Promise<void> {
+export function announceReadingCopy(server: FileRepairContext): Promise<void> {
   const notice = new GrpcError(STATUS.unavailable, READING_MESSAGE, [], MEMBER_READING_COPY_ERROR_REASON);
   return serveRpcsDuringStartup(
     server,
-    ports,
+    server.listeningPorts,
     { Status: () => Promise.reject(notice) },
     () => READING_MESSAGE,
   );

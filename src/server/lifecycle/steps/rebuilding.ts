@@ -36,12 +36,11 @@ import {
   type RecoverableState,
 } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { filePathFromError, withoutAdvice } from "../../../engine/storage/refusal.ts";
-import { listServerIdsOnDisk, type ServerPaths } from "../../../engine/storage/server-files.ts";
+import { listServerIdsOnDisk } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { fetchServerStatuses } from "../../../net/probe.ts";
 import { freeDiskBytes } from "../../disk-sizes.ts";
-import type { MemberComponents } from "../../options.ts";
-import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
+import { whileHoldingPort, type FileRepairContext } from "./new-server.ts";
 import { planRejoin } from "./rejoin.ts";
 import { truncateDamagedLogTail, restoreStateFile } from "../../../engine/storage/rebuild/local-repair.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
@@ -71,13 +70,6 @@ const FILES_DAMAGED_MESSAGE =
 /** The advice for members with --auto-join, which ignore --force-new-cluster and need a recovery order. */
 const RECOVERY_ORDER_ADVICE = "run the command that the members log when they have no leader";
 
-export interface FileRepairContext extends MemberSetupContext {
-  readonly filePaths: ServerPaths;
-  readonly memberComponents: MemberComponents;
-  /** Called whenever a repair attempt fails because the other members could not supply the data. */
-  readonly onWaitingForPeers?: () => void;
-}
-
 /** Sets the files of an earlier incarnation aside, and gives the member new ones. */
 export async function replaceFilesOfEarlierIncarnation(server: FileRepairContext): Promise<void> {
   const { fs, filePaths, id } = server;
@@ -93,7 +85,7 @@ export async function replaceFilesOfEarlierIncarnation(server: FileRepairContext
  * other member is known that could supply the data.
  */
 export async function rebuildIfDamaged(server: FileRepairContext): Promise<boolean> {
-  const { fs, filePaths, id, memberComponents } = server;
+  const { fs, filePaths, id, metrics } = server;
   const damage = await findDamage(fs, filePaths, id);
   if (damage === null) return false;
   const hadDirectory = (await fs.listDirectory(filePaths.directory)) !== null;
@@ -120,7 +112,7 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
     // copy only if it is a copy of the file named in the error.
     const isCopy = damaged.bytes.length > 0 && filePathFromError(damage.error) === damage.path;
     const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
-    memberComponents.metrics.repairs.record({ what: "rebuild", why });
+    metrics.repairs.record({ what: "rebuild", why });
     return true;
   } catch (error) {
     // Remove the empty directory that this repair has created. Otherwise, if an operator restored the original
@@ -137,7 +129,7 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
 
 /** Retries until peers have supplied the data. Rejects with `damage.error` if no peer is known. */
 async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageDamage): Promise<void> {
-  const { fs, filePaths, id, memberComponents } = server;
+  const { fs, filePaths, id, log, options } = server;
   const isRetired = damage.error instanceof EarlierIncarnationError;
   const fault = isRetired ? "retired" : "damaged";
   let recoverable = await readRecoverableState(fs, filePaths, id);
@@ -147,17 +139,13 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
   const contacts = [...new Set([...(await knownPeerAddresses(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
   const event = isRetired ? undefined : "damage";
-  memberComponents.log.warn(
-    `the files of this member are ${fault}: rebuilding them`,
-    { why: describeDamage(damage) },
-    event,
-  );
+  log.warn(`the files of this member are ${fault}: rebuilding them`, { why: describeDamage(damage) }, event);
   const authority = {
     ...AUTH_DISABLED_VIEW,
     isEnabled: await mayHaveAuthEnabled(server, recoverable, contacts),
   };
   const advice =
-    memberComponents.options.intent.kind === "manual"
+    options.intent.kind === "manual"
       ? damagedFilesAdvice(filePaths.stateDir, filePaths.stateFile)
       : `If their files are lost for good, ${RECOVERY_ORDER_ADVICE}. ${salvageAdvice(filePaths.stateFile)}`;
   const message = isRetired ? EARLIER_INCARNATION_MESSAGE : `${FILES_DAMAGED_MESSAGE} ${advice}`;
@@ -172,15 +160,11 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
       if (!isRetired && copy === null && (await tryReplaceLostStateFile(server, recoverable, clusterId)))
         return;
       const obstacle = unanswered || failure;
-      if (obstacle !== reason) memberComponents.log.error(message, { reason: obstacle }, event);
+      if (obstacle !== reason) log.error(message, { reason: obstacle }, event);
       reason = obstacle;
       server.onWaitingForPeers?.();
-      await pauseUnlessAborted(
-        server.system.clock,
-        backoffMs(REPAIR_RETRY_BACKOFF, attempts),
-        memberComponents.options.stop,
-      );
-      if (memberComponents.options.stop.aborted) throw damage.error;
+      await pauseUnlessAborted(server.system.clock, backoffMs(REPAIR_RETRY_BACKOFF, attempts), options.stop);
+      if (options.stop.aborted) throw damage.error;
       authority.isEnabled ||= await mayHaveAuthEnabled(server, recoverable, contacts);
       if (isRetired) continue;
       // An operator may have put a file back meanwhile.
@@ -281,14 +265,14 @@ async function tryReplaceLostStateFile(
   { stateFileContent, configuration }: RecoverableState,
   clusterId: string,
 ): Promise<boolean> {
-  const { fs, filePaths, id, memberComponents } = server;
+  const { fs, filePaths, id, log } = server;
   if (stateFileContent !== null || !configuration.some((member) => member.voter && member.id !== id))
     return false;
   const { unreachableVoters, hasLeader, highestTerm } = await pollTerms(server, clusterId, configuration);
   if (unreachableVoters.length > 0 || hasLeader) return false;
   if (!(await replaceLostStateFile(fs, filePaths, highestTerm).catch(falseIfDiskFull))) return false;
   const repair = `${filePaths.stateFile}: replaced it, after all voters have reported their terms`;
-  memberComponents.log.warn("repaired", { repair }, "repaired");
+  log.warn("repaired", { repair }, "repaired");
   await truncateDamagedLogTail(fs, filePaths);
   return (await findDamage(fs, filePaths, id)) === null;
 }
@@ -302,12 +286,12 @@ function peerHasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean 
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
 }
 
-function adviceForDamagedSoleVoter({ memberComponents }: FileRepairContext, learner: ServerStatus): string {
+function adviceForDamagedSoleVoter({ options }: FileRepairContext, learner: ServerStatus): string {
   const byFlags =
     "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
   return (
     `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
-    `${learner.lastApplied}. Put an intact copy of the file back, or ${memberComponents.options.intent.kind === "manual" ? byFlags : RECOVERY_ORDER_ADVICE}`
+    `${learner.lastApplied}. Put an intact copy of the file back, or ${options.intent.kind === "manual" ? byFlags : RECOVERY_ORDER_ADVICE}`
   );
 }
 
@@ -320,7 +304,7 @@ async function knownPeerAddresses(
   server: FileRepairContext,
   configuration: Configuration,
 ): Promise<readonly string[]> {
-  const { fs, stateDirectory, id, addresses, memberComponents } = server;
+  const { fs, stateDirectory, id, addresses, options } = server;
   const isKnown = findMemberById(configuration, id) !== null;
   const neighbours = (await listServerIdsOnDisk(fs, stateDirectory)).map((each) => ({
     id: each,
@@ -329,12 +313,7 @@ async function knownPeerAddresses(
   }));
   const members = configuration.length > 0 ? configuration : neighbours;
   const known = members.filter((member) => member.id !== id).map((member) => addresses.addressToDial(member));
-  return [
-    ...new Set([
-      ...known,
-      ...(isKnown && known.length === 0 ? [] : memberComponents.options.peerAddressesFromFlags),
-    ]),
-  ];
+  return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : options.peerAddressesFromFlags)])];
 }
 
 /**

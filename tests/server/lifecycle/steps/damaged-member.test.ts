@@ -20,10 +20,10 @@ import {
   recoverIfFilesWereCopied,
 } from "../../../../src/server/lifecycle/steps/copied-member.ts";
 import {
-  type FileRepairContext,
   rebuildIfDamaged,
   replaceFilesOfEarlierIncarnation,
 } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import type { FileRepairContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { findMembersReadingCopies } from "../../../../src/server/lifecycle/steps/reading-notice.ts";
 import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
@@ -313,8 +313,7 @@ test("P18: a copy of retired files is replaced, although all voters tell where t
 function startFromCopy(server: FileRepairContext): Promise<boolean> {
   server.fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
   const listeningPorts = new ListeningPorts(server.system);
-  const memberComponents = { ...server.memberComponents, listeningPorts };
-  return recoverIfFilesWereCopied({ ...server, listeningPorts, memberComponents });
+  return recoverIfFilesWereCopied({ ...server, listeningPorts });
 }
 
 longTest.each([

@@ -14,7 +14,7 @@ import type { Member } from "../../../../src/engine/raft/entry.ts";
 import { serverPaths } from "../../../../src/engine/storage/server-files.ts";
 import { services } from "../../../../src/net/wire/definition.ts";
 import type { ServerOptions, MemberComponents } from "../../../../src/server/options.ts";
-import type { FileRepairContext } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import type { FileRepairContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
 import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -64,7 +64,7 @@ export class ScriptedPeers extends VirtualTime {
   /** What the node of member 0 reports. */
   readonly own = { id: 0, leaderId: null as number | null, abstains: false, configuration: voters(0, 1, 2) };
   readonly node = { status: () => this.own, appliedIndex: 1 } as unknown as Node;
-  readonly server: FileRepairContext;
+  readonly server: FileRepairContext & { readonly memberComponents: MemberComponents };
   readonly #calls: { readonly host: number; readonly method: string; readonly request: object }[] = [];
   readonly #closersByHost = new Map<number, () => void>();
   readonly network = new TcpNetwork(
