@@ -8,6 +8,7 @@ import type { Authenticator } from "../auth/identity.ts";
 import { callMemberOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
 import type { MemberAddressBook } from "../net/member-addresses.ts";
+import { otherMembersOf } from "./peer-watch.ts";
 
 const PUBLISH_ATTRIBUTES_RETRY_MS = 50;
 const REMOVAL_FROM_CLUSTER_POLL_MS = 500;
@@ -53,10 +54,9 @@ export async function logFirstPeerConnections(
 ): Promise<void> {
   const { node, members, clock, clusterId, log } = membership;
   for (; !stop.aborted; await pause(clock, REMOVAL_FROM_CLUSTER_POLL_MS)) {
-    const { id, leaderId, configuration } = node.status();
+    const { id, leaderId } = node.status();
     if (leaderId === null) continue;
-    const others = configuration.filter((member) => member.id !== id);
-    const statuses = await probeAll(membership, others, clusterId, PEER_RPC_TIMEOUT_MS);
+    const statuses = await probeAll(membership, otherMembersOf(node), clusterId, PEER_RPC_TIMEOUT_MS);
     const peers = statuses.flatMap((status) =>
       status && findMemberById(status.members, id) ? [status.id] : [],
     );

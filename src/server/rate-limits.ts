@@ -6,6 +6,7 @@ import { MemberRateLimiter } from "../api/limits/rates.ts";
 import type { Authorizer } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberComponents } from "./options.ts";
+import { otherMembersOf } from "./peer-watch.ts";
 import type { Handler } from "../api/calls/pipeline.ts";
 import type { RatesReport } from "../net/wire/wire.ts";
 
@@ -23,11 +24,7 @@ export function startRateLimiting(
   tally: LimitViolationTracker,
 ): RateLimitingService {
   const others: RateUsageExchangeOptions["otherMembers"] = () =>
-    node
-      .status()
-      .configuration.flatMap((member) =>
-        member.id === id ? [] : [{ id: member.id, address: addresses.addressToDial(member) }],
-      );
+    otherMembersOf(node).map((member) => ({ id: member.id, address: addresses.addressToDial(member) }));
   const reports = new RateUsageExchange({
     clusterId,
     memberId: id,

@@ -16,6 +16,7 @@ import type { MemberFiles } from "../files.ts";
 import type { Members } from "../../api/members.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { MemberComponents } from "../options.ts";
+import { otherMembersOf } from "../peer-watch.ts";
 import { askAll } from "../../base/ask-all.ts";
 import { describeError } from "../../base/errors.ts";
 import { standbyState } from "../../api/native/standby-service.ts";
@@ -177,8 +178,7 @@ export class JournalRecorder {
   }
 
   async #findUnreachableVoters(): Promise<readonly MemberId[]> {
-    const { id, configuration } = this.#node.status();
-    const others = configuration.filter((member) => member.voter && member.id !== id);
+    const others = otherMembersOf(this.#node).filter(({ voter }) => voter);
     const statuses = await probeAll(
       this.#memberComponents,
       others,
@@ -199,10 +199,9 @@ export class JournalRecorder {
 
   #broadcastEvent(event: JournalEvent): void {
     if (this.#eventBroadcastsInFlight.size >= MAX_EVENT_BROADCASTS_IN_FLIGHT) return;
-    const { options, addresses, authenticator } = this.#memberComponents;
+    const { addresses, authenticator } = this.#memberComponents;
     const request = { clusterId: this.#files.identity.clusterId, events: [event] };
-    const others = this.#node.status().configuration.filter(({ id }) => id !== options.id);
-    const share: Promise<unknown> = askAll(others, (member) =>
+    const share: Promise<unknown> = askAll(otherMembersOf(this.#node), (member) =>
       callMemberOnce(
         authenticator.privilegedDialer,
         addresses.addressToDial(member),

@@ -16,7 +16,7 @@ import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
 import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
 import { pause } from "../../../base/clock.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
+import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostLogTail, hardStateAfterForgottenVotes } from "../../../engine/raft/hard-state.ts";
 import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { RecoverableFileSet } from "../../../engine/storage/copies/recovery-candidate.ts";
@@ -34,7 +34,7 @@ import { unreferencedFiles } from "../../../engine/storage/recovery/left-overs.t
 import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import { isSegmentFile } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import { whileHoldingPort, type FileRepairContext } from "./new-server.ts";
+import { addressesOfOthers, whileHoldingPort, type FileRepairContext } from "./new-server.ts";
 import { announceReadingCopy, findMembersReadingCopies } from "./reading-notice.ts";
 import { mayHaveAuthEnabled } from "./saved-users.ts";
 import { type TermPollResult, pollTerms } from "./term-poll.ts";
@@ -153,14 +153,12 @@ async function pollVotersAndAcceptCopiedFiles(
   candidate: RecoverableFileSet,
   copy: CopiedFiles,
 ): Promise<boolean> {
-  const { fs, filePaths, id, addresses } = server;
+  const { fs, filePaths, id } = server;
   const { configuration, stateFileContent, lastPosition } = candidate;
   const { clusterId } = stateFileContent.identity;
   const keepAsking = (): Promise<boolean> => pollUntilAcceptedOrTimedOut(server, candidate, copy);
   if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
-  const contacts = configuration
-    .filter((member) => member.id !== id)
-    .map((member) => addresses.addressToDial(member));
+  const contacts = addressesOfOthers(server, configuration);
   const isEnabled = await mayHaveAuthEnabled(server, await readRecoverableState(fs, filePaths, id), contacts);
   return whileHoldingPort(
     { ...server, userAuthView: { ...AUTH_DISABLED_VIEW, isEnabled } },
@@ -182,9 +180,10 @@ async function pollUntilAcceptedOrTimedOut(
   const { log, options } = server;
   const { clock } = server.system;
   const { configuration, stateFileContent } = candidate;
-  const addressesOf = (members: Configuration): readonly string[] =>
-    members.map((member) => server.addresses.addressToDial(member));
-  const otherVoters = addressesOf(configuration.filter(({ id, voter }) => voter && id !== server.id));
+  const otherVoters = addressesOfOthers(
+    server,
+    configuration.filter(({ voter }) => voter),
+  );
   const latestEndMs = clock.nowMs() + MAX_WAIT_FOR_READING_VOTERS_MS;
   const loggedReaders = new Set<string>();
   // This position is kept across polls, because a voter that has stopped waiting is silent while it opens its files.
@@ -201,7 +200,8 @@ async function pollUntilAcceptedOrTimedOut(
     if (poll.hasLeader) return false;
 
     const isTimedOut = clock.nowMs() > endMs;
-    if (isTimedOut) log.warn(POLL_TIMEOUT_WARNING, { unreachable: addressesOf(poll.unreachableVoters) });
+    if (isTimedOut)
+      log.warn(POLL_TIMEOUT_WARNING, { unreachable: addressesOfOthers(server, poll.unreachableVoters) });
     const stopsWaiting = isTimedOut || (poll.isMajorityUp && readers.length === 0);
     if (stopsWaiting && mayStartWithoutAllAnswers(copy, highestReported))
       return tryAcceptCopiedFiles(server, candidate, { ...poll, highestLogPosition: highestReported });

@@ -1,6 +1,7 @@
 import type { Authenticator } from "../../../auth/identity.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
+import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../../net/wire/definition.ts";
 import { AuthGuard, AUTH_DISABLED_VIEW, type UserAuthView } from "../../../auth/guard.ts";
@@ -199,6 +200,14 @@ function startupHttpHandler(
   if (options?.servesJson !== false && at.serves !== "grpc") return withJson;
   const withoutJson = serviceWith(false);
   return (request) => (request.target === STATUS_URL_PATH ? withJson : withoutJson)(request);
+}
+
+/** Returns the addresses at which this server dials the other servers in `members`. */
+export function addressesOfOthers(
+  { id, addresses }: MemberSetupContext,
+  members: Configuration,
+): readonly string[] {
+  return members.filter((member) => member.id !== id).map((member) => addresses.addressToDial(member));
 }
 
 /**

@@ -40,7 +40,7 @@ import { listServerIdsOnDisk } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { fetchServerStatuses } from "../../../net/probe.ts";
 import { freeDiskBytes } from "../../disk-sizes.ts";
-import { whileHoldingPort, type FileRepairContext } from "./new-server.ts";
+import { addressesOfOthers, whileHoldingPort, type FileRepairContext } from "./new-server.ts";
 import { planRejoin } from "./rejoin.ts";
 import { truncateDamagedLogTail, restoreStateFile } from "../../../engine/storage/rebuild/local-repair.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
@@ -192,15 +192,13 @@ async function attemptRebuild(
   contacts: readonly string[],
   isRetired: boolean,
 ): Promise<string | null> {
-  const { fs, filePaths, id, authenticator, addresses } = server;
+  const { fs, filePaths, id, authenticator } = server;
   const running = (await fetchServerStatuses(authenticator.dialer, contacts, STATUS_TIMEOUT_MS))
     .filter((status) => status.clusterId === clusterId)
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   const [latest] = running;
   const members = latest?.members ?? recoverable.configuration;
-  const others = members
-    .filter((member) => member.id !== id)
-    .map((member) => addresses.addressToDial(member));
+  const others = addressesOfOthers(server, members);
   using connections = new DisposableStack();
   const sources = (others.length > 0 ? others : contacts).map(
     (at) => connections.use(remoteFileChunkReader(authenticator.privilegedDialer, at, clusterId)).source,
@@ -304,7 +302,7 @@ async function knownPeerAddresses(
   server: FileRepairContext,
   configuration: Configuration,
 ): Promise<readonly string[]> {
-  const { fs, stateDirectory, id, addresses, options } = server;
+  const { fs, stateDirectory, id, options } = server;
   const isKnown = findMemberById(configuration, id) !== null;
   const neighbours = (await listServerIdsOnDisk(fs, stateDirectory)).map((each) => ({
     id: each,
@@ -312,7 +310,7 @@ async function knownPeerAddresses(
     voter: true,
   }));
   const members = configuration.length > 0 ? configuration : neighbours;
-  const known = members.filter((member) => member.id !== id).map((member) => addresses.addressToDial(member));
+  const known = addressesOfOthers(server, members);
   return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : options.peerAddressesFromFlags)])];
 }
 
