@@ -122,8 +122,6 @@ export interface MemberComponents {
   readonly ended: PromiseWithResolvers<void>;
   /** A random id that distinguishes this process from another one running as the same member. */
   readonly processId: string;
-  /** Ends the process with an error. */
-  readonly exitWithError: (error: unknown) => void;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly journal: Journal;

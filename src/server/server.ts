@@ -35,7 +35,7 @@ import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
 import { MemberAddressBook } from "../net/member-addresses.ts";
 import { createEngineDependencies } from "./engine-parts.ts";
 import type { MemberFiles } from "./files.ts";
-import { ListeningPorts } from "./open-ports.ts";
+import type { ListeningPorts } from "./open-ports.ts";
 import { MemberRpcServers } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { dialPeersAtAdvertisedUrls } from "./mixed-schemes.ts";
@@ -68,7 +68,7 @@ import {
   refuseClientsWhileAuthDisabled,
 } from "./membership/root-user.ts";
 import type { Members } from "../api/members.ts";
-import { CallingClusterTracker } from "./lifecycle/facts/callers.ts";
+import type { CallingClusterTracker } from "./lifecycle/facts/callers.ts";
 import { appendOperatorAdvice } from "./lifecycle/next-step.ts";
 
 export interface ServingMember {
@@ -294,11 +294,8 @@ export async function startServer(
 
 export function createMemberComponents(
   options: ServerOptions,
-  openPorts: ListeningPorts = new ListeningPorts(options.system),
-  callers: CallingClusterTracker = new CallingClusterTracker(
-    options.system.clock,
-    options.dialer.network.resolver,
-  ),
+  openPorts: ListeningPorts,
+  callers: CallingClusterTracker,
 ): MemberComponents {
   const { config, id, stateDirectory, peerListenOptions, system } = options;
   const { clock } = system;
@@ -327,7 +324,6 @@ export function createMemberComponents(
     journal,
     incidents: new IncidentTracker(journal, system),
     audit: new ClientActionAuditor(journal, clock),
-    exitWithError: ended.reject,
     system,
     authenticator,
     clusterSecretPath: secretPath,

@@ -2,7 +2,6 @@
  * Executes the startup steps that `decide` chooses, such as join or bootstrap. The steps are declared in model/step.ts,
  * and implemented in steps/.
  */
-import type { Handlers } from "../../api/rpc-server.ts";
 import { requireDefined, unreachable } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { ADVISED_REVISION_BUMP } from "../../health/advice.ts";
@@ -42,7 +41,7 @@ import {
 import { bootstrapAlone, registerClusterOnPlatform } from "./steps/platform-bootstrap.ts";
 import { join } from "./steps/joining.ts";
 import { persistLifecycleDecision } from "./steps/marking.ts";
-import { type MemberSetupContext, checkDiskIsWritable } from "./steps/new-server.ts";
+import { type MemberSetupContext, type PeerHandlers, checkDiskIsWritable } from "./steps/new-server.ts";
 import { refuseStart } from "./steps/refusing.ts";
 import { rejoin } from "./steps/rejoin.ts";
 import { BackupUploadReceiver } from "./steps/restore-transfer.ts";
@@ -119,7 +118,7 @@ export class StartupStepRunner {
   }
 
   /** Returns the Restore RPC handler, through which a waiting member receives the backup for a recovery order. */
-  handlersForRestoreRpc(): Partial<Handlers<"KeyValueStore">> {
+  handlersForRestoreRpc(): PeerHandlers {
     return {
       Restore: async (args, call) => {
         if (!this.#member.getOrCreateComponents().authenticator.isFromServer(call))

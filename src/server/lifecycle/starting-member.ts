@@ -3,7 +3,6 @@
  * components such as its logger and metrics.
  */
 import type { ServerStatus } from "../../../proto/raft.ts";
-import type { Handlers } from "../../api/rpc-server.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
@@ -24,10 +23,8 @@ import { CallingClusterTracker } from "./facts/callers.ts";
 import { REPLICA_STATE_FILE } from "./facts/survey.ts";
 import type { PeerState } from "./model/facts.ts";
 import { type StartupIntent, prefersJoiningToBootstrapping } from "./model/intent.ts";
-import { type MemberSetupContext, serveRpcsDuringStartup } from "./steps/new-server.ts";
+import { type MemberSetupContext, type PeerHandlers, serveRpcsDuringStartup } from "./steps/new-server.ts";
 import { createReadFileRpcHandler } from "../../api/peer/member-files.ts";
-
-type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
 export class StartingMember {
   readonly options: ServerOptionsWithoutId;

@@ -78,7 +78,7 @@ export class AuthStatePoller {
     if (this.#isPollingPeers) return;
     this.#isPollingPeers = true;
     this.#useAuthStateOfPeersUntilCaughtUp(stop)
-      .catch(this.#memberComponents.exitWithError)
+      .catch(this.#memberComponents.ended.reject)
       .finally(() => (this.#isPollingPeers = false));
   }
 
@@ -87,7 +87,7 @@ export class AuthStatePoller {
     const giveUp = (): void => this.#firstPollDone.resolve(false);
     stop.addEventListener("abort", giveUp);
     this.#pollPeersForAuthState(AbortSignal.any([stop, caughtUp.signal])).catch(
-      this.#memberComponents.exitWithError,
+      this.#memberComponents.ended.reject,
     );
     while (!stop.aborted && !(await this.#hasCaughtUp()))
       await waitForNextPoll(this.#memberComponents.system.clock, CATCH_UP_CHECK_INTERVAL_MS);

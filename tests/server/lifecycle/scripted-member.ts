@@ -21,8 +21,9 @@ import {
   EXISTING_FILES_ONLY_INTENT,
 } from "../../../src/server/lifecycle/model/intent.ts";
 import { LifecycleLoopWhileServing } from "../../../src/server/lifecycle/serving-loop.ts";
+import { StartingMember } from "../../../src/server/lifecycle/starting-member.ts";
 import type { ServerOptions } from "../../../src/server/options.ts";
-import { type LifecycleHookDependencies, createMemberComponents } from "../../../src/server/server.ts";
+import type { LifecycleHookDependencies } from "../../../src/server/server.ts";
 import { type ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
 export const CONTACTS: readonly string[] = ["m1:2380", "m2:2380"];
@@ -85,7 +86,7 @@ export async function serve(
   intent: Partial<ManualMembershipIntent> | AutoJoinIntent = {},
 ): Promise<Serving> {
   const { fs } = peers.server;
-  const process = createMemberComponents(optionsOf(peers, intent));
+  const process = new StartingMember(optionsOf(peers, intent)).getOrCreateComponents(0);
   const local = await createFiles(peers, identity);
   const node = {
     status: () => peers.own,

@@ -18,6 +18,7 @@ import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.t
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import { quotedCommand } from "../../../health/command-text.ts";
+import { readTextOrEmpty } from "./own-files.ts";
 
 /** Records that the last start of a server or a frontend had --force-new-cluster. */
 export class ForcedStartMarker {
@@ -35,7 +36,7 @@ export class ForcedStartMarker {
 
   /** Resolves to why --force-new-cluster was refused at an earlier start; "" if it was not. */
   async readWhyForcedStartWasRefused(): Promise<string> {
-    return this.exists ? Buffer.from((await this.#fs.readFile(this.path)) ?? []).toString() : "";
+    return readTextOrEmpty(this.#fs, this.path);
   }
 
   /** Rejects with RaftKvError "failedPrecondition" if --force-new-cluster was refused at an earlier start. */

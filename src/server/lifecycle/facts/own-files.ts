@@ -42,6 +42,11 @@ export interface StateLocation {
   readonly stateDirectory: string;
 }
 
+/** Resolves to "" if the file does not exist. */
+export async function readTextOrEmpty(fs: FileSystem, path: string): Promise<string> {
+  return fs.exists(path) ? Buffer.from((await fs.readFile(path)) ?? []).toString() : "";
+}
+
 export async function readMembershipRecord(
   { fs, stateDirectory }: StateLocation,
   clusterId: string,

@@ -41,7 +41,12 @@ import { PeerAddressFile } from "../../peer-hint.ts";
 import type { FilesCondition, ReplicaState, NoFiles, OwnFilesState } from "../model/facts.ts";
 import { type StartupIntent, prefersJoiningToBootstrapping } from "../model/intent.ts";
 import { ForcedStartMarker } from "./force-mark.ts";
-import { type StateLocation, findSetAsideCluster, readMembershipRecord } from "./own-files.ts";
+import {
+  type StateLocation,
+  findSetAsideCluster,
+  readMembershipRecord,
+  readTextOrEmpty,
+} from "./own-files.ts";
 import { replicaStateFromStatus } from "./survey.ts";
 
 export const REFUSED_RECOVERY_ORDER_FILE = "raftkv-refused-order";
@@ -126,11 +131,6 @@ async function recoverIdentity(
   const { serverId } = files;
   const found = intent.kind === "automatic" ? await readRecoverableState(fs, files, serverId) : null;
   return { serverId, clusterId: found?.clusterId ?? "", members: found?.configuration ?? [] };
-}
-
-/** Resolves to "" if the file does not exist. */
-export async function readTextOrEmpty(fs: FileSystem, path: string): Promise<string> {
-  return fs.exists(path) ? Buffer.from((await fs.readFile(path)) ?? []).toString() : "";
 }
 
 /**

@@ -29,7 +29,6 @@ import type { Logger } from "../../../base/observability/logger.ts";
 import { findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
-import type { Handlers } from "../../../api/rpc-server.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import type { RestoreSource } from "../../../backup/restore-source.ts";
 import { isServerDataFile, serverPaths } from "../../../engine/storage/server-files.ts";
@@ -37,7 +36,12 @@ import { createServerStorage, eraseServer } from "../../../engine/storage/server
 import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../../engine/storage/storage.ts";
 import { callMemberOnce } from "../../../net/probe.ts";
 import { reportRestoredBackup, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
-import { whileHoldingPort, type MemberSetupContext, checkDiskIsWritable } from "./new-server.ts";
+import {
+  whileHoldingPort,
+  type MemberSetupContext,
+  type PeerHandlers,
+  checkDiskIsWritable,
+} from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import {
   MAX_SUPPORTED_CLUSTER_VERSION,
@@ -67,7 +71,7 @@ const ALL_MEMBERS_NEEDED_ADVICE =
 
 /** Lets a bootstrapping server notice calls from an existing cluster, so that it can abandon the bootstrap (facts/callers.ts). */
 interface ExistingClusterDetector {
-  readonly handlers: Partial<Handlers<"KeyValueStore">>;
+  readonly handlers: PeerHandlers;
   /**
    * Returns true from the moment an existing cluster contacts this server until `decide` lets the bootstrap continue.
    * The pause keeps this server from sending out a new cluster id (step 2 above), but not from receiving one (step 3).
@@ -391,7 +395,7 @@ class BootstrappingServer {
     return this.#filesCreatedPromise;
   }
 
-  handlers(): Partial<Handlers<"KeyValueStore">> {
+  handlers(): PeerHandlers {
     const { id, clusterSecretPath } = this.#setupContext;
     return {
       ...this.#existingClusterDetector?.handlers,

@@ -35,7 +35,7 @@ import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const STATUS_URL_PATH = "/v3/raftkv/Status";
 
-type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
+export type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
 /** A server whose files do not exist yet. */
 export interface MemberSetupContext extends PortTlsSettings {
