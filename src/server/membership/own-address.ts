@@ -3,7 +3,6 @@
  * same member, the one at the listed address continues, and the other stops (rule P19).
  */
 import type { Authenticator } from "../../auth/identity.ts";
-import { askAll, successfulAnswers } from "../../base/ask-all.ts";
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { splitAddress } from "../../net/grpc/client/client-socket.ts";
@@ -87,15 +86,13 @@ async function ownerOfAddress(
   others: readonly Member[],
 ): Promise<Member | null> {
   const { addresses, processId } = member;
-  const outcomes = await askAll(others, (other) => statusAt(member, other));
-  const owner = outcomes.find(
-    ({ answer }) => !(answer instanceof RaftKvError) && answer?.processId === processId,
-  )?.member;
+  const statuses = await Promise.all(others.map((other) => statusAt(member, other)));
+  const owner = others.find((_, at) => statuses[at]?.processId === processId);
   if (owner === undefined) return null;
   const address = addresses.advertisedAddress(owner);
   // The local configuration says that the address belongs to `owner`, but it may be outdated. The cluster may have
   // reassigned the address to this member while this member was down.
-  const isGiven = successfulAnswers(outcomes).some(
+  const isGiven = statuses.some(
     (status) => findMemberById(status?.members ?? [], self.id)?.address === address,
   );
   return isGiven ? null : owner;

@@ -19,7 +19,6 @@
  * Step 3 creates the state file last, and atomically. An earlier crash may leave a log without a state file, which the
  * next start treats as damage (rebuilding.ts).
  */
-import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import {
   clusterVersionOrDefault,
@@ -161,7 +160,7 @@ async function askOtherVotersForStatus(
     return `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`;
   };
   const others = members.filter((member) => member.id !== id);
-  const answers = successfulAnswers(await askAll(others, ask));
+  const answers = await Promise.all(others.map(ask));
   const voters = answers.filter((answer) => typeof answer !== "string");
   // Check that this member is not already running at its listed address. Binding the local port does not rule that out
   // if the address belongs to another machine.
