@@ -30,7 +30,7 @@ export function termOf(log: readonly Entry[]): number {
 }
 
 /** Returns the writes that were acknowledged. */
-export function writesIn(log: readonly Entry[]): readonly string[] {
+function writesIn(log: readonly Entry[]): readonly string[] {
   return log.map(([, content]) => content).filter((content) => content.startsWith("write"));
 }
 
