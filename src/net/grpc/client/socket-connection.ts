@@ -1,5 +1,6 @@
 /** Implements ClientConnection with HTTP/2 over a real socket. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
+import { ProcessLocal } from "../../../base/process/process-local.ts";
 import { Http2Connection } from "../http2/connection.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
@@ -38,8 +39,11 @@ const STREAM_WINDOW_BYTES = 1024 * 1024;
 /** A request above this size can delay a PING that is queued behind it. At 250 kbit/s, 16 KiB take half a second to send. */
 const LARGE_REQUEST_BYTES = 16 * 1024;
 
-/** Clients need no memory budget, because they control how much they request. */
-const UNLIMITED_MEMORY = new MemoryBudget(Infinity);
+/**
+ * Clients need no memory limit, because they control how much they request. A budget refers to its open connections, so
+ * one that simulated processes shared would keep finished simulations alive.
+ */
+const unlimitedMemory = new ProcessLocal(() => new MemoryBudget(Infinity));
 
 export class SocketConnection implements ClientConnection {
   isClosed = false;
@@ -71,7 +75,7 @@ export class SocketConnection implements ClientConnection {
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
     this.#connection = new Http2Connection(socket, {
       role: "client",
-      memory: UNLIMITED_MEMORY,
+      memory: unlimitedMemory.get(),
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
       // A server opens no streams. With 0, it would take this client for an old one (`needsFixedStreamLimit`).
       maxStreams: 1,

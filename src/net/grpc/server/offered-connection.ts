@@ -3,6 +3,7 @@
  * sends a short preamble. From then on, A is the gRPC client on that connection, and B is the server.
  */
 import type { SocketHandler } from "bun";
+import { ProcessLocal } from "../../../base/process/process-local.ts";
 import { openPlaintextSocket } from "../client/client-socket.ts";
 import { TcpSocket, type ByteStream } from "../tcp-socket.ts";
 
@@ -12,7 +13,7 @@ const REVERSE_CONNECTION_PREAMBLE = "\0offer ";
 type ReverseConnectionHandler = (connection: ByteStream, text: string) => void;
 
 /** The handler for reverse connections on each port. */
-const reverseConnectionHandlersByPort = new Map<number, ReverseConnectionHandler>();
+const reverseConnectionHandlersByPort = new ProcessLocal(() => new Map<number, ReverseConnectionHandler>());
 
 /** Opens a reverse connection to `address`. The short `text` is passed to the `ReverseConnectionHandler` at the other end. */
 export function openReverseConnection(address: string, ip: string, text: string): ByteStream {
@@ -23,7 +24,7 @@ export function openReverseConnection(address: string, ip: string, text: string)
 
 /** Registers `take` as the handler for reverse connections on a plaintext port. The handler is responsible for closing them. */
 export function acceptReverseConnections(port: number, take: ReverseConnectionHandler): void {
-  reverseConnectionHandlersByPort.set(port, take);
+  reverseConnectionHandlersByPort.get().set(port, take);
 }
 
 /**
@@ -38,7 +39,7 @@ export function withReverseConnections(plain: SocketHandler<TcpSocket>): SocketH
       const take =
         connection.hasReceivedBytes || bytes[0] !== 0
           ? undefined
-          : reverseConnectionHandlersByPort.get(connection.localPort ?? 0);
+          : reverseConnectionHandlersByPort.get().get(connection.localPort ?? 0);
       connection.hasReceivedBytes = true;
       if (
         take === undefined ||

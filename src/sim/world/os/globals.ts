@@ -70,10 +70,25 @@ export function installSimulatedGlobals(): void {
   replace(process, "emitWarning", ({ network, host }, what: string) =>
     network.environment.recordTraceEvent({ subject: host, what }),
   );
+  replace(AbortSignal, "any", (_, signals: readonly AbortSignal[]) => combineSignals(signals));
   const { pid } = process;
   Object.defineProperty(process, "pid", {
     get: () => (currentProcess() === undefined ? pid : SIMULATED_PID),
   });
+}
+
+/**
+ * Like `AbortSignal.any`. Bun never frees the result of that while it has a listener and is not aborted, and a simulated
+ * process ends without removing its listeners.
+ */
+function combineSignals(signals: readonly AbortSignal[]): AbortSignal {
+  const combined = new AbortController();
+  for (const signal of signals) {
+    const abort = (): void => combined.abort(signal.reason);
+    if (signal.aborted) abort();
+    else signal.addEventListener("abort", abort);
+  }
+  return combined.signal;
 }
 
 function replaceTime(): void {
