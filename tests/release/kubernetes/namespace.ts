@@ -2,7 +2,7 @@
 import { existsSync, linkSync, mkdirSync, readFileSync } from "node:fs";
 import { FOLDER, inNode, run, slowly, STATE } from "./node.ts";
 
-const VOLUMES = 12;
+const VOLUMES = 16;
 
 export interface Pod {
   readonly metadata: { readonly name: string; readonly uid: string; readonly deletionTimestamp?: string };
