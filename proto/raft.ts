@@ -353,6 +353,7 @@ export interface PublishArgs {
   readonly name: string;
   readonly clientUrls: readonly string[];
   readonly peerUrl: string;
+  readonly hasMoved?: boolean;
 }
 
 export interface BootstrapArgs {
@@ -540,6 +541,7 @@ export interface Vitals {
   readonly lossyStart?: string;
   readonly hasRival?: boolean;
   readonly needsThirdMember?: boolean;
+  readonly printedOrderTerm?: number;
 }
 
 export interface LongIds {

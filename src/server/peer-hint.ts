@@ -2,6 +2,7 @@
 import { dirname } from "node:path";
 import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll } from "../base/clock.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { LAST_KNOWN_PEERS_FILE, serverPaths } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
@@ -9,7 +10,6 @@ import type { ServerIdentity } from "../engine/storage/identity.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { probeAll } from "../net/probe.ts";
 import type { Engine } from "./engine.ts";
-import { type SeenTerms, withSeenTerm } from "./lifecycle/model/order.ts";
 import type { MemberComponents } from "./options.ts";
 import { otherMembersOf } from "./peer-watch.ts";
 
@@ -25,8 +25,11 @@ interface SavedPeerAddresses {
   readonly peers: readonly string[];
   /** Maps each member's host name to its last known IP address, so that this member can start while DNS is down. */
   readonly ips: Readonly<Record<string, string>>;
-  /** By address. Filled only with --auto-join and no platform. */
-  readonly terms: Readonly<Record<string, SeenTerms>>;
+  /**
+   * Maps a member's address to the TERM of a recovery order that it has printed before an election cancelled it. With
+   * that, this member can ignore the order even while its survivor is down. Filled only with --auto-join and no platform.
+   */
+  readonly cancelledOrderTerms: Readonly<Record<string, number>>;
 }
 
 export class PeerAddressFile {
@@ -42,8 +45,8 @@ export class PeerAddressFile {
 
   /** Resolves to an empty hint if the file is missing, damaged, unreadable or from another cluster. */
   async read(): Promise<SavedPeerAddresses> {
-    const { clusterId, peers = [], ips = {}, terms = {} } = await readSavedAddresses(this.#fs, this.#path);
-    return clusterId === this.#clusterId ? { peers, ips, terms } : { peers: [], ips: {}, terms: {} };
+    const { clusterId, ...saved } = await readSavedAddresses(this.#fs, this.#path);
+    return { peers: [], ips: {}, cancelledOrderTerms: {}, ...(clusterId === this.#clusterId && saved) };
   }
 
   /** Writes the file whenever the result of `nextHint` changes, until `stop` is aborted. A failed write is repeated. */
@@ -104,30 +107,33 @@ export function maintainPeerAddressFile(
     const ip = dialer.lastKnownIp(address) ?? resolver.cachedAddresses(host).toSorted()[0];
     return ip === undefined || resolver.needsNoLookup(host) ? [] : [[host, ip]];
   };
-  const savesTerms = intent.kind === "automatic" && intent.platform === null;
+  const watchesOrders = intent.kind === "automatic" && intent.platform === null;
+  const lastLogTerms = new Map<MemberId, number>();
   const nextHint = async (last: SavedPeerAddresses): Promise<SavedPeerAddresses> => {
     const { configuration, leaderId, currentTerm } = node.status();
     const others = otherMembersOf(node);
-    const terms = { ...last.terms };
-    const changed = (savesTerms && leaderId !== null ? others : []).filter(
-      ({ address, incarnation = 0 }) =>
-        terms[address]?.last !== currentTerm || terms[address].incarnation !== incarnation,
+    const cancelledOrderTerms = { ...last.cancelledOrderTerms };
+    const unseen = others.filter(
+      (member) => watchesOrders && leaderId !== null && lastLogTerms.get(member.id) !== currentTerm,
     );
-    const statuses = await probeAll(server, changed, identity.clusterId, STATUS_TIMEOUT_MS);
-    for (const [at, { address, incarnation = 0 }] of changed.entries())
-      if (statuses[at]?.lastLogTerm === currentTerm)
-        terms[address] = withSeenTerm(terms[address], incarnation, currentTerm);
+    const statuses = await probeAll(server, unseen, identity.clusterId, STATUS_TIMEOUT_MS);
+    for (const [at, member] of unseen.entries()) {
+      const lastLogTerm = statuses[at]?.lastLogTerm ?? 0;
+      const printedOrderTerm = statuses[at]?.vitals?.printedOrderTerm ?? Infinity;
+      lastLogTerms.set(member.id, lastLogTerm);
+      if (printedOrderTerm < lastLogTerm) cancelledOrderTerms[member.address] = printedOrderTerm;
+    }
     return {
       peers: identity.members.length > 1 ? [] : others.map((member) => addresses.addressToDial(member)),
       ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.addressToDial(member)))),
-      terms,
+      cancelledOrderTerms,
     };
   };
   // A peer may fail soon after an election, so the first entry of a term ends the wait.
   let appliedTerm = 0;
   let newTerm = Promise.withResolvers<void>();
   addAppliedListener(() => {
-    if (savesTerms && appliedTerm !== node.currentTerm) newTerm.resolve();
+    if (watchesOrders && appliedTerm !== node.currentTerm) newTerm.resolve();
     appliedTerm = node.currentTerm;
   });
   const wait = async (): Promise<void> => {

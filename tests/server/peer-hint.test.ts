@@ -10,7 +10,7 @@ test("P14: the hint follows the other members, also after a full disk, and count
   const clock = new SimProcess(timeline, 1, () => {});
   let peers: readonly string[] = [];
   void new PeerAddressFile(disk.mount(), ".", "a").keepUpToDate(
-    async () => ({ peers, ips: {}, terms: {} }),
+    async () => ({ peers, ips: {}, cancelledOrderTerms: {} }),
     () => waitForNextPoll(clock, 1000),
     new AbortController().signal,
   );

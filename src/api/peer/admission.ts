@@ -5,7 +5,6 @@
  * Repeating the request is harmless. The learner is added only once. Each rejoin raises its incarnation number, so the
  * cluster refuses the files of any earlier attempt.
  */
-import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 import {
@@ -17,16 +16,14 @@ import type { Node } from "../../engine/node/node.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { askStatus } from "../../net/probe.ts";
-import { peerAddressOf, UNSTARTED_MEMBER_ATTRIBUTES, type Members } from "../members.ts";
+import { peerAddressOf, UNSTARTED_MEMBER_ATTRIBUTES } from "../members.ts";
 import { refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext } from "../rpc-server.ts";
+import { handOverToNewMachine, type MemberMoveContext } from "./member-move.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
 
-export interface MemberAdmissionContext {
-  readonly node: Node;
-  readonly members: Members;
-  readonly authenticator: Authenticator;
+export interface MemberAdmissionContext extends MemberMoveContext {
   /** Resolves to the reason why no member should be added at an address, or to null if there is no objection. */
   readonly joinRefusalReason: (address: string) => Promise<string | null>;
 }
@@ -62,6 +59,7 @@ export async function admitJoiningServer(
     const listed = members.list();
     if (listed.some((member) => member.address === address)) return;
     const namesake = listed.find((member) => member.name === Buffer.from(name).toString("latin1"));
+    if (namesake !== undefined && (await handOverToNewMachine(context, namesake, address, peerUrl))) return;
     if (namesake !== undefined)
       throw joinRefusedError(
         `the cluster lists ${name} at ${namesake.address}: correct --initial-cluster, or run "etcdctl member update"`,

@@ -24,14 +24,14 @@ import { hasValidNameAndUrls, type Members } from "../members.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { admitJoiningServer, type MemberAdmissionContext } from "./admission.ts";
-import { listMemberAtNewUrl, type MemberMoveContext } from "./member-move.ts";
+import { listMemberAtNewUrl } from "./member-move.ts";
 import { tellProcessItBelongsToCluster } from "./peer-check.ts";
 import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
-export interface PeerContext extends MemberAdmissionContext, MemberMoveContext {
+export interface PeerContext extends MemberAdmissionContext {
   readonly node: Node;
   readonly forwardHandler: ForwardHandler;
   readonly members: Members;
@@ -180,12 +180,12 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       return {};
     },
 
-    Publish: async ({ clusterId, id, name, clientUrls, peerUrl }) => {
+    Publish: async ({ clusterId, id, name, clientUrls, peerUrl, hasMoved }) => {
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
       if (url !== null) {
         if (id !== identity.serverId) context.authenticator.dialer.urls?.recordReportedUrl(id, url);
-        await listMemberAtNewUrl(context, id, url);
+        if (hasMoved) await listMemberAtNewUrl(context, id, peerUrl);
         return {};
       }
       if (!hasValidNameAndUrls({ name, clientUrls }))

@@ -259,6 +259,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     const hasLeader = this.#node.status().leaderId !== null;
     incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);
     if (advice === null) return;
+    if (advice.remedy?.kind === "force") incidents.printedOrderTerm = advice.remedy.lastValidTerm;
     if (hasLeader) this.#log.warn(ignoredRecoveryOrderText(advice, facts), Infinity);
     else this.#log.warn(leaderlessText(advice, facts));
   }

@@ -7,7 +7,7 @@
  * and use it when the listed URLs fail (net/peer-urls.ts).
  *
  * With --auto-join, the peers may have moved, too, so the announcement also goes to the addresses in the flags. The
- * leader then corrects the member list, if its own flags name the new address (rule B13).
+ * leader then corrects the member list, if its own flags name the new address, and not the old one (rule B13).
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll } from "../../base/ask-all.ts";
@@ -23,6 +23,8 @@ import type { StartupIntent } from "../lifecycle/model/intent.ts";
 import { peersInOrdinalRange } from "../lifecycle/model/platform.ts";
 
 const ANNOUNCE_PEER_URL_INTERVAL_MS = 1000;
+/** With --auto-join, the leader usually corrects the member list sooner. */
+const ANNOUNCEMENTS_BEFORE_WARNING = 10;
 const RPC_TIMEOUT_MS = 1000;
 
 /** Sends this member's peer URL to the other members whenever the member list lacks it. Runs until `stop` is aborted. */
@@ -41,12 +43,15 @@ export async function announceNewPeerUrl(
    * own-address.ts handles that case.
    */
   let answeredAt: string | null = null;
-  let hasWarned = false;
+  /** If the list has had this member's URL, an operator has changed the list ahead of a move. That change must stay. */
+  let wasListed = false;
+  let announcements = 0;
   for (; !stop.aborted; await waitForNextPoll(clock, ANNOUNCE_PEER_URL_INTERVAL_MS)) {
     const members = urls.members();
     const self = members.find((member) => member.id === id);
     if (self === undefined || self.address === answeredAt) continue;
     const url = peerUrlToAnnounce(urls.advertisedUrls, self.urls);
+    wasListed ||= url === null;
     if (url === null) continue;
     const listed = members.filter((member) => member !== self).map(({ address }) => address);
     const contacts = new Set([...listed, ...(await addressesToWhichMembersMayMove(intent))]);
@@ -59,15 +64,15 @@ export async function announceNewPeerUrl(
       continue;
     }
     const peerUrl = formatUrl(url);
-    if (!hasWarned) {
+    announcements += 1;
+    if (announcements === (intent.kind === "manual" ? 1 : ANNOUNCEMENTS_BEFORE_WARNING)) {
       const message =
         'the cluster lists another peer URL for this member: correct the flags, or run "etcdctl member update"';
       createLogger("server", String(id)).warn(message, { listed: self.urls.map(formatUrl), peerUrl });
-      hasWarned = true;
     }
     // Earlier releases cannot learn a peer URL through Publish. They require a member name, which this request omits,
     // so they refuse it without changing anything. The refusal is ignored.
-    const request = { clusterId, id, peerUrl };
+    const request = { clusterId, id, peerUrl, hasMoved: !wasListed };
     await askAll([...contacts], (address) =>
       callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, RPC_TIMEOUT_MS),
     );

@@ -51,6 +51,8 @@ export class IncidentTracker {
   invalidatedRecoveryOrderText = "";
   forceNewClusterMarkerPath = "";
   needsThirdMember = false;
+  /** The TERM of the last order to force that this process has printed (peer-hint.ts). */
+  printedOrderTerm: number | null = null;
   readonly #journal: Journal;
   readonly #system: Pick<OperatingSystem, "clock" | "nowEpochMs">;
   /** The wall-clock times of the crashes since the last clean stop. */
@@ -125,6 +127,7 @@ export class IncidentTracker {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
       ...(this.invalidatedRecoveryOrderText !== "" && { refusedOrder: this.invalidatedRecoveryOrderText }),
       ...(this.forceNewClusterMarkerPath !== "" && { forceMark: this.forceNewClusterMarkerPath }),
+      ...(this.printedOrderTerm !== null && { printedOrderTerm: this.printedOrderTerm }),
       ...(this.needsThirdMember && { needsThirdMember: true }),
       ...(writes && { setAsideWrites: formatPathsAsLines(writes) }),
       ...(lostEnd && { lostEnds: formatPathsAsLines(lostEnd) }),

@@ -40,10 +40,14 @@ export async function membersAt(cluster: Deployment, n: number): Promise<readonl
 export async function create(cluster: Deployment, ids: readonly number[]): Promise<void> {
   launch(cluster, ids);
   await waitFor("a write", () => cluster.call(0, "kv/put", PAIR));
+  await allVote(cluster, ids);
+  await expectOneCluster(cluster, ids);
+}
+
+export async function allVote(cluster: Deployment, ids: readonly number[]): Promise<void> {
   await waitFor("all members vote", async () => {
     return (await membersAt(cluster, 0)).filter(({ isLearner }) => !isLearner).length === ids.length;
   });
-  await expectOneCluster(cluster, ids);
 }
 
 export async function expectOneCluster(cluster: Deployment, ids: readonly number[]): Promise<void> {

@@ -1,16 +1,19 @@
 /** Members with --auto-join return after a late mount, a rollback or a move, and have all their data. */
 import { cpSync, renameSync, rmSync } from "node:fs";
 import { expect } from "bun:test";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import {
   FOUNDERS,
   PAIR,
+  allVote,
   create,
   expectOneCluster,
   launch,
   logged,
+  loseDisks,
   membersAt,
   printedOrder,
 } from "./auto-joined.ts";
@@ -71,6 +74,7 @@ longTest.each([false, true])(
     const order = await printedOrder(cluster, 0);
     await cluster.kill(FOUNDERS);
     launch(cluster, FOUNDERS, order);
+    await allVote(cluster, FOUNDERS);
     await writeNewerKey(cluster, [0, 1, 2]);
 
     await cluster.kill([0]);
@@ -155,11 +159,9 @@ longTest("B9: an order that was written down, but not needed, does not stop a la
   const order = await printedOrder(cluster, 0);
   launch(cluster, [1, 2]);
   await writeNewerKey(cluster, [0, 1, 2]);
-  const term = Number(/@(\d+)/.exec(order.join())?.[1]);
-  await waitFor("m1 has seen m0 in a later term", async () => {
-    const hint = await Bun.file(`${cluster.dataDirectory(1)}/server_1/peer-hint`).text();
-    return Number(/0\.10:\d+":\{.*?"last":(\d+)/.exec(hint)?.[1]) > term;
-  });
+  await waitFor("m1 has seen m0 in a later term", async () =>
+    (await Bun.file(`${cluster.dataDirectory(1)}/server_1/peer-hint`).text()).includes("127.0.0.10"),
+  );
   await cluster.kill([0, 1]);
   launch(cluster, [1], order);
   await expectNewerKey(cluster, [1, 2]);
@@ -176,10 +178,7 @@ longTest("P19: a founder that restores its backup again stops when it meets its 
   const restoring = [founder, `--restore=${backup}`];
   launch(cluster, [0], restoring);
   launch(cluster, [1, 2], [founder]);
-  await waitFor(
-    "three members vote",
-    async () => (await membersAt(cluster, 0)).filter(({ isLearner }) => !isLearner).length === 3,
-  );
+  await allVote(cluster, FOUNDERS);
   await writeNewerKey(cluster, [0, 1, 2]);
 
   await cluster.kill([1, 2]);
@@ -188,10 +187,8 @@ longTest("P19: a founder that restores its backup again stops when it meets its 
   await expectOneCluster(cluster, [0]);
   launch(cluster, [1, 2], [founder]);
   await expectNewerKey(cluster, [1, 2]);
-  await waitFor(
-    "m0 stops serving",
-    () => !cluster.isRunning(0) || cluster.process(0).output().includes("this member waits"),
-  );
+  await logged(cluster, 0, /this member waits: .*mount the right volume/);
+  expect(cluster.process(0).output()).not.toContain("--replace-cluster");
   await expect(cluster.call(0, "kv/put", PAIR, 3000)).rejects.toThrow();
   await mount(cluster, [0]);
   launch(cluster, [0], restoring);
@@ -216,3 +213,53 @@ longTest(
     await expectNewerKey(cluster, FOUNDERS);
   },
 );
+
+longTest("B9: members do not cancel the order of a survivor that has come from a snapshot", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  await takeSnapshots(cluster, [0]);
+  await cluster.kill(FOUNDERS);
+  launch(cluster, FOUNDERS);
+  await writeNewerKey(cluster, [0, 1, 2]);
+  await cluster.stop([1, 2]);
+  await mount(cluster, [0]);
+  launch(cluster, [0]);
+  const order = await printedOrder(cluster, 0);
+  await cluster.kill([0]);
+  launch(cluster, [1, 2], order);
+  await expectHeld(cluster, [1, 2]);
+});
+
+longTest("B13: a member that has lost its disk in a move rejoins at its new address", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  await cluster.kill([0, 1]);
+  await loseDisks(cluster, [2]);
+  launch(cluster, FOUNDERS, [], { subnet: 1 });
+  await expectOneCluster(cluster, FOUNDERS);
+  expect(await membersAt(cluster, 2)).toHaveLength(3);
+});
+
+longTest("B13: neither a clone nor a member that has yet to move changes the member list", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  const urls = async () => (await membersAt(cluster, 0)).flatMap(({ peerURLs }) => peerURLs).toSorted();
+  const before = await urls();
+  await cluster.stop([2]);
+  cpSync(cluster.dataDirectory(2), cluster.dataDirectory(3), { recursive: true });
+  launch(cluster, [3]);
+  await logged(cluster, 3, /the cluster lists another peer URL/);
+  expect(await urls()).toEqual(before);
+  await cluster.kill([3]);
+  launch(cluster, [2]);
+  await expectOneCluster(cluster, FOUNDERS);
+
+  const next = `http://127.0.1.11:${cluster.basePort}`;
+  const { ID } = requireDefined(
+    (await membersAt(cluster, 0)).find(({ name }) => name === "m1"),
+    "m1 is listed",
+  );
+  await waitFor("the update", () => cluster.call(0, "cluster/member/update", { ID, peerURLs: [next] }));
+  await logged(cluster, 1, /the cluster lists another peer URL/);
+  expect(await urls()).toContain(next);
+});

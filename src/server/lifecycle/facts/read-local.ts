@@ -76,7 +76,11 @@ export async function readLocalState(
   const identity = isStateDamaged ? await recoverIdentity(fs, files, intent) : await readIdentity(fs, files);
   const { clusterId, members, formerClusters = [], yieldsToClaims = false } = identity;
   const { serverId } = files;
-  const { peers: hinted, terms } = await new PeerAddressFile(fs, files.directory, clusterId).read();
+  const { peers: hinted, cancelledOrderTerms } = await new PeerAddressFile(
+    fs,
+    files.directory,
+    clusterId,
+  ).read();
   return {
     ...(isAutomatic
       ? await readMembershipRecord(location, clusterId, serverId)
@@ -90,7 +94,7 @@ export async function readLocalState(
       serverId,
     ).lastForceNewClusterOutcome(),
     savedMemberAddresses: [...members.map(({ address }) => address), ...hinted],
-    savedPeerTerms: terms,
+    cancelledOrderTerms,
     formerClusters,
     yieldsToClaims,
     logSummary: "unread",

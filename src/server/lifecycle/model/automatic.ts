@@ -47,7 +47,6 @@ import {
   type OrderToForceNewCluster,
   isRecoveryOrderInvalidated,
   formatRecoveryOrder,
-  hasOutlivedOrder,
   parseRecoveryOrder,
 } from "./order.ts";
 import { isFromOtherInstallation, isActiveMembership, needsManualRecovery } from "./own-peer-state.ts";
@@ -60,6 +59,7 @@ import {
   hasNewLeaderSinceRecoveryOrder,
   isInMinority,
   isOutvoted,
+  isPeerDiskStateUnknown,
   reasonToRefuseRecovery,
 } from "./verdict.ts";
 
@@ -209,6 +209,17 @@ function decideAsActiveMember(context: DecisionContext, local: OwnFilesState): S
   // case the cluster may still work. If it does, the leader invalidates the order within seconds.
   if (isNamedAsLost && (!isServing || isLeaderless))
     return decideAsMemberDeclaredLost(context, local, recoveryOrder);
+  // The members that the order names as lost may have booted with this one, and have their volumes back.
+  const mayHearFromLost =
+    intent.platform === null && mayWaitForRecovery(context, local) && members.some(isPeerDiskStateUnknown);
+  if (
+    recoveryOrder?.kind === "force" &&
+    recoveryOrder.survivorName === self.name &&
+    !hasLeader &&
+    mayHearFromLost &&
+    !hasOrCanElectLeader(members)
+  )
+    return waitStep("noLeader", buildRecoveryAdvice(context));
   if (isOutvoted(context))
     return stepForRecoveryOrder(context) ?? waitStep("outvoted", buildRecoveryAdvice(context));
   if (intent.platform !== null && survey.platformState === null) {
@@ -268,7 +279,9 @@ function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFilesSta
   const advice = buildRecoveryAdvice(context);
   const cannotRun =
     needsManualRecovery(local) || (local.logSummary === "unreadable" && recoveryOrder !== null);
-  if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
+  // Claimed files are a second cluster, so they get no order. The refusal says how to return to the first one.
+  if (cannotRun && local.condition !== "claimed" && !hasOrCanElectLeader(members))
+    return waitStep("cannotRun", advice);
   const wouldAct = recoveryOrder?.kind === "force" ? isSurvivor : intent.platform === null;
   if (wouldAct && mayWaitForRecovery(context, local) && objection?.kind === "silence")
     return waitStep("noLeader", advice);
@@ -312,7 +325,7 @@ function decideAsMemberDeclaredLost(
 
 function hasSurvivorCancelledRecovery(
   { members, clusters, presumedOwnClusterId, recoveryOrderText }: DecisionContext,
-  { savedPeerTerms }: OwnFilesState,
+  { cancelledOrderTerms }: OwnFilesState,
   order: OrderToForceNewCluster,
 ): boolean {
   // "Cancelled" means that the survivor will never carry out the order. The other members in `lostMemberNames` run this
@@ -324,10 +337,11 @@ function hasSurvivorCancelledRecovery(
   )
     return true;
   const survivor = members.find(({ name }) => name === order.survivorName);
+  // The survivor was seen after an election that has cancelled this very order. A later term in this member's log
+  // would not prove that: the survivor may have missed the term, or have gone back to an older copy of its disk.
+  if (cancelledOrderTerms[survivor?.address ?? ""] === order.lastValidTerm) return true;
   // The survivor has cancelled if its log has a term after `lastValidTerm`, or if it has invalidated the order. Having
-  // a leader is not enough: the survivor could lose that leader, and still carry out the order. Nor is a later term
-  // in this member's own log, because the survivor may have missed that term.
-  if (hasOutlivedOrder(savedPeerTerms[survivor?.address ?? ""], order)) return true;
+  // a leader is not enough: the survivor could lose that leader, and still carry out the order.
   if (survivor?.kind === "holder" && survivor.forceState === null)
     return (
       hasNewLeaderSinceRecoveryOrder(survivor, order) ||

@@ -5,7 +5,6 @@ import { type Configuration, votersOf } from "../../../engine/raft/configuration
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogEnd, SurvivorRankCriteria } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import type { StartupIntent } from "./intent.ts";
-import type { SeenTerms } from "./order.ts";
 import type { NamedPeer, PlatformState } from "./platform.ts";
 
 export interface StartupFacts {
@@ -42,8 +41,8 @@ export interface OwnFilesState extends OwnMembershipRecord {
    * outdated.
    */
   readonly savedMemberAddresses: readonly string[];
-  /** What this member has seen of each peer's log, by address (peer-hint.ts). */
-  readonly savedPeerTerms: Readonly<Record<string, SeenTerms>>;
+  /** By a peer's address, the TERM of an order that it has printed, and that an election has cancelled (peer-hint.ts). */
+  readonly cancelledOrderTerms: Readonly<Record<string, number>>;
   readonly formerClusters: readonly string[];
   /**
    * Whether this member must stop if another cluster lists its address (Claim RPC). Set if the member bootstrapped a
@@ -162,6 +161,8 @@ export interface ReplicaState extends SurvivorRankCriteria {
   readonly needsForce: boolean;
   /** The member's progress in forcing a new cluster; null if it is not doing so. */
   readonly forceState: "asking" | "decided" | "refused" | null;
+  /** Set if the member has stopped because its history differs from that of the others. */
+  readonly isForked?: boolean;
   /** Set while the member waits because this recovery order names it as lost. */
   readonly heldByOrder?: string | undefined;
   /** The commit index and archives are used only for advice to the operator. Absent unless the member serves. */

@@ -49,9 +49,9 @@ export interface OrderedSurvivor {
 export function asStoppedIfGivenUp(survivor: OrderedSurvivor, peer: SurveyedPeer): SurveyedPeer {
   const { recoveryOrderText, condition, logEnd } = survivor;
   if (peer.kind !== "holder" || peer.heldByOrder !== recoveryOrderText) return peer;
-  const mayLackWrites =
-    condition === "forked" || (condition === "intact" && isLogLessUpToDate(peer.last, logEnd));
-  return mayLackWrites ? { kind: "stopped", address: peer.address } : peer;
+  const hasOtherHistory = condition === "forked" && !peer.isForked;
+  const isBehind = ["intact", "forked"].includes(condition) && isLogLessUpToDate(peer.last, logEnd);
+  return hasOtherHistory || isBehind ? { kind: "stopped", address: peer.address } : peer;
 }
 
 type SurveyedReplica = SurveyedPeer & ReplicaState;

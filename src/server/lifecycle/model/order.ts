@@ -62,25 +62,3 @@ export function isRecoveryOrderInvalidated(
 ): boolean {
   return (lastValidTerm ?? 0) < minTermForNextRecoveryOrder(clusterId, refused);
 }
-
-/** The terms in which a member has seen a peer. They show that the peer will never carry out an earlier order. */
-export interface SeenTerms {
-  readonly incarnation: number;
-  /** The term in which the peer has rejoined with other files; 0 if it has not. */
-  readonly rejoinedIn: number;
-  /** The term of its last log entry. */
-  readonly last: number;
-}
-
-export function withSeenTerm(earlier: SeenTerms | undefined, incarnation: number, term: number): SeenTerms {
-  const hasRejoined = earlier !== undefined && earlier.incarnation !== incarnation;
-  return { incarnation, rejoinedIn: hasRejoined ? term : (earlier?.rejoinedIn ?? 0), last: term };
-}
-
-/**
- * Returns whether an order's survivor was seen after an election that cancels the order. That proves nothing if it has
- * rejoined in between, because its former files may have returned, and printed the order.
- */
-export function hasOutlivedOrder(seen: SeenTerms | undefined, { lastValidTerm }: RecoveryOrder): boolean {
-  return seen !== undefined && seen.rejoinedIn < (lastValidTerm ?? 0) && seen.last > (lastValidTerm ?? 0);
-}

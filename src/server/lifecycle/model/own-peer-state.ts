@@ -75,7 +75,8 @@ export function stateToReportToPeers(
   // addresses, and survey the original cluster.
   if (isFromOtherInstallation(intent, local))
     return { ...replica, mayVote: false, needsForce: true, members: [] };
-  return needsManualRecovery(local) ? { ...replica, mayVote: false, needsForce: true } : replica;
+  if (!needsManualRecovery(local)) return replica;
+  return { ...replica, mayVote: false, needsForce: true, isForked: local.condition === "forked" };
 }
 
 /**

@@ -143,9 +143,11 @@ function chooseRemedyForLostQuorum(context: DecisionContext): Remedy | null {
       .filter((member) => member !== survivor && isLost(member))
       .map(({ name }) => name),
   });
-  if (isOutvoted(context)) return force(self, () => true);
+  const replicasBestFirst = eligibleSurvivorsBestFirst(members);
+  if (isOutvoted(context))
+    return force(replicasBestFirst.find(({ isForked }) => isForked) ?? self, () => true);
   if (hasOrCanElectLeader(members) || wantedSize === 0) return null;
-  const [best] = eligibleSurvivorsBestFirst(members);
+  const [best] = replicasBestFirst;
   const lost = namesOfPeersWithUnknownDiskState(members);
   if (best === undefined)
     return lost.length > 0
@@ -173,9 +175,10 @@ function chooseRemedyForLostQuorum(context: DecisionContext): Remedy | null {
 }
 
 /** Returns whether this member has stopped because its peers have another history, as after a rollback of their disks. */
-export function isOutvoted({ intent, local, self }: DecisionContext): boolean {
-  const isForked = local.kind === "files" && local.condition === "forked";
-  return isForked && intent.platform === null && self.kind === "holder" && self.members.length > 1;
+export function isOutvoted({ intent, self }: DecisionContext): boolean {
+  return (
+    intent.platform === null && self.kind === "holder" && self.isForked === true && self.members.length > 1
+  );
 }
 
 export function isPeerDiskStateUnknown({ kind }: PeerState): boolean {

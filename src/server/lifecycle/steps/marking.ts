@@ -54,7 +54,7 @@ export async function persistLifecycleDecision(
       .writeFile(path, Buffer.from(why))
       .then(() => Promise.all([fs.syncFile(path), fs.syncDirectory(directory)]))
       .catch(nullIfRaftKvError);
-    throw why === "" ? conflictingClusterError(stateDirectory) : new LeftOutOfForcedClusterError(why);
+    throw why === "" ? conflictingClusterError(stateDirectory, facts) : new LeftOutOfForcedClusterError(why);
   }
 }
 
@@ -73,10 +73,15 @@ function clusterReplacedText(
   );
 }
 
-export function conflictingClusterError(stateDirectory: string): RaftKvError {
+export function conflictingClusterError(stateDirectory: string, facts: StartupFacts): RaftKvError {
+  const mark = `${serverPaths(stateDirectory, requireOwnFiles(facts).id).directory}/${ADDRESS_CONFLICT_MARKER_FILE}`;
+  const howToServe =
+    facts.intent.kind === "manual"
+      ? "remove --auto-rejoin"
+      : `stop the members of that cluster for good, and delete ${mark}`;
   return new RaftKvError(
     "failedPrecondition",
     `${stateDirectory} has a cluster of one member, but another cluster lists a member at this address. To return to that cluster, mount the ` +
-      `right volume, or move these files away: ${offlineBackupCommand(stateDirectory)} saves their writes, which that cluster lacks. To serve them, remove --auto-rejoin`,
+      `right volume, or move these files away: ${offlineBackupCommand(stateDirectory)} saves their writes, which that cluster lacks. To serve them, ${howToServe}`,
   );
 }

@@ -70,7 +70,7 @@ export async function refuseStart(
       throw reason === "" ? new DivergedHistoryError(id) : new LeftOutOfForcedClusterError(reason);
     }
     case "claimed":
-      throw conflictingClusterError(stateDirectory);
+      throw conflictingClusterError(stateDirectory, facts);
     default:
       unreachable(why);
   }

@@ -24,7 +24,6 @@ import { found, holder, leader, peerName, voters } from "./examples.ts";
 const REPAIRING = files({ startupPhase: "repairing" });
 const SURVIVES_ALONE = order("a@2:force:m0:m1+m2");
 const FORKED = all(log(), files({ condition: "forked" }));
-const seenIn = (last: number, rejoinedIn = 0) => ({ incarnation: 0, rejoinedIn, last });
 const HELD = { heldByOrder: "a@2:force:m0:m1+m2" };
 const MOVED = { members: voters(0, 1, 2).map(({ id }) => ({ id, address: `old${id}:1`, voter: true })) };
 
@@ -133,6 +132,7 @@ table("B9: advice", AUTOMATIC, [
   ["broken files, at first", "examine", [BROKEN]],
   ["forked files, at first", "examine", [files({ condition: "forked" })]],
   ["claimed files, at first", "examine", [files({ condition: "claimed" })]],
+  ["claimed files", "refuse claimed", [log(ALONE), files({ condition: "claimed" })]],
   ["broken files", "wait cannotRun -> a@2:force:m1:m0+m2", [BROKEN, log(), peers(holder(1))]],
   ["broken files beside a majority", "serve", [BROKEN, log(), peers(holder(1), holder(2))]],
   ["an unreadable log", "serve -> a:restore", [files({ logSummary: "unreadable" })]],
@@ -142,6 +142,20 @@ table("B9: orders", AUTOMATIC, [
   ["the survivor, at first", "examine", [files(), SURVIVES]],
   ["the survivor", "force", [log(), SURVIVES, EARLY]],
   ["the survivor without answers", "force", [log(), SURVIVES_ALONE, SILENCE]],
+  [
+    "the survivor without answers, at first",
+    "wait noLeader -> await m0",
+    [log(), SURVIVES_ALONE, SILENCE, EARLY],
+  ],
+  [
+    "a held member with more of the same other history",
+    "wait outvoted -> a@2:force:m1:m0+m2",
+    [
+      FORKED,
+      SURVIVES_ALONE,
+      peers(holder(1, { ...HELD, ...LONGER, isForked: true, mayVote: false }), holder(2, HELD)),
+    ],
+  ],
   ["a failed lookup", "serve -> await m0", [log(), SURVIVES, surveyed({ memberLookupFailure: "DNS" })]],
   ["unexpected silence, at first", "wait noLeader", [log(), SURVIVES, SILENCE, EARLY]],
   [
@@ -256,23 +270,17 @@ table("B9: orders", AUTOMATIC, [
   [
     "released by an election that it has seen",
     "refuseOrder",
-    [NAMED_AS_LOST, SILENCE, files({ savedPeerTerms: { "m1:1": seenIn(3) } })],
+    [NAMED_AS_LOST, SILENCE, files({ cancelledOrderTerms: { "m1:1": 2 } })],
   ],
   [
     "not released by an election without the survivor",
     "wait namedAsLost -> await m1",
-    [
-      NAMED_AS_LOST,
-      log(LATER),
-      SILENCE,
-      EARLY,
-      files({ savedPeerTerms: { "m1:1": seenIn(2), "m2:1": seenIn(3) } }),
-    ],
+    [NAMED_AS_LOST, log(LATER), SILENCE, EARLY, files({ cancelledOrderTerms: { "m2:1": 2 } })],
   ],
   [
-    "not released by other files of the survivor",
+    "not released by a later order of a survivor that has gone back to a copy",
     "wait namedAsLost -> await m1",
-    [NAMED_AS_LOST, SILENCE, EARLY, files({ savedPeerTerms: { "m1:1": seenIn(3, 2) } })],
+    [NAMED_AS_LOST, SILENCE, EARLY, files({ cancelledOrderTerms: { "m1:1": 3 } })],
   ],
   ["released by a refusal", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, { refusedOrder: "a@2:empty" }))]],
   [

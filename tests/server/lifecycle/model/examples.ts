@@ -26,7 +26,7 @@ export const FILES: OwnFilesState = {
   condition: "intact",
   lastForceNewClusterOutcome: "none",
   savedMemberAddresses: [],
-  savedPeerTerms: {},
+  cancelledOrderTerms: {},
   formerClusters: [],
   yieldsToClaims: false,
   logSummary: "unread",

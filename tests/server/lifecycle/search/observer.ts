@@ -205,7 +205,7 @@ function intentOf({ scenario }: World, { id, flags }: Machine): StartupIntent {
 
 const localOf = memoized(
   (own: Machine, hasReadLog: boolean, phase: "closed" | "opened" = "closed"): NoFiles | OwnFilesState => {
-    const { files, earlier, refusedOrder, lastForce, peerTerms } = own.disk;
+    const { files, earlier, refusedOrder, lastForce, cancelledOrderTerms } = own.disk;
     if (files === null) return { kind: "empty", clusterOfSetAsideFiles: earlier, refusedOrder };
     return {
       ...files.mark,
@@ -214,7 +214,7 @@ const localOf = memoized(
       lastForceNewClusterOutcome: lastForce,
       condition: files.condition,
       savedMemberAddresses: membersOf(files).map(({ address }) => address),
-      savedPeerTerms: peerTerms,
+      cancelledOrderTerms,
       formerClusters: files.formerClusters,
       yieldsToClaims: false,
       logSummary: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",

@@ -105,9 +105,9 @@ function takesAddressForId(facts: StartupFacts): StartupStep {
   );
 }
 
-function forgetsTermsOfPeers(facts: StartupFacts): StartupStep {
+function forgetsCancelledOrders(facts: StartupFacts): StartupStep {
   const { local } = facts;
-  return decide(local.kind === "files" ? { ...facts, local: { ...local, savedPeerTerms: {} } } : facts);
+  return decide(local.kind === "files" ? { ...facts, local: { ...local, cancelledOrderTerms: {} } } : facts);
 }
 
 const TWO_FAULTS_AT_REST = { timing: "atRest", bounds: { faults: 2, orders: 1 } } as const;
@@ -166,7 +166,7 @@ longTest.each<[string, RegExp, Partial<Scenario>]>([
     {
       timing: "atRest",
       bounds: { faults: 3, orders: 1 },
-      decide: forgetsTermsOfPeers,
+      decide: forgetsCancelledOrders,
       faultKinds: ["writtenOrder", "partition", "crash"],
     },
   ],

@@ -55,16 +55,27 @@ export function* interventions(world: World): Generator<Transition> {
       left.orders > 0 && process.kind !== "down" ? printedOrder(decisionOf(world, id).step) : null;
     if (scenario.timing === "atRest") {
       const groups = outside.view === null ? subsetsOf(idsOf(world.machines)).slice(1) : [[id]];
-      if (order !== null) yield* orderings(spend(world, "orders"), groups, order);
+      if (order !== null) yield* orderings(reading(world, id, order), groups, order);
       continue;
     }
     if (order !== null && formatRecoveryOrder(order) !== printed)
       yield [
         `the operator reads ${formatRecoveryOrder(order)} at m${id}`,
-        { ...spend(world, "orders"), printed: formatRecoveryOrder(order) },
+        { ...reading(world, id, order), printed: formatRecoveryOrder(order) },
       ];
     if (printed !== (outside.view?.recoveryOrderText ?? flags.order)) yield ordering(world, [id], printed);
   }
+}
+
+/** Notes that the operator reads the order which member `id` prints. */
+function reading(world: World, id: number, { lastValidTerm }: RecoveryOrder): World {
+  const { process } = machineOf(world, id);
+  const isNoted =
+    world.scenario.intent === "automatic" && process.kind === "serving" && lastValidTerm !== null;
+  return spend(
+    isNoted ? withMachine(world, id, { process: { ...process, printedOrderTerm: lastValidTerm } }) : world,
+    "orders",
+  );
 }
 
 function* orderings(

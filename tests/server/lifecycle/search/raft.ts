@@ -1,6 +1,5 @@
 /** Raft, reduced to "a majority commits". An election is an event. Replication and the loss of a leader take no time. */
 import { MIN_VOTERS_FOR_REJOIN } from "../../../../src/health/advice.ts";
-import { withSeenTerm } from "../../../../src/server/lifecycle/model/order.ts";
 import { addressOf } from "../model/examples.ts";
 import { memoized, shared } from "./sharing.ts";
 import {
@@ -17,6 +16,7 @@ import {
   reaches,
   replacing,
   stopped,
+  withDisk,
   withFiles,
   withMachine,
   withView,
@@ -163,7 +163,7 @@ const following = memoized((machine: Machine, files: Files): Machine =>
   shared({
     ...machine,
     disk: { ...machine.disk, files: { ...files, mark: { ...files.mark, id: machine.id } } },
-    process: { kind: "serving", leaderId: files.mark.id },
+    process: { ...machine.process, kind: "serving", leaderId: files.mark.id },
   }),
 );
 
@@ -175,23 +175,22 @@ function replicate(world: World, files: Files, ids: readonly number[]): World {
       return withFiles(stopped(before, id), id, { condition: "forked" });
     return replacing(before, following(machineOf(before, id), files));
   });
-  return ids.length > 0 && world.scenario.intent === "automatic" ? withPeerTerms(next, files) : next;
+  return ids.length > 0 && world.scenario.intent === "automatic" ? withCancelledOrders(next, files) : next;
 }
 
-/** The members that follow one leader note each other's term (peer-hint.ts). */
-function withPeerTerms(world: World, { mark, log }: Files): World {
+/** The members that follow one leader note each other's printed orders that its term cancels (peer-hint.ts). */
+function withCancelledOrders(world: World, { mark, log }: Files): World {
   const ids = followersOf(world, mark.id);
-  return atEach(world, ids, (next, id) => replacing(next, noting(machineOf(next, id), ids, log)));
+  return atEach(world, ids, (before, printer) => {
+    const { process } = machineOf(before, printer);
+    const term = process.kind === "serving" ? (process.printedOrderTerm ?? Infinity) : Infinity;
+    return atEach(before, term < termOf(log) ? ids.filter((id) => id !== printer) : [], (next, id) =>
+      withDisk(next, id, {
+        cancelledOrderTerms: { ...machineOf(next, id).disk.cancelledOrderTerms, [addressOf(printer)]: term },
+      }),
+    );
+  });
 }
-
-const noting = memoized((machine: Machine, ids: readonly number[], log: readonly Entry[]): Machine => {
-  const peerTerms = { ...machine.disk.peerTerms };
-  for (const id of ids.filter((each) => each !== machine.id)) {
-    const incarnation = log.findLastIndex(([, content]) => content === `rejoin ${id}`);
-    peerTerms[addressOf(id)] = withSeenTerm(peerTerms[addressOf(id)], incarnation, termOf(log));
-  }
-  return shared({ ...machine, disk: { ...machine.disk, peerTerms } });
-});
 
 /** Returns the state after all that Raft does at once. */
 export function settled(world: World): World {
@@ -250,5 +249,7 @@ function settleFollower(world: World, id: number): World {
 }
 
 function withoutLeader(world: World, id: number): World {
-  return withMachine(world, id, { process: { kind: "serving", leaderId: null } });
+  return withMachine(world, id, {
+    process: { ...machineOf(world, id).process, kind: "serving", leaderId: null },
+  });
 }

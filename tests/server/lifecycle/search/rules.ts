@@ -1,5 +1,5 @@
 /** The rules of model/decide.ts, judged by what is true in the state. recovery.ts has the rest of rule 7. */
-import { hasOutlivedOrder, parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
+import { parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import { addressOf } from "../model/examples.ts";
 import { type Decision, LONG_MS, answerOf, callersOf } from "./observer.ts";
 import { idNamed, printedOrder } from "./operator.ts";
@@ -169,9 +169,9 @@ function isAbleToServe(world: World, machine: Machine): boolean {
   return !mayGiveWay && !isRetiredBy(cluster.committed, files) && !isHeldByOrder(connected, machine);
 }
 
-/** An order no longer holds a member that has seen the same files of the survivor in a later term. */
+/** An order no longer holds a member that has seen the process which printed it in a later term. */
 function isHeldByOrder(world: World, machine: Machine): boolean {
   const { order } = parsedOrder(givenOrder(world, machine));
   if (order?.kind !== "force" || !isNamedAsLost(world, machine)) return false;
-  return !hasOutlivedOrder(machine.disk.peerTerms[addressOf(idNamed(order.survivorName))], order);
+  return machine.disk.cancelledOrderTerms[addressOf(idNamed(order.survivorName))] !== order.lastValidTerm;
 }

@@ -123,7 +123,7 @@ function putAway(world: World, id: number): World {
   const addresses = [...new Set([...(earlier?.addresses ?? []), ...(files.mark.contacts ?? [])])];
   return withDisk(world, id, {
     files: null,
-    peerTerms: {},
+    cancelledOrderTerms: {},
     earlier: { clusterId: files.mark.clusterId, addresses },
   });
 }
@@ -132,7 +132,7 @@ function create(world: World, files: Files): World {
   const { id } = files.mark;
   return withDisk(stopped(world, id), id, {
     files,
-    peerTerms: {},
+    cancelledOrderTerms: {},
     lastForce: machineOf(world, id).flags.force ? "done" : "none",
   });
 }

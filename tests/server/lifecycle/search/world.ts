@@ -57,7 +57,8 @@ export interface Flags {
 
 export type Process =
   | { readonly kind: "down" }
-  | { readonly kind: "serving"; readonly leaderId: number | null }
+  /** `printedOrderTerm` is set only for an order that the operator has read. */
+  | { readonly kind: "serving"; readonly leaderId: number | null; readonly printedOrderTerm?: number }
   | {
       readonly kind: "waiting" | "bootstrapping" | "forcing";
       readonly answer: PeerState;
@@ -69,8 +70,7 @@ export interface Disk {
   readonly earlier: ClusterIdAndAddresses | null;
   readonly refusedOrder: string;
   readonly lastForce: OwnFilesState["lastForceNewClusterOutcome"];
-  /** The terms in which this member and each peer have followed one leader. */
-  readonly peerTerms: OwnFilesState["savedPeerTerms"];
+  readonly cancelledOrderTerms: OwnFilesState["cancelledOrderTerms"];
   /** The orders that have acted on this disk. Only the rules read this. */
   readonly acted: readonly string[];
 }
@@ -111,7 +111,7 @@ export const EMPTY_DISK: Disk = {
   earlier: null,
   refusedOrder: "",
   lastForce: "none",
-  peerTerms: {},
+  cancelledOrderTerms: {},
   acted: [],
 };
 

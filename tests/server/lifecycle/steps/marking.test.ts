@@ -40,7 +40,7 @@ async function factsOf(peers: ScriptedPeers): Promise<StartupFacts> {
 test.each<[PersistedDecision, string, object]>([
   [{ kind: "giveUp", standing: "outdated" }, "goes on", { standing: "outdated", contacts: [address] }],
   [REFUSE, "goes on", { refusedOrder: REFUSE.text, standing: "member", condition: "intact" }],
-  [{ kind: "fence", why: "claimed", address }, "remove --auto-rejoin", { condition: "claimed" }],
+  [{ kind: "fence", why: "claimed", address }, "server_0/claimed", { condition: "claimed" }],
   [{ kind: "fence", why: "rival", address }, "cluster b by force, too", { condition: "forked" }],
   [
     { kind: "fence", why: "replaced", address },
