@@ -2,7 +2,7 @@
 import { createHash } from "node:crypto";
 import { formatAddress, parseUrl } from "../base/config/peers.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
-import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
+import { clusterInfoAfter, type MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
 import { IncrementalStateHash } from "../engine/kv/state/state-hash.ts";
@@ -98,7 +98,7 @@ export function convertedCluster(
     ...imported,
     appliedIndex: LOG_POSITION_AFTER_CONVERSION.index,
     lineage: NO_LINEAGE,
-    clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version, imported.clusterInfo.limits),
+    clusterInfo: clusterInfoAfter("conversion", imported.clusterInfo, { members: attributes }),
     retryWindow: new RetryWindow(imported.retryWindow.maxRememberedRequests),
   };
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));

@@ -10,7 +10,7 @@
  * they are committed. Writes that etcd rejected because of a fence (fence.ts) are ignored.
  */
 import { RaftKvError } from "../base/errors.ts";
-import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
+import { clusterInfoAfter, type MemberAttributes } from "../engine/kv/cluster-info.ts";
 import { MIN_VERSION_FOR_USAGE_LIMITS } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
@@ -164,15 +164,15 @@ export async function inspectEtcdDirectory(
           const imported = importDatabase(bolt, progress);
           // etcdutl may have created this directory from a RaftKV snapshot. The bucket "raftkv" then has passwords and
           // limits that etcd's own buckets cannot hold.
-          const {
-            auth,
-            clusterInfo: { limits },
-          } = (await mergeRaftkvBucket(bolt, imported)).state;
-          if (limits.length === 0) return { ...imported.state, auth };
+          const { auth, clusterInfo } = (await mergeRaftkvBucket(bolt, imported)).state;
+          const version =
+            clusterInfo.limits.length === 0
+              ? imported.state.clusterInfo.version
+              : MIN_VERSION_FOR_USAGE_LIMITS;
           return {
             ...imported.state,
             auth,
-            clusterInfo: new ClusterInfo(new Map(), [], MIN_VERSION_FOR_USAGE_LIMITS, limits),
+            clusterInfo: clusterInfoAfter("conversion", clusterInfo, { version }),
           };
         } catch (error) {
           return refuse(error);

@@ -5,6 +5,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_CLUSTER_VERSION } from "./cluster-version.ts";
 import {
+  LIMIT_KINDS,
   isWellFormedLimit,
   isWellFormedLimitSubject,
   withLimitSetOrRemoved,
@@ -64,13 +65,13 @@ export type ClusterInfoChange =
   | { readonly kind: "standby"; readonly standby: StandbyState }
   | { readonly kind: "version"; readonly version: number };
 
-/** The replicated metadata of the cluster. It is immutable, so a snapshot needs no copy. */
-export class ClusterInfo {
+/** The replicated settings. `DECLARATIONS` has a row for each. */
+export interface ClusterSettings {
+  /** The cluster version (cluster-version.ts). */
+  readonly version: number;
   /** Member attributes by server id. Removed members stay, so that their ids are not reused. */
   readonly members: ReadonlyMap<number, Partial<MemberAttributes>>;
   readonly alarms: readonly Alarm[];
-  /** The cluster version (cluster-version.ts). */
-  readonly version: number;
   /** The quotas and rate limits. The array is replaced only when one changes, so callers can compare it by identity. */
   readonly limits: readonly UsageLimit[];
   /**
@@ -80,58 +81,179 @@ export class ClusterInfo {
   readonly archives: readonly string[];
   /** The standby state, or null if the cluster has never been a standby. */
   readonly standby: StandbyState | null;
+}
+
+/** The ways in which a new cluster begins with the state of another: from a backup, from a survivor, or from etcd's files. */
+export type Recovery = "restore" | "force" | "conversion";
+
+/** The places of settings in the state's hash (state/state-hash.ts). Only the hash without keys has the first. */
+export type PlaceInHash = "insteadOfKeys" | "afterKeys" | "afterUsers";
+
+interface SettingDeclaration<T> {
+  readonly initial: T;
+  /** Returns the changes that lead from `initial` to `value`. Snapshots store these. */
+  readonly encode: (value: T) => readonly ClusterInfoChange[];
+  /** Members of different releases compare their hashes, so a new setting must have no items while it is `initial`. */
+  readonly hash: {
+    readonly place: PlaceInHash;
+    readonly itemsOf: (value: T) => readonly (readonly unknown[])[];
+  } | null;
+  /** A recovery that a setting does not survive resets it to `initial`. */
+  readonly survives: Readonly<Record<Recovery, boolean>>;
+}
+
+/** The order of the rows is part of the snapshots and of the hash. Add new rows at the end. */
+const DECLARATIONS: { readonly [Name in keyof ClusterSettings]: SettingDeclaration<ClusterSettings[Name]> } =
+  {
+    version: {
+      initial: FIRST_CLUSTER_VERSION,
+      encode: (version) => (version > FIRST_CLUSTER_VERSION ? [{ kind: "version", version }] : []),
+      hash: null,
+      survives: { restore: false, force: true, conversion: true },
+    },
+    members: {
+      initial: new Map(),
+      encode: (members) => Array.from(members, ([id, attributes]) => ({ kind: "member", id, attributes })),
+      hash: null,
+      survives: { restore: false, force: true, conversion: false },
+    },
+    alarms: {
+      initial: [],
+      encode: (alarms) => alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true })),
+      hash: {
+        place: "insteadOfKeys",
+        itemsOf: (alarms) => [alarms.map(({ member, type }) => `${member} ${type}`).toSorted()],
+      },
+      survives: { restore: false, force: false, conversion: false },
+    },
+    limits: {
+      initial: [],
+      encode: (limits) => limits.map((limit) => ({ kind: "limit", limit })),
+      hash: {
+        place: "afterUsers",
+        itemsOf: (limits) =>
+          limits.map((limit) => [
+            "limit",
+            limit.scope,
+            limit.name,
+            limit.isDryRun,
+            ...LIMIT_KINDS.map((measure) => limit[measure]),
+          ]),
+      },
+      survives: { restore: true, force: true, conversion: true },
+    },
+    archives: {
+      initial: [],
+      encode: (archives) => archives.map((name) => ({ kind: "archive", name, isExpected: true })),
+      hash: { place: "insteadOfKeys", itemsOf: (archives) => [archives] },
+      survives: { restore: false, force: true, conversion: false },
+    },
+    standby: {
+      initial: null,
+      encode: (standby) => (standby === null ? [] : [{ kind: "standby", standby }]),
+      hash: { place: "afterKeys", itemsOf: (standby) => (standby === null ? [] : [["standby", standby]]) },
+      survives: { restore: false, force: true, conversion: false },
+    },
+  };
+
+const SETTING_NAMES = Object.keys(DECLARATIONS) as (keyof ClusterSettings)[];
+
+/** The replicated settings, and what follows from them. It is immutable, so a snapshot needs no copy. */
+export interface ClusterInfo extends ClusterSettings {
   /** Whether the cluster is a standby now. If so, only the agent that copies the source may change keys, leases and users. */
   readonly isStandby: boolean;
   readonly hasOutOfSpaceAlarm: boolean;
   /** Whether a CORRUPT alarm blocks all changes of keys and leases. At cluster version 1 the alarm blocks nothing. */
   readonly isBlockedByCorruptAlarm: boolean;
+}
 
-  constructor(
-    members: ClusterInfo["members"] = new Map(),
-    alarms: readonly Alarm[] = [],
-    version: number = FIRST_CLUSTER_VERSION,
-    limits: readonly UsageLimit[] = [],
-    archives: readonly string[] = [],
-    standby: StandbyState | null = null,
-  ) {
-    this.standby = standby;
-    this.isStandby = standby !== null && !standby.isOpen;
-    this.archives = archives;
-    this.limits = limits;
-    this.version = version;
-    this.members = members;
-    this.alarms = alarms;
-    this.hasOutOfSpaceAlarm = alarms.some(({ type }) => type === NO_SPACE_ALARM);
-    this.isBlockedByCorruptAlarm = this.version >= 2 && alarms.some(isClusterWideCorruption);
-  }
+/** Returns the info of a cluster without a past. A cluster that begins with another's state needs `clusterInfoAfter`. */
+export function initialClusterInfo(version: number = FIRST_CLUSTER_VERSION): ClusterInfo {
+  return clusterInfoOf(
+    settingsFrom((name) => DECLARATIONS[name].initial),
+    { version },
+  );
+}
 
-  withChange(change: ClusterInfoChange): ClusterInfo {
-    let { members, alarms, version, limits, archives, standby } = this;
-    if (change.kind === "version") version = Math.max(version, change.version);
-    else if (change.kind === "standby") standby = change.standby;
-    else if (change.kind === "member")
-      members = new Map(members).set(change.id, { ...members.get(change.id), ...change.attributes });
-    else if (change.kind === "limit") limits = withLimitSetOrRemoved(limits, change.limit, change.limit);
-    else if (change.kind === "noLimit") limits = withLimitSetOrRemoved(limits, change.subject, null);
-    else if (change.kind === "archive")
-      archives = archives.filter((name) => name !== change.name).concat(change.isExpected ? change.name : []);
-    else
-      alarms = alarms
-        .filter((alarm) => !isSameAlarm(alarm, change.alarm))
-        .concat(change.isActive ? change.alarm : []);
-    return new ClusterInfo(members, alarms, version, limits, archives, standby);
-  }
+/** Returns the settings of `former` that survive a recovery, with `replaced` in place of some. */
+export function clusterInfoAfter(
+  recovery: Recovery,
+  former: ClusterSettings,
+  replaced: Partial<ClusterSettings>,
+): ClusterInfo {
+  const surviving = settingsFrom((name) =>
+    DECLARATIONS[name].survives[recovery] ? former[name] : DECLARATIONS[name].initial,
+  );
+  return clusterInfoOf(surviving, replaced);
+}
 
-  /** Returns changes that lead from an empty ClusterInfo to this one. */
-  toChanges(): readonly ClusterInfoChange[] {
-    return [
-      ...(this.version > FIRST_CLUSTER_VERSION ? [{ kind: "version", version: this.version } as const] : []),
-      ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
-      ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
-      ...this.limits.map((limit) => ({ kind: "limit", limit }) as const),
-      ...this.archives.map((name) => ({ kind: "archive", name, isExpected: true }) as const),
-      ...(this.standby === null ? [] : [{ kind: "standby", standby: this.standby } as const]),
-    ];
+export function withClusterInfoChange(info: ClusterInfo, change: ClusterInfoChange): ClusterInfo {
+  return clusterInfoOf(info, settingChangedBy(info, change));
+}
+
+/** Returns changes that lead from an initial ClusterInfo to this one. */
+export function encodeClusterInfo(info: ClusterSettings): readonly ClusterInfoChange[] {
+  return SETTING_NAMES.flatMap(<Name extends keyof ClusterSettings>(name: Name) =>
+    DECLARATIONS[name].encode(info[name]),
+  );
+}
+
+export function hashItemsOfSettings(
+  info: ClusterSettings,
+  place: PlaceInHash,
+): readonly (readonly unknown[])[] {
+  return SETTING_NAMES.flatMap(<Name extends keyof ClusterSettings>(name: Name) => {
+    const { hash } = DECLARATIONS[name];
+    return hash?.place === place ? hash.itemsOf(info[name]) : [];
+  });
+}
+
+function settingsFrom(
+  valueOf: <Name extends keyof ClusterSettings>(name: Name) => ClusterSettings[Name],
+): ClusterSettings {
+  return Object.fromEntries(SETTING_NAMES.map((name) => [name, valueOf(name)])) as unknown as ClusterSettings;
+}
+
+function clusterInfoOf(base: ClusterSettings, replaced: Partial<ClusterSettings>): ClusterInfo {
+  const settings = { ...base, ...replaced };
+  const { version, alarms, standby } = settings;
+  return {
+    ...settings,
+    isStandby: standby !== null && !standby.isOpen,
+    hasOutOfSpaceAlarm: alarms.some(({ type }) => type === NO_SPACE_ALARM),
+    isBlockedByCorruptAlarm: version >= 2 && alarms.some(isClusterWideCorruption),
+  };
+}
+
+function settingChangedBy(
+  { version, members, alarms, limits, archives }: ClusterSettings,
+  change: ClusterInfoChange,
+): Partial<ClusterSettings> {
+  switch (change.kind) {
+    case "version":
+      return { version: Math.max(version, change.version) };
+    case "member":
+      return {
+        members: new Map(members).set(change.id, { ...members.get(change.id), ...change.attributes }),
+      };
+    case "alarm":
+      return {
+        alarms: alarms
+          .filter((alarm) => !isSameAlarm(alarm, change.alarm))
+          .concat(change.isActive ? change.alarm : []),
+      };
+    case "limit":
+      return { limits: withLimitSetOrRemoved(limits, change.limit, change.limit) };
+    case "noLimit":
+      return { limits: withLimitSetOrRemoved(limits, change.subject, null) };
+    case "archive":
+      return {
+        archives: archives
+          .filter((name) => name !== change.name)
+          .concat(change.isExpected ? change.name : []),
+      };
+    case "standby":
+      return { standby: change.standby };
   }
 }
 

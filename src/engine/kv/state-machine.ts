@@ -3,7 +3,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { applyStoreCommand, compactionRefusal, type StoreCommandOutcome } from "./commands/change.ts";
-import { ClusterInfo } from "./cluster-info.ts";
+import { initialClusterInfo, withClusterInfoChange, type ClusterInfo } from "./cluster-info.ts";
 import {
   MIN_VERSION_FOR_STAMPS,
   MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
@@ -65,7 +65,7 @@ export class KvStateMachine {
   #storeBeingCopiedFromSource: RevisionStore | null = null;
   #retryWindow: RetryWindow;
   #auth = new AuthState();
-  #clusterInfo = new ClusterInfo();
+  #clusterInfo = initialClusterInfo();
   #appliedIndex = 0;
   #lineage = new LineageRecorder();
   readonly #tuning: StoreTuning;
@@ -88,7 +88,7 @@ export class KvStateMachine {
   /** Sets the cluster version before any entry is applied. Undefined means the first version. */
   setInitialClusterVersion(version: number | undefined): void {
     assert(this.#appliedIndex === 0, "only an entry raises the version of a state that has entries");
-    this.#clusterInfo = new ClusterInfo(new Map(), [], version);
+    this.#clusterInfo = initialClusterInfo(version);
   }
 
   /** The log index of the last entry that was applied or skipped; 0 before the first. */
@@ -357,7 +357,7 @@ export class KvStateMachine {
       case "auth":
         return this.#changeAuth(command.change);
       case "clusterInfo":
-        this.#clusterInfo = this.#clusterInfo.withChange(command.change);
+        this.#clusterInfo = withClusterInfoChange(this.#clusterInfo, command.change);
         return this.#commitStoreWrites("");
       case "standby":
         this.#entryInProgress = { command, steps: this.#applyStandbyCommand(command.step) };
@@ -395,7 +395,7 @@ export class KvStateMachine {
     if (after.store !== before.store) this.onBeforeStoreReplaced?.();
     this.#store = after.store;
     this.#auth = after.auth;
-    this.#clusterInfo = this.#clusterInfo.withChange({ kind: "standby", standby: after.standby });
+    this.#clusterInfo = withClusterInfoChange(this.#clusterInfo, { kind: "standby", standby: after.standby });
     return { kind: "done", result: Buffer.alloc(0) };
   }
 

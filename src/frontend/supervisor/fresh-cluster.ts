@@ -16,7 +16,7 @@ import { withDefaultAddressesBlanked, type Cluster } from "../../leader-proxy/cl
 import { waitUntil, type Deadline } from "../../base/deadline.ts";
 import { MemberRpcClients } from "../../leader-proxy/server-clients.ts";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
-import { ClusterInfo } from "../../engine/kv/cluster-info.ts";
+import { initialClusterInfo } from "../../engine/kv/cluster-info.ts";
 import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../../engine/kv/log-rules.ts";
 import { RetryWindow } from "../../engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
@@ -172,7 +172,7 @@ function initialStateWithUsers(auth: AuthState, configuration: Configuration): I
     store,
     retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY_IN_WRITES),
     auth,
-    clusterInfo: new ClusterInfo(new Map(), [], NEW_CLUSTER_IDENTITY_DEFAULTS.firstVersion),
+    clusterInfo: initialClusterInfo(NEW_CLUSTER_IDENTITY_DEFAULTS.firstVersion),
   };
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },

@@ -4,6 +4,7 @@
  */
 import { hash } from "node:crypto";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
+import { encodeClusterInfo } from "../../engine/kv/cluster-info.ts";
 import type { Leases } from "../../engine/kv/leases.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
@@ -32,7 +33,7 @@ export function stateDigest(
     ),
     digestOf(sessions),
     authDigest(auth),
-    digestOf(clusterInfo.toChanges()),
+    digestOf(encodeClusterInfo(clusterInfo)),
   ].join("-");
 }
 

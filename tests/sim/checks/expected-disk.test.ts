@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
-import { ClusterInfo } from "../../../src/engine/kv/cluster-info.ts";
+import { initialClusterInfo } from "../../../src/engine/kv/cluster-info.ts";
 import { RetryWindow } from "../../../src/engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import type { PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
@@ -33,7 +33,7 @@ function recovered(
     store: new RevisionStore(),
     retryWindow: new RetryWindow(1),
     auth: new AuthState(),
-    clusterInfo: new ClusterInfo(),
+    clusterInfo: initialClusterInfo(),
   };
   return {
     identity: { clusterId: "c", serverId: 0, members: initialConfiguration([0]) },

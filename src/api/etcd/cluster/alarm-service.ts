@@ -2,7 +2,12 @@
  * etcd's Alarm call. Alarms that clients activate are replicated. A full disk is also listed as a NOSPACE alarm, which
  * clears automatically.
  */
-import { isSameAlarm, NO_SPACE_ALARM, type Alarm } from "../../../engine/kv/cluster-info.ts";
+import {
+  withClusterInfoChange,
+  isSameAlarm,
+  NO_SPACE_ALARM,
+  type Alarm,
+} from "../../../engine/kv/cluster-info.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { encodeFields, messageDecoder, type EtcdMessages } from "../../../net/wire/etcd-codec.ts";
@@ -44,7 +49,7 @@ export function createAlarmMethod(context: AlarmContext): ServedMethod {
     const ofDisk = { member: alarmMemberId(id), type: NO_SPACE_ALARM };
     const { alarms } =
       diskFull || node.health.isDiskNearlyFull
-        ? machine.clusterInfo.withChange({ kind: "alarm", alarm: ofDisk, isActive: true })
+        ? withClusterInfoChange(machine.clusterInfo, { kind: "alarm", alarm: ofDisk, isActive: true })
         : machine.clusterInfo;
     return encoded(alarms.filter(({ type }) => wanted === ALARM_TYPE_NONE || type === wanted));
   };

@@ -1,5 +1,5 @@
 import { AUTH_SECTIONS, AuthLoader } from "../auth/auth-sections.ts";
-import { ClusterInfo, parseClusterInfoChange } from "../cluster-info.ts";
+import { initialClusterInfo, withClusterInfoChange, parseClusterInfoChange } from "../cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../cluster-version.ts";
 import type { CommandRefusal } from "../commands/command.ts";
 import type { Revision } from "../key-version.ts";
@@ -40,7 +40,7 @@ export class KvStateLoader {
   readonly #appliedIndex: number;
   readonly #store = new RevisionStore();
   readonly #authLoader = new AuthLoader();
-  #clusterInfo = new ClusterInfo();
+  #clusterInfo = initialClusterInfo();
   #lineage = NO_LINEAGE;
   #storeRevision: Revision = 0;
   #compactedRevision: Revision = 0;
@@ -203,7 +203,7 @@ export class KvStateLoader {
       case "clusterInfo":
         return values.every((text) => {
           const change = typeof text === "string" ? parseClusterInfoChange(text) : null;
-          if (change !== null) this.#clusterInfo = this.#clusterInfo.withChange(change);
+          if (change !== null) this.#clusterInfo = withClusterInfoChange(this.#clusterInfo, change);
           return change !== null;
         });
       case "lineage":

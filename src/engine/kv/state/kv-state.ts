@@ -32,7 +32,7 @@
 import { assert } from "../../../base/assert.ts";
 import type { AuthState } from "../auth/auth-state.ts";
 import { authSectionItems } from "../auth/auth-sections.ts";
-import type { ClusterInfo } from "../cluster-info.ts";
+import { encodeClusterInfo, type ClusterInfo } from "../cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../cluster-version.ts";
 import { encodeStoreAsFormat4Sections } from "../legacy/format4-keys.ts";
 import { packSections, encodeStampStateFields, type Scalar } from "./sections.ts";
@@ -178,7 +178,9 @@ function* encodeNonStoreSections(parts: UnencodedFrozenState): Generator<string,
     lowestPendingCall,
     highestEvictedCall,
   ]);
-  yield* packSections("clusterInfo", parts.clusterInfo.toChanges(), (change) => [JSON.stringify(change)]);
+  yield* packSections("clusterInfo", encodeClusterInfo(parts.clusterInfo), (change) => [
+    JSON.stringify(change),
+  ]);
   if (parts.lineage?.checksum) yield JSON.stringify({ lineage: encodeLineageFields(parts.lineage) });
   for (const [name, items] of authSectionItems(parts.auth)) yield* packSections(name, items, (item) => item);
 }

@@ -7,7 +7,7 @@
  */
 import { createHash } from "node:crypto";
 import { authSectionItems } from "../auth/auth-sections.ts";
-import { LIMIT_KINDS } from "../limits.ts";
+import { hashItemsOfSettings } from "../cluster-info.ts";
 import type { UnencodedFrozenState } from "./kv-state.ts";
 import { encodeStampStateFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
@@ -65,17 +65,11 @@ function* hashInputsOfState(
   yield [["revisions", store.revision, store.compactedRevision]];
   if (store.stamps.clusterTimeMs > 0) yield [["stamps", ...encodeStampStateFields(store.stamps)]];
   if (hasKeys) yield* hashInputsOfKeys(store);
-  else
-    yield [
-      [clusterInfo.alarms.map(({ member, type }) => `${member} ${type}`).toSorted(), clusterInfo.archives],
-    ];
-  if (clusterInfo.standby !== null) yield [["standby", clusterInfo.standby]];
+  else yield [hashItemsOfSettings(clusterInfo, "insteadOfKeys")];
+  for (const item of hashItemsOfSettings(clusterInfo, "afterKeys")) yield [item];
   for (const { id, ttlSeconds } of store.leases) yield [["lease", `${id}`, ttlSeconds]];
   for (const [section, items] of authSectionItems(auth)) for (const item of items) yield [[section, ...item]];
-  for (const limit of clusterInfo.limits)
-    yield [
-      ["limit", limit.scope, limit.name, limit.isDryRun, ...LIMIT_KINDS.map((measure) => limit[measure])],
-    ];
+  for (const item of hashItemsOfSettings(clusterInfo, "afterUsers")) yield [item];
   for (const [name, { fingerprint, logIndex }] of lastWriteByRequestId)
     yield [["request", name, fingerprint, logIndex]];
   for (const [name, { logIndex }] of calls) yield [["call", name, logIndex]];

@@ -10,7 +10,7 @@
  * any unused files aside. Every message between servers carries the cluster id, so the two clusters refuse each other's
  * messages.
  */
-import { ClusterInfo, type Alarm } from "../../kv/cluster-info.ts";
+import { clusterInfoAfter, type Alarm } from "../../kv/cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import { findMemberById, type Configuration } from "../../raft/configuration.ts";
@@ -229,14 +229,10 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump:
     lineage: recorder.current,
     appliedIndex: old.appliedIndex + 1,
     auth: withDerivedTokenKey(old.auth, clusterId),
-    clusterInfo: new ClusterInfo(
+    clusterInfo: clusterInfoAfter("force", old.clusterInfo, {
       members,
-      [],
-      Math.max(MIN_VERSION_FOR_SEGMENTS, old.clusterInfo.version),
-      old.clusterInfo.limits,
-      old.clusterInfo.archives,
-      old.clusterInfo.standby,
-    ),
+      version: Math.max(MIN_VERSION_FOR_SEGMENTS, old.clusterInfo.version),
+    }),
   };
 }
 

@@ -1,7 +1,7 @@
 /** Derives the initial state of a restored cluster from its backup. All restore methods share this code. */
 import { createHmac } from "node:crypto";
 import { AuthState, DUMMY_TOKEN_SIGNING_KEY } from "../../kv/auth/auth-state.ts";
-import { ClusterInfo } from "../../kv/cluster-info.ts";
+import { clusterInfoAfter } from "../../kv/cluster-info.ts";
 import {
   MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
   MIN_VERSION_FOR_SEGMENTS,
@@ -47,7 +47,7 @@ export function restoredInitialState(
     state.lineage?.checksum ? MIN_VERSION_FOR_LINEAGE : 0,
     state.store.stamps.lastBackwardJump === null ? 0 : MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
   );
-  const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
+  const clusterInfo = clusterInfoAfter("restore", state.clusterInfo, { version });
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
     snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },

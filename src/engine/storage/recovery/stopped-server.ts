@@ -4,7 +4,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";
-import { ClusterInfo } from "../../kv/cluster-info.ts";
+import { initialClusterInfo } from "../../kv/cluster-info.ts";
 import { programTooOldError } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../../kv/log-rules.ts";
@@ -153,7 +153,7 @@ function emptyState({ firstVersion }: ServerIdentity): KvState {
     store: new RevisionStore(),
     retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY_IN_WRITES),
     auth: new AuthState(),
-    clusterInfo: new ClusterInfo(new Map(), [], firstVersion),
+    clusterInfo: initialClusterInfo(firstVersion),
   };
 }
 
