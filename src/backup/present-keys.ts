@@ -21,7 +21,7 @@ import { readBackupCheckpoint, readBackupFile } from "./backup-file.ts";
 import { SpillFile } from "./batch-file.ts";
 import { collectGarbageIfDue } from "./garbage.ts";
 import { sortKeepingLastDuplicate } from "./key-order.ts";
-import { isDeadRecord, parseSegmentKeysFile } from "./key-records.ts";
+import { isDeadRecord, parseSegmentKeysFile } from "../engine/storage/rebuild/key-records.ts";
 
 export interface LiveKeyInSnapshot {
   readonly key: ByteString;

@@ -6,7 +6,11 @@ import { parseStamp } from "../../../engine/kv/history/author.ts";
 import { StampBlock } from "../../../engine/kv/store/stamp-block.ts";
 import { holdsRevisionStampBlock } from "../../../engine/kv/store/stamps.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { isDeadRecord, parseSegmentKeysFile, type StreamedKeyRecord } from "../../../backup/key-records.ts";
+import {
+  isDeadRecord,
+  parseSegmentKeysFile,
+  type StreamedKeyRecord,
+} from "../../../engine/storage/rebuild/key-records.ts";
 import { findCurrentCheckpoint } from "../../../backup/inspection.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
 import { openFileFromOffset, verifyFileChecksum } from "../../../engine/storage/values/segment-reading.ts";
