@@ -1,4 +1,4 @@
-# Run `make` for a list of targets.
+# Run `make` for the targets that a contributor needs. Most others run one part of `make soak` with further options.
 
 BUN_VERSION := 1.5.0
 PYTHON ?= python3
@@ -63,7 +63,8 @@ release: $(ARCHIVES) $(CHART) $(CLIENT) ## Build archives for Linux and macOS, t
 
 .PHONY: archive musl-archive image try-image save-image check-tag publish
 
-archive: dist/release/raftkv-$(VERSION)-$(THIS_PLATFORM).tested ## Build and test only the archive for this platform
+# Build and test only the archive for this platform.
+archive: dist/release/raftkv-$(VERSION)-$(THIS_PLATFORM).tested
 
 # In a clone, because the Bun and the modules of this checkout need glibc.
 musl-archive:
@@ -78,7 +79,8 @@ image: dist/release/raftkv-$(VERSION)-linux-$(CPU).tar.gz ## Build the images ra
 	$(DOCKER) build -t $(IMAGE)-etcd:$(VERSION) --target etcd -f dist/image/Containerfile dist/image
 	@rm -r dist/image
 
-try-image: image ## Build both images, and write and read a key in each
+# Build both images, and write and read a key in each.
+try-image: image
 	$(BUN) tests/release/try-images.ts $(DOCKER) $(IMAGE):$(VERSION) $(IMAGE)-etcd:$(VERSION)
 
 save-image: image
@@ -91,7 +93,8 @@ check-tag:
 publish: $(CHART) $(CLIENT)
 	src/release/publish.sh dist/release $(VERSION) $(IMAGE) $(PLATFORMS)
 
-client: $(CLIENT) ## Build only the npm package raftkv-client, in dist/release
+# Build only the npm package raftkv-client, in dist/release.
+client: $(CLIENT)
 
 run: build ## Start a cluster of three servers and a frontend on port 8001; Ctrl-C stops them
 	@exec ./dist/raftkv --start 3 $(ARGS)
@@ -136,57 +139,71 @@ fix: install ## Format the code and fix lint errors where possible
 	$(BUN) fmt
 	node_modules/.bin/oxlint --fix
 
-mutants: install ## Change the source in 200 places and count what the tests find; ARGS="--areas start"; continues a run of the same commit
+# Change the source in 200 places and count what the tests find; ARGS="--areas start"; continues a run of the same commit.
+mutants: install
 	$(BUN) tests/harness/mutation/mutants.ts $(ARGS)
 
 soak: build $(VENV_STAMP) ## Run or continue all tests that CI leaves out, for hours; ARGS names parts, or is --status; needs root
 	$(BUN) tests/harness/tiers/soak.ts $(ARGS)
 
-compiler: ## Run the checks that a new version of Bun must pass, for about three hours; needs root
+# Run the checks that a new version of Bun must pass, for about three hours; needs root.
+compiler:
 	RAFTKV_COMPILER=aot .ci/run
 	$(MAKE) soak RAFTKV_COMPILER=aot ARGS="compiler chaos torture/kill-all conformance/s3 release"
 
-torture: build ## Kill real servers, let their disks fail and make the mistakes of operators, for over an hour
+# Kill real servers, let their disks fail and make the mistakes of operators, for over an hour.
+torture: build
 	$(BUN) tests/system/torture/torture.ts
 
-chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go
+# Run real clusters under faults and check what clients saw, for an hour; needs Go.
+chaos: build
 	$(BUN) tests/system/chaos/sdk.ts $(ARGS)
 	$(BUN) tests/system/chaos/chaos.ts $(ARGS)
 
-outages: build ## Compare the pauses of etcd and RaftKV in everyday events, for half an hour; ARGS="--seeds 7"; needs root and Go
+# Compare the pauses of etcd and RaftKV in everyday events, for half an hour; ARGS="--seeds 7"; needs root and Go.
+outages: build
 	$(BUN) tests/system/outages/outages.ts $(ARGS)
 
-differ: build ## Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go
+# Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go.
+differ: build
 	$(BUN) tests/conformance/differ.ts $(ARGS)
 
-upgrade: build $(RELEASES:%=dist/raftkv-%) ## Upgrade clusters of earlier releases under load, for a minute each; needs the git history
+# Upgrade clusters of earlier releases under load, for a minute each; needs the git history.
+upgrade: build $(RELEASES:%=dist/raftkv-%)
 	for release in $(RELEASES); do $(BUN) tests/system/upgrade/upgrade.ts dist/raftkv-$$release || exit 1; done
 
-compare: build ## Run the steps of make scale for small calls, with the files in memory; needs Go
+# Run the steps of make scale for small calls, with the files in memory; needs Go.
+compare: build
 	TMPDIR=/dev/shm $(BUN) tests/bench/scale.ts -only throughput,frontend $(ARGS)
 
 scale: build ## Measure large stores beside etcd; needs Go
 	$(BUN) tests/bench/scale.ts $(ARGS)
 
-sweep: build ## Compare the CPU time of every call with etcd's; ARGS="-only range/"; needs Go
+# Compare the CPU time of every call with etcd's; ARGS="-only range/"; needs Go.
+sweep: build
 	$(BUN) tests/bench/scale.ts -sweep $(ARGS)
 
-ceiling: build ## Measure how many cores etcd needs to keep up with a member's busiest thread; needs Go and h2load
+# Measure how many cores etcd needs to keep up with a member's busiest thread; needs Go and h2load.
+ceiling: build
 	$(PYTHON) tests/bench/ceiling/ceiling.py dist/raftkv $(ARGS)
 
 # Only the JIT build can load the code that counts passes.
-cost: build dist/jit/raftkv ## Count the work for an operation, beside etcd; ARGS names further executables; needs Go, h2load and perf
+# Count the work for an operation, beside etcd; ARGS names further executables; needs Go, h2load and perf.
+cost: build dist/jit/raftkv
 	$(BUN) tests/bench/cost/print-simulated.ts
 	$(PYTHON) tests/bench/cost/cost.py dist/raftkv $(ARGS)
 	$(PYTHON) tests/bench/cost/passes.py dist/jit/raftkv
 
-conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root
+# Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root.
+conformance: build $(VENV_STAMP)
 	$(BUN) tests/harness/tiers/soak.ts conformance
 
-kubernetes: build dist/raftkv-afa4fc6c ## Test the chart and the image on a real node; ARGS names parts; needs root and micromamba
+# Test the chart and the image on a real node; ARGS names parts; needs root and micromamba.
+kubernetes: build dist/raftkv-afa4fc6c
 	$(BUN) tests/release/kubernetes/kubernetes.ts $(ARGS)
 
-npm: install ## Install both packages with npm and Bun, and try the command, the imports, Jest, tsc and esbuild; needs the npm registry
+# Install both packages with npm and Bun, and try the command, the imports, Jest, tsc and esbuild; needs the npm registry.
+npm: install
 	$(BUN) tests/release/try-npm.ts
 
 install: $(MODULES_STAMP) ## Install the dependencies; the other targets do it when needed

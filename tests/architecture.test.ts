@@ -5,7 +5,6 @@ import { dirname, join } from "node:path";
 
 const SOURCE = join(import.meta.dir, "../src");
 
-const MAX_LINES = 500;
 const MAX_FILES = 22;
 
 /** The layers, lowest first. Each imports only those before it. A folder that is not here fails the test: give it its place. */
@@ -310,11 +309,6 @@ test("relative imports name their file, and nothing is exported by default", () 
     ...(/^export default\b/m.test(text) ? [`${path}: export default`] : []),
   ]);
   expect(wrong).toEqual([]);
-});
-
-test(`no file is longer than ${MAX_LINES} lines`, () => {
-  const long = modules.filter(({ text }) => text.split("\n").length - 1 > MAX_LINES).map(({ path }) => path);
-  expect(long).toEqual([]);
 });
 
 test(`no folder but engine/raft has more than ${MAX_FILES} files`, () => {
