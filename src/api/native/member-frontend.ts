@@ -89,6 +89,7 @@ export class FrontEndServicesOnMember {
       ...service,
       ...createMemberKeyHandlers(context),
       Status: this.#withLazyConnection(async (request, call) => {
+        if (!isMemberListCurrent(current, context)) await current.refreshMemberList();
         const { members = [], ...status } = await service.Status(request, call);
         const memberId = context.identity.serverId;
         return {

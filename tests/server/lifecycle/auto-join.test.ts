@@ -1,6 +1,7 @@
 /** Stories of whole members with --auto-join, in virtual time. `awaitDesiredSize` checks the members, and every acknowledged write. */
 import { expect } from "bun:test";
 import { requireDefined } from "../../../src/base/assert.ts";
+import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { describeError } from "../../../src/base/errors.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
@@ -326,4 +327,15 @@ story("a survivor that has restarted for an order waits out a short outage of th
   await loseMajority(it);
   await it.awaitDesiredSize();
   expect(exits).toBe(1);
+});
+
+story("the first status after a scale-up has the answers of the new members", async (it) => {
+  const client = new RpcClient("FrontEnd", it.pod(0).address, it.site.authenticator.privilegedDialer);
+  const answering = async (): Promise<number> =>
+    (await client.call("Status", {}, 5000)).members.filter(({ reachable }) => reachable).length;
+  await it.resize(3);
+  expect(await answering()).toBe(3);
+  await it.resize(5);
+  expect(await answering()).toBe(5);
+  client.close();
 });
