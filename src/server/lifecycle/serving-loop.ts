@@ -2,6 +2,7 @@
  * Calls `decide` periodically while a member serves. If the chosen step would change the data files, the process
  * restarts and carries out the step at startup. While the cluster has a leader, only the leader surveys the peers.
  */
+import type { ServerStatus } from "../../../proto/raft.ts";
 import { tellProcessItBelongsToCluster } from "../../api/peer/peer-check.ts";
 import { assert, requireDefined } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
@@ -56,6 +57,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
   readonly #log: RepeatSuppressingLog;
   #ownFiles: OwnFilesState;
   #nextSurveyAtMs = -Infinity;
+  #termOfLastHandover = 0;
 
   constructor(
     server: MemberComponents,
@@ -186,6 +188,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     if (answer.kind === "holder" && answer.formerClusters.includes(clusterId)) return true;
     const { configuration } = this.#node.status();
     const { status, address } = answer;
+    if (status?.clusterId === clusterId) this.#cancelPrintedOrder(status);
     const member = configuration.find(
       (each) => this.#memberComponents.addresses.addressToDial(each) === address,
     );
@@ -198,6 +201,23 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
         nullIfRaftKvError,
       );
     return false;
+  }
+
+  /**
+   * A peer that was cut off may have printed a recovery order, which an operator may have written down. Only an election
+   * cancels the order. So if this member has led all the time, it hands over when the peer is back.
+   */
+  #cancelPrintedOrder({ id, leaderId, vitals }: ServerStatus): void {
+    const { intent } = this.#memberComponents.options;
+    const own = this.#node.status();
+    if (intent.kind === "manual" || intent.platform !== null || leaderId !== own.id) return;
+    if ((vitals?.printedOrderTerm ?? -1) < own.currentTerm || this.#termOfLastHandover === own.currentTerm)
+      return;
+    this.#termOfLastHandover = own.currentTerm;
+    this.#memberComponents.log.info("handing over, to cancel the recovery order that a member has printed", {
+      id,
+    });
+    void this.#node.transferLeadership(null);
   }
 
   /**

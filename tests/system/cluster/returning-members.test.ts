@@ -152,20 +152,33 @@ longTest(
   },
 );
 
-longTest("B9: an order that was written down, but not needed, does not stop a later restart", async () => {
-  await using cluster = await Deployment.create({ style: "etcd" });
-  await create(cluster, FOUNDERS);
-  await cluster.kill([1, 2]);
-  const order = await printedOrder(cluster, 0);
-  launch(cluster, [1, 2]);
-  await writeNewerKey(cluster, [0, 1, 2]);
-  await waitFor("m1 has seen m0 in a later term", async () =>
-    (await Bun.file(`${cluster.dataDirectory(1)}/server_1/peer-hint`).text()).includes("127.0.0.10"),
-  );
-  await cluster.kill([0, 1]);
-  launch(cluster, [1], order);
-  await expectNewerKey(cluster, [1, 2]);
-});
+longTest.each(["restarted", "paused"])(
+  "B9: an order that was written down, but not needed for %s members, does not stop a later restart",
+  async (how) => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    await create(cluster, FOUNDERS);
+    // A leader that is only paused may go on without an election.
+    await waitFor("m1 leads", async () => {
+      const targetID = (await membersAt(cluster, 1)).find(({ name }) => name === "m1")?.ID;
+      await Promise.allSettled(
+        FOUNDERS.map((n) => cluster.call(n, "maintenance/transfer-leadership", { targetID })),
+      );
+      return ((await cluster.call(1, "maintenance/status", {})) as { leader: string }).leader === targetID;
+    });
+    if (how === "paused") for (const n of [1, 2]) cluster.pause(n);
+    else await cluster.kill([1, 2]);
+    const order = await printedOrder(cluster, 0);
+    if (how === "paused") for (const n of [1, 2]) cluster.resume(n);
+    else launch(cluster, [1, 2]);
+    await writeNewerKey(cluster, [0, 1, 2]);
+    await waitFor("m1 has seen m0 in a later term", async () =>
+      (await Bun.file(`${cluster.dataDirectory(1)}/server_1/peer-hint`).text()).includes("127.0.0.10"),
+    );
+    await cluster.kill([0, 1]);
+    launch(cluster, [1], order);
+    await expectNewerKey(cluster, [1, 2]);
+  },
+);
 
 longTest("P19: a founder that restores its backup again stops when it meets its cluster", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
