@@ -1,4 +1,4 @@
-import { AUTOMATIC, files, flags, log, order, peers, serving, surveyed } from "./changes.ts";
+import { AUTOMATIC, files, flags, log, order, peers, serving, surveyed, recalls } from "./changes.ts";
 import {
   ALONE,
   BROKEN,
@@ -19,6 +19,8 @@ import {
   table,
 } from "./decision-table.ts";
 import { found, holder, leader, peerName, voters } from "./examples.ts";
+
+const CALLED_BY_Z = recalls({ lastSeenCluster: { clusterId: "z", addresses: [] } });
 
 table("automatic", AUTOMATIC, [
   ["any start, at first", "survey", [UNASKED]],
@@ -50,6 +52,16 @@ table("automatic", AUTOMATIC, [
   ["the cluster that it has replaced", "serve", [files({ formerClusters: ["b"] }), peers(leader(1, OTHER))]],
   ["files that do not tell their cluster", "serve", [files({ clusterId: "" }), BROKEN, LED]],
   ["a claimed cluster of one", "fence claimed", [YIELDS, CLAIMED]],
+  [
+    "a restored cluster of one, claimed by the one that it replaces",
+    "serve",
+    [YIELDS, CLAIMED, CALLED_BY_Z, order("z:restore")],
+  ],
+  [
+    "a restored cluster of one, claimed by another",
+    "fence claimed",
+    [YIELDS, CLAIMED, CALLED_BY_Z, order("y:restore")],
+  ],
   [
     "a copy of the only voter",
     "giveUp outdated",
