@@ -337,8 +337,9 @@ function hasSurvivorCancelledRecovery(
   )
     return true;
   const survivor = members.find(({ name }) => name === order.survivorName);
-  // The survivor was seen after an election that has cancelled this very order. A later term in this member's log
-  // would not prove that: the survivor may have missed the term, or have gone back to an older copy of its disk.
+  // The survivor has printed an order with this TERM, and was seen after the election that cancelled it. A later term in
+  // this member's log would not show that, because the survivor may have missed the term. This check cannot tell the
+  // order from the same text that the survivor prints again after a rollback of its disk (docs/known-limits.md).
   if (cancelledOrderTerms[survivor?.address ?? ""] === order.lastValidTerm) return true;
   // The survivor has cancelled if its log has a term after `lastValidTerm`, or if it has invalidated the order. Having
   // a leader is not enough: the survivor could lose that leader, and still carry out the order.
