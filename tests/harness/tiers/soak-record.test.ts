@@ -30,3 +30,12 @@ test("neither a pass with uncommitted changes nor one before a failure counts", 
     "c  never passed",
   ]);
 });
+
+test("two soaks side by side keep each other's results", async () => {
+  await using directory = await temporaryDirectory();
+  const path = `${directory.path}/soak.json`;
+  const [one, other] = [new SoakRecord(path), new SoakRecord(path)];
+  one.add("a", { commit: "one", endedMs: 1, hasPassed: true });
+  other.add("b", { commit: "one", endedMs: 2, hasPassed: true });
+  expect(due(path, "one")).toEqual(["c"]);
+});

@@ -11,11 +11,14 @@ interface Run {
 
 export class SoakRecord {
   readonly #path: string;
-  readonly #parts: Record<string, { readonly last: Run; readonly lastPass: Run | null }>;
 
   constructor(path: string) {
     this.#path = path;
-    this.#parts = existsSync(path) ? JSON.parse(readFileSync(path, "utf8")) : {};
+  }
+
+  /** Read each time, because other parts may run beside this one. */
+  get #parts(): Record<string, { readonly last: Run; readonly lastPass: Run | null }> {
+    return existsSync(this.#path) ? JSON.parse(readFileSync(this.#path, "utf8")) : {};
   }
 
   /**
@@ -31,9 +34,11 @@ export class SoakRecord {
   }
 
   add(name: string, run: Run): void {
-    this.#parts[name] = { last: run, lastPass: run.hasPassed ? run : (this.#parts[name]?.lastPass ?? null) };
-    writeFileSync(`${this.#path}.new`, JSON.stringify(this.#parts, null, 2));
-    renameSync(`${this.#path}.new`, this.#path);
+    const parts = this.#parts;
+    parts[name] = { last: run, lastPass: run.hasPassed ? run : (parts[name]?.lastPass ?? null) };
+    const draft = `${this.#path}.${process.pid}`;
+    writeFileSync(draft, JSON.stringify(parts, null, 2));
+    renameSync(draft, this.#path);
   }
 
   /** Returns a line for each part. */
