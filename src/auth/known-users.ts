@@ -1,4 +1,4 @@
-import type { AuthState } from "../engine/kv/auth/auth-state.ts";
+import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 
 /**
@@ -10,14 +10,19 @@ export class LatestAuthStateTracker {
   readonly #stateMachine: AuthAndStore;
   readonly #writeUsersFile: (auth: AuthState) => Promise<void>;
   #savedAuth: AuthState;
+  #maySave: boolean;
   #pendingSave = Promise.resolve();
   #authStateFromPeer: AuthState | null = null;
   #overrideIfAuthDisabledLocally: AuthState | null = null;
 
-  /** `saved` is the content of the users file at startup. `save` replaces that file durably, and never rejects. */
-  constructor(machine: AuthAndStore, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
+  /**
+   * `saved` is the content of the users file at startup. If it is null, the file is damaged, and is left alone until
+   * `beginSaving`. `save` replaces that file durably, and never rejects.
+   */
+  constructor(machine: AuthAndStore, saved: AuthState | null, save: (auth: AuthState) => Promise<void>) {
     this.#stateMachine = machine;
-    this.#savedAuth = saved;
+    this.#savedAuth = saved ?? new AuthState();
+    this.#maySave = saved !== null;
     this.#writeUsersFile = save;
   }
 
@@ -64,8 +69,16 @@ export class LatestAuthStateTracker {
     void this.rewriteUsersFile();
   }
 
+  /** Replaces the damaged users file. Call it when the state machine is up to date. */
+  beginSaving(): Promise<void> {
+    this.#maySave = true;
+    this.#savedAuth = this.newestLocalAuthState;
+    return this.rewriteUsersFile();
+  }
+
   /** Writes the users file again, and resolves when it is saved. */
   rewriteUsersFile(): Promise<void> {
+    if (!this.#maySave) return this.#pendingSave;
     const auth = this.#savedAuth;
     this.#pendingSave = this.#pendingSave.then(() => this.#writeUsersFile(auth));
     return this.#pendingSave;

@@ -35,8 +35,8 @@ export interface MemberFiles extends Pick<
   /** A view of `fs` whose I/O is left out of the disk metrics. */
   readonly unmeteredFs: FileSystem;
   readonly identity: ServerIdentity;
-  /** The users and roles with the highest auth revision among those saved in the state directory. */
-  readonly savedAuthState: AuthState;
+  /** The users and roles with the highest auth revision among those saved in the state directory. Null if they are damaged. */
+  readonly savedAuthState: AuthState | null;
 }
 
 /**

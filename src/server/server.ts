@@ -39,6 +39,7 @@ import type { ListeningPorts } from "./open-ports.ts";
 import { MemberRpcServers } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { dialPeersAtAdvertisedUrls } from "./mixed-schemes.ts";
+import { refuseClientsWhileUsersAreUnknown } from "./lifecycle/steps/saved-users.ts";
 import { rejoinIfSnapshotCannotFit } from "./lifecycle/steps/starting-over.ts";
 import type { ServerOptions, MemberComponents } from "./options.ts";
 import {
@@ -145,6 +146,8 @@ export async function startServer(
   warnOnAddressMismatch(server, node);
   const usersWatch = new AuthStatePoller(server, engine, services, files.identity.clusterId);
   server.clientGate.delayCallsUntil(usersWatch.firstPollDone);
+  const onUsersKnown =
+    files.savedAuthState === null ? refuseClientsWhileUsersAreUnknown(server, services.users) : null;
   const supervision = supervise({ files, node, members: services.members });
   const keeper = new SetAsideFileCleaner(server, files, engine);
   try {
@@ -236,6 +239,10 @@ export async function startServer(
   maintainPeerAddressFile(server, files, engine, stopping.signal).catch(ended.reject);
   const askForUsers = (): void => usersWatch.pollPeersUntilCaughtUp(stopping.signal);
   askForUsers();
+  if (onUsersKnown !== null)
+    waitUntilCaughtUp(membership, stopping.signal)
+      .then(async () => (stopping.signal.aborted ? undefined : onUsersKnown()))
+      .catch(ended.reject);
   new PeerConnectionMonitor(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
   keeper.run(stopping.signal).catch(ended.reject);
   const becomeReady = async (): Promise<void> => {

@@ -26,8 +26,6 @@ export interface DiskHooks {
  * can fill up.
  */
 export class SimDisk {
-  /** Whether an fsync of the users file has failed. Its member goes on, so a power loss can then damage that file. */
-  mayDamageUsersFile = false;
   readonly #environment: Pick<SimEnvironment, "random" | "faultCounter">;
   readonly #hooks: DiskHooks;
   #disk: MemoryDisk;
@@ -187,7 +185,6 @@ export class SimDisk {
     if (!isSync || !this.#environment.random.chance(this.settings.fsyncError)) return null;
     this.#environment.faultCounter.increment("fsyncError");
     this.#pathsWithFailedFsync.add(path);
-    this.mayDamageUsersFile ||= path.includes("/users_");
     return { kind: "refuse", message: "EIO: fsync failed" };
   };
 

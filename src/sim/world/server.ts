@@ -412,9 +412,7 @@ export class SimServer {
     // After an I/O error, unsynced data may be lost too.
     if (error?.code === "io") this.losePower();
     else this.kill();
-    // A later start gets the users from a peer.
-    const lacksUsers = this.disk.mayDamageUsersFile && /\/users_\d+\.jsonl is damaged/.test(String(error));
-    const isPassing = error === null || error.code === "io" || error.code === "diskFull" || lacksUsers;
+    const isPassing = error === null || error.code === "io" || error.code === "diskFull";
     if (kind === "refused" || kind === "empty") {
       const needsOperator = !isPassing && !hasTriedToCreateFiles && !(error instanceof NeedsRebuildError);
       if (needsOperator) this.#eraseAndRejoin();

@@ -1,7 +1,10 @@
 import { expect, test } from "bun:test";
 import { requireDefined } from "../../../src/base/assert.ts";
+import { serverPaths } from "../../../src/engine/storage/server-files.ts";
+import { loadLatestUsers, usersPath } from "../../../src/engine/storage/users-file.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
+import { DATA_DIRECTORY } from "../../../src/sim/lifecycle/drive.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
@@ -137,6 +140,27 @@ longTest("a member refuses a user that was deleted while it was down", () =>
     expect(await read(site, late, asUser(site, "ann"))).toBe("etcdserver: permission denied");
   }),
 );
+
+test("a member with a damaged users file refuses clients, but helps to elect the leader that it needs", () =>
+  withKey(async (site, late) => {
+    await site.enableAuthentication();
+    for (const machine of site.machines) machine.kill();
+    const fs = late.drive.disk.mount();
+    const path = usersPath(DATA_DIRECTORY, 4);
+    await fs.writeFile(path, Buffer.from("damaged"));
+    // Without this file, the member does not know that AuthEnable was committed.
+    await fs.removeFile(`${serverPaths(DATA_DIRECTORY, 4).directory}/commit-hint`);
+    for (let starts = 0; starts < 2; starts++) {
+      late.kill();
+      await start(site, late);
+      await site.sleep(6000);
+      expect(await read(site, late)).toBe("etcdserver: no leader");
+    }
+    for (const machine of site.machines.slice(0, 2)) machine.start();
+    await site.sleep(5000);
+    expect([await read(site, late), await read(site, late, asUser(site, "root"))]).toEqual([NEEDS_LOGIN, 1]);
+    expect((await loadLatestUsers(late.drive.disk.mount(), DATA_DIRECTORY)).isEnabled).toBe(true);
+  }));
 
 function withoutProof(machine: SimMachine): void {
   const proofs = { proofFor: () => null, verifyProof: () => true };

@@ -1,7 +1,8 @@
 /**
  * Loads a member's saved users and roles at startup. If the users file is damaged, they come from the peers, or else
- * from the snapshot and the log. If neither source is certainly up to date, the member does not start. An outdated
- * source could say that authentication is disabled, and the member would let every client in.
+ * from the snapshot and the log. If neither source is certainly up to date, the member refuses clients until it has
+ * caught up with a leader. An outdated source could say that authentication is disabled, and let every client in. The
+ * member still votes, because the cluster may need it to elect that leader.
  */
 import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
@@ -17,22 +18,19 @@ import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
 import type { Entry } from "../../../engine/raft/entry.ts";
 import type { RecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import type { MemberSetupContext } from "./new-server.ts";
-import type { Authenticator } from "../../../auth/identity.ts";
+import type { LatestAuthStateTracker } from "../../../auth/known-users.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
-import { callMemberOnce } from "../../../net/probe.ts";
-
-const STATUS_TIMEOUT_MS = 2000;
 
 /**
  * Loads the users and roles with which the member starts. A damaged users file is rewritten from the peers' users, or
- * else from the snapshot. Rejects with RaftKvError if no peer supplies the users and the snapshot's users may be
- * outdated.
+ * else from the snapshot. Resolves to null if no peer supplies the users and the snapshot's users may be outdated. The
+ * file then stays damaged, so that a restart is as careful.
  */
 export async function loadStartupAuthState(
   server: MemberComponents,
   fs: FileSystem,
   recovered: RecoveredStorage,
-): Promise<AuthState> {
+): Promise<AuthState | null> {
   const { stateDirectory } = server.options;
   const { identity } = recovered;
   // Several servers can share a state directory, each with its own users file. Use the newest file, because this server
@@ -47,12 +45,35 @@ export async function loadStartupAuthState(
     if (!isCorruptionError(error)) throw error;
     const auth =
       (await fetchUsersFromPeers(server, recovered)) ?? snapshotAuthStateIfReplaySuffices(recovered);
-    if (auth === null) throw error;
+    if (auth === null) return null;
     await saveUsers(fs, stateDirectory, identity, auth);
-    const why = `${usersPath(stateDirectory, identity.serverId)} is written anew, because a users file was damaged`;
-    server.metrics.repairs.record({ what: "state", why });
+    recordRepair(server);
     return read();
   }
+}
+
+/**
+ * Refuses clients, for a member whose users `loadStartupAuthState` could not load. Call it before the ports open, and
+ * call the returned function when the member has caught up with a leader.
+ */
+export function refuseClientsWhileUsersAreUnknown(
+  server: MemberComponents,
+  users: LatestAuthStateTracker,
+): () => Promise<void> {
+  const { stateDirectory, id } = server.options;
+  const why = `${usersPath(stateDirectory, id)} is damaged. This member refuses clients until it has its users from a leader: start all members`;
+  server.log.warn(why);
+  const reopen = server.clientGate.closeUntilReopened(why);
+  return async () => {
+    await users.beginSaving();
+    recordRepair(server);
+    reopen();
+  };
+}
+
+function recordRepair({ options, metrics }: MemberComponents): void {
+  const why = `${usersPath(options.stateDirectory, options.id)} is written anew, because a users file was damaged`;
+  metrics.repairs.record({ what: "state", why });
 }
 
 /** Fetches the latest users from the other members. Resolves to null if none returns them. */
@@ -61,10 +82,11 @@ async function fetchUsersFromPeers(
   recovered: RecoveredStorage,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
-  const enabling = entriesBeyondReplay(recovered).findLast((entry) => authChangeOf(entry)?.kind === "enable");
+  const mayMissEnabling = entriesBeyondReplay(recovered).some(
+    (entry) => authChangeOf(entry)?.kind === "enable",
+  );
   const answers = await askAll(others, async (member): Promise<readonly AuthState[]> => {
     const address = addresses.addressToDial(member);
-    const mayMissEnabling = enabling !== undefined && (await isBehind(authenticator, address, enabling));
     const { authEnabled, users } = await askIfPeerAuthWouldSucceed(authenticator, address);
     if (authEnabled) return users === "" ? [] : [decodeAuthState(users, address)];
     // If authentication is disabled, it is safe to start without users. Applying the log restores them.
@@ -75,12 +97,6 @@ async function fetchUsersFromPeers(
       .flat()
       .toSorted((a, b) => b.revision - a.revision)[0] ?? null
   );
-}
-
-/** Resolves to whether the peer may have yet to apply the entry. Rejects with RaftKvError if it does not respond. */
-async function isBehind({ dialer }: Authenticator, address: string, { index }: Entry): Promise<boolean> {
-  const { role, lastApplied } = await callMemberOnce(dialer, address, "Status", {}, STATUS_TIMEOUT_MS);
-  return role !== "leader" && lastApplied < index;
 }
 
 /** Returns the entries that the log replay does not apply, because they are not known to be committed. */

@@ -6,7 +6,6 @@ import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { RecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { loadSavedUsers, saveUsers, usersPath } from "../../../../src/engine/storage/users-file.ts";
-import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import { encodeAuthState, copyUsersFromPeer } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import {
   mayHaveAuthEnabled,
@@ -32,8 +31,8 @@ test.each<[string, object[], object, string]>([
   ["the latest users of the others", [sending(), sending("ann")], LOG, "ann,root"],
   ["none, if another member has no authentication", [HIDING, {}], LOG, ""],
   ["none, if its log has only committed changes", [], { ...LOG, committed: { index: 1, term: 1 } }, ""],
-  ["an error, if its log has later changes", [HIDING], LOG, "is damaged"],
-  ["an error, if it abstains", [], { hardState: { abstainsUntil: { index: 1, term: 1 } } }, "is damaged"],
+  ["no answer, if its log has later changes", [HIDING], LOG, "unknown"],
+  ["no answer, if it abstains", [], { hardState: { abstainsUntil: { index: 1, term: 1 } } }, "unknown"],
 ])("a member with a damaged users file gets %s", async (_, answers, fields, outcome) => {
   const peers = new ScriptedPeers();
   const { fs, memberComponents } = peers.server;
@@ -42,12 +41,13 @@ test.each<[string, object[], object, string]>([
   await createServerStorage(fs, "/state", IDENTITY);
   const { recovered } = await openServerStorage(fs, "/state", 0);
   await fs.writeFile(OWN_FILE, Buffer.from("damaged"));
-  const names = loadStartupAuthState(memberComponents, fs, { ...recovered, ...fields }).then(({ users }) =>
-    [...users.keys()].toSorted().join(),
+  const names = loadStartupAuthState(memberComponents, fs, { ...recovered, ...fields }).then((auth) =>
+    auth === null ? "unknown" : [...auth.users.keys()].toSorted().join(),
   );
-  expect([await peers.outcomeOf(names, 10), peers.repairs.length]).toEqual(
-    outcome === "is damaged" ? [expect.stringContaining(outcome), 0] : [outcome, 1],
-  );
+  expect([await peers.outcomeOf(names, 10), peers.repairs.length]).toEqual([
+    outcome,
+    outcome === "unknown" ? 0 : 1,
+  ]);
 });
 
 const ENABLE = encodeCommand({
@@ -57,24 +57,17 @@ const ENABLE = encodeCommand({
   routed: null,
 });
 
-test.each<[string, Partial<ServerStatus>, string]>([
-  ["is behind that entry", { lastApplied: 2 }, "is damaged"],
-  ["has applied that entry", { lastApplied: 3 }, "enabled: false"],
-  ["leads", { lastApplied: 2, role: "leader" }, "enabled: false"],
-])("its log may enable authentication, and a peer without any %s", async (_, status, outcome) => {
+test("a member whose log may enable authentication does not believe a peer without any", async () => {
   const peers = new ScriptedPeers();
   const { fs, memberComponents } = peers.server;
-  peers.set(1, { role: "follower", ...status });
   peers.down(2);
   await createServerStorage(fs, "/state", IDENTITY);
   const { recovered } = await openServerStorage(fs, "/state", 0);
   await fs.writeFile(OWN_FILE, Buffer.from("damaged"));
   const enabling: Entry = { index: 3, term: 1, payload: { kind: "command", command: ENABLE } };
   const log = { ...recovered.log, entries: [...ENTRIES, enabling] };
-  const loaded = loadStartupAuthState(memberComponents, fs, { ...recovered, log }).then(
-    ({ isEnabled }) => `enabled: ${isEnabled}`,
-  );
-  expect(await peers.outcomeOf(loaded, 10)).toContain(outcome);
+  const loaded = loadStartupAuthState(memberComponents, fs, { ...recovered, log });
+  expect(await peers.outcomeOf(loaded, 10)).toBeNull();
 });
 
 test("an unreadable users file is not replaced", async () => {
