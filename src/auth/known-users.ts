@@ -1,6 +1,11 @@
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 
+/** Returns an auth state in which clients must log in, and no login succeeds. `tokenKey` must be secret. */
+export function authStateThatDeniesEveryone(tokenKey: string): AuthState {
+  return new AuthState({ revision: 1, tokenKey, users: new Map(), roles: new Map() });
+}
+
 /**
  * The latest users and roles that a server knows. The server saves them in a file, because after a restart its state
  * machine lags until the log is known to be committed. Without the file, the server could treat authentication as
@@ -10,20 +15,31 @@ export class LatestAuthStateTracker {
   readonly #stateMachine: AuthAndStore;
   readonly #writeUsersFile: (auth: AuthState) => Promise<void>;
   #savedAuth: AuthState;
-  #maySave: boolean;
+  /** Stands in for the users while they are unknown. Null if they are known. */
+  #standIn: AuthState | null;
   #pendingSave = Promise.resolve();
   #authStateFromPeer: AuthState | null = null;
   #overrideIfAuthDisabledLocally: AuthState | null = null;
 
   /**
-   * `saved` is the content of the users file at startup. If it is null, the file is damaged, and is left alone until
-   * `beginSaving`. `save` replaces that file durably, and never rejects.
+   * `saved` is the content of the users file at startup. If it is null, the file is damaged, and the users are unknown
+   * until `beginSaving`. Meanwhile the file is left alone, and authentication counts as enabled. `save` replaces that
+   * file durably, and never rejects.
    */
-  constructor(machine: AuthAndStore, saved: AuthState | null, save: (auth: AuthState) => Promise<void>) {
+  constructor(
+    machine: AuthAndStore,
+    saved: AuthState | null,
+    generateKey: () => string,
+    save: (auth: AuthState) => Promise<void>,
+  ) {
     this.#stateMachine = machine;
     this.#savedAuth = saved ?? new AuthState();
-    this.#maySave = saved !== null;
+    this.#standIn = saved === null ? authStateThatDeniesEveryone(generateKey()) : null;
     this.#writeUsersFile = save;
+  }
+
+  get areUnknown(): boolean {
+    return this.#standIn !== null;
   }
 
   /** The users and roles that are used to authorize calls. */
@@ -31,9 +47,8 @@ export class LatestAuthStateTracker {
     const { newestLocalAuthState } = this;
     if (this.#authStateFromPeer !== null && this.#authStateFromPeer.revision > newestLocalAuthState.revision)
       return this.#authStateFromPeer;
-    return this.#overrideIfAuthDisabledLocally === null || newestLocalAuthState.isEnabled
-      ? newestLocalAuthState
-      : this.#overrideIfAuthDisabledLocally;
+    if (newestLocalAuthState.isEnabled) return newestLocalAuthState;
+    return this.#overrideIfAuthDisabledLocally ?? this.#standIn ?? newestLocalAuthState;
   }
 
   /**
@@ -71,14 +86,14 @@ export class LatestAuthStateTracker {
 
   /** Replaces the damaged users file. Call it when the state machine is up to date. */
   beginSaving(): Promise<void> {
-    this.#maySave = true;
+    this.#standIn = null;
     this.#savedAuth = this.newestLocalAuthState;
     return this.rewriteUsersFile();
   }
 
   /** Writes the users file again, and resolves when it is saved. */
   rewriteUsersFile(): Promise<void> {
-    if (!this.#maySave) return this.#pendingSave;
+    if (this.areUnknown) return this.#pendingSave;
     const auth = this.#savedAuth;
     this.#pendingSave = this.#pendingSave.then(() => this.#writeUsersFile(auth));
     return this.#pendingSave;

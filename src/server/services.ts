@@ -1,4 +1,5 @@
 /** Builds a starting member's access control and all its RPC handlers. server.ts lists the stages of a start. */
+import { RaftKvError } from "../base/errors.ts";
 import { PasswordService } from "../auth/passwords.ts";
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
@@ -208,16 +209,23 @@ function buildAuthComponents(
   { node, machine, addAppliedListener }: Engine,
 ): AuthComponents {
   const { config, stateDirectory } = options;
-  const users = new LatestAuthStateTracker(machine, savedAuthState, (auth) =>
-    saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
-      log.error("users and roles were not saved: after StartRaft they may be old", { error }),
-    ),
+  const users = new LatestAuthStateTracker(
+    machine,
+    savedAuthState,
+    () => system.generateSecureRandomString(),
+    (auth) =>
+      saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
+        log.error("users and roles were not saved: after StartRaft they may be old", { error }),
+      ),
   );
   addAppliedListener(() => users.saveIfChanged());
   const path = usersPath(stateDirectory, identity.serverId);
-  storage.fileScrubber?.addFileRepairableFromMemory(
-    repairableUsersFile(fs, path, () => users.rewriteUsersFile()),
-  );
+  const usersFile = repairableUsersFile(fs, path, () => users.rewriteUsersFile());
+  storage.fileScrubber?.addFileRepairableFromMemory({
+    ...usersFile,
+    // While the users are unknown, memory has nothing to repair the file with.
+    isDamaged: async () => !users.areUnknown && (await usersFile.isDamaged()),
+  });
   const tokens = new Tokens(
     users,
     system.nowEpochMs,
@@ -303,10 +311,16 @@ function nativeApiContext(
         requiresClusterSecret &&
         (options.peerAddressOverrides.length > 0 || !authenticator.isFromServer(call)),
       users: authenticator.isFromServer(call) ? encodeAuthState(users.newestLocalAuthState) : "",
-      authEnabled: users.newestLocalAuthState.isEnabled,
+      authEnabled: isAuthEnabledAsFarAsKnown(users),
       formerClusters: identity.formerClusters ?? [],
     }),
   };
+}
+
+/** Throws RaftKvError while the users are unknown, because a peer would believe either answer. */
+function isAuthEnabledAsFarAsKnown(users: LatestAuthStateTracker): boolean {
+  if (users.areUnknown) throw new RaftKvError("unavailable", "the users file of this member is damaged");
+  return users.newestLocalAuthState.isEnabled;
 }
 
 /**

@@ -6,6 +6,7 @@
  * The fetched users are never written to disk, because they could be wrong. If a majority's disks were rolled back, a
  * peer may report users whose entries are no longer in the cluster's log.
  */
+import { authStateThatDeniesEveryone } from "../../auth/known-users.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
@@ -164,12 +165,9 @@ export class AuthStatePoller {
   }
 
   #authStateThatDeniesEveryone(): AuthState {
-    this.#cachedDenyAllAuthState ??= new AuthState({
-      revision: 1,
-      tokenKey: this.#memberComponents.system.generateSecureRandomString(),
-      users: new Map(),
-      roles: new Map(),
-    });
+    this.#cachedDenyAllAuthState ??= authStateThatDeniesEveryone(
+      this.#memberComponents.system.generateSecureRandomString(),
+    );
     return this.#cachedDenyAllAuthState;
   }
 }

@@ -154,7 +154,16 @@ test("a member with a damaged users file refuses clients, but helps to elect the
       late.kill();
       await start(site, late);
       await site.sleep(6000);
-      expect(await read(site, late)).toBe("etcdserver: no leader");
+      const native = new RpcClient("KeyValueStore", late.address, site.authenticator.dialer);
+      expect([
+        await read(site, late),
+        await native.call("ReadFile", {}, 2000).catch(({ code }) => code),
+        await native.call("CheckPeer", {}, 2000).catch(String),
+      ]).toEqual([
+        "etcdserver: no leader",
+        "permissionDenied",
+        expect.stringContaining("users file of this member is damaged"),
+      ]);
     }
     for (const machine of site.machines.slice(0, 2)) machine.start();
     await site.sleep(5000);

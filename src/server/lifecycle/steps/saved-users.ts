@@ -60,8 +60,7 @@ export function refuseClientsWhileUsersAreUnknown(
   server: MemberComponents,
   users: LatestAuthStateTracker,
 ): () => Promise<void> {
-  const { stateDirectory, id } = server.options;
-  const why = `${usersPath(stateDirectory, id)} is damaged. This member refuses clients until it has its users from a leader: start all members`;
+  const why = `a users file in ${server.options.stateDirectory} is damaged. This member refuses clients until it has its users from a leader: start a majority of the members`;
   server.log.warn(why);
   const reopen = server.clientGate.closeUntilReopened(why);
   return async () => {
@@ -82,9 +81,7 @@ async function fetchUsersFromPeers(
   recovered: RecoveredStorage,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
-  const mayMissEnabling = entriesBeyondReplay(recovered).some(
-    (entry) => authChangeOf(entry)?.kind === "enable",
-  );
+  const mayMissEnabling = entriesBeyondReplay(recovered).some(enablesAuth);
   const answers = await askAll(others, async (member): Promise<readonly AuthState[]> => {
     const address = addresses.addressToDial(member);
     const { authEnabled, users } = await askIfPeerAuthWouldSucceed(authenticator, address);
@@ -106,14 +103,16 @@ function entriesBeyondReplay({ snapshot, log, committed }: RecoveredStorage): re
 }
 
 /**
- * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if every change to
- * users since the snapshot is applied by the log replay, which runs before the ports open.
+ * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if authentication is
+ * disabled throughout the log, or if every change to users since the snapshot is applied by the log replay, which runs
+ * before the ports open.
  */
 function snapshotAuthStateIfReplaySuffices(recovered: RecoveredStorage): AuthState | null {
-  const { hardState, snapshot } = recovered;
-  const isUncertain =
-    hardState.abstainsUntil !== null || entriesBeyondReplay(recovered).some(isAuthCommandEntry);
-  return isUncertain ? null : (snapshot?.state.auth ?? new AuthState());
+  const { hardState, snapshot, log } = recovered;
+  const auth = snapshot?.state.auth ?? new AuthState();
+  const mayBeEnabled = auth.isEnabled || log.entries.some(enablesAuth);
+  const mayBeOutdated = mayBeEnabled && entriesBeyondReplay(recovered).some(isAuthCommandEntry);
+  return mayBeOutdated || hardState.abstainsUntil !== null ? null : auth;
 }
 
 /**
@@ -140,6 +139,10 @@ export async function mayHaveAuthEnabled(
 
 function isAuthCommandEntry(entry: Entry): boolean {
   return authChangeOf(entry) !== null;
+}
+
+function enablesAuth(entry: Entry): boolean {
+  return authChangeOf(entry)?.kind === "enable";
 }
 
 function authChangeOf({ payload }: Entry): AuthChange | null {

@@ -21,6 +21,14 @@ const ENTRIES: readonly Entry[] = [
   { index: 2, term: 1, payload: { kind: "noop" } },
 ];
 const LOG = { log: { base: { index: 0, term: 0 }, entries: ENTRIES } };
+const ENABLE = encodeCommand({
+  kind: "auth",
+  change: { kind: "enable", tokenKey: "key" },
+  request: null,
+  routed: null,
+});
+const ENABLING: Entry = { index: 3, term: 1, payload: { kind: "command", command: ENABLE } };
+const ENABLING_LOG = { log: { ...LOG.log, entries: [...ENTRIES, ENABLING] } };
 const sending = (...names: readonly string[]) => ({
   authEnabled: true,
   users: encodeAuthState(enabledUsers(...names)),
@@ -30,8 +38,14 @@ const HIDING = { authEnabled: true };
 test.each<[string, object[], object, string]>([
   ["the latest users of the others", [sending(), sending("ann")], LOG, "ann,root"],
   ["none, if another member has no authentication", [HIDING, {}], LOG, ""],
-  ["none, if its log has only committed changes", [], { ...LOG, committed: { index: 1, term: 1 } }, ""],
-  ["no answer, if its log has later changes", [HIDING], LOG, "unknown"],
+  [
+    "none, if its log has only committed changes",
+    [],
+    { ...ENABLING_LOG, committed: { index: 3, term: 1 } },
+    "",
+  ],
+  ["none, if nothing in its files enables authentication", [], LOG, ""],
+  ["no answer, if its log enables authentication", [HIDING], ENABLING_LOG, "unknown"],
   ["no answer, if it abstains", [], { hardState: { abstainsUntil: { index: 1, term: 1 } } }, "unknown"],
 ])("a member with a damaged users file gets %s", async (_, answers, fields, outcome) => {
   const peers = new ScriptedPeers();
@@ -50,13 +64,6 @@ test.each<[string, object[], object, string]>([
   ]);
 });
 
-const ENABLE = encodeCommand({
-  kind: "auth",
-  change: { kind: "enable", tokenKey: "key" },
-  request: null,
-  routed: null,
-});
-
 test("a member whose log may enable authentication does not believe a peer without any", async () => {
   const peers = new ScriptedPeers();
   const { fs, memberComponents } = peers.server;
@@ -64,8 +71,7 @@ test("a member whose log may enable authentication does not believe a peer witho
   await createServerStorage(fs, "/state", IDENTITY);
   const { recovered } = await openServerStorage(fs, "/state", 0);
   await fs.writeFile(OWN_FILE, Buffer.from("damaged"));
-  const enabling: Entry = { index: 3, term: 1, payload: { kind: "command", command: ENABLE } };
-  const log = { ...recovered.log, entries: [...ENTRIES, enabling] };
+  const log = { ...recovered.log, entries: [...ENTRIES, ENABLING] };
   const loaded = loadStartupAuthState(memberComponents, fs, { ...recovered, log });
   expect(await peers.outcomeOf(loaded, 10)).toBeNull();
 });
