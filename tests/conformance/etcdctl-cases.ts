@@ -63,8 +63,9 @@ const STEPS: Readonly<Record<string, readonly Step[]>> = {
   "member list": [
     ["member list", /^(?:[0-9a-f]{16}, started, server-[012], http:\S+, http:\S+, false\n?){3}$/],
   ],
-  "endpoint status": [["endpoint status --cluster", /^(http:\S+, [0-9a-f]{16}, 3\.7\.0, .*\n?){3}$/]],
-  "endpoint health": [["endpoint health --cluster", /^(http:\S+ is healthy: .*\n?){3}$/]],
+  // The frontend adds its own URL to those of the three members.
+  "endpoint status": [["endpoint status --cluster", /^(http:\S+, [0-9a-f]{16}, 3\.7\.0, .*\n?){4}$/]],
+  "endpoint health": [["endpoint health --cluster", /^(http:\S+ is healthy: .*\n?){4}$/]],
   "users and roles": [
     ["user add root:secret", "User root created"],
     ["user grant-role root root", "Role root is granted to user root"],
