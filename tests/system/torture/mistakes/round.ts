@@ -17,6 +17,7 @@ export interface Fault {
 const NO_ANSWER: readonly ErrorKind[] = ["unavailable", "timeout"];
 /** A member may still exit for a fault that has just ended. */
 const MAX_STARTS = 2;
+const CHECKPOINT_MS = 10_000;
 
 export class Round {
   readonly cluster: OperatedDeployment;
@@ -132,6 +133,9 @@ export class Round {
         await cluster
           .runAsMember("inspect", cluster.dataDirectory(n))
           .catch((error: unknown) => Bun.sleep(1000).then(() => Promise.reject(error)));
+        // A member notices only at its next checkpoint that a new file is gone, and then exits. That belongs to this round.
+        const { error } = await cluster.server(n).call("TakeSnapshot", { anyServer: true }, CHECKPOINT_MS);
+        if (error !== "") throw new Error(`m${n} takes no checkpoint: ${error}`);
         this.damaged.delete(n);
       }
       for (const n of cluster.members) {
