@@ -2,6 +2,7 @@
 import { expect } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { leaseGrantRequest, nestedField, etcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
+import type { HostProcess } from "../../src/sim/world/os/host-process.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { abortTakeover } from "../../src/standby/takeover/exits.ts";
@@ -85,6 +86,31 @@ longTest("Y5: a takeover does not open a standby after a declined plan has seen 
     const refusal = await refusalOf(pair, takeOver);
     expect(refusal).toContain("may lack the last changes, so start the source again");
   }),
+);
+
+longTest(
+  "a takeover that stalls before the fence says that an agent may have replaced it, and can be repeated",
+  () =>
+    atSite(1, async (source) => {
+      const pair = await following(source);
+      const refusal = await refusalOf(pair, (parts) => {
+        const process = parts.clock as HostProcess;
+        let hasStalled = false;
+        // The command first needs a scratch file after it has claimed the standby, to copy the users.
+        const createScratchFile: typeof parts.createScratchFile = (...args) => {
+          if (!hasStalled) {
+            hasStalled = true;
+            process.pause();
+            void source.sleep(4500).then(() => process.resume());
+          }
+          return parts.createScratchFile(...args);
+        };
+        return takeOver({ ...parts, createScratchFile });
+      });
+      expect(refusal).toContain("or it has stalled and an agent has resumed");
+      await source.requireEventually("a write", () => pair.workload.putPermanentKey());
+      await interruptTakeover(pair);
+    }),
 );
 
 longTest("an abort does not promise writes of a source that has no space", () =>

@@ -167,7 +167,7 @@ export class Takeover implements Disposable {
       if (now?.isOpen === true) return;
       if (now !== null && now.agent !== writer.agentId)
         throw standbyPreconditionError(
-          "the takeover was aborted, or another command has taken its place: do not stop the source. Unless --abort has succeeded, it may still be fenced",
+          "the takeover was aborted, another command has taken its place, or it has stalled and an agent has resumed: do not stop the source. Unless --abort has succeeded, it may still be fenced. If nobody has stepped in, repeat the command",
         );
     }
     const advice = isTakingOver(writer.phase)
