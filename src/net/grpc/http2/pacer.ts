@@ -20,6 +20,9 @@
  * take as long as the late acks did, the cause is latency, and the window is restored. However, a probe can also queue
  * behind other senders' data, which looks like latency. So on a saturated link, probes are RTT_PROBE_INTERVAL_MS apart.
  *
+ * A busy peer is late too, however little it is sent. But its acks arrive together, while a narrow link spreads them
+ * out. So the window always has room for twice the bytes that were just acknowledged together.
+ *
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
  */
 
@@ -36,6 +39,9 @@ const INITIAL_PACING_WINDOW_BYTES = 8 * 1024;
  * have changed.
  */
 const WINDOW_RESET_AFTER_IDLE_MS = 1000;
+
+/** Acks that arrive within this time count as arriving together. */
+const ACK_GROUP_MS = TARGET_BURST_MS / 8;
 
 /** The minimum time between routine measurements of the round-trip time. A late ack can trigger one sooner. */
 const RTT_PROBE_INTERVAL_MS = 2000;
@@ -129,6 +135,8 @@ export class UploadPacer {
   #unpacedBytesSent = 0;
   #unpacedBytesAcked = 0;
   #lastAckAtMs = -Infinity;
+  /** The first of the acks that have arrived together with the latest one. */
+  #firstAckOfGroup = { atMs: -Infinity, pacedBytesAcked: 0 };
   #throughputSampledAtMs = -Infinity;
   #lastSendAtMs = -Infinity;
   #windowBytes = INITIAL_PACING_WINDOW_BYTES;
@@ -228,6 +236,8 @@ export class UploadPacer {
     if (this.#burst === null) {
       if (this.#isSmallEnoughToSendUnpaced(restBytes)) return restBytes;
       const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#targetBurstBytes, this.#freeWindowBytes));
+      // An ack from before the burst shows, with the one after it, how long the burst took to arrive.
+      if (this.pacedBytesSent === this.#pacedBytesAcked) this.#sendProgressPingForPromptAck(() => {});
       this.#burst = { pacedBytesSentAtStart: this.pacedBytesSent, maxBytes, beganAtMs: this.#lastSendAtMs };
     }
     return this.#burst.pacedBytesSentAtStart + this.#burst.maxBytes - this.pacedBytesSent;
@@ -310,6 +320,8 @@ export class UploadPacer {
       this.#lastAckAtMs = this.#nowMs();
       if (pacedBytesSent > this.#pacedBytesAcked) this.#progressListener.onProgress?.();
       this.#pacedBytesAcked = pacedBytesSent;
+      if (this.#lastAckAtMs - this.#firstAckOfGroup.atMs > ACK_GROUP_MS)
+        this.#firstAckOfGroup = { atMs: this.#lastAckAtMs, pacedBytesAcked: pacedBytesSent };
       this.#unpacedBytesAcked = Math.max(this.#unpacedBytesAcked, unpacedBytes);
       onAnswer(this.#lastAckAtMs);
       if (this.#rttProbeState === "due" && this.#pacedBytesAcked === this.pacedBytesSent)
@@ -335,8 +347,11 @@ export class UploadPacer {
     else this.#maybeClearLateAckState(ms);
     const gain = queuedMs < TARGET_BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + TARGET_BURST_MS) / ms);
     // Base the estimate on at least MIN_BURST_BYTES. Otherwise a very small window could never grow.
-    const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
-    if (gain >= 1) {
+    const fittingBytes = Math.max(
+      Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES)),
+      2 * (this.#pacedBytesAcked - this.#firstAckOfGroup.pacedBytesAcked),
+    );
+    if (gain >= 1 || fittingBytes >= this.#windowBytes) {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {
       // A single late ack may come from a busy event loop rather than a slow link. So the window shrinks only as far as

@@ -11,9 +11,12 @@ class Link {
   roundTripMs: number;
   /** The longest that a heartbeat would have waited in the queue. */
   maxWaitMs = 0;
+  /** A busy peer reads its socket only between the turns of its event loop. Their lengths repeat. */
+  peerTurnsMs: readonly number[] = [];
   readonly slowRates: number[] = [];
   readonly #answers: { readonly atMs: number; readonly deliver: () => void }[] = [];
   #freeAtMs = 0;
+  #peerTurn = { number: 0, endMs: 0 };
 
   constructor(mbits: number, roundTripMs: number) {
     this.bytesPerMs = 125 * mbits;
@@ -36,7 +39,7 @@ class Link {
       }
     };
     const ping = (deliver = (): void => {}): void =>
-      void this.#answers.push({ atMs: this.#queue(17) + this.roundTripMs, deliver });
+      void this.#answers.push({ atMs: this.#readByPeer(this.#queue(17)) + this.roundTripMs, deliver });
     const pacer = new UploadPacer(
       { ping, resumeSending: resume },
       { onSlowLink: (rate) => this.slowRates.push(rate) },
@@ -72,6 +75,14 @@ class Link {
       });
     };
     for (let caller = 0; caller < 64; caller += 1) next();
+  }
+
+  #readByPeer(arrivesAtMs: number): number {
+    const turns = this.peerTurnsMs;
+    if (turns.length === 0) return arrivesAtMs;
+    const turn = this.#peerTurn;
+    while (turn.endMs < arrivesAtMs) turn.endMs += turns[turn.number++ % turns.length] ?? 0;
+    return turn.endMs;
   }
 
   #queue(bytes: number): number {
@@ -162,6 +173,32 @@ test.each([
     for (let n = 0; n < senders; n += 1) link.call(12_000, onAnswer);
     link.run();
     expect(link.maxWaitMs).toBeLessThan(200);
+  },
+);
+
+const BUSY_PEERS = [
+  [[2, 90, 80, 100]],
+  [[1, 1, 150, 60, 120, 70, 5, 130]],
+  [[5, 60, 60, 60, 60, 60]],
+  [[20, 200, 100, 300]],
+];
+
+test.each(BUSY_PEERS)("a busy peer with turns of %j ms is not taken for a narrow link", (turnsMs) => {
+  const link = new Link(1000, 0.1);
+  link.peerTurnsMs = turnsMs;
+  link.connect()(10e6);
+  const meanTurnMs = turnsMs.reduce((sum, ms) => sum + ms) / turnsMs.length;
+  expect(link.run()).toBeLessThan(25 * meanTurnMs);
+});
+
+test.each(BUSY_PEERS)(
+  "R12: a narrow link to a peer with turns of %j ms is well used, and has a short queue",
+  (turnsMs) => {
+    const link = new Link(4, 1);
+    link.peerTurnsMs = turnsMs;
+    link.connect()(10e6);
+    expect(link.run()).toBeLessThan((2 * 10e6) / link.bytesPerMs);
+    expect(link.maxWaitMs).toBeLessThan(200 + 2 * Math.max(...turnsMs));
   },
 );
 
