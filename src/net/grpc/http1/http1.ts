@@ -10,6 +10,7 @@ import {
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
+import { waitForOwnEventLoopTurn } from "../server/turn-queue.ts";
 
 /**
  * A response chunk up to this size is copied into one buffer with its chunked-encoding framing. For a larger chunk,
@@ -92,6 +93,7 @@ export class Http1Connection {
   #bodyMemory: MemoryReservation | null = null;
   #unsentBytes = 0;
   #isReadingPaused = false;
+  #isWaitingForTurn = false;
   /** Whether the connection closes after the current request. */
   #isDraining = false;
   #hasEnded = false;
@@ -117,6 +119,7 @@ export class Http1Connection {
   receive(bytes: Buffer): void {
     // Even bytes that are dropped take memory, until they are collected.
     this.#options.memoryAccount.budget.gauge?.recordAllocation(bytes.length);
+    if (this.#hasEnded && !this.#isWaitingForTurn) void this.#waitForTurn();
     if (this.#hasEnded || bytes.length === 0) return;
     if (this.#inFlightRequest !== null) return this.#queuePipelinedRequestBytes(bytes);
     if (this.#reader === null) this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
@@ -196,11 +199,26 @@ export class Http1Connection {
   }
 
   #pauseOrResumeReading(): void {
-    const mustPause = this.#pipelinedBytes > MAX_PIPELINED_BYTES || this.#bodyMemory?.isGranted === false;
+    const mustPause =
+      this.#isWaitingForTurn ||
+      this.#pipelinedBytes > MAX_PIPELINED_BYTES ||
+      this.#bodyMemory?.isGranted === false;
     if (this.#isReadingPaused === mustPause) return;
     this.#isReadingPaused = !this.#isReadingPaused;
     if (this.#isReadingPaused) this.#socket.pause?.();
     else this.#socket.resume?.();
+  }
+
+  /**
+   * Stops reading until this connection has a turn of the event loop for itself. Refusing a request and dropping its body
+   * takes time. If all refused clients were served in every turn, and came back at once, Raft would hardly get to run.
+   */
+  async #waitForTurn(): Promise<void> {
+    this.#isWaitingForTurn = true;
+    this.#pauseOrResumeReading();
+    await waitForOwnEventLoopTurn();
+    this.#isWaitingForTurn = false;
+    this.#pauseOrResumeReading();
   }
 
   #handleHalfClose(): void {
@@ -309,15 +327,23 @@ export class Http1Connection {
   #refuse({ status, message }: BadRequest): void {
     if (status === null) return this.#end();
     const lines = ["connection: close", `content-length: ${message.length + 1}`];
-    this.#write(
-      Buffer.concat([encodeResponseHead(new Response(null, { status }), lines), Buffer.from(`${message}\n`)]),
-    );
-    this.#end();
+    const head = encodeResponseHead(new Response(null, { status }), lines);
+    this.#stopServing();
+    void this.#waitForTurn().then(() => {
+      this.#write(Buffer.concat([head, Buffer.from(`${message}\n`)]));
+      return this.#socket.end();
+    });
   }
 
   /** Closes the connection gracefully. `destroy` would look like a network failure to the client. */
   #end(): void {
     if (this.#hasEnded || this.#socket.destroyed) return;
+    this.#stopServing();
+    this.#socket.end();
+  }
+
+  /** Drops what has arrived, and whatever else arrives. */
+  #stopServing(): void {
     this.#hasEnded = true;
     this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
     this.#options.memoryAccount.charge(-(this.#reader?.estimatedMemoryBytes ?? 0));
@@ -325,7 +351,6 @@ export class Http1Connection {
     this.#releaseBodyMemory();
     this.#pipelinedChunks.length = 0;
     this.#chargePipelinedBytes(-this.#pipelinedBytes);
-    this.#socket.end();
   }
 
   #writeChunk(chunk: Uint8Array): boolean {
