@@ -56,6 +56,11 @@ export interface CallNotServedByLeader {
 
 /** The pause between failed attempts. */
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
+/**
+ * A refused write is sent again only if this much time is left, or a tenth of a short timeout. An attempt that times out
+ * would turn the refusal into an unknown outcome.
+ */
+const MIN_TIME_FOR_RETRY_MS = 100;
 /** A local read goes to another member once the leader has been missing for this long. */
 const LOCAL_READ_PATIENCE_MS = 500;
 /** A call that `needsLeader` fails once the leader has been missing for this long, which outlasts a usual election. */
@@ -70,6 +75,7 @@ export async function callLeader(
 ): Promise<CallResult> {
   const { kind, needsLeader = false, deadlineWithoutEffect = budget.deadline } = call;
   const acceptsFollower = kind === "localRead" && !needsLeader;
+  const hasEffect = kind === "write" || kind === "change";
   let deadline = deadlineWithoutEffect;
   let mayHaveTakenEffect = false;
   let lacksLeader = false;
@@ -84,6 +90,7 @@ export async function callLeader(
     }
     if (acceptsFollower && (target === null || retries > 0)) target = cluster.bestAnsweringMember() ?? target;
     if (target === null) continue;
+    if (hasEffect && retries > 0 && !mayHaveTakenEffect && isTooLateToRetry(budget)) break;
     const outcome = await sendOnce(cluster, target, call, budget.deadline);
     if (outcome.kind === "answered") {
       if (!mayHaveTakenEffect || outcome.reply.code === "OK") return outcome;
@@ -91,7 +98,7 @@ export async function callLeader(
       reason = outcome.reply.error ?? reason;
       break;
     }
-    mayHaveTakenEffect ||= outcome.mayHaveTakenEffect && (kind === "write" || kind === "change");
+    mayHaveTakenEffect ||= outcome.mayHaveTakenEffect && hasEffect;
     if (mayHaveTakenEffect) deadline = budget.deadline;
     reason = outcome.reason ?? reason;
     // A healthy leader may miss a short deadline. Other calls go on using it, while it is checked.
@@ -102,7 +109,7 @@ export async function callLeader(
     }
     if (acceptsFollower) cluster.avoidForLocalReads(target);
     cluster.forgetLeader(target);
-    if (mayHaveTakenEffect && kind === "change") break;
+    if (remainingMs(deadline) === 0 || (mayHaveTakenEffect && kind === "change")) break;
     await Bun.sleep(Math.min(backoffMs(RETRY_BACKOFF, retries++), remainingMs(deadline)));
   }
   return {
@@ -111,6 +118,10 @@ export async function callLeader(
     reason: explainWhyNoLeaderServedCall(cluster, budget, reason),
     lacksLeader,
   };
+}
+
+function isTooLateToRetry({ deadline, timeoutMs }: CallTimeLimit): boolean {
+  return remainingMs(deadline) < Math.min(MIN_TIME_FOR_RETRY_MS, timeoutMs / 10);
 }
 
 function patienceForLeaderMs(cluster: ClusterConnection, call: LeaderCall, deadline: Deadline): number {

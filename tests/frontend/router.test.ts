@@ -299,19 +299,18 @@ describe("outcomes", () => {
     await using fakes = await FakeCluster.start(2);
     const leader = fakes.store(0);
     leader.lead(1);
-    leader.onPut = async () => ({
-      code: "UNAVAILABLE",
-      error: "the leader's disk is full; nothing was written",
-    });
+    leader.onPut = async () => {
+      leader.role = "follower";
+      return { code: "UNAVAILABLE", error: "the leader's disk is full; nothing was written" };
+    };
     const router = routerTo(fakes);
     const reply = await router.put(putOf(), BRIEF_MS);
     expect(meaning(reply)).toEqual(UNAVAILABLE);
     expect(reply.error).toContain("the last leader reported: the leader's disk is full; nothing was written");
-    const { length } = leader.puts;
+    leader.lead(2);
     const later = router.put(putOf(), PATIENT_MS);
-    await waitFor("another attempt", () => leader.puts.length > length);
-    leader.role = "follower";
-    fakes.store(1).lead(2);
+    await waitFor("another attempt", () => leader.puts.length === 2);
+    fakes.store(1).lead(3);
     expect(meaning(await later)).toEqual(SERVED);
   });
 
