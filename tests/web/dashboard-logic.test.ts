@@ -10,7 +10,12 @@ import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
 import { keysViewStateToUrlHash, keysViewStateFromUrlHash } from "../../src/web/dashboard/keys/key-link.ts";
 import type { MemberSeries, SeriesPoint } from "../../src/net/wire/wire.ts";
 import { periodFromUrlHash, periodToUrlQuery } from "../../src/web/dashboard/charts/period.ts";
-import { CHARTS, intervalStartTimes, leadingChartTitles } from "../../src/web/dashboard/charts/series.ts";
+import {
+  CHARTS,
+  intervalStartTimes,
+  leadingChartTitles,
+  refreshPauseMs,
+} from "../../src/web/dashboard/charts/series.ts";
 import { cleanStopTimeMs } from "../../src/web/dashboard/events/journal.ts";
 import { memberName } from "../../src/health/naming.ts";
 
@@ -94,6 +99,15 @@ test.each([
     expect(intervalStartTimes({ nowMs: 102_000, stepMs: 5000, members }, 25)).toEqual(times);
   },
 );
+
+test.each([
+  [2, 60_000, 5000],
+  [180, 5000, 15_000],
+  [60, 60_000, 60_000],
+  [360, 240_000, 60_000],
+])("charts that show %d steps of %d ms are refreshed after %d ms", (steps, stepMs, pauseMs) => {
+  expect(refreshPauseMs(steps * stepMs)).toBe(pauseMs);
+});
 
 test("the charts of calls lead only if there may have been such calls", () => {
   const clusters = [seriesOf([{}]), seriesOf([{}], null), seriesOf(writing(1)), seriesOf([{ errors: 1 }])];

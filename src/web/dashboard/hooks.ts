@@ -10,8 +10,15 @@ export interface PollResult<T> {
   readonly refresh: () => void;
 }
 
-/** Calls `poll` repeatedly, `pauseMs` apart. A change of `pauseMs` or `subject` triggers a poll at once. */
-export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject = ""): PollResult<T> {
+/**
+ * Calls `poll` repeatedly, `pauseMs` apart. A function computes each pause from the last result. A change of `subject`,
+ * or of a fixed pause, triggers a poll at once.
+ */
+export function usePolling<T>(
+  poll: () => Promise<T>,
+  pauseMs: number | ((last: T | null) => number),
+  subject = "",
+): PollResult<T> {
   const [state, setState] = useState<Omit<PollResult<T>, "refresh">>({ value: null, error: null });
   const [refreshes, setRefreshes] = useState(0);
   useEffect(() => {
@@ -24,14 +31,15 @@ export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject =
       );
       if (!isActive) return;
       setState(next);
-      timer = window.setTimeout(() => void run(next.value), pauseMs);
+      const delayMs = typeof pauseMs === "number" ? pauseMs : pauseMs(next.value);
+      timer = window.setTimeout(() => void run(next.value), delayMs);
     };
     void run(state.value);
     return () => {
       isActive = false;
       clearTimeout(timer);
     };
-  }, [pauseMs, subject, refreshes]);
+  }, [typeof pauseMs === "number" && pauseMs, subject, refreshes]);
   return { ...state, refresh: () => setRefreshes((count) => count + 1) };
 }
 

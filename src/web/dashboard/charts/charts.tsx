@@ -8,15 +8,8 @@ import { usePolling } from "../hooks.ts";
 import { MissingMemberDataWarnings, UnreachableMembersContext } from "../missing-members.tsx";
 import { Chart } from "./chart.tsx";
 import { setChartPeriodInUrl, CHART_RANGE_SECONDS, type ChartPeriod } from "./period.ts";
-import { CHARTS, intervalStartTimes, leadingChartTitles } from "./series.ts";
+import { CHARTS, intervalStartTimes, leadingChartTitles, refreshPauseMs } from "./series.ts";
 import { memberName, type NamedMember } from "../../../health/naming.ts";
-
-/**
- * The refresh interval is the charts' time range divided by this number. Longer ranges are refreshed less often,
- * because each refresh fetches the whole range from all members.
- */
-const REFRESHES_PER_TIME_RANGE = 60;
-const MAX_POLL_INTERVAL_MS = 60_000;
 
 interface ChartsProps {
   /** Fallback names for the members. A frontend's Series reply has no name for a member that is down. */
@@ -45,11 +38,10 @@ export function Charts({
     }));
     return { ...reply, members, times: intervalStartTimes(reply, seconds) };
   };
-  const pauseMs = Math.min(MAX_POLL_INTERVAL_MS, (1000 * seconds) / REFRESHES_PER_TIME_RANGE);
   const unreachableIds = useContext(UnreachableMembersContext);
   const { value: series, error } = usePolling(
     fetchSeries,
-    pauseMs,
+    (last) => refreshPauseMs(last === null ? 0 : last.times.length * last.stepMs),
     `${timeRangeLabel} ${unreachableIds.join()}`,
   );
   const [showsAll, setShowsAll] = useState(false);

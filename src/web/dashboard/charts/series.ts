@@ -11,6 +11,9 @@ import { intervalsWithoutLeaderData, missingMembersRanUntilMs, type MemberEvent 
  */
 const CHART_LAG_BEHIND_NOW_MS = 6000;
 
+const REFRESHES_PER_SHOWN_TIME = 60;
+const REFRESH_PAUSE_MS = { min: 5000, max: 60_000 };
+
 export interface ChartLine {
   readonly label: string;
   /** One value per time step; null where nothing was measured. */
@@ -105,6 +108,14 @@ export function intervalStartTimes(
   const firstPointMs = Math.min(...members.map(({ points }) => points[0]?.timeMs ?? Infinity));
   const first = Math.min(last - 1, Math.ceil(Math.max(nowMs - 1000 * seconds, firstPointMs) / stepMs));
   return Array.from({ length: last - first + 1 }, (_, step) => (first + step) * stepMs);
+}
+
+/**
+ * Returns the pause between refreshes of charts that show `shownMs`. It grows with that time, because each refresh
+ * fetches all of it from all members. A young cluster has little to show, whatever range is selected.
+ */
+export function refreshPauseMs(shownMs: number): number {
+  return Math.min(REFRESH_PAUSE_MS.max, Math.max(REFRESH_PAUSE_MS.min, shownMs / REFRESHES_PER_SHOWN_TIME));
 }
 
 /**
