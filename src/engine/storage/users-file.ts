@@ -99,7 +99,10 @@ async function readUsersFile(fs: FileSystem, path: string): Promise<SavedUsers |
   if (bytes === null) return null;
   const saved = decode(Buffer.from(bytes));
   if (saved !== null) return saved;
-  throw new RaftKvError("corruption", `${path} is damaged: delete it if another server has the same users`);
+  throw new RaftKvError(
+    "corruption",
+    `${path} is damaged: delete it only if another users file in this directory has the same users`,
+  );
 }
 
 function decode(bytes: Buffer): SavedUsers | null {

@@ -105,10 +105,11 @@ function entriesBeyondReplay({ snapshot, log, committed }: RecoveredStorage): re
 /**
  * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if authentication is
  * disabled throughout the log, or if every change to users since the snapshot is applied by the log replay, which runs
- * before the ports open.
+ * before the ports open. A log that ends before this member has joined proves neither.
  */
 function snapshotAuthStateIfReplaySuffices(recovered: RecoveredStorage): AuthState | null {
-  const { hardState, snapshot, log } = recovered;
+  const { hardState, snapshot, log, identity } = recovered;
+  if (!latestConfiguration(recovered).some(({ id }) => id === identity.serverId)) return null;
   const auth = snapshot?.state.auth ?? new AuthState();
   const mayBeEnabled = auth.isEnabled || log.entries.some(enablesAuth);
   const mayBeOutdated = mayBeEnabled && entriesBeyondReplay(recovered).some(isAuthCommandEntry);

@@ -46,6 +46,12 @@ test.each<[string, object[], object, string]>([
   ],
   ["none, if nothing in its files enables authentication", [], LOG, ""],
   ["no answer, if its log enables authentication", [HIDING], ENABLING_LOG, "unknown"],
+  [
+    "no answer, if it has joined and its log ends before that",
+    [],
+    { ...LOG, identity: { ...IDENTITY, members: [] } },
+    "unknown",
+  ],
   ["no answer, if it abstains", [], { hardState: { abstainsUntil: { index: 1, term: 1 } } }, "unknown"],
 ])("a member with a damaged users file gets %s", async (_, answers, fields, outcome) => {
   const peers = new ScriptedPeers();
