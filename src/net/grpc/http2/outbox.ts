@@ -123,6 +123,7 @@ export class Outbox implements Task {
     this.pacer = new UploadPacer(
       {
         ping: (onAnswer) => this.ping(onAnswer),
+        writeNow: () => this.#writeFrames(),
         resumeSending: () => this.sendReadyStreams(),
       },
       listener,

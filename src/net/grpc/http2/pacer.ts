@@ -43,6 +43,12 @@ const WINDOW_RESET_AFTER_IDLE_MS = 1000;
 /** Acks that arrive within this time count as arriving together. */
 const ACK_GROUP_MS = TARGET_BURST_MS / 8;
 
+/**
+ * TLS and TCP deliver up to this many bytes of one write as a whole, even on a narrow link. So while the window is
+ * about that small, each PING ends a write. Otherwise its ack would arrive together with that of the next.
+ */
+const MAX_BYTES_DELIVERED_AS_WHOLE = 64 * 1024;
+
 /** The minimum time between routine measurements of the round-trip time. A late ack can trigger one sooner. */
 const RTT_PROBE_INTERVAL_MS = 2000;
 
@@ -92,6 +98,8 @@ export interface UploadProgressListener {
 export interface PacedLink {
   /** Calls `onAnswer` when the peer has read all earlier frames. */
   ping(onAnswer?: () => void): void;
+  /** Writes the frames so far to the socket, apart from later ones. */
+  writeNow(): void;
   /** Resumes sending, because the pacer's window may have opened. */
   resumeSending(): void;
 }
@@ -337,6 +345,7 @@ export class UploadPacer {
   #sendProgressPingForPromptAck(onAnswer: (nowMs: number) => void): void {
     this.#sendProgressPing(onAnswer);
     this.#link.ping();
+    if (this.#windowBytes <= 2 * MAX_BYTES_DELIVERED_AS_WHOLE) this.#link.writeNow();
   }
 
   /** Resizes the send window from a throughput sample: `bytes` were in flight, and their PING ack arrived after `ms`. */

@@ -13,6 +13,8 @@ class Link {
   maxWaitMs = 0;
   /** A busy peer reads its socket only between the turns of its event loop. Their lengths repeat. */
   peerTurnsMs: readonly number[] = [];
+  /** With TLS, the peer can read only whole records. A record ends with the write, or when it has this size. */
+  recordBytes = 0;
   readonly slowRates: number[] = [];
   readonly #answers: { readonly atMs: number; readonly deliver: () => void }[] = [];
   #freeAtMs = 0;
@@ -28,20 +30,33 @@ class Link {
     const waiting: number[] = [];
     const callbacks: ((() => void) | undefined)[] = [];
     let restBytes = 0;
+    const record = { bytes: 0, pings: [] as (() => void)[] };
+    const writeNow = (): void => {
+      const atMs = this.#readByPeer(this.#queue(record.bytes)) + this.roundTripMs;
+      for (const deliver of record.pings.splice(0)) this.#answers.push({ atMs, deliver });
+      record.bytes = 0;
+    };
+    const append = (bytes: number): void => {
+      record.bytes += bytes;
+      if (record.bytes >= this.recordBytes) writeNow();
+    };
     const resume = (): void => {
       while ((restBytes ||= waiting.shift() ?? 0) > 0 && !pacer.mustPause) {
         const bytes = Math.min(restBytes, FRAME_BYTES, pacer.allowedFrameBytes(restBytes));
         restBytes -= bytes;
-        this.#queue(bytes);
+        append(bytes);
         pacer.recordSent(bytes, restBytes === 0);
         const onAnswer = restBytes === 0 ? callbacks.shift() : undefined;
         if (onAnswer !== undefined) ping(onAnswer);
       }
+      if (record.bytes > 0) writeNow();
     };
-    const ping = (deliver = (): void => {}): void =>
-      void this.#answers.push({ atMs: this.#readByPeer(this.#queue(17)) + this.roundTripMs, deliver });
+    const ping = (deliver = (): void => {}): void => {
+      record.pings.push(deliver);
+      append(17);
+    };
     const pacer = new UploadPacer(
-      { ping, resumeSending: resume },
+      { ping, writeNow, resumeSending: resume },
       { onSlowLink: (rate) => this.slowRates.push(rate) },
       () => this.nowMs,
     );
@@ -53,13 +68,18 @@ class Link {
     };
   }
 
+  /** Delivers the next answer. */
+  step(): void {
+    const next = this.#answers.shift();
+    if (next === undefined) throw new Error("nothing is in flight");
+    this.nowMs = Math.max(this.nowMs, next.atMs);
+    next.deliver();
+  }
+
   /** Returns how long it took until everything had arrived. */
   run(): number {
     const fromMs = this.nowMs;
-    for (let next = this.#answers.shift(); next !== undefined; next = this.#answers.shift()) {
-      this.nowMs = Math.max(this.nowMs, next.atMs);
-      next.deliver();
-    }
+    while (this.#answers.length > 0) this.step();
     return this.nowMs - fromMs;
   }
 
@@ -172,6 +192,19 @@ test.each([
     };
     for (let n = 0; n < senders; n += 1) link.call(12_000, onAnswer);
     link.run();
+    expect(link.maxWaitMs).toBeLessThan(200);
+  },
+);
+
+test.each([1, 2, 4])(
+  "R12: TLS at 1 Mbit/s with %d senders is well used, and has a short queue",
+  (senders) => {
+    const link = new Link(1, 1);
+    link.recordBytes = 16_384;
+    for (let n = 0; n < senders; n += 1) link.connect()(1e6);
+    while (link.nowMs < 1000) link.step();
+    link.maxWaitMs = 0;
+    expect(link.run()).toBeLessThan((1.25 * senders * 1e6) / link.bytesPerMs);
     expect(link.maxWaitMs).toBeLessThan(200);
   },
 );
