@@ -110,7 +110,7 @@ function createHttpRouter(options: HttpServiceOptions): HttpHandler {
     const answer = answers.get(path);
     // Run each costly request in a separate event loop turn. A thousand /metrics requests in one turn would block a
     // leader for 3 s.
-    if (answer === undefined || path === "/metrics") await waitForOwnEventLoopTurn();
+    if (answer === undefined || path === "/metrics") await waitForOwnEventLoopTurn("page");
     if (request.responseEvents.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)
       return (isRead ? await webPageHandler?.(path) : null) ?? plainTextResponse("404 page not found\n", 404);

@@ -216,7 +216,7 @@ export class Http1Connection {
   async #waitForTurn(): Promise<void> {
     this.#isWaitingForTurn = true;
     this.#pauseOrResumeReading();
-    await waitForOwnEventLoopTurn();
+    await waitForOwnEventLoopTurn("refusal");
     this.#isWaitingForTurn = false;
     this.#pauseOrResumeReading();
   }

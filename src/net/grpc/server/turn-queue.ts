@@ -179,14 +179,15 @@ export class FairScheduler {
   }
 }
 
-const eventLoopYields = new ProcessLocal(() => ({ lastQueued: Promise.resolve() }));
+/** Each kind of work has its own queue, so that a scrape of the metrics does not wait for a crowd of refused clients. */
+const eventLoopYields = new ProcessLocal(() => ({ page: Promise.resolve(), refusal: Promise.resolve() }));
 
 /**
  * Waits in a FIFO queue, from which each turn of the event loop releases one caller. Use it to throttle asynchronous
  * work, whose running time a FairScheduler cannot measure.
  */
-export function waitForOwnEventLoopTurn(): Promise<void> {
-  const yields = eventLoopYields.get();
-  yields.lastQueued = yields.lastQueued.then(() => new Promise((resolve) => setImmediate(resolve)));
-  return yields.lastQueued;
+export function waitForOwnEventLoopTurn(kind: "page" | "refusal"): Promise<void> {
+  const lastQueued = eventLoopYields.get();
+  lastQueued[kind] = lastQueued[kind].then(() => new Promise((resolve) => setImmediate(resolve)));
+  return lastQueued[kind];
 }
