@@ -11,7 +11,7 @@ export interface PollResult<T> {
 }
 
 /**
- * Calls `poll` repeatedly, `pauseMs` apart. A function computes each pause from the last result. A change of `subject`,
+ * Calls `poll` repeatedly, `pauseMs` apart. A function computes each pause from the last result, which is null after an error. A change of `subject`,
  * or of a fixed pause, triggers a poll at once.
  */
 export function usePolling<T>(
@@ -31,7 +31,8 @@ export function usePolling<T>(
       );
       if (!isActive) return;
       setState(next);
-      const delayMs = typeof pauseMs === "number" ? pauseMs : pauseMs(next.value);
+      const delayMs =
+        typeof pauseMs === "number" ? pauseMs : pauseMs(next.error === null ? next.value : null);
       timer = window.setTimeout(() => void run(next.value), delayMs);
     };
     void run(state.value);
