@@ -245,7 +245,8 @@ export class UploadPacer {
       if (this.#isSmallEnoughToSendUnpaced(restBytes)) return restBytes;
       const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#targetBurstBytes, this.#freeWindowBytes));
       // An ack from before the burst shows, with the one after it, how long the burst took to arrive.
-      if (this.pacedBytesSent === this.#pacedBytesAcked) this.#sendProgressPingForPromptAck(() => {});
+      if (this.pacedBytesSent === this.#pacedBytesAcked && this.#areAcksLate)
+        this.#sendProgressPingForPromptAck(() => {});
       this.#burst = { pacedBytesSentAtStart: this.pacedBytesSent, maxBytes, beganAtMs: this.#lastSendAtMs };
     }
     return this.#burst.pacedBytesSentAtStart + this.#burst.maxBytes - this.pacedBytesSent;
@@ -345,7 +346,12 @@ export class UploadPacer {
   #sendProgressPingForPromptAck(onAnswer: (nowMs: number) => void): void {
     this.#sendProgressPing(onAnswer);
     this.#link.ping();
-    if (this.#windowBytes <= 2 * MAX_BYTES_DELIVERED_AS_WHOLE) this.#link.writeNow();
+    if (this.#areAcksLate && this.#windowBytes <= 2 * MAX_BYTES_DELIVERED_AS_WHOLE) this.#link.writeNow();
+  }
+
+  /** Telling a busy peer from a narrow link costs PINGs and writes, which timely acks make needless. */
+  get #areAcksLate(): boolean {
+    return this.#nowMs() - this.#lastLateAckAtMs <= RTT_PROBE_INTERVAL_MS;
   }
 
   /** Resizes the send window from a throughput sample: `bytes` were in flight, and their PING ack arrived after `ms`. */
