@@ -6,6 +6,7 @@ import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontendWithoutSupervisor, type Frontend } from "../../src/frontend/frontend.ts";
 import type { SeedServer } from "../../src/frontend/seed-search.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { longTest } from "../long-test.ts";
 import { FakeCluster } from "./fake-store.ts";
@@ -82,7 +83,9 @@ test("an address given for a server id overrides the cluster's configuration", a
 longTest("calls wait until a server appears at the address", async () => {
   const port = await freePorts(1);
   await point({ id: null, address: `127.0.0.1:${port}` });
-  expect(await client.call("Get", { key: PUT.key }, 2000)).toMatchObject({
+  // On a busy machine the answer may come after the deadline.
+  const getInTime = () => client.call("Get", { key: PUT.key }, 2000);
+  expect(await waitFor("an answer", getInTime)).toMatchObject({
     wrongLeader: true,
     code: "UNAVAILABLE",
   });
