@@ -21,7 +21,8 @@
  * behind other senders' data, which looks like latency. So on a saturated link, probes are RTT_PROBE_INTERVAL_MS apart.
  *
  * A busy peer is late too, however little it is sent. But its acks arrive together, while a narrow link spreads them
- * out. So the window always has room for twice the bytes that were just acknowledged together.
+ * out. So the window does not shrink below the bytes that were just acknowledged together. Such a group is weak evidence,
+ * because acks also bunch behind an upload in the other direction. It lets the window grow only to a small size.
  *
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
  */
@@ -42,6 +43,7 @@ const WINDOW_RESET_AFTER_IDLE_MS = 1000;
 
 /** Acks that arrive within this time count as arriving together. */
 const ACK_GROUP_MS = TARGET_BURST_MS / 8;
+const MAX_WINDOW_FROM_ACK_GROUP_BYTES = 32 * 1024;
 
 /**
  * TLS and TCP deliver up to this many bytes of one write as a whole, even on a narrow link. So while the window is
@@ -362,21 +364,22 @@ export class UploadPacer {
     else this.#maybeClearLateAckState(ms);
     const gain = queuedMs < TARGET_BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + TARGET_BURST_MS) / ms);
     // Base the estimate on at least MIN_BURST_BYTES. Otherwise a very small window could never grow.
+    const groupBytes = this.#pacedBytesAcked - this.#firstAckOfGroup.pacedBytesAcked;
     const fittingBytes = Math.max(
       Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES)),
-      2 * (this.#pacedBytesAcked - this.#firstAckOfGroup.pacedBytesAcked),
+      Math.min(2 * groupBytes, MAX_WINDOW_FROM_ACK_GROUP_BYTES),
     );
     if (gain >= 1 || fittingBytes >= this.#windowBytes) {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {
       // A single late ack may come from a busy event loop rather than a slow link. So the window shrinks only as far as
       // both this ack and the previous ack suggest.
-      const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#lastWindowEstimateBytes);
+      const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, groupBytes, this.#lastWindowEstimateBytes);
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
       if (this.#rttProbeState === "none" && this.#nowMs() - this.#lastRttProbe.atMs > RTT_PROBE_INTERVAL_MS)
         this.#rttProbeState = "due";
     }
-    this.#lastWindowEstimateBytes = fittingBytes;
+    this.#lastWindowEstimateBytes = Math.max(fittingBytes, groupBytes);
   }
 
   #recordLateAck(ms: number): void {

@@ -15,6 +15,8 @@ class Link {
   peerTurnsMs: readonly number[] = [];
   /** With TLS, the peer can read only whole records. A record ends with the write, or when it has this size. */
   recordBytes = 0;
+  /** Whether the acks in flight arrive together with the last one, as behind an upload in the other direction. */
+  bunchesAcks = false;
   readonly slowRates: number[] = [];
   readonly #answers: { readonly atMs: number; readonly deliver: () => void }[] = [];
   #freeAtMs = 0;
@@ -72,7 +74,7 @@ class Link {
   step(): void {
     const next = this.#answers.shift();
     if (next === undefined) throw new Error("nothing is in flight");
-    this.nowMs = Math.max(this.nowMs, next.atMs);
+    if (next.atMs > this.nowMs) this.nowMs = ((this.bunchesAcks && this.#answers.at(-1)) || next).atMs;
     next.deliver();
   }
 
@@ -216,24 +218,25 @@ const BUSY_PEERS = [
   [[20, 200, 100, 300]],
 ];
 
-test.each(BUSY_PEERS)("a busy peer with turns of %j ms is not taken for a narrow link", (turnsMs) => {
-  const link = new Link(1000, 0.1);
-  link.peerTurnsMs = turnsMs;
-  link.connect()(10e6);
+test.each(BUSY_PEERS)("R12: a busy peer with turns of %j ms gets more than a trickle", (turnsMs) => {
   const meanTurnMs = turnsMs.reduce((sum, ms) => sum + ms) / turnsMs.length;
-  expect(link.run()).toBeLessThan(25 * meanTurnMs);
-});
-
-test.each(BUSY_PEERS)(
-  "R12: a narrow link to a peer with turns of %j ms is well used, and has a short queue",
-  (turnsMs) => {
-    const link = new Link(4, 1);
+  for (const mbits of [4, 1000]) {
+    const link = new Link(mbits, 0.1);
     link.peerTurnsMs = turnsMs;
     link.connect()(10e6);
-    expect(link.run()).toBeLessThan((2 * 10e6) / link.bytesPerMs);
-    expect(link.maxWaitMs).toBeLessThan(200 + 2 * Math.max(...turnsMs));
-  },
-);
+    const bytesPerTurn = (10e6 * meanTurnMs) / link.run();
+    expect(bytesPerTurn).toBeGreaterThan(16_000);
+    expect(link.maxWaitMs).toBeLessThan(200 + Math.max(...turnsMs));
+  }
+});
+
+test.each([2, 10, 100])("R12: acks that bunch on their way back do not fill a link of %d Mbit/s", (mbits) => {
+  const link = new Link(mbits, 2);
+  link.bunchesAcks = true;
+  link.connect()(mbits * 1e6);
+  link.run();
+  expect(link.maxWaitMs).toBeLessThan(150);
+});
 
 test("a small message needs no PING", () => {
   const link = new Link(1, 1);
