@@ -147,7 +147,9 @@ export async function startServer(
   const usersWatch = new AuthStatePoller(server, engine, services, files.identity.clusterId);
   server.clientGate.delayCallsUntil(usersWatch.firstPollDone);
   const onUsersKnown =
-    files.savedAuthState === null ? refuseClientsWhileUsersAreUnknown(server, services.users) : null;
+    files.savedAuthState === null
+      ? refuseClientsWhileUsersAreUnknown(server, files.fs, services.users)
+      : null;
   const supervision = supervise({ files, node, members: services.members });
   const keeper = new SetAsideFileCleaner(server, files, engine);
   try {

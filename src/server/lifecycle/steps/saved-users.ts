@@ -10,7 +10,13 @@ import { isCorruptionError, nullIfRaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../../engine/kv/auth/auth-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import type { RecoveredStorage } from "../../../engine/storage/storage.ts";
-import { loadLatestUsers, loadSavedUsers, saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
+import {
+  loadLatestUsers,
+  loadSavedUsers,
+  repairableUsersFile,
+  saveUsers,
+  usersPath,
+} from "../../../engine/storage/users-file.ts";
 import type { MemberComponents } from "../../options.ts";
 import { decodeAuthState } from "./first-users.ts";
 import { latestConfiguration } from "../../../engine/storage/recovery/server-recovery.ts";
@@ -58,14 +64,17 @@ export async function loadStartupAuthState(
  */
 export function refuseClientsWhileUsersAreUnknown(
   server: MemberComponents,
+  fs: FileSystem,
   users: LatestAuthStateTracker,
 ): () => Promise<void> {
   const why = `a users file in ${server.options.stateDirectory} is damaged. This member refuses clients until it has its users from a leader: start a majority of the members`;
   server.log.warn(why);
   const reopen = server.clientGate.closeUntilReopened(why);
+  const path = usersPath(server.options.stateDirectory, server.options.id);
+  const file = repairableUsersFile(fs, path, () => users.beginSaving());
   return async () => {
-    await users.beginSaving();
-    recordRepair(server);
+    // If the disk refuses the file, the scrubber tries again.
+    if (await file.tryRewrite().catch(nullIfRaftKvError)) recordRepair(server);
     reopen();
   };
 }

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { LatestAuthStateTracker } from "../../../../src/auth/known-users.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
@@ -10,6 +11,7 @@ import { encodeAuthState, copyUsersFromPeer } from "../../../../src/server/lifec
 import {
   mayHaveAuthEnabled,
   loadStartupAuthState,
+  refuseClientsWhileUsersAreUnknown,
 } from "../../../../src/server/lifecycle/steps/saved-users.ts";
 import { ADD_ROOT, enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
 
@@ -80,6 +82,23 @@ test("a member whose log may enable authentication does not believe a peer witho
   const log = { ...recovered.log, entries: [...ENTRIES, ENABLING] };
   const loaded = loadStartupAuthState(memberComponents, fs, { ...recovered, log });
   expect(await peers.outcomeOf(loaded, 10)).toBeNull();
+});
+
+test.each([
+  ["reports a repair if it has replaced the file", true, 1],
+  ["reports no repair if the disk refuses the file", false, 0],
+])("a member that gets its users from a leader serves, and %s", async (_, isSaved, repairs) => {
+  const peers = new ScriptedPeers();
+  const { fs, memberComponents } = peers.server;
+  await fs.makeDirectory("/state");
+  await fs.writeFile(OWN_FILE, Buffer.from("damaged"));
+  const save = async (auth: AuthState) => (isSaved ? saveUsers(fs, "/state", IDENTITY, auth) : undefined);
+  const users = new LatestAuthStateTracker({ auth: enabledUsers() }, null, () => "key", save);
+  let isOpen = false;
+  const clientGate = { closeUntilReopened: () => () => (isOpen = true) };
+  const server = { ...memberComponents, clientGate } as never;
+  await peers.outcomeOf(refuseClientsWhileUsersAreUnknown(server, fs, users)(), 10);
+  expect([isOpen, peers.repairs.length]).toEqual([true, repairs]);
 });
 
 test("an unreadable users file is not replaced", async () => {
