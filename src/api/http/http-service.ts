@@ -11,7 +11,7 @@ import {
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { sharedConnectionLimit } from "../../net/grpc/server/connection-limit.ts";
-import { waitForOwnEventLoopTurn } from "../../net/grpc/server/turn-queue.ts";
+import { waitForEventLoopTurn } from "../../net/grpc/server/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { jsonErrorResponse, jsonGateway } from "./json-gateway.ts";
 import {
@@ -110,7 +110,7 @@ function createHttpRouter(options: HttpServiceOptions): HttpHandler {
     const answer = answers.get(path);
     // Run each costly request in a separate event loop turn. A thousand /metrics requests in one turn would block a
     // leader for 3 s.
-    if (answer === undefined || path === "/metrics") await waitForOwnEventLoopTurn("page");
+    if (answer === undefined || path === "/metrics") await waitForEventLoopTurn("page");
     if (request.responseEvents.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)
       return (isRead ? await webPageHandler?.(path) : null) ?? plainTextResponse("404 page not found\n", 404);

@@ -10,7 +10,7 @@ import {
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
-import { waitForOwnEventLoopTurn } from "../server/turn-queue.ts";
+import { waitForEventLoopTurn } from "../server/turn-queue.ts";
 
 /**
  * A response chunk up to this size is copied into one buffer with its chunked-encoding framing. For a larger chunk,
@@ -210,13 +210,13 @@ export class Http1Connection {
   }
 
   /**
-   * Stops reading until this connection has a turn of the event loop for itself. Refusing a request and dropping its body
+   * Stops reading until it is this connection's turn of the event loop. Refusing a request and dropping its body
    * takes time. If all refused clients were served in every turn, and came back at once, Raft would hardly get to run.
    */
   async #waitForTurn(): Promise<void> {
     this.#isWaitingForTurn = true;
     this.#pauseOrResumeReading();
-    await waitForOwnEventLoopTurn("refusal");
+    await waitForEventLoopTurn("refusal");
     this.#isWaitingForTurn = false;
     this.#pauseOrResumeReading();
   }

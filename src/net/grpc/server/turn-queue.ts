@@ -179,15 +179,43 @@ export class FairScheduler {
   }
 }
 
-/** Each kind of work has its own queue, so that a scrape of the metrics does not wait for a crowd of refused clients. */
-const eventLoopYields = new ProcessLocal(() => ({ page: Promise.resolve(), refusal: Promise.resolve() }));
+/**
+ * Over how many turns of the event loop the waiting work of each kind is spread. Refused clients must not wait long: they
+ * would time out and connect again, faster than they are answered.
+ */
+const MAX_TURNS_AHEAD = { page: Infinity, refusal: 16 };
+
+type ThrottledWork = keyof typeof MAX_TURNS_AHEAD;
+
+interface ComingTurn {
+  readonly hasBegun: Promise<void>;
+  callerCount: number;
+}
+
+/** Each kind of work has its own turns, so that a scrape of the metrics does not wait for a crowd of refused clients. */
+const comingTurns = new ProcessLocal<Record<ThrottledWork, ComingTurn[]>>(() => ({ page: [], refusal: [] }));
 
 /**
- * Waits in a FIFO queue, from which each turn of the event loop releases one caller. Use it to throttle asynchronous
- * work, whose running time a FairScheduler cannot measure.
+ * Waits for a turn of the event loop that no other caller has, or else for the least crowded one. Use it to throttle
+ * asynchronous work, whose running time a FairScheduler cannot measure.
  */
-export function waitForOwnEventLoopTurn(kind: "page" | "refusal"): Promise<void> {
-  const lastQueued = eventLoopYields.get();
-  lastQueued[kind] = lastQueued[kind].then(() => new Promise((resolve) => setImmediate(resolve)));
-  return lastQueued[kind];
+export function waitForEventLoopTurn(kind: ThrottledWork): Promise<void> {
+  const turns = comingTurns.get()[kind];
+  const turn =
+    turns.length < MAX_TURNS_AHEAD[kind]
+      ? appendTurn(turns)
+      : turns.reduce((best, each) => (each.callerCount < best.callerCount ? each : best));
+  turn.callerCount += 1;
+  return turn.hasBegun;
+}
+
+function appendTurn(turns: ComingTurn[]): ComingTurn {
+  const previous = turns.at(-1)?.hasBegun ?? Promise.resolve();
+  const hasBegun = previous.then(async () => {
+    await new Promise((resolve) => setImmediate(resolve));
+    turns.shift();
+  });
+  const turn = { hasBegun, callerCount: 0 };
+  turns.push(turn);
+  return turn;
 }

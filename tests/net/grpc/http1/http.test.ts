@@ -118,27 +118,36 @@ test("a connection takes one request after another, with a length or in chunks, 
   }
 });
 
-test("refused clients get one turn of the event loop each, for the answer and for every part of their body", async () => {
-  const { server } = await startServer({}, { http });
-  let turn = 0;
-  const turnsOfWork: number[] = [];
-  const sockets = Array.from({ length: 10 }, () => createMemorySocketPair({}).server);
-  for (const socket of sockets) {
-    onCleanUp(() => socket.destroy());
-    socket.pause = () => {};
-    socket.resume = () => turnsOfWork.push(turn);
-    socket.write = (bytes) => Buffer.from(bytes).includes(" 413 ") && turnsOfWork.push(turn) > 0;
-    server.serve(socket);
-  }
-  for (const [bytes, count] of [
-    ["POST / HTTP/1.1\r\ncontent-length: 5000000\r\n\r\n", 20],
-    ["a part of the body", 10],
-  ] as const) {
-    for (const socket of sockets) socket.emit("data", Buffer.from(bytes));
-    for (const last = turn + 100; turn < last; turn += 1) await new Promise(setImmediate);
-    expect([turnsOfWork.length, new Set(turnsOfWork.splice(0)).size]).toEqual([count, 10]);
-  }
-});
+test.each([
+  [10, 10],
+  [320, 16],
+])(
+  "%d refused clients share %d turns of the event loop, for the answer and for each part of their body",
+  async (clients, turns) => {
+    const { server } = await startServer({}, { http });
+    let turn = 0;
+    const turnsOfWork: number[] = [];
+    const sockets = Array.from({ length: clients }, () => createMemorySocketPair({}).server);
+    for (const socket of sockets) {
+      onCleanUp(() => socket.destroy());
+      socket.pause = () => {};
+      socket.resume = () => turnsOfWork.push(turn);
+      socket.write = (bytes) => Buffer.from(bytes).includes(" 413 ") && turnsOfWork.push(turn) > 0;
+      server.serve(socket);
+    }
+    for (const [bytes, count] of [
+      ["POST / HTTP/1.1\r\ncontent-length: 5000000\r\n\r\n", 2 * clients],
+      ["a part of the body", clients],
+    ] as const) {
+      for (const socket of sockets) socket.emit("data", Buffer.from(bytes));
+      for (const last = turn + 100; turn < last; turn += 1) await new Promise(setImmediate);
+      const workPerTurn = [...Map.groupBy(turnsOfWork.splice(0), (each) => each).values()].map(
+        ({ length }) => length,
+      );
+      expect(workPerTurn).toEqual(Array(turns).fill(count / turns));
+    }
+  },
+);
 
 longTest("thousands of requests at once are all answered, and leave nothing held", async () => {
   const { port, server } = await startServer({}, { http: echoBody });
