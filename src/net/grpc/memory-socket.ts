@@ -12,6 +12,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
   readonly remotePort: number | undefined;
   readonly certificate: X509Certificate | null;
   #peerSocket: MemorySocket | null = null;
+  #hasEnded = false;
 
   constructor({ remoteAddress, remotePort, certificate }: ClientAddressAndCertificate = {}) {
     super();
@@ -31,8 +32,11 @@ class MemorySocket extends EventEmitter implements ByteStream {
     return true;
   }
 
+  /** As with TCP, the connection closes once both sides have ended, and have received everything. */
   end(): void {
+    this.#hasEnded = true;
     this.#emitToPeer("end");
+    if (this.#peerSocket !== null && this.#peerSocket.#hasEnded) setImmediate(() => this.destroy());
   }
 
   destroy(): void {
