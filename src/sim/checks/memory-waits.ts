@@ -13,6 +13,16 @@ const MAX_SECONDS_WITHOUT_EMPTY_QUEUE = 20;
 
 const SEMAPHORES = ["requestMemory", "handlerMemorySemaphore", "responseMemory"] as const;
 
+/**
+ * One chunk of a snapshot or a range has up to 256 KiB. A server rightly closes a connection that holds more than half of
+ * its budget, and no real budget is below 16 MiB.
+ */
+const MIN_BUDGET_BYTES_FOR_LARGE_ANSWERS = 1_000_000;
+
+export function hasRoomForLargeAnswers({ tinyBudgetBytes }: SimEnvironment["settings"]): boolean {
+  return (tinyBudgetBytes ?? Infinity) >= MIN_BUDGET_BYTES_FOR_LARGE_ANSWERS;
+}
+
 /** A tiny budget shrinks only the shares for which calls wait. The others refuse calls, which no check would accept. */
 export function giveMemoryShares(owner: HostProcess, { settings, fail }: SimEnvironment): void {
   const { tinyBudgetBytes } = settings;

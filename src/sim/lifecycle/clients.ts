@@ -6,6 +6,7 @@ import { nullIfRaftKvError } from "../../base/errors.ts";
 import { methodPathsWhere } from "../../net/methods.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
+import { hasRoomForLargeAnswers } from "../checks/memory-waits.ts";
 import { check } from "../checks/violation.ts";
 import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 import { valueForWriteId } from "./ledger.ts";
@@ -14,6 +15,9 @@ import type { ClusterSite } from "./site.ts";
 
 /** Each read has its own connection, and a member with little memory closes some of several hundred. */
 const MAX_READS_AT_ONCE = 64;
+
+/** About 60 KB, which fit the smallest budget together with their copy in the socket's buffer. */
+const MAX_KEYS_PER_SMALL_RANGE = 300;
 
 const MAX_THINK_TIME_MS = 400;
 /**
@@ -88,7 +92,7 @@ export class WorkloadClients {
   async verifyAllWrites(machine: SimMachine): Promise<boolean> {
     const { acknowledgedWriteIds } = this.#site.ledgerOfWrites;
     const lost = this.#site.ledgerOfWrites.unreadableWrites();
-    if (lost.size === 0) return this.#readAndVerify(machine, [...acknowledgedWriteIds], "key", "kez");
+    if (lost.size === 0) return this.#verifyByRanges(machine, acknowledgedWriteIds);
     const writes = acknowledgedWriteIds.filter((write) => !lost.has(write));
     while (writes.length > 0) {
       const reads = writes
@@ -106,6 +110,21 @@ export class WorkloadClients {
       (await this.verifyAllWrites(machine)) &&
       this.put(machine)
     );
+  }
+
+  async #verifyByRanges(machine: SimMachine, writes: readonly number[]): Promise<boolean> {
+    const maxKeys = hasRoomForLargeAnswers(this.#site.environment.settings)
+      ? Infinity
+      : MAX_KEYS_PER_SMALL_RANGE;
+    const left = writes.toSorted((a, b) => (keyOfWrite(a) < keyOfWrite(b) ? -1 : 1));
+    let from = "key";
+    do {
+      const page = left.splice(0, maxKeys);
+      const end = left[0] === undefined ? "kez" : keyOfWrite(left[0]);
+      if (!(await this.#readAndVerify(machine, page, from, end))) return false;
+      from = end;
+    } while (left.length > 0);
+    return true;
   }
 
   async #readAndVerify(

@@ -1,6 +1,7 @@
 /** A client that does what dashboards, probes and scripts do: it asks for reports, and uses HTTP and the JSON gateway. */
 import { hash } from "node:crypto";
 import { openPlaintextSocket } from "../../../net/grpc/client/client-socket.ts";
+import { hasRoomForLargeAnswers } from "../../checks/memory-waits.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
 import type { DirectToServerClient } from "./direct-client.ts";
@@ -10,11 +11,6 @@ import { etcdRequest } from "./etcd-messages.ts";
 const MAX_THINK_TIME_US = 100_000;
 const HTTP_TIMEOUT_US = 3_000_000;
 const SNAPSHOT_HASH_BYTES = 32;
-/**
- * One chunk of a snapshot has up to 256 KiB. A server rightly closes a connection that holds more than half of its budget,
- * and no real budget is below 16 MiB.
- */
-const MIN_BUDGET_BYTES_FOR_SNAPSHOTS = 1_000_000;
 
 /** Calls without arguments. Only their errors are checked (checks/availability.ts). */
 const REPORTS = [
@@ -31,7 +27,7 @@ const REPORTS = [
 export async function runMonitor(client: DirectToServerClient): Promise<void> {
   const { cluster } = client;
   const { random, fail, settings } = cluster;
-  const hasRoomForSnapshots = (settings.tinyBudgetBytes ?? Infinity) >= MIN_BUDGET_BYTES_FOR_SNAPSHOTS;
+  const hasRoomForSnapshots = hasRoomForLargeAnswers(settings);
   for (let count = 0; await client.sleep(random.int(1, MAX_THINK_TIME_US)); count++) {
     const endpoint = client.pickEndpoint();
     const report = (): Promise<unknown> => client.call(etcdRequest(random.pick(REPORTS)), {}, endpoint);
