@@ -127,7 +127,11 @@ function createSlowLinkLogger(
   return (to, value) => {
     if (clock.nowMs() < (againAtMs.get(to) ?? -Infinity)) return;
     againAtMs.set(to, clock.nowMs() + 600_000);
-    log.warn(`the link to a member is slow: ${effect}`, { to, [field]: value }, "slowLink");
+    log.warn(
+      `the link to a member is slow, or the member is busy: ${effect}`,
+      { to, [field]: value },
+      "slowLink",
+    );
   };
 }
 
