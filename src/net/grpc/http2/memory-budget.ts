@@ -276,7 +276,7 @@ export class MemoryAccount {
     if (this.#weight === PROXY_WEIGHT) return;
     this.#weight = PROXY_WEIGHT;
     for (const quota of [this.requestMemory, this.handlerMemoryQuota, this.responseMemory])
-      quota.grantsPerTurn = PROXY_WEIGHT;
+      quota.weight = PROXY_WEIGHT;
   }
 
   /** What this connection may hold without a reservation. */

@@ -4,6 +4,12 @@ import { remove } from "../../../base/remove.ts";
 const QUEUE_BYPASS_MAX_BYTES = 64 * 1024;
 
 /**
+ * In its turn, a waiting client gets one reservation, or small ones up to this sum. If each took a turn, a client with many
+ * small calls would wait for a whole round of large ones for each of them.
+ */
+const BYTES_PER_TURN = 64 * 1024;
+
+/**
  * Clients that bypass the queue (QUEUE_BYPASS_MAX_BYTES) are granted memory until the reserved total reaches this
  * multiple of `totalBytes`.
  */
@@ -106,9 +112,9 @@ export class ClientMemoryQuota {
   /** The bytes granted to this client. Only MemoryReservation updates this field. */
   reservedBytes = 0;
   readonly #waitingReservations: MemoryReservation[] = [];
-  /** How many reservations this client gets in a row before the next waiting client's turn. */
-  grantsPerTurn = 1;
-  #grantsInTurn = 0;
+  /** How many turns this client gets in a row before the next waiting client. */
+  weight = 1;
+  #bytesInTurns = 0;
   #isQueuedForGrant = false;
 
   constructor(semaphore: MemorySemaphore, countWaiting: ((change: number) => void) | null = null) {
@@ -157,8 +163,10 @@ export class ClientMemoryQuota {
   /** Grants this client's oldest waiting reservation. Only MemorySemaphore calls this. */
   grantNext(): void {
     this.#isQueuedForGrant = false;
-    if (this.#isBelowLimit) this.#waitingReservations.shift()?.grant();
-    this.#grantsInTurn = (this.#grantsInTurn + 1) % this.grantsPerTurn;
+    const claim = this.#isBelowLimit ? this.#waitingReservations.shift() : undefined;
+    this.#bytesInTurns += Math.min(BYTES_PER_TURN, claim?.bytes ?? Infinity);
+    if (this.#bytesInTurns >= this.weight * BYTES_PER_TURN) this.#bytesInTurns = 0;
+    claim?.grant();
     this.#joinSemaphoreQueueIfBelowLimit();
   }
 
@@ -176,7 +184,7 @@ export class ClientMemoryQuota {
     while (this.#waitingReservations[0]?.isReleased === true) this.#waitingReservations.shift();
     if (this.#isQueuedForGrant || this.#waitingReservations.length === 0 || !this.#isBelowLimit) return;
     this.#isQueuedForGrant = true;
-    if (this.#grantsInTurn === 0) this.semaphore.waitingClients.push(this);
+    if (this.#bytesInTurns === 0) this.semaphore.waitingClients.push(this);
     else this.semaphore.waitingClients.unshift(this);
   }
 }
@@ -199,6 +207,10 @@ export class MemoryReservation {
   constructor(share: ClientMemoryQuota, bytes: number) {
     this.#clientQuota = share;
     this.#bytes = bytes;
+  }
+
+  get bytes(): number {
+    return this.#bytes;
   }
 
   get isGranted(): boolean {

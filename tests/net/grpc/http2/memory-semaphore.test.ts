@@ -1,0 +1,31 @@
+import { expect, test } from "bun:test";
+import {
+  ClientMemoryQuota,
+  MemorySemaphore,
+  type MemoryReservation,
+} from "../../../../src/net/grpc/http2/memory-semaphore.ts";
+
+const MIB = 1024 * 1024;
+
+test.each([
+  ["one large call", 1, MIB, 1],
+  ["many small calls", 1, 4096, 16],
+  ["large calls, if it is a proxy", 16, MIB, 16],
+  ["many small calls, if it is a proxy", 16, 4096, 256],
+])("between two large calls of another client, a waiting client gets %s", (_, weight, bytes, count) => {
+  const semaphore = new MemorySemaphore({ totalBytes: MIB, perClientBytes: Infinity });
+  const [heavy, client] = [new ClientMemoryQuota(semaphore), new ClientMemoryQuota(semaphore)];
+  client.weight = weight;
+  const running: MemoryReservation[] = [heavy.reserve(2 * MIB, () => {})];
+  let order = "";
+  const queue = (quota: ClientMemoryQuota, size: number, name: string) => {
+    const claim = quota.reserve(size, () => {
+      order += name;
+      running.push(claim);
+    });
+  };
+  for (let at = 0; at < 3; at += 1) queue(heavy, MIB, "H");
+  for (let at = 0; at < 1000; at += 1) queue(client, bytes, "c");
+  while (running.length > 0) running.shift()?.release();
+  expect(order.split("H").map(({ length }) => length)).toEqual([0, count, count, 1000 - 2 * count]);
+});
