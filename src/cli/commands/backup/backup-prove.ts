@@ -2,6 +2,7 @@
 import { setPriority } from "node:os";
 import { findDamageByTestRestore } from "../../../backup/archive/test-restore.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
+import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
 import {
@@ -62,6 +63,7 @@ export async function testRestoreInChild(
     const args = [...selfCommand(), COMMAND_NAME, ...flags, "--", archive, base];
     const child = Bun.spawn(args, {
       stdio: [key === null ? "ignore" : Buffer.from(await key.reloadAndSerialize()), "pipe", "pipe"],
+      env: { ...MEMBER_BUN_TUNING, ...process.env },
       signal,
       killSignal: "SIGKILL",
     });
