@@ -162,3 +162,21 @@ test("more invalid tokens than a server remembers are all refused, and do not ha
     expect(() => tokens.userForToken(`forged${count}`)).toThrow("invalid auth token");
   expect(tokens.userForToken(token)).toBe("ann");
 });
+
+test("a full cache forgets the tokens that it can verify again, but not one that use has extended", () => {
+  const { machine, time, tokens, token } = loggedIn();
+  const logIn = (): string => {
+    time.nowMs += 1;
+    const issued = tokens.issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
+    tokens.userForToken(issued);
+    return issued;
+  };
+  time.nowMs += DAY_MS / 2;
+  tokens.userForToken(token);
+  const usedOnce = logIn();
+  expect(tokens.proofOfRenewal(usedOnce)).not.toBeNull();
+  for (let count = 0; count < 2000; count++) logIn();
+  expect(tokens.proofOfRenewal(usedOnce)).toBeNull();
+  time.nowMs += DAY_MS * 0.75;
+  expect([tokens.userForToken(token), tokens.userForToken(usedOnce)]).toEqual(["ann", "ann"]);
+});

@@ -127,6 +127,20 @@ test("K10: the backlog is given up only when the base is stored", async () => {
   expect([await ranges(), backup.report]).toMatchObject(["3-30", CURRENT]);
 });
 
+test("K10: an agent that ends while the member takes the base begins no upload", async () => {
+  const { backup, store, member, agent } = await restartedWithBacklog(8 * MB);
+  await backup.pass(25_000);
+  member.calls.length = 0;
+  member.before = (method) => {
+    if (method !== "TakeBase") return;
+    agent.abort();
+    store.callLog.length = 0;
+  };
+  await backup.pass(40_000);
+  expect(member.calls).toContain("TakeBase");
+  expect([store.summary(), store.callLog.filter((call) => call.startsWith("put"))]).toEqual([BEFORE, []]);
+});
+
 test("K10: a base that was stored although its upload failed needs no room for a second one", async () => {
   const { backup, store } = await restartedWithBacklog(1.5 * MB);
   const put = store.put.bind(store);

@@ -1,7 +1,16 @@
 import { expect, test } from "bun:test";
 import { formatPeers } from "../../../src/base/config/peers.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { BOOTSTRAP, CONTACTS, IDENTITY, JOINED, REJOINED, startsWithoutServing } from "./scripted-member.ts";
+import { readMembershipRecord } from "../../../src/server/lifecycle/facts/own-files.ts";
+import {
+  AUTOMATIC,
+  BOOTSTRAP,
+  CONTACTS,
+  IDENTITY,
+  JOINED,
+  REJOINED,
+  startsWithoutServing,
+} from "./scripted-member.ts";
 import { ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
 const start = startsWithoutServing();
@@ -51,6 +60,16 @@ test("a cluster that responds late is rejoined, and a refusal is waited out", as
   expect(peers.linesWith("waiting to rejoin").at(-1)).toContain("a majority of the voters must be running");
   peers.set(2, {});
   expect(await peers.outcomeOf(started, 2000)).toMatchObject(REJOINED);
+});
+
+test("a voter that rejoins with --auto-join says so, and is recorded as a member", async () => {
+  const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
+  const initialMembers = async () =>
+    [0, 1, 2].map((id) => ({ name: `m${id}`, address: `m${id}:2380`, url: `http://m${id}:2380` }));
+  const intent = { ...AUTOMATIC, peers: { ...AUTOMATIC.peers, initialMembers } };
+  expect(await peers.outcomeOf(start(peers, intent), 5000)).toMatchObject(REJOINED);
+  expect(peers.linesWith("will rejoin")).toHaveLength(1);
+  expect(await readMembershipRecord(peers.server, "c", 0)).toMatchObject({ standing: "member" });
 });
 
 test("the wait ends with a stop", async () => {

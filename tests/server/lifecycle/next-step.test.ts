@@ -6,6 +6,11 @@ import {
   surveyRunningCluster,
 } from "../../../src/server/lifecycle/next-step.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
+import {
+  EXISTING_FILES_ONLY_INTENT,
+  type StartupIntent,
+} from "../../../src/server/lifecycle/model/intent.ts";
+import { AUTOMATIC } from "./scripted-member.ts";
 import { ScriptedPeers } from "./steps/scripted-peers.ts";
 
 test.each([
@@ -19,6 +24,18 @@ test.each([
   expect(
     await peers.outcomeOf(appendOperatorAdvice(memberComponents, new DivergedHistoryError(0)), 5000),
   ).toMatch(advice);
+});
+
+test.each<[string, StartupIntent, boolean]>([
+  ["--auto-join", AUTOMATIC, true],
+  ["--auto-join on a platform", { ...AUTOMATIC, platform: {} as never }, false],
+  ["neither", EXISTING_FILES_ONLY_INTENT, false],
+])("whether a member with another history and %s is told to start again", async (_, intent, startsAgain) => {
+  const peers = new ScriptedPeers({ config: defaultConfig(), intent });
+  const advise = (error: Error) =>
+    peers.outcomeOf(appendOperatorAdvice(peers.server.memberComponents, error), 5000);
+  expect((await advise(new DivergedHistoryError(0))).includes("Start it again")).toBe(startsAgain);
+  expect(await advise(new Error("the port is in use"))).toBe("the port is in use");
 });
 
 test("a member without files is told how to rejoin the cluster that lists it", async () => {

@@ -74,3 +74,23 @@ for (const [what, peers, tool, isInPlace] of [
     expect(events.stdout).toContain("startedFromCopy");
   });
 }
+
+longTest("P20: two complete copies elect while the third member is down", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const [peers, copied] = [
+    [0, 1, 2],
+    [0, 1],
+  ];
+  await cluster.bootstrap(peers);
+  const key = btoa("key");
+  await waitFor("a put", () => cluster.call(0, "kv/put", { key }));
+  for (const n of peers) await expectKeys(cluster, n, [key]);
+  await cluster.kill(peers);
+  for (const data of copied.map((n) => cluster.dataDirectory(n)))
+    await $`mv ${data} ${data}.old; mkdir ${data}; sh -c ${CP} sh ${data}.old ${data}`;
+  await Promise.all(copied.map((n) => cluster.start(n, { peers })));
+  for (const n of copied) {
+    await expectKeys(cluster, n, [key]);
+    expect(cluster.process(n).output()).toContain("the files of this member are a copy");
+  }
+});

@@ -1,0 +1,20 @@
+import { expect, test } from "bun:test";
+import { authStateThatDeniesEveryone, LatestAuthStateTracker } from "../../src/auth/known-users.ts";
+import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
+import { enabledUsers } from "../server/lifecycle/steps/scripted-peers.ts";
+
+const [DISABLED, OLDER, NEWER] = [new AuthState(), enabledUsers(), enabledUsers("ann")];
+const DENYING = authStateThatDeniesEveryone("key");
+
+test.each<[string, AuthState, AuthState | null, AuthState | null, AuthState]>([
+  ["its own users", OLDER, null, null, OLDER],
+  ["the newer users of a peer", OLDER, NEWER, null, NEWER],
+  ["its own users, if those of a peer are older", NEWER, OLDER, null, NEWER],
+  ["its own users, if a peer withholds its own", OLDER, null, DENYING, OLDER],
+  ["no login, if it has no authentication and a peer withholds its users", DISABLED, null, DENYING, DENYING],
+])("a member accepts %s", (_, own, ofPeer, fallback, expected) => {
+  const save = async () => {};
+  const users = new LatestAuthStateTracker({ auth: own }, own, () => "key", save);
+  users.overrideLocalAuthState(ofPeer, fallback);
+  expect(users.auth).toBe(expected);
+});
