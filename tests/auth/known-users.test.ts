@@ -13,8 +13,12 @@ test.each<[string, AuthState, AuthState | null, AuthState | null, AuthState]>([
   ["its own users, if a peer withholds its own", OLDER, null, DENYING, OLDER],
   ["no login, if it has no authentication and a peer withholds its users", DISABLED, null, DENYING, DENYING],
 ])("a member accepts %s", (_, own, ofPeer, fallback, expected) => {
-  const save = async () => {};
-  const users = new LatestAuthStateTracker({ auth: own }, own, () => "key", save);
+  const users = new LatestAuthStateTracker(
+    { auth: own },
+    own,
+    () => "key",
+    async () => {},
+  );
   users.overrideLocalAuthState(ofPeer, fallback);
   expect(users.auth).toBe(expected);
 });

@@ -64,9 +64,12 @@ test("a cluster that responds late is rejoined, and a refusal is waited out", as
 
 test("a voter that rejoins with --auto-join says so, and is recorded as a member", async () => {
   const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS });
-  const initialMembers = async () =>
-    [0, 1, 2].map((id) => ({ name: `m${id}`, address: `m${id}:2380`, url: `http://m${id}:2380` }));
-  const intent = { ...AUTOMATIC, peers: { ...AUTOMATIC.peers, initialMembers } };
+  const members = [0, 1, 2].map((id) => ({
+    name: `m${id}`,
+    address: `m${id}:2380`,
+    url: `http://m${id}:2380`,
+  }));
+  const intent = { ...AUTOMATIC, peers: { ...AUTOMATIC.peers, initialMembers: async () => members } };
   expect(await peers.outcomeOf(start(peers, intent), 5000)).toMatchObject(REJOINED);
   expect(peers.linesWith("will rejoin")).toHaveLength(1);
   expect(await readMembershipRecord(peers.server, "c", 0)).toMatchObject({ standing: "member" });

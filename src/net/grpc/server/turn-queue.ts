@@ -211,10 +211,9 @@ export function waitForEventLoopTurn(kind: ThrottledWork): Promise<void> {
 
 function appendTurn(turns: ComingTurn[]): ComingTurn {
   const previous = turns.at(-1)?.hasBegun ?? Promise.resolve();
-  const hasBegun = previous.then(async () => {
-    await new Promise((resolve) => setImmediate(resolve));
-    turns.shift();
-  });
+  const hasBegun = previous
+    .then(() => new Promise((resolve) => setImmediate(resolve)))
+    .then(() => void turns.shift());
   const turn = { hasBegun, callerCount: 0 };
   turns.push(turn);
   return turn;
