@@ -4,6 +4,7 @@
  */
 import { afterAll } from "bun:test";
 import { appendFileSync, readFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { configureGlobal } from "fast-check";
 import type { Mutation } from "./mutations.ts";
 
@@ -50,7 +51,7 @@ function rewrite(file: string, change: (source: string) => string): void {
   Bun.plugin({
     name: file,
     setup(build) {
-      build.onLoad({ filter: new RegExp(`/${file}$`) }, ({ path }) => {
+      build.onLoad({ filter: new RegExp(`^${RegExp.escape(resolve(file))}$`) }, ({ path }) => {
         return { contents: change(readFileSync(path, "utf8")), loader: "ts" };
       });
     },

@@ -27,3 +27,20 @@ longTest.each([
   const { failure } = await confirmedTrial("quick tests", [file], { IS_MUTATED: "1" });
   expect(failure).toBe(isFound ? file : null);
 });
+
+longTest("a mutation leaves the same file of an earlier release alone", async () => {
+  await mkdir("dist", { recursive: true });
+  const directory = await mkdtemp("dist/trial-");
+  await using _ = { [Symbol.asyncDispose]: () => rm(directory, { recursive: true }) };
+  const [source, file] = [`${directory}/value.ts`, `${directory}/value.test.ts`];
+  for (const path of [source, `${directory}/release/${source}`]) await Bun.write(path, "export default 1;");
+  await Bun.write(
+    file,
+    `import { expect, test } from "bun:test";
+    import now from "./value.ts";
+    import released from "./release/${source}";
+    test("values", () => expect([now, released]).toEqual([2, 1]));`,
+  );
+  const MUTATION = JSON.stringify({ file: source, start: 15, end: 16, text: "2" });
+  expect(await confirmedTrial("quick tests", [file], { MUTATION })).toMatchObject({ failure: null });
+});
