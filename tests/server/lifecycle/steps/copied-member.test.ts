@@ -1,9 +1,12 @@
-/** Copies of running members, taken with the system's tools under writes. */
+/** Copies of running members, most of them taken with the system's tools under writes. */
 import { $ } from "bun";
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
+import { restoreMemberFilesFromCopy } from "../../../../src/sim/lifecycle/file-copies.ts";
+import { etcdRequest } from "../../../../src/sim/world/clients/etcd-messages.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
+import { atSite } from "../../recording/simulated-site.ts";
 
 const FLAGS = ["--snapshot-count=50"];
 /** Each copies the directory $1 into $2. */
@@ -75,22 +78,25 @@ for (const [what, peers, tool, isInPlace] of [
   });
 }
 
-longTest("P20: two complete copies elect while the third member is down", async () => {
-  await using cluster = await Deployment.create({ style: "etcd" });
-  const [peers, copied] = [
-    [0, 1, 2],
-    [0, 1],
-  ];
-  await cluster.bootstrap(peers);
-  const key = btoa("key");
-  await waitFor("a put", () => cluster.call(0, "kv/put", { key }));
-  for (const n of peers) await expectKeys(cluster, n, [key]);
-  await cluster.kill(peers);
-  for (const data of copied.map((n) => cluster.dataDirectory(n)))
-    await $`mv ${data} ${data}.old; mkdir ${data}; sh -c ${CP} sh ${data}.old ${data}`;
-  await Promise.all(copied.map((n) => cluster.start(n, { peers })));
-  for (const n of copied) {
-    await expectKeys(cluster, n, [key]);
-    expect(cluster.process(n).output()).toContain("the files of this member are a copy");
-  }
-});
+test.each([
+  ["two complete copies elect after their wait for it", 2, 10_000],
+  ["a complete copy and an original elect without that wait", 1, 3000],
+])("P20: while the third member is down, %s", (_, copies, waitMs) =>
+  atSite(1, async (site) => {
+    const [first] = site.machines;
+    for (const machine of site.machines) {
+      machine.flags.initialCluster = site.machines.map(({ address }) => address);
+      machine.start();
+    }
+    await site.learnClusterIdFrom(first);
+    await site.callEtcdApi(first, etcdRequest("KV/Put", [1, "key"], [2, "value"]));
+    await site.sleep(2000);
+    for (const machine of site.machines) machine.kill();
+    for (const machine of site.machines.slice(0, copies))
+      restoreMemberFilesFromCopy(site, machine, machine.drive.volume.copy().root);
+    for (const machine of site.machines.slice(0, 2)) machine.start();
+    await site.sleep(waitMs);
+    const answer = await site.callEtcdApi(first, etcdRequest("KV/Range", [1, "key"]));
+    expect(typeof answer === "string" ? answer : answer.repeatedMessageField(2).length).toBe(1);
+  }),
+);
