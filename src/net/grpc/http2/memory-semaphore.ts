@@ -165,7 +165,9 @@ export class ClientMemoryQuota {
     this.#isQueuedForGrant = false;
     const claim = this.#isBelowLimit ? this.#waitingReservations.shift() : undefined;
     this.#bytesInTurns += Math.min(BYTES_PER_TURN, claim?.bytes ?? Infinity);
-    if (this.#bytesInTurns >= this.weight * BYTES_PER_TURN) this.#bytesInTurns = 0;
+    // A proxy keeps the rest of its turns for its next calls. If every client did, most calls would jump the queue.
+    const givesUpRest = this.weight === 1 && !this.hasWaitingReservations;
+    if (givesUpRest || this.#bytesInTurns >= this.weight * BYTES_PER_TURN) this.#bytesInTurns = 0;
     claim?.grant();
     this.#joinSemaphoreQueueIfBelowLimit();
   }

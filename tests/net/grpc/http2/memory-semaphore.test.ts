@@ -29,3 +29,23 @@ test.each([
   while (running.length > 0) running.shift()?.release();
   expect(order.split("H").map(({ length }) => length)).toEqual([0, count, count, 1000 - 2 * count]);
 });
+
+test("clients with one small call at a time do not overtake each other", () => {
+  const semaphore = new MemorySemaphore({ totalBytes: 1, perClientBytes: Infinity });
+  const running: MemoryReservation[] = [new ClientMemoryQuota(semaphore).reserve(MIB, () => {})];
+  const clients = [0, 1, 2].map(() => new ClientMemoryQuota(semaphore));
+  const order: number[] = [];
+  const call = (client: ClientMemoryQuota) => {
+    const claim = client.reserve(4096, () => {
+      order.push(clients.indexOf(client));
+      running.push(claim);
+    });
+  };
+  for (const client of clients) call(client);
+  while (order.length < 9) {
+    const last = clients[order.at(-1) ?? -1];
+    if (last !== undefined) call(last);
+    running.shift()?.release();
+  }
+  expect(order).toEqual([0, 1, 2, 0, 1, 2, 0, 1, 2]);
+});
