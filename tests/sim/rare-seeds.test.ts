@@ -22,7 +22,7 @@ const SEEDS = {
   2383817069: "the vote is split three times after an unfit leader has stepped down",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
-  2743845524: "a member with a tiny memory budget holds thousands of keys",
+  2743845524: "a member with a tiny memory budget has more keys than one answer may hold",
   3111320252: "a disk cuts the only log record of a write just after its value",
   3186979702: "a client revokes a lease just as the standby takes over",
   3194255293: "a client gives up just as the time for agreement ends",
