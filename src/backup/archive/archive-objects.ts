@@ -30,7 +30,7 @@ import {
   type LineageAndKeyCount,
 } from "./layout.ts";
 
-/** The size limit of a log object's entries. It bounds the memory of a reader, which holds several objects. */
+/** The size limit of a log object's entries. It bounds the memory of a reader. */
 export const MAX_LOG_OBJECT_BYTES = 16 * 1024 * 1024;
 
 const LOG_OBJECT_ENTRIES_FIELD = 1;
@@ -122,8 +122,9 @@ export function writeStateHash(
 export async function readLogObject(
   store: ReadableObjectStore,
   { name, firstIndex, index }: Pick<LogObject, "name" | "firstIndex" | "index">,
+  unpackWhen?: Promise<void>,
 ): Promise<readonly Entry[]> {
-  const cursor = new MessageCursor(await contentToBuffer(store.get(name)));
+  const cursor = new MessageCursor(await contentToBuffer(store.get(name, unpackWhen)));
   const entries: Entry[] = [];
   const damage = (what: string): RaftKvError =>
     new RaftKvError("corruption", `${store.location}/${name} is damaged: ${what}`);

@@ -162,9 +162,9 @@ export async function replayTo(
   const { store } = readContext;
   await markObjectsPastForkAsDamaged(store, cluster, damaged);
   const unreadable = new Map<string, RaftKvError>();
-  async function* get(name: string): AsyncGenerator<Uint8Array> {
+  async function* get(name: string, unpackWhen?: Promise<void>): AsyncGenerator<Uint8Array> {
     try {
-      yield* store.get(name);
+      yield* store.get(name, unpackWhen);
     } catch (error) {
       if (!(error instanceof RaftKvError) || error.code === "corruption") throw error;
       unreadable.set(name, error);

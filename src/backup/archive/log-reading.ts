@@ -1,4 +1,5 @@
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import { readLogObject, type ReadableObjectStore } from "./archive-objects.ts";
 import type { LogObject } from "./catalogue.ts";
@@ -9,11 +10,17 @@ export type DamageByObjectName = Map<string, string>;
 
 /**
  * Log objects are prefetched, up to these limits. Reading them one by one would be slow: an agent writes several a
- * second, and each read from a bucket takes tens of milliseconds.
+ * second, and each read from a bucket takes tens of milliseconds. They stay compressed until their turn, because
+ * their content can be a hundred times larger.
  */
 const MAX_PREFETCH_OBJECTS = 32;
 const MAX_PREFETCH_ENTRIES = 16_384;
 const MAX_PREFETCH_BYTES = 8 * 1024 * 1024;
+
+interface PrefetchedLog {
+  readonly log: LogObject;
+  readonly unpack: () => Promise<readonly Entry[]>;
+}
 
 /**
  * Yields the entries after `index`, one archive object at a time. `logs` must be sorted by their first entry.
@@ -30,25 +37,23 @@ export async function* archivedEntriesAfter(
 ): AsyncGenerator<readonly Entry[]> {
   let [reached, checksum] = [index, firstChecksum];
   let chain = fewestObjectsCoveringLogAfter(logs, reached, damaged);
-  let ahead: { readonly log: LogObject; readonly entries: Promise<readonly Entry[]> }[] = [];
+  let ahead: PrefetchedLog[] = [];
+  const maxBytes = Math.min(MAX_PREFETCH_BYTES, memoryShares.get().queueBytes);
   const canPrefetch = (): boolean =>
     ahead.length < MAX_PREFETCH_OBJECTS &&
-    ahead.reduce((sum, { log }) => sum + log.size, 0) < MAX_PREFETCH_BYTES &&
+    ahead.reduce((sum, { log }) => sum + log.size, 0) < maxBytes &&
     (ahead.at(-1)?.log.index ?? reached) - reached < MAX_PREFETCH_ENTRIES;
   for (;;) {
     while (canPrefetch()) {
       const { value: log } = chain.next();
       if (log === undefined) break;
-      const entries = readLogObject(store, log);
-      // Avoid an unhandled rejection if the prefetched object is never needed.
-      entries.catch(() => {});
-      ahead.push({ log, entries });
+      ahead.push(prefetch(store, log));
     }
     const next = ahead.shift();
     if (next === undefined) return;
     let entries: readonly Entry[];
     try {
-      entries = await next.entries;
+      entries = await next.unpack();
       if (!isLogObjectConsistentWithLineage(next.log, entries, reached, checksum))
         throw new RaftKvError("corruption", `${store.location}/${next.log.name} continues another history`);
     } catch (error) {
@@ -60,6 +65,20 @@ export async function* archivedEntriesAfter(
     yield entries.slice(reached + 1 - next.log.firstIndex);
     [reached, checksum] = [next.log.index, next.log.trace?.runningLogChecksum ?? 0];
   }
+}
+
+function prefetch(store: ReadableObjectStore, log: LogObject): PrefetchedLog {
+  const turn = Promise.withResolvers<void>();
+  const entries = readLogObject(store, log, turn.promise);
+  // Avoid an unhandled rejection if the prefetched object is never needed.
+  entries.catch(() => {});
+  return {
+    log,
+    unpack() {
+      turn.resolve();
+      return entries;
+    },
+  };
 }
 
 /**

@@ -19,7 +19,7 @@ export async function findDamageByTestRestore(
     throw new RaftKvError("invalidArgument", `${baseName} is not the name of a base`);
   const store: ReadableObjectStore = {
     location: readContext.store.location,
-    get: (name) => readContext.store.get(name),
+    get: (name, unpackWhen) => readContext.store.get(name, unpackWhen),
     list: async (prefix) =>
       (await readContext.store.list(prefix)).filter(
         ({ name }) => name === baseName || !name.includes("/base/"),

@@ -61,8 +61,8 @@ class ArchiveVerifier {
   constructor(reading: ArchiveReadContext, cluster: ArchivedHistory) {
     const { store } = reading;
     const checked = this.#fullyReadObjects;
-    async function* get(name: string): AsyncGenerator<Uint8Array> {
-      yield* store.get(name);
+    async function* get(name: string, unpackWhen?: Promise<void>): AsyncGenerator<Uint8Array> {
+      yield* store.get(name, unpackWhen);
       checked.add(name);
     }
     this.#readContext = {

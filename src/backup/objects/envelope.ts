@@ -22,7 +22,7 @@ import {
   objectEncryptionDiffersFrom,
   MissingArchiveKeyError,
 } from "./encryption.ts";
-import type { ObjectContent, ObjectStore, ObjectInfo } from "./object-store.ts";
+import { contentToBuffer, type ObjectContent, type ObjectStore, type ObjectInfo } from "./object-store.ts";
 
 const ZSTD_SKIPPABLE_FRAME_MAGIC = 0x184d2a5b;
 const ZSTD_SKIPPABLE_HEADER_BYTES = 8;
@@ -102,9 +102,14 @@ export class EnvelopeStore implements ObjectStore {
     return this.#uploadedSizes.get(name);
   }
 
-  async *get(name: string): AsyncGenerator<Uint8Array> {
+  async *get(name: string, unpackWhen?: Promise<void>): AsyncGenerator<Uint8Array> {
     const path = `${this.location}/${name}`;
-    await using stored = new ChunkReader(this.#store.get(name));
+    let content: ObjectContent = this.#store.get(name);
+    if (unpackWhen !== undefined) {
+      content = await contentToBuffer(content);
+      await unpackWhen;
+    }
+    await using stored = new ChunkReader(content);
     await using frames = (await isEncrypted(stored))
       ? new ChunkReader(decryptStream(this.#encryptionKey, stored, path))
       : null;

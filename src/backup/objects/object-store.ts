@@ -27,8 +27,11 @@ export interface ObjectStore {
    * GiB.
    */
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void>;
-  /** Yields the content. The iteration throws MissingObjectError if there is no such object. */
-  get(name: string): AsyncIterable<Uint8Array>;
+  /**
+   * Yields the content. The iteration throws MissingObjectError if there is no such object. With `unpackWhen`, a store
+   * that compresses fetches the whole object first, and keeps it compressed until that promise resolves.
+   */
+  get(name: string, unpackWhen?: Promise<void>): AsyncIterable<Uint8Array>;
   /**
    * Returns the objects whose names begin with `prefix`, at any depth, sorted by name. Objects that change during the
    * listing may be missed.

@@ -62,6 +62,21 @@ test.each([
   expect(raw.callLog).toHaveLength(ahead);
 });
 
+test("objects that are read ahead stay compressed until their turn", async () => {
+  const { raw, store } = memoryArchive();
+  const cluster = new SampleCluster(store).write(...puts(1, 2, 3, 4));
+  for (const index of [1, 2, 3, 4]) await cluster.log(index, index);
+  const logs = (await readArchivedHistory(store, "one")).objects.filter((each) => each.kind === "log");
+  using fetch = spyOn(raw, "get");
+  using decompress = spyOn(Bun, "zstdDecompressSync");
+  const counts = [];
+  for await (const _ of archivedEntriesAfter(store, logs, 0, new Map())) {
+    await Bun.sleep(0);
+    counts.push([fetch.mock.calls.length, decompress.mock.calls.length]);
+  }
+  expect(counts).toEqual([1, 2, 3, 4].map((count) => [4, count]));
+});
+
 test("the log is read from the fewest objects, and ends at a gap", async () => {
   const { store } = memoryArchive();
   const cluster = new SampleCluster(store).write(...puts(1, 2, 3, 4, 5, 6, 7, 8));
