@@ -4,6 +4,7 @@ import { findDamageByTestRestore } from "../../../backup/archive/test-restore.ts
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { MemoryGuard, volunteerForOomKiller } from "../../../base/process/memory-guard.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
 import {
   ARCHIVE_ARGUMENT,
@@ -33,6 +34,7 @@ export const backupTestRestoreCommand = defineCommand({
       if (process.ppid !== agentPid) throw new RaftKvError("unavailable", "the agent has ended");
     };
     setPriority(LOWEST_CPU_PRIORITY);
+    await volunteerForOomKiller();
     const keyFile = values["archive-key"];
     const key = keyFile === null ? null : await ArchiveKeyring.parse(keyFile, await Bun.stdin.text());
     const store = await openArchiveObjectStore(archive, values, "read", key);
@@ -47,7 +49,7 @@ export const backupTestRestoreCommand = defineCommand({
 });
 
 /**
- * Runs `findDamageByTestRestore` in a child process, which is killed if `signal` aborts. The child receives the encryption
+ * Runs `findDamageByTestRestore` in a child process, which is killed if `signal` aborts or memory runs out. The child receives the encryption
  * keys on stdin, because the key file may be a pipe, which cannot be read twice.
  */
 export async function testRestoreInChild(
@@ -67,12 +69,17 @@ export async function testRestoreInChild(
       signal,
       killSignal: "SIGKILL",
     });
+    using guard = new MemoryGuard(() => child.kill("SIGKILL"));
     const [verdict, complaint, code] = await Promise.all([
       child.stdout.text(),
       child.stderr.text(),
       child.exited,
     ]);
     if (code === 0) return verdict.trim() === TEST_RESTORE_PASSED_TEXT ? null : verdict.trim();
+    if (guard.reachedLimitBytes !== null)
+      throw new Error(
+        `the test restore was stopped, because it and the agent need more than their ${Math.round(guard.reachedLimitBytes / 2 ** 20)} MiB of memory. If this lasts, raise that limit`,
+      );
     throw new Error(
       complaint.trim() ||
         `its process has ended with ${child.signalCode ?? code}. It needs the memory of "raftkv backup verify"`,
