@@ -130,6 +130,10 @@ export async function serveRpcsDuringStartup(
     ...portAccessRules(newServer, options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false }),
     authenticator,
     getAuthState: () => newServer.userAuthView ?? AUTH_DISABLED_VIEW,
+    // This member does not know the users, and would deny even root. The member at which the client retries decides.
+    methodsAuthorizedLater: methodPathsWhere(
+      ({ requiredPrivilege, name }) => requiredPrivilege !== "raft" && !(name in handlers),
+    ),
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const newRpcServer = (open: ListeningPort, at: ClientPort): RpcServer => {

@@ -12,6 +12,9 @@ import { freePorts } from "../../../harness/free-ports.ts";
 import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 import { DEFAULT_OPTIONS } from "../../../../src/server/options.ts";
 import { longTest } from "../../../long-test.ts";
+import { AUTH_DISABLED_VIEW } from "../../../../src/auth/guard.ts";
+import { STATUS } from "../../../../src/net/grpc/status.ts";
+import { RPC } from "../../../../src/net/methods.ts";
 
 longTest(
   "a server that waits for its cluster is alive on all ports, and its clients go on waiting",
@@ -61,5 +64,29 @@ longTest(
         await failureLine(["get", "k", "--address", `127.0.0.1:${client}`, "--timeout", "0.3"]),
       ).toEndWith('nothing was done; see "raftkv status"');
     }).finally(closeAll);
+  },
+);
+
+longTest(
+  "a member that does not know its users sends clients on, and still guards what it serves",
+  async () => {
+    const port = await freePorts(1);
+    const server: Partial<MemberSetupContext> = {
+      system: REAL_OPERATING_SYSTEM,
+      authenticator: NO_CREDENTIALS_AUTHENTICATOR,
+      userAuthView: { ...AUTH_DISABLED_VIEW, isEnabled: true },
+      id: 0,
+      hosts: ["127.0.0.1"],
+      port,
+    };
+    const codeOf = async (path: string) => (await call(newClient(port), path, "")).error?.status;
+    const callAll = async () => {
+      const refused = [RPC.KV.Range, RPC.KV.Compact, RPC.Auth.UserAdd, RPC.KeyValueStore.AddMember];
+      const codes = await Promise.all(refused.map(({ path }) => codeOf(path)));
+      expect(codes).toEqual(refused.map(() => STATUS.unavailable));
+      expect(await codeOf(RPC.KeyValueStore.TakeSnapshot.path)).toBe(STATUS.permissionDenied);
+    };
+    const handlers = { TakeSnapshot: async () => ({}) };
+    await whileHoldingPort(server as MemberSetupContext, callAll, handlers as never).finally(closeAll);
   },
 );
