@@ -10,6 +10,8 @@ import { failedReply, type ReplyFromFrontend } from "./frontend-reply.ts";
 const STATUS_TIMEOUT_MS = 500;
 /** How long `problems` waits for the leader if `isUrgent` is set: well below a Kubernetes liveness probe's 1 s timeout. */
 const MAX_LEADER_WAIT_FOR_PROBE_MS = 300;
+/** A new frontend needs a second to find its cluster if a member's machine is down. A probe waits for that, as calls do. */
+const MAX_CLUSTER_WAIT_FOR_PROBE_MS = 1500;
 
 /** Holds the connection to the cluster that calls are routed to. Calls wait while the StartRaft RPC replaces the cluster. */
 export class CurrentCluster {
@@ -97,7 +99,7 @@ export class CurrentCluster {
 
   /** Fetches the leader's status, retrying once if leadership has moved. Resolves to null if no leader answers. */
   async #fetchLeaderStatus(): Promise<ServerStatus | null> {
-    const connection = this.#connection;
+    const connection = await this.waitForConnection(deadlineIn(MAX_CLUSTER_WAIT_FOR_PROBE_MS));
     if (connection === null) return null;
     for (let attempts = 0; attempts < 2; attempts++) {
       const leader = await connection.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS));

@@ -8,6 +8,8 @@ const SEEDS = {
   31773: "a member with a damaged users file reaches only a peer that has missed AuthEnable",
   31845: "a member that lags lists its leases with the newer users of its peers",
   193666575: "two damaged members block each other for good, below cluster version 4",
+  331249395: "a damaged member that waits for its peers gets a call after AuthDisable",
+  331249405: "a new frontend is asked for its health while it waits for a silent seed",
   512537457: "clients write as fast as a follower that is behind can store single entries",
   775922947: "a rebuild reads many small log files over a slow network",
   898523073: "a restarted member learns of authentication while a transaction without keys waits",
