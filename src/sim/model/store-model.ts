@@ -41,6 +41,16 @@ export interface ModelSnapshot {
   readonly limits: readonly UsageLimit[];
 }
 
+/** Pairs the keys of each state with its own and all later users. A member that lags fetches those from its peers (rule B12). */
+export function withLaterUsers(points: readonly ModelSnapshot[]): readonly ModelSnapshot[] {
+  return points.flatMap((point, at) =>
+    Array.from(new Set(points.slice(at).map(({ authState }) => authState)), (authState) => ({
+      ...point,
+      authState,
+    })),
+  );
+}
+
 const INITIAL_STATE: ModelSnapshot = {
   index: 0,
   revision: 1,

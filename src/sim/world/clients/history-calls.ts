@@ -18,6 +18,7 @@ import {
   sumSizes,
 } from "../../model/past.ts";
 import { rangesCover, isRoot, permittedRanges } from "../../model/rights.ts";
+import { withLaterUsers } from "../../model/store-model.ts";
 import type { ModelAuthState } from "../../model/users.ts";
 import type { DirectToServerClient } from "./direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
@@ -200,7 +201,7 @@ async function checkPrefixSizes(client: DirectToServerClient, user: string, rang
   const found = isEmptyRange(within) ? null : await callAndDecode(client, SIZES_UNDER_PREFIX_RPC, query);
   if (found === null) return;
   const children = found.children.map(({ name, size }) => ({ name, size }));
-  const isRight = model.statesFrom(index).some((point) => {
+  const isRight = withLaterUsers(model.statesFrom(index)).some((point) => {
     if (point.revision !== found.revision) return false;
     const { hidesSomeKeys, isVisible } = visibilityFor(point.authState, user, within);
     const all = expectedKeysAndSubPrefixes(model.history, query, point, isVisible);

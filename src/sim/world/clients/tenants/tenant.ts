@@ -6,7 +6,7 @@
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
 import type { AuthVerdict } from "../../../model/rights.ts";
-import type { ModelSnapshot, StoreModel } from "../../../model/store-model.ts";
+import { withLaterUsers, type StoreModel } from "../../../model/store-model.ts";
 import { DirectToServerClient } from "../direct-client.ts";
 import { errorMessageUnlessFaultInduced, type SimEndpoint, type SingleCallOptions } from "../etcd-call.ts";
 import { ProtoFields, etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
@@ -19,16 +19,6 @@ export function authVerdictFromError(error: string): AuthVerdict {
   if (/permission denied|no role of|needs the user root/.test(error)) return "permission denied";
   if (/user name is empty|needs a user/.test(error)) return "user name is empty";
   return error.includes("invalid auth token") ? "invalid auth token" : "allowed";
-}
-
-/** Pairs the keys of each state with its own and all later users. A member that lags fetches those from its peers (rule B12). */
-function withLaterUsers(points: readonly ModelSnapshot[]): readonly ModelSnapshot[] {
-  return points.flatMap((point, at) =>
-    Array.from(new Set(points.slice(at).map(({ authState }) => authState)), (authState) => ({
-      ...point,
-      authState,
-    })),
-  );
 }
 
 export class Tenant extends DirectToServerClient {
