@@ -152,16 +152,15 @@ export class PasswordService {
       // A cancelled login skips the slow hash, but still incurs FAILED_LOGIN_DELAY_MS. A correct password that is
       // cached succeeds at once, so an attacker knows that a slow login is a wrong guess. If cancelling avoided the
       // delay, the attacker could guess at full speed.
-      const verify = (): Promise<boolean> =>
-        logins.every(({ isOver }) => isOver)
-          ? Promise.reject(LOGIN_CANCELLED_ERROR)
-          : passwordMatchesHash(password, hash, this.#bcryptCost);
-      check = {
-        logins,
-        result: this.#verifyWithThrottling(user, address, verify).finally(() =>
-          this.#inFlightChecks.delete(name),
-        ),
+      const verify = (): Promise<boolean> => {
+        if (logins.some(({ isOver }) => !isOver)) return passwordMatchesHash(password, hash, this.#bcryptCost);
+        stopSharing();
+        return Promise.reject(LOGIN_CANCELLED_ERROR);
       };
+      const stopSharing = (): void => {
+        if (this.#inFlightChecks.get(name)?.logins === logins) this.#inFlightChecks.delete(name);
+      };
+      check = { logins, result: this.#verifyWithThrottling(user, address, verify).finally(stopSharing) };
       this.#inFlightChecks.set(name, check);
     }
     check.logins.push(login);

@@ -171,3 +171,17 @@ test("a login that is given up costs no hash unless it is repeated, and pauses t
   expect(verify.mock.calls.map(([, hash]) => hash)).toEqual(["his"]);
   expect(clock.timers).toHaveLength(1);
 });
+
+test("a login does not share the fate of an equal one that was cancelled, whenever it arrives", async () => {
+  using _ = spyOn(Bun.password, "verify").mockResolvedValue(true);
+  for (let microtasks = 0; microtasks < 40; microtasks++) {
+    const clock = new StoppedClock();
+    const passwords = new PasswordService(clock, "k");
+    passwords.verifyPassword("ann", "right", "hers", HERE, { isOver: true }).catch(() => {});
+    for (let count = 0; count < microtasks; count++) await Promise.resolve();
+    const login = passwords.verifyPassword("ann", "right", "hers", HERE).catch(String);
+    await Bun.sleep(0);
+    clock.run();
+    expect(await login).toBe(true);
+  }
+});

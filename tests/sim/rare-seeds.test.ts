@@ -29,6 +29,7 @@ const SEEDS = {
   3111320252: "a disk cuts the only log record of a write just after its value",
   3186979702: "a client revokes a lease just as the standby takes over",
   3194255293: "a client gives up just as the time for agreement ends",
+  3377790355: "a login arrives just as an equal one is cancelled",
   3560662724: "followers need a snapshot from a leader that cannot read its disk",
   3560662962: "a member is cut off just after a long time without a leader has ended",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
