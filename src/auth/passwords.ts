@@ -153,7 +153,8 @@ export class PasswordService {
       // cached succeeds at once, so an attacker knows that a slow login is a wrong guess. If cancelling avoided the
       // delay, the attacker could guess at full speed.
       const verify = (): Promise<boolean> => {
-        if (logins.some(({ isOver }) => !isOver)) return passwordMatchesHash(password, hash, this.#bcryptCost);
+        if (logins.some(({ isOver }) => !isOver))
+          return passwordMatchesHash(password, hash, this.#bcryptCost);
         stopSharing();
         return Promise.reject(LOGIN_CANCELLED_ERROR);
       };

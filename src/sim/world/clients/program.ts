@@ -120,8 +120,10 @@ export class SimProgram implements Workload {
         if (!(error instanceof KvError)) throw error;
         const { code, message } = error;
         recordTraceEvent({ subject: this.name, what: `fails: ${code}`, detail: message });
-        // A token is no longer valid once a member's clock has jumped.
-        if (EXPECTED_CODES.has(code) || (code === "unauthenticated" && settings.clockDrift > 0)) return;
+        // A token is no longer valid once a member's clock has jumped. If it is a write's retry that is refused, the outcome stays unknown.
+        const lastCode =
+          code === "unknownOutcome" && error.cause instanceof KvError ? error.cause.code : code;
+        if (EXPECTED_CODES.has(code) || (lastCode === "unauthenticated" && settings.clockDrift > 0)) return;
         check("No false error", OUTAGE_CODES.has(code), () => `${this.name} gets "${message}"`);
         // With several endpoints, the client must get around any one of them.
         const endpoint = this.#endpoints.length > 1 ? this : this.#endpoints[0];
