@@ -22,6 +22,7 @@ const SEEDS = {
   1345729196: "followers keep needing snapshots, because the leader cannot read its log",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2006839731: "the retry of a write is refused, because the members' clocks are years apart",
+  2006839770: "an agent is cut off, and killed just before its archive is forgotten",
   2175476300: "a disk loses its cache just after its member has caught up from a rebuild",
   2383817069: "the vote is split three times after an unfit leader has stepped down",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",

@@ -45,6 +45,8 @@ export class BackupRounds {
   /** How far each host's wall clock is from the true time. */
   readonly #clockOffsetMsByHost = new Map<string, number>();
   #lastUniqueSuffix = 0;
+  /** After a partition, TCP may wait as long as that has lasted before it sends again what was lost. */
+  #retransmittedByMs = 0;
 
   constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     [this.#site, this.#outcomeCounts, this.#auditor] = [site, outcomes, new RestoreAuditor(site)];
@@ -256,11 +258,13 @@ export class BackupRounds {
       await this.#site.learnClusterIdFrom(machine);
     },
     partitioned: async () => {
-      const { isolatedHosts, machines, environment } = this.#site;
+      const { isolatedHosts, machines, environment, clock } = this.#site;
+      const beganMs = clock.nowMs();
       isolatedHosts.add(environment.random.pick(["agent", ...machines.map(({ host }) => host)]));
       await this.#writeRandomKeys();
       await this.#runHealthCheck();
       isolatedHosts.clear();
+      this.#retransmittedByMs = 2 * clock.nowMs() - beganMs;
       await this.#site.learnClusterIdFromEach(machines);
     },
     clusterReplaced: () => {
@@ -315,7 +319,8 @@ export class BackupRounds {
   async #stopAgentsAndForgetArchive(archive: SimArchive): Promise<void> {
     const site = this.#site;
     await archive.stopAgents("SIGKILL");
-    await site.sleep(1000);
+    // A report that is still on its way would add the archive again.
+    await site.sleep(1000 + Math.max(0, this.#retransmittedByMs - site.clock.nowMs()));
     this.#archives.pop();
     const client = new RpcClient("Backup", site.machines[0].address, site.authenticator.privilegedDialer);
     const args = { clusterId: site.expectedClusterId, archive: archive.name };
