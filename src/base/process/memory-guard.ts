@@ -2,13 +2,11 @@
  * Keeps a child process from taking its parent down for lack of memory. At a cgroup's limit, the kernel may kill more than
  * the largest process, and under Kubernetes it kills the whole container.
  */
-import { writeFile } from "node:fs/promises";
 import { hardMemoryLimits, type HardMemoryLimit } from "./cgroup.ts";
 
 const CHECK_INTERVAL_MS = 10;
-/** For the kernel, the code in use, and what both processes allocate between two checks. */
-const RESERVE_BYTES = 8 * 1024 * 1024;
-const HIGHEST_OOM_SCORE = "1000";
+/** This much must stay free for the kernel's page tables, the code in use, and what is allocated between two checks. */
+const RESERVE = { shareOfLimit: 1 / 64, minBytes: 8 * 1024 * 1024 };
 
 /** Calls `stopChild` once, when the memory that this process shares with its child is nearly used up. */
 export class MemoryGuard implements Disposable {
@@ -19,7 +17,7 @@ export class MemoryGuard implements Disposable {
   constructor(stopChild: () => void, limits: readonly HardMemoryLimit[] = hardMemoryLimits()) {
     if (limits.length === 0) return;
     this.#timer = setInterval(() => {
-      const reached = limits.find((limit) => limit.freeBytes() < RESERVE_BYTES);
+      const reached = limits.find(isNearlyReached);
       if (reached === undefined) return;
       this.reachedLimitBytes = reached.limitBytes;
       clearInterval(this.#timer);
@@ -32,7 +30,6 @@ export class MemoryGuard implements Disposable {
   }
 }
 
-/** If the whole machine runs out of memory, the kernel then kills this process rather than a member. Only Linux has the setting. */
-export async function volunteerForOomKiller(): Promise<void> {
-  await writeFile("/proc/self/oom_score_adj", HIGHEST_OOM_SCORE, { flag: "r+" }).catch(() => {});
+function isNearlyReached(limit: HardMemoryLimit): boolean {
+  return limit.freeBytes() < Math.max(RESERVE.minBytes, RESERVE.shareOfLimit * limit.limitBytes);
 }

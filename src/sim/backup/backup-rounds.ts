@@ -264,7 +264,7 @@ export class BackupRounds {
       await this.#writeRandomKeys();
       await this.#runHealthCheck();
       isolatedHosts.clear();
-      this.#retransmittedByMs = 2 * clock.nowMs() - beganMs;
+      this.#retransmittedByMs = Math.max(this.#retransmittedByMs, 2 * clock.nowMs() - beganMs);
       await this.#site.learnClusterIdFromEach(machines);
     },
     clusterReplaced: () => {

@@ -22,6 +22,12 @@ test("a child is stopped once, when any limit is nearly reached", () => {
   expect(stopChild).toHaveBeenCalledTimes(1);
 });
 
+test("a large limit has a larger reserve, because the kernel needs more of it", () => {
+  using guard = new MemoryGuard(() => {}, [{ limitBytes: 4096 * MIB, freeBytes: () => 63 * MIB }]);
+  jest.advanceTimersByTime(10);
+  expect(guard.reachedLimitBytes).toBe(4096 * MIB);
+});
+
 test("memory is no longer measured after the child has ended", () => {
   const freeBytes = mock(() => 0);
   new MemoryGuard(() => {}, [{ limitBytes: 64 * MIB, freeBytes }])[Symbol.dispose]();

@@ -4,7 +4,7 @@ import { findDamageByTestRestore } from "../../../backup/archive/test-restore.ts
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { MemoryGuard, volunteerForOomKiller } from "../../../base/process/memory-guard.ts";
+import { MemoryGuard } from "../../../base/process/memory-guard.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
 import {
   ARCHIVE_ARGUMENT,
@@ -34,7 +34,6 @@ export const backupTestRestoreCommand = defineCommand({
       if (process.ppid !== agentPid) throw new RaftKvError("unavailable", "the agent has ended");
     };
     setPriority(LOWEST_CPU_PRIORITY);
-    await volunteerForOomKiller();
     const keyFile = values["archive-key"];
     const key = keyFile === null ? null : await ArchiveKeyring.parse(keyFile, await Bun.stdin.text());
     const store = await openArchiveObjectStore(archive, values, "read", key);
@@ -78,7 +77,7 @@ export async function testRestoreInChild(
     if (code === 0) return verdict.trim() === TEST_RESTORE_PASSED_TEXT ? null : verdict.trim();
     if (guard.reachedLimitBytes !== null)
       throw new Error(
-        `the test restore was stopped, because it and the agent need more than their ${Math.round(guard.reachedLimitBytes / 2 ** 20)} MiB of memory. If this lasts, raise that limit`,
+        `the test restore was stopped, because the agent's container or cgroup had nearly used up its ${Math.round(guard.reachedLimitBytes / 2 ** 20)} MiB of memory. If this lasts, raise that limit`,
       );
     throw new Error(
       complaint.trim() ||
