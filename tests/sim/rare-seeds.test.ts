@@ -20,6 +20,7 @@ const SEEDS = {
   910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1345729196: "followers keep needing snapshots, because the leader cannot read its log",
+  1739416570: "an agent's report is delayed for seconds, and then its archive is emptied",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2006839731: "the retry of a write is refused, because the members' clocks are years apart",
   2006839770: "an agent is cut off, and killed just before its archive is forgotten",

@@ -176,10 +176,10 @@ export class SimArchive {
           });
         await latency();
       },
-      async *get(name) {
+      async *get(name, unpackWhen) {
         await latency();
         if (isLocked(name)) throw new MissingArchiveKeyError(`${name} was encrypted with another key`);
-        yield* onVolume().get(name);
+        yield* onVolume().get(name, unpackWhen);
       },
       isObjectEncryptedDifferently: async (name) => isLocked(name),
       uploadedSize: (name) => store.uploadedSize(name),

@@ -99,11 +99,18 @@ interface TrackedArchive {
   report?: AgentReportWithArrivalTime;
   /** A text from the agents that says which points in time cannot be restored. Agents of release 0.5 do not send it. */
   gaps?: string | undefined;
-  lastVerifiedAtMs?: number;
+  lastProof?: { readonly agentId: string; readonly atMs: number };
 }
 
 function decodeUtf8ArchiveName(name: string): string {
   return Buffer.from(name, "latin1").toString();
+}
+
+/** Keeps the latest proof of all agents. An agent may correct its own, which a delayed report has made look too young. */
+function recordProof(archive: TrackedArchive, agentId: string, atMs: number): void {
+  const { lastProof } = archive;
+  if (lastProof === undefined || lastProof.agentId === agentId || lastProof.atMs < atMs)
+    archive.lastProof = { agentId, atMs };
 }
 
 export class ArchiveProgress {
@@ -134,26 +141,23 @@ export class ArchiveProgress {
 
   statuses(): readonly ArchiveStatus[] {
     const ageOf = (thenMs: number): number => Math.ceil(this.#clock.nowMs() - thenMs);
-    return Array.from(
-      this.#archives,
-      ([name, { unarchivedWritePeriods, report, gaps, lastVerifiedAtMs }]) => ({
-        name,
-        lagMs:
-          unarchivedWritePeriods[0] === undefined ? 0 : Math.max(1, ageOf(unarchivedWritePeriods[0].startMs)),
-        mayLagMore: unarchivedWritePeriods[0]?.mayIncludeOlderWrites ?? false,
-        intervalMs: report?.intervalMs ?? 0,
-        fault: report?.fault ?? "",
-        ...(report?.choice !== undefined && { choice: report.choice }),
-        ...(gaps !== undefined && { gaps }),
-        ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
-        ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
-        ...(report?.lostHistory &&
-          !this.isRegistered(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS + report.lostHistory) && {
-            lostHistory: report.lostHistory,
-          }),
-        ...(lastVerifiedAtMs !== undefined && { proofAgeMs: ageOf(lastVerifiedAtMs) }),
-      }),
-    );
+    return Array.from(this.#archives, ([name, { unarchivedWritePeriods, report, gaps, lastProof }]) => ({
+      name,
+      lagMs:
+        unarchivedWritePeriods[0] === undefined ? 0 : Math.max(1, ageOf(unarchivedWritePeriods[0].startMs)),
+      mayLagMore: unarchivedWritePeriods[0]?.mayIncludeOlderWrites ?? false,
+      intervalMs: report?.intervalMs ?? 0,
+      fault: report?.fault ?? "",
+      ...(report?.choice !== undefined && { choice: report.choice }),
+      ...(gaps !== undefined && { gaps }),
+      ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
+      ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
+      ...(report?.lostHistory &&
+        !this.isRegistered(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS + report.lostHistory) && {
+          lostHistory: report.lostHistory,
+        }),
+      ...(lastProof !== undefined && { proofAgeMs: ageOf(lastProof.atMs) }),
+    }));
   }
 
   isRegistered(name: string): boolean {
@@ -222,8 +226,7 @@ export class ArchiveProgress {
       archive.firstIndexNeededByAgents = Math.min(...needs.map(({ neededIndex }) => neededIndex));
     const sure = recent.filter((each) => each.archive === name && each.isUnsure !== true);
     archive.report = sure.find(({ fault }) => fault) ?? sure.at(-1) ?? timed;
-    if (proofAgeMs !== undefined)
-      archive.lastVerifiedAtMs = Math.max(archive.lastVerifiedAtMs ?? -Infinity, atMs - proofAgeMs);
+    if (proofAgeMs !== undefined) recordProof(archive, agentId, atMs - proofAgeMs);
     if (sure.length === 0) return true;
     archive.gaps = sure.find(({ gaps }) => gaps !== undefined)?.gaps;
     const lowest = Math.min(...sure.map(({ archivedIndex }) => archivedIndex));
