@@ -21,6 +21,7 @@ const SEEDS = {
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1345729196: "followers keep needing snapshots, because the leader cannot read its log",
   1739416570: "an agent's report is delayed for seconds, and then its archive is emptied",
+  1901120917: "all revisions have times of 1970, and a member with a right clock looks one up",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2006839731: "the retry of a write is refused, because the members' clocks are years apart",
   2006839770: "an agent is cut off, and killed just before its archive is forgotten",

@@ -26,6 +26,7 @@ import { nativeRequest } from "./etcd-messages.ts";
 import { RandomOperations } from "./random-operations.ts";
 
 const MAX_HISTORY_PAGES = 5;
+const YEAR_2001_MS = Date.UTC(2001, 0);
 
 /** Returns the name of the user that the client is currently logged in as. */
 type GetCurrentUser = () => string;
@@ -164,7 +165,10 @@ async function checkRevisionTimeLookup(client: DirectToServerClient): Promise<vo
     // A member whose clock is far behind the newest revision cannot tell whether all clocks have jumped back (rule H7).
     const isClockBehind =
       (found.clockMs ?? Infinity) + CLOCK_SKEW_TOLERANCE_MS < stampChecker.revisionTimeMs(point.revision);
-    if (isClockBehind && found.outcome === "ambiguous") return true;
+    // A member with a right clock knows that a time of 1970 comes from a clock that was reset.
+    const isFromResetClock =
+      "timeMs" in query && timeMs < YEAR_2001_MS && (found.clockMs ?? 0) >= YEAR_2001_MS;
+    if ((isClockBehind || isFromResetClock) && found.outcome === "ambiguous") return true;
     if ("timeMs" in query && stampChecker.hasClockSteppedBack) {
       // After clocks have jumped back, a lookup by time may fail. If it returns revision R, the requested time must lie
       // between the timestamps of R and R + 1.
