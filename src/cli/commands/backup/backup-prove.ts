@@ -4,7 +4,7 @@ import { findDamageByTestRestore } from "../../../backup/archive/test-restore.ts
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { MemoryGuard } from "../../../base/process/memory-guard.ts";
+import { MemoryGuard } from "./memory-guard.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
 import {
   ARCHIVE_ARGUMENT,

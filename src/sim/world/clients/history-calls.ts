@@ -26,7 +26,7 @@ import { nativeRequest } from "./etcd-messages.ts";
 import { RandomOperations } from "./random-operations.ts";
 
 const MAX_HISTORY_PAGES = 5;
-const YEAR_2001_MS = Date.UTC(2001, 0);
+const YEAR_2001_MS = 978_307_200_000;
 
 /** Returns the name of the user that the client is currently logged in as. */
 type GetCurrentUser = () => string;

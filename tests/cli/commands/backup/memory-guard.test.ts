@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, jest, mock, test } from "bun:test";
-import { MemoryGuard } from "../../../src/base/process/memory-guard.ts";
+import { MemoryGuard } from "../../../../src/cli/commands/backup/memory-guard.ts";
 
 const MIB = 2 ** 20;
 

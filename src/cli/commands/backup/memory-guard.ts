@@ -2,7 +2,7 @@
  * Keeps a child process from taking its parent down for lack of memory. At a cgroup's limit, the kernel may kill more than
  * the largest process, and under Kubernetes it kills the whole container.
  */
-import { hardMemoryLimits, type HardMemoryLimit } from "./cgroup.ts";
+import { hardMemoryLimits, type HardMemoryLimit } from "../../../base/process/cgroup.ts";
 
 const CHECK_INTERVAL_MS = 10;
 /** This much must stay free for the kernel's page tables, the code in use, and what is allocated between two checks. */
