@@ -36,6 +36,8 @@ const SEEDS = {
   3377790355: "a login arrives just as an equal one is cancelled",
   3560662724: "followers need a snapshot from a leader that cannot read its disk",
   3560662962: "a member is cut off just after a long time without a leader has ended",
+  3611047763:
+    "a frontend proves the use of a token that has expired at a member, while calls with it wait there",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
   4171510380: "one of five copies takes 14 s to read, and the others wait for it",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",

@@ -12,6 +12,7 @@ import { operationRequest } from "../operation-messages.ts";
 import { RANGE_WORKLOAD_KEYS } from "../random-operations.ts";
 import { quotaUsageAt } from "./limit-check.ts";
 import type { Tenant } from "./tenant.ts";
+import { mayHaveExpired } from "./tenant-call.ts";
 import { unconditionalTxn, type KvOperation } from "../../../../engine/kv/txn/transaction.ts";
 import { rangeOperationWithDefaults } from "../../../../net/requests/request-format.ts";
 
@@ -136,13 +137,17 @@ export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
   const points = model.statesFrom(index);
   // Skip the check if a call may have succeeded without being rate-limited. A member skips the rate limiter for a call
   // that it expects to be denied. That expectation can be wrong in two cases: the permissions change during the call,
-  // or a clock jump makes an expired auth token valid again.
+  // or an expired auth token becomes valid again, through a clock jump or a frontend's proof of its use elsewhere.
   const isCharged = points.every(
     (point) =>
       expectedAuthVerdict(point, model.history, loginSession, passed.flatMap(permissionsForOperation)) ===
       "allowed",
   );
-  if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
+  const mayBeRenewed =
+    loginSession !== null &&
+    points.some(({ authState }) => authState.isEnabled) &&
+    mayHaveExpired(loginSession, tenant.cluster);
+  if (server.node !== node || !isCharged || mayBeRenewed || settings.clockDrift > 0) return;
   // Allow for refunds if there are several rate limits: when one limit refuses a call, the call returns the tokens that
   // it took from the others.
   const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRateLimit).length > 1);

@@ -18,6 +18,12 @@ export interface LoginSession extends ModelTokenCredentials {
   readonly loginSentAtUs: number;
 }
 
+/** Returns whether the token has expired at a member that knows of no use of it. */
+export function mayHaveExpired({ loginSentAtUs }: LoginSession, { timeline, settings }: SimCluster): boolean {
+  const slackMs = settings.clockDrift > 0 ? Infinity : 2;
+  return (timeline.nowUs - loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
+}
+
 export class TenantCall implements TokenAuthenticatedCaller {
   /**
    * A client address that only this call uses. Log entries record the client's address, so they can be traced back to
@@ -61,10 +67,8 @@ export class TenantCall implements TokenAuthenticatedCaller {
     rights: readonly ModelPermission[],
   ): void {
     const { loginSession } = this;
-    const { timeline, settings, checks } = this.#cluster;
-    const slackMs = settings.clockDrift > 0 ? Infinity : 2;
-    const mayBeExpired =
-      loginSession && (timeline.nowUs - loginSession.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
+    const { checks } = this.#cluster;
+    const mayBeExpired = loginSession !== null && mayHaveExpired(loginSession, this.#cluster);
     // Use may have renewed the token. single-login.ts checks when a token must and must not expire.
     const logins = [loginSession, ...(mayBeExpired ? [{ ...loginSession, tokenEpoch: -1 }] : [])];
     const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
