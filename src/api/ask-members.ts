@@ -54,10 +54,10 @@ export async function askMembers<Reply>(
     const what = `this is member ${serverId} of cluster ${clusterId}`;
     throw new RaftKvError("failedPrecondition", `another member was asked for: ${what}`);
   }
-  if (currentCluster.connection === null)
-    throw new RaftKvError("unavailable", currentCluster.noClusterError.error);
+  const connection =
+    currentCluster.connection ?? (await currentCluster.requireConnection(request.incomingCall.remainingMs));
   if (args.to !== undefined) return askOneMember(request, args);
-  const { clusterId, members } = currentCluster.connection.cluster;
+  const { clusterId, members } = connection.cluster;
   const answers = members.map(async ({ id }): Promise<MemberAnswer<Reply>> => {
     try {
       const isOwn = id === localMember?.identity.serverId;

@@ -2,6 +2,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
+import { majority } from "../engine/raft/quorum.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { askStatus } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
@@ -55,7 +56,7 @@ export async function discoverClusterFromSeeds(
   seeds: readonly SeedServer[],
   timeoutMs: number,
 ): Promise<Cluster | RaftKvError> {
-  const answers = await Promise.all(seeds.map((seed) => fetchStatusOfSeedServer(dialer, seed, timeoutMs)));
+  const answers = await askSeedsUntilClusterIsClear(dialer, seeds, timeoutMs);
   const statuses = answers.flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]));
   const meant = keepStatusesOfIntendedCluster(
     statuses,
@@ -70,6 +71,29 @@ export async function discoverClusterFromSeeds(
   if (latest !== undefined) return { clusterId: latest.clusterId, members: latest.members };
   const refusal = answers.find((answer) => answer instanceof RaftKvError);
   return refusal ?? new RaftKvError("unavailable", "no server answers");
+}
+
+/**
+ * Resolves to the answers of all seeds, or sooner to those of a majority that belongs to one cluster and includes its
+ * leader. Further answers cannot outvote these, and a machine that is down would take the whole timeout.
+ */
+function askSeedsUntilClusterIsClear(
+  dialer: Dialer,
+  seeds: readonly SeedServer[],
+  timeoutMs: number,
+): Promise<readonly (ServerStatus | RaftKvError)[]> {
+  const clear = Promise.withResolvers<readonly ServerStatus[]>();
+  const statuses: ServerStatus[] = [];
+  const answers = seeds.map(async (seed) => {
+    const answer = await fetchStatusOfSeedServer(dialer, seed, timeoutMs);
+    if (answer instanceof RaftKvError) return answer;
+    statuses.push(answer);
+    const agreeing = statuses.filter(({ clusterId }) => clusterId === answer.clusterId);
+    if (agreeing.length >= majority(seeds.length) && agreeing.some(({ role }) => role === "leader"))
+      clear.resolve(agreeing);
+    return answer;
+  });
+  return Promise.race([clear.promise, Promise.all(answers)]);
 }
 
 async function fetchStatusOfSeedServer(

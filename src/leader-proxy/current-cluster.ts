@@ -1,6 +1,7 @@
 import type { Authenticator } from "../auth/identity.ts";
 import { CLUSTER_NOT_READY_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
+import { RaftKvError } from "../base/errors.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { WireCode } from "../net/wire/wire.ts";
 import { NO_LEADER_PROBLEM, serverProblems, type Problem } from "../health/problems.ts";
@@ -10,8 +11,10 @@ import { failedReply, type ReplyFromFrontend } from "./frontend-reply.ts";
 const STATUS_TIMEOUT_MS = 500;
 /** How long `problems` waits for the leader if `isUrgent` is set: well below a Kubernetes liveness probe's 1 s timeout. */
 const MAX_LEADER_WAIT_FOR_PROBE_MS = 300;
-/** A new frontend needs a second to find its cluster if a member's machine is down. A probe waits for that, as calls do. */
-const MAX_CLUSTER_WAIT_FOR_PROBE_MS = 1500;
+/** A new frontend may need a second to find its cluster (frontend/seed-search.ts). Probes and reports wait for that. */
+const MAX_SEARCH_WAIT_MS = 1500;
+/** A call waits for at most this share of its time, so that the error arrives before its deadline. */
+const SEARCH_WAIT_SHARE = 0.8;
 
 /** Holds the connection to the cluster that calls are routed to. Calls wait while the StartRaft RPC replaces the cluster. */
 export class CurrentCluster {
@@ -69,6 +72,14 @@ export class CurrentCluster {
     return this.#connection;
   }
 
+  /** Waits briefly for the connection, on behalf of a call that has `callerMs` left. Rejects with RaftKvError if there is none. */
+  async requireConnection(callerMs: number | null): Promise<ClusterConnection> {
+    const waitMs = Math.min(MAX_SEARCH_WAIT_MS, SEARCH_WAIT_SHARE * (callerMs ?? Infinity));
+    const connection = await this.waitForConnection(deadlineIn(waitMs));
+    if (connection === null) throw new RaftKvError("unavailable", this.noClusterError.error);
+    return connection;
+  }
+
   /** The error to report to clients while `connection` is null. */
   get noClusterError(): { readonly code: WireCode; readonly error: string; readonly changing?: true } {
     return this.#isAwaitingCluster
@@ -99,7 +110,7 @@ export class CurrentCluster {
 
   /** Fetches the leader's status, retrying once if leadership has moved. Resolves to null if no leader answers. */
   async #fetchLeaderStatus(): Promise<ServerStatus | null> {
-    const connection = await this.waitForConnection(deadlineIn(MAX_CLUSTER_WAIT_FOR_PROBE_MS));
+    const connection = await this.waitForConnection(deadlineIn(MAX_SEARCH_WAIT_MS));
     if (connection === null) return null;
     for (let attempts = 0; attempts < 2; attempts++) {
       const leader = await connection.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS));

@@ -33,6 +33,7 @@ export function backupRelayService(current: CurrentCluster): Handlers<"Backup"> 
     ReadLineage: relayed("ReadLineage"),
     ForgetArchive: relayed("ForgetArchive"),
     ReportArchived: async (args, call) => {
+      if (current.connection === null) await current.requireConnection(call.remainingMs);
       const outcomes = await broadcastArchiveReport(current, args, call, null);
       const refusal = outcomes.find((outcome) => outcome.status === "rejected");
       if (refusal !== undefined && outcomes.every(({ status }) => status === "rejected"))
@@ -58,14 +59,15 @@ export function broadcastArchiveReport(
 
 /** Relays one Backup call to a member. Rejects with the member's GrpcError, or with RaftKvError if there is no such member. */
 async function relay(
-  { connection, authenticator, noClusterError }: CurrentCluster,
+  current: CurrentCluster,
   method: keyof ServiceRpcs["Backup"],
   named: MemberId | undefined,
   args: object,
   call: CallContext,
   timeoutMs: number,
 ): Promise<object> {
-  if (connection === null) throw new RaftKvError("unavailable", noClusterError.error);
+  const { authenticator } = current;
+  const connection = current.connection ?? (await current.requireConnection(timeoutMs));
   const to = named ?? (await connection.waitForLeader(deadlineIn(timeoutMs)))?.id;
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.clientForMember(to);

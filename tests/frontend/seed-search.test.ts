@@ -1,0 +1,66 @@
+/** A frontend that starts while a member's machine is down serves at once. */
+import { expect, test } from "bun:test";
+import { backupRelayService } from "../../src/api/backup/backup-relay.ts";
+import { journalService } from "../../src/api/journal/journal-service.ts";
+import type { CallContext } from "../../src/api/rpc-server.ts";
+import { findCluster } from "../../src/frontend/seed-search.ts";
+import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import { anonymousCall } from "../api/call-context.ts";
+import { ScriptedPeers, voters } from "../server/lifecycle/steps/scripted-peers.ts";
+
+const SEEDS = voters(1, 2, 3).map(({ address }) => ({ id: null, address }));
+const SLOW_MS = 500;
+
+/** Searches while server 3 answers late. */
+function search(peers: ScriptedPeers, third: object = {}) {
+  peers.set(3, third);
+  peers.answers.Status = async (_, host) => {
+    if (host === 3) await Bun.sleep(SLOW_MS);
+    return peers.statuses[host];
+  };
+  return findCluster(peers.server.authenticator.dialer, SEEDS, peers.log, peers.stop);
+}
+
+test("P10: the search does not wait for a seed once most have answered, among them their leader", async () => {
+  const peers = new ScriptedPeers();
+  expect(await peers.outcomeOf(search(peers), 50)).toEqual({ clusterId: "c", members: voters(0, 1, 2) });
+});
+
+test("P10: the search waits for a late seed, which may lead with newer members", async () => {
+  const peers = new ScriptedPeers();
+  peers.set(1, { role: "follower" });
+  const found = search(peers, { role: "leader", term: 4, members: voters(3, 4, 5) });
+  expect(await peers.outcomeOf(found, SLOW_MS + 50)).toEqual({ clusterId: "c", members: voters(3, 4, 5) });
+});
+
+test("P10: the search does not take the leader of another cluster for answering first", async () => {
+  const peers = new ScriptedPeers();
+  peers.set(1, { clusterId: "other" });
+  expect(await peers.outcomeOf(search(peers), SLOW_MS + 50)).toMatchObject({ clusterId: "c" });
+});
+
+const CALLS = {
+  Timeline: (current, call) => journalService(current, null).Timeline({ sinceMs: 0, clusterId: "" }, call),
+  ReadLog: (current, call) => backupRelayService(current).ReadLog({ to: 1 } as never, call),
+  ReportArchived: (current, call) => backupRelayService(current).ReportArchived({} as never, call),
+} satisfies Record<string, (current: CurrentCluster, call: CallContext) => unknown>;
+
+test.each(Object.entries(CALLS))(
+  "%s waits for the search, and fails before its deadline",
+  async (_, send) => {
+    const peers = new ScriptedPeers();
+    const answer = send(new CurrentCluster(peers.server.authenticator), anonymousCall(1000));
+    expect(await peers.outcomeOf(answer, 700)).toBe("pending");
+    expect(await peers.outcomeOf(answer, 200)).toBe("the cluster is being started or searched for");
+  },
+);
+
+test("a waiting call goes to the cluster as soon as that is found", async () => {
+  const peers = new ScriptedPeers();
+  const current = new CurrentCluster(peers.server.authenticator);
+  const answer = CALLS.Timeline(current, anonymousCall());
+  await peers.pass(1000);
+  current.set({ clusterId: "c", members: voters(1, 2) });
+  expect(await peers.outcomeOf(answer, 50)).toMatchObject({ events: [] });
+  current.set(null);
+});
