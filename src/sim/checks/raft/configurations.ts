@@ -34,7 +34,7 @@ export class ConfigurationTracker {
   readonly #configurationsByServer = new Map<MemberId, RaftConfigurationsOfServer>();
   /**
    * Uncommitted configurations that were truncated from a log. They reappear if the server crashes before the
-   * truncation is durable.
+   * truncation is durable. Those of a starting server are kept here too, because its log has not been scanned yet.
    */
   #truncatedConfigurations: IndexedConfiguration[] = [];
   #commitIndex: LogIndex = 0;
@@ -62,6 +62,7 @@ export class ConfigurationTracker {
 
   /** Starts tracking the log of server `id`. `initial` is the configuration with which its files were created. */
   onServerStarted(id: MemberId, initial: IndexedConfiguration): void {
+    this.#keepUncommitted(this.#configurationsByServer.get(id)?.configurationsInLog ?? []);
     this.#configurationsByServer.set(id, {
       configurationAtCreation: initial,
       configurationsInLog: [],
@@ -87,9 +88,7 @@ export class ConfigurationTracker {
     const isIntact =
       lastScannedPosition.index === 0 || node.termAt(lastScannedPosition.index) === lastScannedPosition.term;
     if (!isIntact) {
-      this.#truncatedConfigurations = [...this.#truncatedConfigurations, ...view.configurationsInLog].filter(
-        ({ index }) => index > this.#commitIndex,
-      );
+      this.#keepUncommitted(view.configurationsInLog);
       view.configurationsInLog = [];
     }
     let index = Math.max(isIntact ? lastScannedPosition.index + 1 : 0, firstLogIndex);
@@ -99,6 +98,12 @@ export class ConfigurationTracker {
         view.configurationsInLog.push({ index, configuration: payload.configuration });
     }
     view.lastScannedPosition = { index: lastLogIndex, term: node.termAt(lastLogIndex) ?? 0 };
+  }
+
+  #keepUncommitted(configurations: readonly IndexedConfiguration[]): void {
+    this.#truncatedConfigurations = [...this.#truncatedConfigurations, ...configurations].filter(
+      ({ index }) => index > this.#commitIndex,
+    );
   }
 
   /** Returns the configuration that server `id` must use: the latest one in its log, whether committed or not. */
