@@ -26,6 +26,7 @@ const SEEDS = {
   2006839731: "the retry of a write is refused, because the members' clocks are years apart",
   2006839770: "an agent is cut off, and killed just before its archive is forgotten",
   2175476300: "a disk loses its cache just after its member has caught up from a rebuild",
+  2212604953: "a disk is to be lost while the only server with an uncommitted removal is starting",
   2383817069: "the vote is split three times after an unfit leader has stepped down",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
@@ -36,8 +37,7 @@ const SEEDS = {
   3377790355: "a login arrives just as an equal one is cancelled",
   3560662724: "followers need a snapshot from a leader that cannot read its disk",
   3560662962: "a member is cut off just after a long time without a leader has ended",
-  3611047763:
-    "a frontend proves the use of a token that has expired at a member, while calls with it wait there",
+  3611047763: "a frontend renews an expired token at a member, while calls with it wait there",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
   4171510380: "one of five copies takes 14 s to read, and the others wait for it",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",
