@@ -124,16 +124,16 @@ export class ClientMemoryQuota {
 
   /**
    * Reserves `bytes`. If the reservation has to wait, `onGranted` is called when the wait ends. If it is granted at
-   * once, the result has `isGranted` set, and there is no callback.
+   * once, the result has `isGranted` set, and there is no callback. A vital reservation of a client that holds little
+   * never waits, however much the others hold.
    */
-  reserve(bytes: number, onGranted: () => void): MemoryReservation {
+  reserve(bytes: number, onGranted: () => void, isVital: boolean = false): MemoryReservation {
     const claim = new MemoryReservation(this, bytes);
     const { reservedBytes, waitingClients, limits } = this.semaphore;
     const isFree = waitingClients.length === 0 && this.semaphore.hasRoom;
-    const isLight =
-      this.reservedBytes + bytes <= QUEUE_BYPASS_MAX_BYTES &&
-      reservedBytes < OVERCOMMIT_FACTOR * limits.totalBytes;
-    if (this.#waitingReservations.length === 0 && this.#isBelowLimit && (isFree || isLight)) {
+    const isLight = this.reservedBytes + bytes <= QUEUE_BYPASS_MAX_BYTES;
+    const mayBypass = isLight && (isVital || reservedBytes < OVERCOMMIT_FACTOR * limits.totalBytes);
+    if (this.#waitingReservations.length === 0 && this.#isBelowLimit && (isFree || mayBypass)) {
       claim.grant();
     } else {
       claim.markWaiting(onGranted);

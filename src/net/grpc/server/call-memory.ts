@@ -22,6 +22,11 @@ const IN_PROCESS_STREAM_BYTES = 32 * 1024;
 export class CallMemory {
   /** The call's decompressor, which holds a memory reservation of its own. Null without compression. */
   decompressor: Pick<RequestDecompressor, "releaseMemory"> | null = null;
+  /**
+   * Whether this is a member's call or a health check. Client calls may hold all memory while they wait for a leader, and
+   * no leader can connect before its identity check is answered (dialing/identity-check.ts).
+   */
+  isVital = false;
   readonly #stream: Stream;
   #memoryReservedForHandler: MemoryReservation | null = null;
   #onResponseMemoryGranted: (() => void) | null = null;
@@ -65,10 +70,11 @@ export class CallMemory {
    */
   reserveForHandler(bytes: number, waiter: { onMemoryGranted(): void }): boolean {
     const stream = this.#stream;
-    this.#memoryReservedForHandler = stream.memory.handlerMemoryQuota.reserve(bytes, () => {
+    const onGranted = (): void => {
       stream.releaseInboundMemory();
       waiter.onMemoryGranted();
-    });
+    };
+    this.#memoryReservedForHandler = stream.memory.handlerMemoryQuota.reserve(bytes, onGranted, this.isVital);
     if (this.#memoryReservedForHandler.isGranted) stream.releaseInboundMemory();
     return this.#memoryReservedForHandler.isGranted;
   }

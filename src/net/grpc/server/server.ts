@@ -316,16 +316,15 @@ export class GrpcServer {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       const { maxMessageBytes: limit } = this.#options;
       const method = routeObserveAndAuthorizeCall(this.#options, call, head.path);
+      const caller = this.#options.classifyCaller?.(head.path) ?? "client";
       if (this.#admissionControl.isOverflowSocket(socket)) {
-        isAdmitted = this.#admissionControl.tryAdmitCallOnOverflowSocket(
-          socket,
-          this.#options.classifyCaller?.(head.path) ?? "client",
-        );
+        isAdmitted = this.#admissionControl.tryAdmitCallOnOverflowSocket(socket, caller);
         if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admissionControl.refusalMessage);
       }
       const { proxyHeader } = this.#options;
       if (proxyHeader !== undefined && call.header(proxyHeader) !== null) stream.memory.markAsProxy();
-      this.#refuseIfMemoryIsSpent(stream, head.path);
+      if (caller === "client") refuseIfMemoryIsSpent(stream);
+      else call.memory.isVital = true;
       call.dispatchTo(method, typeof limit === "number" ? limit : limit(head.path));
       if (this.#options.isHighPriorityMethod?.(head.path) === true)
         stream.memory.isHighPriorityConnection = true;
@@ -336,14 +335,14 @@ export class GrpcServer {
     if (isLast) call.onHeaders([], true);
     return isAdmitted;
   }
+}
 
-  /** Throws GrpcError for a client's call if its connection holds too much. Members and health checks are always served. */
-  #refuseIfMemoryIsSpent(stream: Stream, path: string): void {
-    const reason = stream.memory.reasonToRefuseCalls();
-    if (reason === null || (this.#options.classifyCaller?.(path) ?? "client") !== "client") return;
-    stream.memory.reportRefusal(reason);
-    throw overloadedError(reason);
-  }
+/** Throws GrpcError for a client's call if its connection holds too much. Members and health checks are always served. */
+function refuseIfMemoryIsSpent(stream: Stream): void {
+  const reason = stream.memory.reasonToRefuseCalls();
+  if (reason === null) return;
+  stream.memory.reportRefusal(reason);
+  throw overloadedError(reason);
 }
 
 /** Returns the method for a call. Throws GrpcError if there is none, or the caller may not call it. */
