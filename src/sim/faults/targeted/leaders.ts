@@ -147,7 +147,11 @@ export function restartOnSlowDisk(healed: HealedCluster): void {
   healed.beginPhase(`server ${server.id}, the only voter, restarts with a slow disk: it must lead`);
   server.kill();
   server.start();
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => server.node !== null);
+  const hasStarted = healed.runUntil(
+    CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs,
+    () => server.node !== null,
+  );
+  check("Convergence", hasStarted, () => `server ${server.id} does not start: ${healed.describe()}`);
   const { settings } = server.disk;
   server.disk.settings = {
     ...settings,
