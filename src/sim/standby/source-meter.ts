@@ -20,7 +20,10 @@ const MIN_WATCH_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
 
 export class SourceTrafficChecker {
-  /** The number of calls that all `raftkv follow` processes have made to the source. */
+  /**
+   * The number of calls that running `raftkv follow` processes have made to the source. The calls of a killed one can
+   * arrive seconds later.
+   */
   callCount = 0;
   /** The time of each snapshot request from an agent. */
   readonly snapshotRequestTimesMs: number[] = [];
@@ -41,7 +44,7 @@ export class SourceTrafficChecker {
       if (arrived.callerSocket.process.host !== STANDBY_AGENT_HOST) return;
       const machine = source.machines.find(({ host }) => host === arrived.serverHost);
       if (machine === undefined) return;
-      this.callCount += 1;
+      if (arrived.callerSocket.process.isAlive) this.callCount += 1;
       const present = witness.stateMachines.get(machine)?.revision ?? 0;
       const revision = this.#initialRevisionByConnection.getOrInsert(arrived.callerSocket, present);
       try {
