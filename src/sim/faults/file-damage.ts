@@ -7,6 +7,7 @@ import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import { isLogFile, isSegmentFile, serverPaths } from "../../engine/storage/server-files.ts";
@@ -62,12 +63,14 @@ export const flipBitAtLogEnd: DamageInjector = (parts) => {
 
 /**
  * Truncates a random file other than the last log file. A server cannot always notice a truncation of the last log
- * file, because its end mark may lag after a power loss. That case is a separate fault, `loseLogTail`.
+ * file, because its end mark may lag after a power loss. That case is a separate fault, `loseLogTail`. If the state file
+ * has not been synced, a power loss can make an earlier log file the last one, so that file is spared too.
  */
-export const truncateFile: DamageInjector = (parts) =>
-  changeFile(
+export const truncateFile: DamageInjector = (parts) => {
+  const spared = new Set([lastLogFileName(parts), lastLogFileName(parts, parts.disk.filesAfterPowerLoss)]);
+  return changeFile(
     parts,
-    pickFile(parts, (name) => name !== lastLogFileName(parts)),
+    pickFile(parts, (name) => !spared.has(name)),
     (bytes) => {
       const { random } = parts;
       // Half of the cuts are at a line end, so that every remaining line is valid.
@@ -80,6 +83,7 @@ export const truncateFile: DamageInjector = (parts) =>
       };
     },
   );
+};
 
 /**
  * Simulates lost writes at the end of the log. Either truncates the last log file, or zeroes it from a sector boundary
@@ -208,10 +212,13 @@ export const loseDisk: DamageInjector = ({ disk }) => {
  * Returns the last log file that the state file names. Any later files are leftovers that recovery ignores. Returns
  * null if the state file is damaged, because the name may be wrong then.
  */
-function lastLogFileName({ disk, serverId }: DamageTarget): string | null {
-  const state = readFileOrEmpty(disk, `${STATE_DIRECTORY}/server_${serverId}.json`);
+function lastLogFileName(
+  { disk, serverId }: DamageTarget,
+  fs: FileSystem = disk.faultFreeFileSystem,
+): string | null {
+  const state = runSynchronously(() => fs.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
   try {
-    return decodeStateFile("", state).log.at(-1) ?? null;
+    return decodeStateFile("", Buffer.from(state ?? [])).log.at(-1) ?? null;
   } catch (error) {
     return nullIfRaftKvError(error);
   }
