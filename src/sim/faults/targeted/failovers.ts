@@ -60,7 +60,7 @@ export function serveThroughFailovers(healed: HealedCluster): void {
     ...clients,
     ...range(3).map((id) => startWorkload(`contender ${id}`, cluster, runLockContender, endpoints)),
     startWorkload("range client", cluster, runRangeWorkload, endpoints),
-    startWorkload("user", cluster, runSingleLoginUser, frontends),
+    startWorkload("user", cluster, (client) => runSingleLoginUser(client, programs), frontends),
     startWorkload("monitor", cluster, runMonitor, endpoints),
     startWorkload("bulk client", cluster, runBulkWorkload, endpoints),
   ];

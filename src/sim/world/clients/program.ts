@@ -38,6 +38,7 @@ const EXPECTED_CODES = new Set<KvErrorCode>([
 export class SimProgram implements Workload {
   isIdle = false;
   readonly name: string;
+  readonly usedTokens: Set<string> = new Set();
   readonly #cluster: SimCluster;
   readonly #model: StoreModel;
   readonly #process: HostProcess;
@@ -97,7 +98,8 @@ export class SimProgram implements Workload {
     const password = rolesByUser.get("root")?.has("root") ? passwords.get("root") : undefined;
     const needsLogin = isEnabled || this.#cluster.settings.tenants > 0;
     if (needsLogin && typeof password !== "string") return undefined;
-    const onServed = (path: string, sentAtMs: number): void => {
+    const onServed = (path: string, sentAtMs: number, metadata: grpc.Metadata): void => {
+      for (const token of metadata.get("token")) this.usedTokens.add(String(token));
       if (/Lease(?:Grant|KeepAlive)$/.test(path))
         this.#leaseRequestSentAtMs = Math.max(this.#leaseRequestSentAtMs, sentAtMs);
     };

@@ -17,17 +17,19 @@ interface CallListener {
   onReceiveStatus(status: grpc.StatusObject): void;
 }
 
+type OnServed = (path: string, sentAtMs: number, metadata: grpc.Metadata) => void;
+
 export class SdkChannel implements Channel {
   readonly client: grpc.Client;
   readonly tlsError = null;
   receivedBytes = 0;
   readonly #connection: GrpcClient;
-  readonly #onServed: (path: string, sentAtMs: number) => void;
+  readonly #onServed: OnServed;
   #socket: ByteStream | null = null;
   #mayReconnect = true;
 
   /** `onServed` is called when a call has succeeded, before the client learns of that. */
-  constructor(address: string, onServed: (path: string, sentAtMs: number) => void) {
+  constructor(address: string, onServed: OnServed) {
     this.#onServed = onServed;
     this.#connection = new GrpcClient(address, {
       maxMessageBytes: Infinity,
@@ -69,7 +71,7 @@ export class SdkChannel implements Channel {
         onDrained: () => {},
         onCallEnded: ({ error }) => {
           const trailers = new grpc.Metadata();
-          if (error === null) this.#onServed(path, sentAtMs);
+          if (error === null) this.#onServed(path, sentAtMs, metadata);
           else if (error.reason !== "") trailers.set(REASON_TRAILER, error.reason);
           const status = {
             code: error?.status ?? STATUS.ok,

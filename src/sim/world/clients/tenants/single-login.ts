@@ -8,6 +8,7 @@ import type { DirectToServerClient } from "../direct-client.ts";
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import type { SimEndpoint } from "../etcd-call.ts";
 import { etcdRequest, ProtoFields } from "../etcd-messages.ts";
+import type { SimProgram } from "../program.ts";
 
 const LIFETIME_US = 1000 * TOKEN_LIFETIME_MS;
 const MAX_PAUSE_US = LIFETIME_US / 10;
@@ -16,7 +17,10 @@ const CERTAINLY_RENEWED_US = 0.7 * LIFETIME_US;
 const PROGRAMS_LOGGED_IN_US = 120_000;
 
 /** Runs while the cluster is promised to be healthy. Does nothing without authentication, or with inexact clocks. */
-export async function runSingleLoginUser(client: DirectToServerClient): Promise<void> {
+export async function runSingleLoginUser(
+  client: DirectToServerClient,
+  programs: readonly SimProgram[],
+): Promise<void> {
   const { random, timeline, checks, settings } = client.cluster;
   const { isEnabled, passwords } = checks.stateMachineChecker.model.currentState.authState;
   if (!isEnabled || settings.clockDrift > 0) return;
@@ -26,7 +30,7 @@ export async function runSingleLoginUser(client: DirectToServerClient): Promise<
     const answer = await client.call(login, {}, endpoint);
     return answer instanceof ProtoFields ? answer.byteStringField(2) : null;
   };
-  // A program that logged in at the same moment would get the same token, and keep it valid.
+  // A program that logs in at the same moment gets the same token, and keeps it valid. Most log in right away.
   await client.sleep(PROGRAMS_LOGGED_IN_US);
   const idleToken = await logIn();
   const idleSinceUs = timeline.nowUs;
@@ -50,7 +54,8 @@ export async function runSingleLoginUser(client: DirectToServerClient): Promise<
     if (verdict === "accepted") acceptedAtUs = sentAtUs;
     if (sentAtUs - idleSinceUs > LIFETIME_US + MAX_PAUSE_US && random.chance(0.3)) {
       const isAccepted = (await useToken(client, endpoint, idleToken)) === "accepted";
-      check("Rights", !isAccepted, () => `at ${endpoint.name}, an unused token does not expire`);
+      const isUsed = programs.some(({ usedTokens }) => usedTokens.has(idleToken));
+      check("Rights", !isAccepted || isUsed, () => `at ${endpoint.name}, an unused token does not expire`);
     }
   }
 }
