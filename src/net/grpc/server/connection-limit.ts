@@ -11,7 +11,8 @@ import { ProcessLocal } from "../../../base/process/process-local.ts";
 import { memoryShares } from "../../../base/process/memory-shares.ts";
 
 /**
- * The kind of caller, which matters on a connection that was accepted beyond the connection limit:
+ * The kind of caller. When memory is short, members and probes come before clients (call-memory.ts). On a connection that
+ * was accepted beyond the connection limit:
  * - "member": the call is served, and the connection is never evicted.
  * - "probe": the call is a health check, and is served.
  * - "client": the call is refused, unless a member has already called on this connection.
