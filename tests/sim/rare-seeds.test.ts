@@ -12,6 +12,7 @@ const SEEDS = {
   331249405: "a new frontend is asked for its health while it waits for a silent seed",
   512537457: "clients write as fast as a follower that is behind can store single entries",
   524086710: "the calls of a killed agent reach the source when the standby is full",
+  595683286: "an agent closes its connection to a member that is cut off, and watches at another",
   722215835: "a member that lags lists sizes with the newer users of its peers",
   775922947: "a rebuild reads many small log files over a slow network",
   898523073: "a restarted member learns of authentication while a transaction without keys waits",

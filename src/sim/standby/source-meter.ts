@@ -69,9 +69,9 @@ export class SourceTrafficChecker {
     const isNear =
       behind * MIN_WATCH_BYTES_PER_REVISION <= (this.backlogLimitBytesByAgent.get(process) ?? Infinity);
     check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
-    if (callerSocket.isClosed) return;
+    if (!callerSocket.canSend) return;
     const last = this.#lastWatchByProcess.get(process);
-    const isAlone = last === undefined || last.call.isOver || last.callerSocket.isClosed;
+    const isAlone = last === undefined || last.call.isOver || !last.callerSocket.canSend;
     check("Source is spared", isAlone, () => "a process has two watches");
     this.#lastWatchByProcess.set(process, arrived);
   }

@@ -75,6 +75,11 @@ export class SimSocket {
     return this.peer.localPort;
   }
 
+  /** False once the process has closed the socket or its sending side, also if the peer has not learned of that yet. */
+  get canSend(): boolean {
+    return !this.isClosed && !this.#hasSentEnd;
+  }
+
   /** Completes the handshake of this accepted socket with the `client`, whose SYN has arrived. */
   accept(client: SimSocket): void {
     this.peer = client;
@@ -89,7 +94,7 @@ export class SimSocket {
 
   /** Returns how many bytes the kernel has accepted, or -1 if the socket is closed. */
   write(bytes: Uint8Array, offset: number, byteLength: number): number {
-    if (this.isClosed || this.#hasSentEnd) return -1;
+    if (!this.canSend) return -1;
     const { random } = this.process.network.environment;
     const freeBytes = Math.max(0, this.bufferBytes - this.#unreadBytes);
     const accepted = Buffer.from(bytes.subarray(offset, offset + Math.min(byteLength, freeBytes)));
@@ -111,7 +116,7 @@ export class SimSocket {
   }
 
   shutdown(): void {
-    if (this.isClosed || this.#hasSentEnd) return;
+    if (!this.canSend) return;
     this.#hasSentEnd = true;
     this.#send("end");
     if (this.#hasReceivedEnd) this.#close();
