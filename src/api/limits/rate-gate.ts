@@ -20,6 +20,7 @@ import type { MethodDeclaration } from "../../net/declaration.ts";
 import { type Decoder, cachingRequestDecoder, keysOfRequest, nativeMethodCodec } from "../calls/request.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { METHODS } from "../../net/methods.ts";
+import type { AccessedKeys } from "../../net/requests/request-format.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { requestCostOf } from "./request-cost.ts";
@@ -156,7 +157,14 @@ class RateLimitedCall implements CallHandler {
   run(): void {
     const request = this.#heldRequest;
     if (request === null || this.#call.isOver) return this.onCancelled();
-    this.#reservation = this.#createReservation(request);
+    const { gate, rpc, decode } = this.#method;
+    const keys = keysOfRequest(rpc, decode, this.#call, request);
+    if (keys === null) return this.#passToHandler();
+    const reservation = this.#createReservation(keys, () =>
+      gate.dependencies.authorizer.mayAccessKeys(this.#call, keys),
+    );
+    if (reservation === "denied") this.#chargeIfServed(keys);
+    else this.#reservation = reservation;
     if (this.#reservation?.acquireOrEnqueue(() => this.#passToHandler()) === false)
       this.#waitForRateLimit(request, this.#reservation);
     else this.#passToHandler();
@@ -179,27 +187,41 @@ class RateLimitedCall implements CallHandler {
   }
 
   /**
-   * Returns a reservation with the call's cost under each rate limit. Returns null if no limit applies, or if the
-   * handler will reject the call anyway.
+   * Returns a reservation with the call's cost under each rate limit. Returns null if no limit applies, and "denied"
+   * if the handler will probably reject the call. A stranger must not be able to use up a rate.
    */
-  #createReservation(request: Buffer): RateReservation | null {
-    const [{ gate, rpc, decode }, call] = [this.#method, this.#call];
-    const { rateLimiter, authorizer, machine } = gate.dependencies;
-    const keys = keysOfRequest(rpc, decode, call, request);
-    if (keys === null) return null;
+  #createReservation(keys: AccessedKeys, isPermitted: () => boolean): RateReservation | "denied" | null {
+    const call = this.#call;
+    const { rateLimiter, authorizer, machine } = this.#method.gate.dependencies;
     const reservationWithin = (visible: readonly KeyRange[] | null): RateReservation | null =>
       rateLimiter.createReservation(requestCostOf(keys, machine.store, visible), () =>
         authorizer.userOf(call),
       );
     try {
+      if (!isPermitted()) return "denied";
       const reservation = reservationWithin(null);
-      if (reservation === null || !authorizer.mayAccessKeys(call, keys)) return null;
+      if (reservation === null) return null;
       if (!keys.omitsUnreadableKeys || keys.operation?.kind !== "range") return reservation;
       return reservationWithin(authorizer.historyVisibilityOf(call, keys.operation.range).readableRanges);
     } catch (error) {
-      if (error instanceof GrpcError) return null;
+      if (error instanceof GrpcError) return "denied";
       throw error;
     }
+  }
+
+  /** A call that seemed to be denied can still be served, if its token or a permission becomes valid meanwhile. */
+  #chargeIfServed(keys: AccessedKeys): void {
+    const call = this.#call;
+    const { onEnded, record } = call;
+    call.onEnded = (status) => {
+      const isServed = status === STATUS.ok && record.replyError === null;
+      const reservation = isServed ? this.#createReservation(keys, () => true) : null;
+      if (reservation !== null && reservation !== "denied") {
+        reservation.chargeServedCall(record.sentBytes);
+        record.onBytesSent = (bytes) => reservation.chargeResponseBytes(bytes);
+      }
+      onEnded?.(status);
+    };
   }
 
   #waitForRateLimit(request: Buffer, reservation: RateReservation): void {

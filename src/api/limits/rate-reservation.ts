@@ -28,6 +28,7 @@ export class RateReservation {
   #queuedCharge: QueuedCharge | null = null;
   #responseBytes = 0;
   #isFinished = false;
+  #mayWait = true;
 
   constructor(charges: RateLimitCharge[], parts: ReservationDependencies) {
     this.#chargesStillToApply = charges;
@@ -68,7 +69,7 @@ export class RateReservation {
           if (this.acquireOrEnqueue(onPassed)) onPassed();
         },
       };
-      if (!queue.wouldDelay(queuedCharge)) {
+      if (!this.#mayWait || !queue.wouldDelay(queuedCharge)) {
         queuedCharge.spentTokens = queue.chargeCall(queuedCharge);
         this.#appliedCharges.push(queuedCharge);
         continue;
@@ -84,6 +85,14 @@ export class RateReservation {
       return false;
     }
     return true;
+  }
+
+  /** Charges a call that has been served already. Later calls wait in its place. */
+  chargeServedCall(responseBytes: number): void {
+    this.#mayWait = false;
+    this.acquireOrEnqueue(() => {});
+    this.chargeResponseBytes(responseBytes);
+    this.finish();
   }
 
   /** Logs that the call is refused because its rate limit's queue is full. */

@@ -16,6 +16,7 @@ import { LimitViolationTracker } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { METHODS, RPC } from "../../../src/net/methods.ts";
+import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 import { longTest } from "../../long-test.ts";
 
 const PUT = "/etcdserverpb.KV/Put";
@@ -32,6 +33,7 @@ function putOf(key: string, valueBytes = 1): Buffer {
 async function gated() {
   const clock = new VirtualClock();
   const warnings: string[] = [];
+  const caller = { user: "" };
   const log = { ...createLogger("test"), warn: (text: string) => void warnings.push(text) };
   const rates = new MemberRateLimiter({
     memberId: 0,
@@ -47,12 +49,17 @@ async function gated() {
     authorizer: {
       mayAccessKeys: (_, { operation }) => operation?.kind !== "put" || !operation.key.includes("denied"),
       historyVisibilityOf: () => ({ readableRanges: null, showsClientAddresses: false }),
-      userOf: () => "",
+      userOf: () => caller.user,
     },
     clock,
   });
   const server = new RpcServer({ gate });
-  const method = createUnaryMethod((_, call) => call.reply(Buffer.from("served")), server.queue);
+  const method = createUnaryMethod((request, call) => {
+    if (request.includes("token")) caller.user = "ann";
+    if (request.includes("by status")) return call.fail(etcdError("permission denied"));
+    if (request.includes("by reply")) call.record.replyError = "PERMISSION_DENIED";
+    call.reply(Buffer.from("served"));
+  }, server.queue);
   server.addMethods(METHODS.keys().map((path) => [path, method]));
   const connection = createMemorySocketPair({});
   server.serve(connection.server);
@@ -101,9 +108,35 @@ test.each([
   [RPC.Election.Campaign.path, encodeMessage([[1, "/a/denied"]])],
   [RPC.Lock.Lock.path, encodeMessage([[1, "/a/denied"]])],
   [RPC.Election.Proclaim.path, encodeMessage([[1, encodeMessage([[2, "/a/denied/1"]])]])],
-])("Q3: a denied %s reaches its handler without using the rate", async (path, request) => {
+])("Q3: a denied %s reaches its handler without waiting for the rate", async (path, request) => {
   using port = await gated();
   expect(await port.send(path, request)).toBe("served");
+});
+
+test.each([
+  ["are charged if they are served after all", "/a/denied at first", 11_000],
+  ["cost nothing if their status is an error", "/a/denied by status", 1000],
+  ["cost nothing if their reply is an error", "/a/denied by reply", 1000],
+])("Q3: ten writes that seem to be denied %s", async (_, key, nextWaitsMs) => {
+  using port = await gated();
+  await Promise.all(Array.from({ length: 10 }, () => port.send(PUT, putOf(key))));
+  const next = port.send(PUT, putOf("/a/k"));
+  await port.untilWaiting(1);
+  await port.clock.advance(nextWaitsMs - 500);
+  expect(port.gate.waitingCalls.size).toBe(1);
+  await port.clock.advance(500);
+  expect(port.gate.waitingCalls.size).toBe(0);
+  expect(await next).toBe("served");
+});
+
+test("Q3: a write whose token becomes valid on its way is charged to its user", async () => {
+  using port = await gated();
+  port.rates.setLimits([{ scope: "user", name: "ann", writesPerSecond: 1, isDryRun: false }]);
+  expect(await port.send(PUT, putOf("/b/denied for its token"))).toBe("served");
+  const next = port.send(PUT, putOf("/b/k"));
+  expect(await Promise.race([next, port.untilWaiting(1).then(() => "waits")])).toBe("waits");
+  await port.clock.advance(1000);
+  expect(await next).toBe("served");
 });
 
 longTest(
