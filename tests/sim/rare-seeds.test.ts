@@ -36,6 +36,7 @@ const SEEDS = {
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   2743845524: "a member with a tiny memory budget has more keys than one answer may hold",
   3111320252: "a disk cuts the only log record of a write just after its value",
+  3170555166: "a firewall forgets a connection that was opened while its member was paused",
   3186979702: "a client revokes a lease just as the standby takes over",
   3194255293: "a client gives up just as the time for agreement ends",
   3377790355: "a login arrives just as an equal one is cancelled",

@@ -17,7 +17,7 @@ import { msUntilNextPoll, type Clock } from "../../base/clock.ts";
 import type { DialSuccess, PeerDialFailure, ClusterAndMemberId } from "./outcome.ts";
 
 const LIVENESS_CHECK_INTERVAL_MS = 250;
-/** Bounds of the PING timeout, which is twice the round-trip time measured when connecting. */
+/** Bounds of the PING timeout, which is twice the shortest round trip of the connection. */
 const MIN_PING_TIMEOUT_MS = 120;
 const MAX_PING_TIMEOUT_MS = 1000;
 /** The minimum silence before a connection counts as dead. It allows for one TCP retransmission, which takes 200 ms. */
@@ -35,6 +35,9 @@ interface MonitoredConnection extends DialSuccess {
   readonly reconnect: () => void;
   /** When the last PING was sent. Any bytes received later count as its answer. */
   lastPingAtMs: number;
+  shortestRoundTripMs: number;
+  /** Infinity while a measurement waits for its answer. */
+  measureRoundTripAtMs: number;
 }
 
 export class Peer {
@@ -109,6 +112,8 @@ export class Peer {
       reconnect: replace,
       connectedAtMs: this.#clock.nowMs(),
       lastPingAtMs: -Infinity,
+      shortestRoundTripMs: dialed.roundTripMs,
+      measureRoundTripAtMs: this.#clock.nowMs() + IDLE_PING_INTERVAL_MS,
     };
     this.lastDialFailure = null;
     this.#connections.add(watched);
@@ -140,16 +145,28 @@ export class Peer {
       (isServerSilentSinceLastCallBegan ? pingTimeoutMsOf(watched) : IDLE_PING_INTERVAL_MS)
     )
       pingUnlessAwaitingReply(watched, nowMs);
+    if (pingTimeoutMsOf(watched) > MIN_PING_TIMEOUT_MS && nowMs >= watched.measureRoundTripAtMs)
+      this.#measureRoundTrip(watched, nowMs);
     if (watched.processId === null && nowMs - watched.connectedAtMs >= REDIAL_UNIDENTIFIED_PEER_AFTER_MS)
       watched.reconnect();
+  }
+
+  /** A long round trip may only mean that the member was paused or starting. That must not delay all later checks. */
+  #measureRoundTrip(watched: MonitoredConnection, sentAtMs: number): void {
+    watched.measureRoundTripAtMs = Infinity;
+    watched.connection.ping(() => {
+      const nowMs = this.#clock.nowMs();
+      watched.shortestRoundTripMs = Math.min(watched.shortestRoundTripMs, nowMs - sentAtMs);
+      watched.measureRoundTripAtMs = nowMs + IDLE_PING_INTERVAL_MS;
+    });
   }
 
   #checkUnansweredPing(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
     const timeoutMs = pingTimeoutMsOf(watched);
     if (nowMs - pingedAtMs < timeoutMs || watched.connection.hasLargeRequestInFlight) return;
     const newerConnection = this.#connections.values().find(({ beganAtMs }) => beganAtMs >= pingedAtMs);
+    for (const other of this.#connections) pingUnlessAwaitingReply(other, nowMs);
     if (newerConnection === undefined) {
-      for (const other of this.#connections) pingUnlessAwaitingReply(other, nowMs);
       watched.reconnect();
     } else if (
       nowMs - pingedAtMs >= MIN_SILENCE_BEFORE_CLOSE_MS &&
@@ -174,8 +191,8 @@ function isVerifiedConnectionToIp(
   return ip === wanted && processId !== null && !connection.isClosed;
 }
 
-function pingTimeoutMsOf({ roundTripMs }: MonitoredConnection): number {
-  return Math.min(Math.max(2 * roundTripMs, MIN_PING_TIMEOUT_MS), MAX_PING_TIMEOUT_MS);
+function pingTimeoutMsOf({ shortestRoundTripMs }: MonitoredConnection): number {
+  return Math.min(Math.max(2 * shortestRoundTripMs, MIN_PING_TIMEOUT_MS), MAX_PING_TIMEOUT_MS);
 }
 
 function pingUnlessAwaitingReply(watched: MonitoredConnection, nowMs: number): void {

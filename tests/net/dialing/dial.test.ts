@@ -1,4 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
+import { pause } from "../../../src/base/clock.ts";
 import { MemberRpcClients } from "../../../src/leader-proxy/server-clients.ts";
 import * as dialing from "../../../src/net/dialing/network.ts";
 import { openPlaintextSocket } from "../../../src/net/grpc/client/client-socket.ts";
@@ -93,6 +94,29 @@ test("N3: a forgotten connection ends within a second, and the others before the
   peers.network.blackholeConnections("m1");
   await peers.pass(3000);
   expect(await call(2)).toBe("m1");
+});
+
+test("N3: a forgotten connection ends within a second, also if the member was slow when it was opened", async () => {
+  const { peers, call } = named("m1");
+  let delayMs = 450;
+  peers.answers.Status = (_, host) => pause(peers.clock, delayMs).then(() => peers.statuses[host]);
+  expect(await call(1000)).toBe("m1");
+  delayMs = 0;
+  for (let turn = 0; turn < 30; turn++) await Promise.all([call(2), peers.pass(100)]);
+  peers.network.blackholeConnections("m1");
+  expect(await call(1000)).toEndWith("the connection has gone silent");
+});
+
+test("N3: an idle connection is probed with a silent one, also if a new connection exists already", async () => {
+  const { peers, clientOf, call } = named("m1");
+  const idle = clientOf(1);
+  await call(10);
+  await call(10, idle);
+  peers.network.blackholeConnections("m1");
+  expect(await call(300)).toBe("pending");
+  expect(await call(10, clientOf(1))).toBe("m1");
+  await peers.pass(1200);
+  expect(await call(2, idle)).toBe("m1");
 });
 
 test("N3: a slow call keeps its connection, but not after another process of the member has answered", async () => {

@@ -52,8 +52,8 @@ export interface ClientConnection {
     timeoutMs: number,
     done: UnaryCallback,
   ): boolean;
-  /** Sends a PING to check that the connection is alive. */
-  ping(): void;
+  /** Sends a PING to check that the connection is alive. `onAnswer` is not called if the connection ends first. */
+  ping(onAnswer?: () => void): void;
   /** Refuses new calls, and closes when those in flight have ended. */
   drain(): void;
   /** Closes the connection, and fails its in-flight calls. The server may already have processed those calls. */

@@ -137,8 +137,8 @@ export class SocketConnection implements ClientConnection {
   }
 
   /** Sends two PINGs, because RaftKV delays its acknowledgement of a PING unless another one follows (outbox.ts). */
-  ping(): void {
-    this.#connection.outbox.ping();
+  ping(onAnswer?: () => void): void {
+    this.#connection.outbox.ping(onAnswer);
     this.#connection.outbox.ping();
   }
 
