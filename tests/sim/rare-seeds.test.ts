@@ -21,6 +21,7 @@ const SEEDS = {
   901385756: "a misdirected write would give a log file the header of a former cluster",
   910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
   1125607285: "the only voter takes 7 s to open 250 log files, before its disk becomes slow",
+  1310689274: "a test restore runs between the loss of a log object and the next listing",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1345729196: "followers keep needing snapshots, because the leader cannot read its log",
   1396814577: "clients hold all memory of a member that was cut off, and the leader must connect anew",

@@ -443,7 +443,8 @@ export class ClusterBackupTask {
 
   async #reportProgressToMembers(): Promise<void> {
     const { agentId, archiveName, uploadIntervalMs, clock } = this.#dependencies;
-    const { lastPassedAtMs } = this.#restoreTester;
+    // A test restore ends where the log breaks off. Only a listing shows that later objects are lost.
+    const provenAtMs = Math.min(this.#restoreTester.lastPassedAtMs ?? -Infinity, this.#lastListingAtMs);
     const report = {
       clusterId: this.#historyName.clusterId,
       agentId,
@@ -455,7 +456,7 @@ export class ClusterBackupTask {
       fault: [this.#archiveProblemText ?? [], this.#spaceGuard.problemText ?? []].flat().join(", and "),
       ...this.#folderMonitor.warningsAboutOtherHistories,
       ...this.#gapTracker.progressReportFields(this.#logReader.memberWallClockAtCatchUpMs),
-      ...(lastPassedAtMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - lastPassedAtMs) }),
+      ...(provenAtMs > -Infinity && { proofAgeMs: Math.ceil(clock.nowMs() - provenAtMs) }),
     };
     const { source, lastReadAtMs } = this.#logReader;
     if (source === null) return;

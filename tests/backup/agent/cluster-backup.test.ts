@@ -30,6 +30,18 @@ test("K7: an agent stores a base, its hash and the log, proves them once, and re
   expect(backup.refreshes).toBe(3);
 });
 
+test("K7: a proof is no newer than the last listing, because only a listing shows that log objects are lost", async () => {
+  const { backup, store } = await runningBackup({
+    listingIntervalMs: 30_000,
+    testRestoreIntervalMs: 5000,
+  });
+  await backup.write("6");
+  store.lose(/log\/0*4-/);
+  await backup.pass(8000);
+  expect(backup.proofs).toHaveLength(2);
+  expect((backup.report as { proofAgeMs: number }).proofAgeMs).toBeGreaterThan(8000);
+});
+
 test("K7: without a base an agent is unsure for three seconds, and then names the cause", async () => {
   const backup = new ScriptedBackup();
   backup.member.fail("TakeBase");
