@@ -24,6 +24,7 @@ import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
+import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
 import { revisionInResponseHeader } from "../header.ts";
 import { checkHasLeaderIfRequired, rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
@@ -122,8 +123,11 @@ export async function joinLockQueueAndWaitUntilFirst(
   const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
   const key = lockOrElectionKeyForLease(name, lease);
   if (waiting.call.header(LEAVES_QUEUE_HEADER) !== null) return leaveQueue(context, caller, name, key);
+  // A member that catches up from a snapshot can lose the answer. Failing would leave the key, and joining twice is safe.
   const join = (): Promise<Buffer> =>
-    commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
+    commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease)).catch((error: unknown) =>
+      error === ANSWER_LOST_ERROR ? join() : Promise.reject(error),
+    );
   const hasLeaseEnded = (): boolean => !context.machine.store.leases.has(lease);
   for (let enqueued: Buffer | null = await join(); enqueued !== null;) {
     reportAcceptanceToFrontend(waiting.call);

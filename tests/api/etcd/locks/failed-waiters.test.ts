@@ -1,5 +1,7 @@
 /** A waiter whose call fails must leave the queue. Its key would otherwise hold the lock until its lease ends. */
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import { StoreAccess } from "../../../../src/api/etcd/store-access.ts";
+import { ANSWER_LOST_ERROR } from "../../../../src/net/wire/etcd-errors.ts";
 import { failure } from "../../../conformance/any-etcd/etcd-api.ts";
 import { leaderFirst, SimEtcdApi, startFrontend, withCluster } from "../../../frontend/simulated-cluster.ts";
 import { holdLock, queueAt, WAITER } from "./held-lock.ts";
@@ -16,6 +18,23 @@ test.each(["leader", "follower"])("a %s that stops removes the keys of its waite
     expect(await failure(waiting.next())).toBe("14 etcdserver: server stopped");
   }),
 );
+
+test("a waiter goes on waiting if its member has lost the answer to its joining", () =>
+  withCluster(async (site) => {
+    const client = await holdLock(site.machines[0]);
+    const { write } = StoreAccess.prototype;
+    using _ = spyOn(StoreAccess.prototype, "write").mockImplementationOnce(async function (
+      this: StoreAccess,
+      ...args
+    ) {
+      await write.apply(this, args);
+      throw ANSWER_LOST_ERROR;
+    });
+    const granted = client.call("Lock/Lock", WAITER).then(({ key }) => key.toString(), String);
+    await site.sleep(100);
+    await client.call("Lease/LeaseRevoke", { ID: 1 });
+    expect(await granted).toBe("lock/2");
+  }));
 
 test("a frontend that stops cancels the calls of its waiters", () =>
   withCluster(async (site) => {
