@@ -6,7 +6,7 @@ import type { Authenticator } from "../auth/identity.ts";
 import { selfCommand } from "../base/process/self-command.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
-import { findCluster, seedAddresses, type SeedServer } from "./seed-search.ts";
+import { askSeedsWhileLeaderIsMissing, findCluster, seedAddresses, type SeedServer } from "./seed-search.ts";
 import type { Config } from "../base/config/config.ts";
 import { listenHosts } from "../base/config/peers.ts";
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
@@ -194,6 +194,8 @@ export async function startFrontendWithoutSupervisor(options: RoutingFrontendOpt
     if (cluster === null || stop.signal.aborted) return;
     logger.info("cluster found", { ...cluster });
     current.set(cluster);
+    if (current.connection !== null)
+      void askSeedsWhileLeaderIsMissing(authenticator.dialer, seeds, current.connection);
   };
   const searching = search();
   return {

@@ -8,6 +8,7 @@ import { askStatus } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import { keepStatusesOfIntendedCluster } from "../net/target-cluster.ts";
 import type { AddressOverrides, Cluster } from "../leader-proxy/cluster.ts";
+import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 
 /** An address at which to look for a server of the cluster. */
 export interface SeedServer {
@@ -20,6 +21,7 @@ export interface SeedServer {
 const STATUS_TIMEOUT_MS = 1000;
 /** The pause between two rounds of polling the seeds. */
 const SEED_POLL_INTERVAL_MS = 100;
+const LOST_LEADER_POLL_INTERVAL_MS = 1000;
 
 /** Returns the addresses of the seeds that have a server id. These addresses override the ones in the cluster's configuration. */
 export function seedAddresses(seeds: readonly SeedServer[]): AddressOverrides {
@@ -45,6 +47,26 @@ export async function findCluster(
     await Bun.sleep(SEED_POLL_INTERVAL_MS);
   }
   return null;
+}
+
+/**
+ * Asks the seeds again whenever no leader answers, until the connection is closed. All known members may have been
+ * replaced while this process could not reach them, and then only a seed leads to the new ones.
+ */
+export async function askSeedsWhileLeaderIsMissing(
+  dialer: Dialer,
+  seeds: readonly SeedServer[],
+  connection: ClusterConnection,
+): Promise<void> {
+  const ask = async (seed: SeedServer): Promise<void> => {
+    const status = await fetchStatusOfSeedServer(dialer, seed, STATUS_TIMEOUT_MS);
+    if (!(status instanceof RaftKvError)) connection.learnFromStatus(status);
+  };
+  for (;;) {
+    await Bun.sleep(LOST_LEADER_POLL_INTERVAL_MS);
+    if (connection.closed) return;
+    if (!connection.hasAnsweringLeader) await Promise.all(seeds.map(ask));
+  }
 }
 
 /**

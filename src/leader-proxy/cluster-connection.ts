@@ -191,6 +191,16 @@ export class ClusterConnection {
     return answer;
   }
 
+  /** Whether a leader is known, and has answered the last `pollMemberStatuses`. */
+  get hasAnsweringLeader(): boolean {
+    return this.#leader !== null && !this.unreachableSinceMsByMember.has(this.#leader.id);
+  }
+
+  /** Learns from the status of any server of this cluster, also of one that is not a known member. */
+  learnFromStatus(status: ServerStatus): void {
+    if (status.clusterId === this.cluster.clusterId) this.#updateFromStatus(status.id, status);
+  }
+
   /** Asks all members for their status. */
   async fetchAllStatuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
     // Also poll the alternative addresses that followers have reported, because a member may have moved there.

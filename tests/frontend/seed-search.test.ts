@@ -3,8 +3,11 @@ import { expect, test } from "bun:test";
 import { backupRelayService } from "../../src/api/backup/backup-relay.ts";
 import { journalService } from "../../src/api/journal/journal-service.ts";
 import type { CallContext } from "../../src/api/rpc-server.ts";
+import { defaultConfig } from "../../src/base/config/config.ts";
+import { startFrontendWithoutSupervisor } from "../../src/frontend/frontend.ts";
 import { findCluster } from "../../src/frontend/seed-search.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { ScriptedPeers, voters } from "../server/lifecycle/steps/scripted-peers.ts";
 
@@ -37,6 +40,25 @@ test("P10: the search does not take the leader of another cluster for answering 
   const peers = new ScriptedPeers();
   peers.set(1, { clusterId: "other" });
   expect(await peers.outcomeOf(search(peers), SLOW_MS + 50)).toMatchObject({ clusterId: "c" });
+});
+
+test.each([
+  ["finds its cluster again at the seeds", "c", [0, 1, 2]],
+  ["does not go over to another cluster at the seeds", "other", [4, 5]],
+])("a frontend whose members have all been replaced %s", async (_, clusterId, memberIds) => {
+  const peers = new ScriptedPeers();
+  const { authenticator } = peers.server;
+  peers.setBoth({ role: "follower", members: voters(4, 5) });
+  const config = { ...defaultConfig(), baseAddress: "0.0.0.0" };
+  const options = { config, tls: null, authenticator, seeds: SEEDS, fs: peers.disk.mount(), version: "" };
+  const frontend = await startFrontendWithoutSupervisor(options);
+  await peers.pass(500);
+  peers.set(1, { clusterId, role: "leader", members: voters(0, 1, 2) });
+  await peers.pass(1000);
+  const client = new RpcClient("FrontEnd", `m0:${config.frontEnd.port}`, authenticator.dialer);
+  const status = client.call("Status", {}, 2000).then(({ members }) => members.map(({ id }) => id));
+  expect(await peers.outcomeOf(status, 2000)).toEqual(memberIds);
+  await peers.outcomeOf(frontend.stop());
 });
 
 const CALLS = {
