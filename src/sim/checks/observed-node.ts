@@ -3,6 +3,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
+import type { AppendEntries } from "../../engine/raft/message.ts";
 import type { Engine } from "../../server/engine.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { InvariantCheckers } from "./checks.ts";
@@ -108,10 +109,18 @@ export class NodeObserver implements ServerViewForTimeoutChecks {
     return count;
   }
 
+  /** Leaves out entries that are stored, if their acknowledgement may wait for applying (engine/node/apply-backlog.ts). */
   countPendingAppendsAndVotes(untilUs: number): number {
+    const { commitIndex, durableIndex } = this.#node.status();
+    const mayBeHeld = ({ prevLogIndex, entries }: AppendEntries): boolean =>
+      this.#node.appliedIndex < commitIndex &&
+      entries.length > 0 &&
+      prevLogIndex + entries.length <= durableIndex;
     let count = 0;
-    for (const [{ kind }, sinceUs] of this.#arrivalUsByRequest) {
-      if (sinceUs < untilUs && (kind === "appendEntries" || kind === "requestVote")) count += 1;
+    for (const [request, sinceUs] of this.#arrivalUsByRequest) {
+      const needsWrite =
+        request.kind === "requestVote" || (request.kind === "appendEntries" && !mayBeHeld(request));
+      if (sinceUs < untilUs && needsWrite) count += 1;
     }
     return count;
   }
