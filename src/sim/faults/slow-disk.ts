@@ -11,12 +11,12 @@ import { rangeOperationWithDefaults } from "../../net/requests/request-format.ts
 
 /**
  * The latency of one disk read. It must be low enough that a correct leader still sends its heartbeats in time. A
- * heartbeat can be delayed by about 30 reads: those that range requests and background work make in a few event
- * loop turns.
+ * follower's earliest timeout comes 50 ms after a heartbeat is due. The heartbeat can take seven turns of the event
+ * loop to reach its socket, two of them in the simulated transport, and a turn has three reads.
  */
-const DISK_READ_LATENCY_US = 3000;
+const DISK_READ_LATENCY_US = 2000;
 /** How many times the transaction reads all keys, so that it lasts several election timeouts. */
-const RANGE_READS_PER_TXN = 12;
+const RANGE_READS_PER_TXN = 18;
 /**
  * The size of a segment's write buffers. No two values fit into one, so each value leaves memory at once, and needs its
  * own disk read.
