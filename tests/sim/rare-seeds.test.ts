@@ -26,6 +26,7 @@ const SEEDS = {
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1345729196: "followers keep needing snapshots, because the leader cannot read its log",
   1396814577: "clients hold all memory of a member that was cut off, and the leader must connect anew",
+  1734245561: "a time is looked up just before the first revision that has no time of 1970",
   1739416570: "an agent's report is delayed for seconds, and then its archive is emptied",
   1901120917: "all revisions have times of 1970, and a member with a right clock looks one up",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",

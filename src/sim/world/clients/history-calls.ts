@@ -165,18 +165,21 @@ async function checkRevisionTimeLookup(client: DirectToServerClient): Promise<vo
     // A member whose clock is far behind the newest revision cannot tell whether all clocks have jumped back (rule H7).
     const isClockBehind =
       (found.clockMs ?? Infinity) + CLOCK_SKEW_TOLERANCE_MS < stampChecker.revisionTimeMs(point.revision);
-    // A member with a right clock knows that a time of 1970 comes from a clock that was reset.
+    if ("timeMs" in query) while (stampChecker.revisionTimeMs(at) > timeMs) at -= 1;
+    // A member with a right clock knows that a time of 1970 comes from a clock that was reset. That revision may really
+    // have been written after the queried time.
+    const stampMs = stampChecker.revisionTimeMs(at) || timeMs;
     const isFromResetClock =
-      "timeMs" in query && timeMs < YEAR_2001_MS && (found.clockMs ?? 0) >= YEAR_2001_MS;
+      "timeMs" in query && stampMs < YEAR_2001_MS && (found.clockMs ?? 0) >= YEAR_2001_MS;
     if ((isClockBehind || isFromResetClock) && found.outcome === "ambiguous") return true;
     if ("timeMs" in query && stampChecker.hasClockSteppedBack) {
       // After clocks have jumped back, a lookup by time may fail. If it returns revision R, the requested time must lie
       // between the timestamps of R and R + 1.
       if (found.outcome !== "found") return true;
-      const isLast = found.revision === at || stampChecker.revisionTimeMs(found.revision + 1) > timeMs;
+      const isLast =
+        found.revision === point.revision || stampChecker.revisionTimeMs(found.revision + 1) > timeMs;
       return isLast && found.timeMs <= timeMs;
     }
-    if ("timeMs" in query) while (stampChecker.revisionTimeMs(at) > timeMs) at -= 1;
     if (at > point.revision) return found.outcome === "future" && found.revision === point.revision;
     if (at < point.compactedRevision)
       return found.outcome === "compacted" && found.revision === point.compactedRevision;
