@@ -6,6 +6,7 @@ import { TOKEN_RENEWAL_HEADER, tokenOf, type CallWithCallerInfo } from "../auth/
 import { tokenLifetimeMsOfProof } from "../auth/tokens.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import { RaftKvError } from "../base/errors.ts";
+import type { Term } from "../engine/raft/entry.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { headerValue } from "../net/grpc/http2/request-head.ts";
 import { createLogger } from "../base/observability/logger.ts";
@@ -17,10 +18,17 @@ const ASK_TIMEOUT_MS = 1000;
 const ASK_AGAIN_WITHOUT_PROOF_MS = 60_000;
 const PROOFS_PER_LIFETIME = 10;
 
+interface Renewal {
+  proof: string | null;
+  askAgainAt: Deadline;
+  /** The term of the leader that was last asked, until it has answered. Another leader is asked without a pause. */
+  unansweredTerm: Term | null;
+}
+
 export class TokenRenewals {
   readonly #current: CurrentCluster;
   /** The keys are hashes of tokens, whose size clients decide. */
-  readonly #renewals = new Map<number | bigint, { proof: string | null; askAgainAt: Deadline }>();
+  readonly #renewals = new Map<number | bigint, Renewal>();
   #hasLoggedLimit = false;
 
   constructor(current: CurrentCluster) {
@@ -36,12 +44,15 @@ export class TokenRenewals {
     const token = tokenOf(call);
     if (token === null) return null;
     const key = Bun.hash(token);
-    const renewal = this.#renewals.get(key) ?? { proof: null, askAgainAt: 0 };
-    if (remainingMs(renewal.askAgainAt) > 0) return renewal.proof;
+    const renewal = this.#renewals.get(key) ?? { proof: null, askAgainAt: 0, unansweredTerm: null };
     const { connection, authenticator } = this.#current;
+    const term = connection?.leader?.term ?? null;
+    const hasAskedFormerLeader = renewal.unansweredTerm !== null && renewal.unansweredTerm !== term;
+    if (remainingMs(renewal.askAgainAt) > 0 && !hasAskedFormerLeader) return renewal.proof;
     const leader = connection?.clientForMember(connection.leader?.id ?? -1);
     if (!leader) return renewal.proof;
     renewal.askAgainAt = deadlineIn(ASK_TIMEOUT_MS);
+    renewal.unansweredTerm = term;
     this.#renewals.delete(key);
     this.#renewals.set(key, renewal);
     if (this.#renewals.size > MAX_TOKENS) this.#forgetOldestToken();
@@ -53,6 +64,7 @@ export class TokenRenewals {
       (answer) => {
         renewal.proof = proof ?? renewal.proof;
         if (answer instanceof RaftKvError) return;
+        renewal.unansweredTerm = null;
         renewal.askAgainAt = deadlineIn(
           proof === null ? ASK_AGAIN_WITHOUT_PROOF_MS : tokenLifetimeMsOfProof(proof) / PROOFS_PER_LIFETIME,
         );

@@ -54,6 +54,20 @@ describe("at a frontend", () => {
       }),
   );
 
+  test("a busy client outlives two leaders in a row", () =>
+    withCluster(async (site) => {
+      const client = new SimEtcdApi(await startFrontend(site), { token: await logIn(site) });
+      for (let uses = 0; uses < 2; uses++) await client.call("KV/Put", KEY);
+      await site.sleep(TOKEN_LIFETIME_MS - 1000);
+      const [first] = await leaderFirst(site);
+      first.kill();
+      for (let uses = 0; uses < 2; uses++) await client.call("KV/Put", KEY);
+      first.start();
+      await site.sleep(100);
+      await killLeader(site);
+      expect((await client.call("KV/Range", KEY)).count).toBe("1");
+    }));
+
   test("a client that only renews its lease outlives the leader", () =>
     withCluster(async (site) => {
       const client = new SimEtcdApi(await startFrontend(site), { token: await logIn(site) });
