@@ -21,6 +21,7 @@ const SEEDS = {
   901385516: "the volume of a member is mounted while the member creates new files for a rejoin",
   901385756: "a misdirected write would give a log file the header of a former cluster",
   910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
+  960896476: "a clone takes over, while the emptied original creates a cluster at the listed address",
   1008792017: "a member catches up from a snapshot that contains the key of its waiter",
   1125607285: "the only voter takes 7 s to open 250 log files, before its disk becomes slow",
   1310689274: "a test restore runs between the loss of a log object and the next listing",

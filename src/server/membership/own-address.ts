@@ -2,6 +2,7 @@
  * Checks that the address which the cluster lists for this member leads to this process. If two processes run as the
  * same member, the one at the listed address continues, and the other stops (rule P19).
  */
+import { tellProcessItBelongsToCluster } from "../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
@@ -51,12 +52,13 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
     !stop.aborted;
     await pause(clock, confirmed === null ? ADDRESS_CHECK_INTERVAL_MS : 10 * ADDRESS_CHECK_INTERVAL_MS)
   ) {
-    const { id, configuration } = node.status();
+    const { id, configuration, leaderId } = node.status();
     const self = findMemberById(configuration, id);
     // Skip a cluster of one. There, a second process with this member's id would disturb no other member.
     if (self === null || configuration.length === 1 || addresses.addressToDial(self) === confirmed) continue;
     const address = addresses.addressToDial(self);
-    const found = await statusAt(member, self);
+    const answer = await anyStatusAt(member, self);
+    const found = answer?.clusterId === clusterId ? answer : null;
     confirmed = found?.processId === processId ? address : null;
     if (confirmed !== null || stop.aborted) continue;
     if (found?.id === id) {
@@ -69,6 +71,9 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
       ).catch(nullIfRaftKvError);
       throw new DuplicateMemberError(id, address);
     }
+    // The peers have found this member elsewhere, so they no longer call the cluster that has appeared at its address.
+    if (found === null && answer?.clusterId && leaderId !== null)
+      await tellProcessItBelongsToCluster(member, clusterId, configuration, self);
     const owner = await ownerOfAddress(
       member,
       self,
@@ -121,10 +126,16 @@ function reportSwappedAddresses(
  * Resolves to the status of the server at `member`'s address, or to null if it does not respond or belongs to another
  * cluster.
  */
-async function statusAt(
-  { addresses, authenticator, clusterId }: AddressCheckContext,
+async function statusAt(context: AddressCheckContext, member: Member): Promise<ServerStatus | null> {
+  const status = await anyStatusAt(context, member);
+  return status?.clusterId === context.clusterId ? status : null;
+}
+
+/** Resolves to the status of whichever server answers at the member's address, also of another cluster. */
+async function anyStatusAt(
+  { addresses, authenticator }: AddressCheckContext,
   member: Member,
 ): Promise<ServerStatus | null> {
   const status = await askStatus(authenticator.dialer, addresses.addressToDial(member), RPC_TIMEOUT_MS);
-  return status instanceof RaftKvError || status.clusterId !== clusterId ? null : status;
+  return status instanceof RaftKvError ? null : status;
 }

@@ -158,6 +158,19 @@ test("N2: a member that finds itself at the name of another one warns once, and 
   expect(peers.linesWith("DNS may be out of date")).toHaveLength(1);
 });
 
+test.each([
+  ["another cluster", "other", 1, true],
+  ["another cluster, while this one has no leader", "other", null, false],
+  ["a process without files", "", 1, false],
+])("N2: a member that has moved finds %s at its address", async (_, clusterId, leaderId, isTold) => {
+  const { peers, records } = named("m1");
+  records.set("m0", ["m4"]);
+  peers.set(4, { id: 0, clusterId });
+  peers.own.leaderId = leaderId;
+  expect(await peers.outcomeOf(watchOwnAddress(peers.running, peers.stop), 400)).toBe("pending");
+  expect(peers.requestsOf("Claim")).toMatchObject(isTold ? [{ host: 4, clusterId: "c", id: 0 }] : []);
+});
+
 test("N1: an unsteady name server is logged once, and so is its recovery, also without a new connection", async () => {
   const { peers, faults, clientOf, call } = named("m1");
   void new PeerConnectionMonitor(peers.running, peers.node, "c").run(peers.stop);
