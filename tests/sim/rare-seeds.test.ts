@@ -52,6 +52,7 @@ const SEEDS = {
   3611047763: "a frontend renews an expired token at a member, while calls with it wait there",
   3685146521: "a program logs in within the same millisecond as the user whose token stays unused",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
+  4123428568: "a member with a tiny memory budget has far more keys than the clients expect",
   4171510380: "one of five copies takes 14 s to read, and the others wait for it",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",
 };

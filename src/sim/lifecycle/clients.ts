@@ -8,6 +8,7 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
 import { hasRoomForLargeAnswers } from "../checks/memory-waits.ts";
 import { check } from "../checks/violation.ts";
+import type { KeyValue } from "../model/key-history.ts";
 import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 import { valueForWriteId } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
@@ -62,8 +63,7 @@ export class WorkloadClients {
         // Overwrite one key repeatedly, to trigger garbage collection of value segments.
         if (this.shouldWrite)
           void site.callEtcdApi(machine, etcdRequest("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
-      } else if (write !== undefined)
-        this.#readAndVerify(machine, [write], keyOfWrite(write), "").catch(fail);
+      } else if (write !== undefined) this.#readAndVerify(machine, write).catch(fail);
       const waiting = site.machines.find(
         ({ isServing, address }) => !isServing && site.network.ports.has(address),
       );
@@ -95,9 +95,7 @@ export class WorkloadClients {
     if (lost.size === 0) return this.#verifyByRanges(machine, acknowledgedWriteIds);
     const writes = acknowledgedWriteIds.filter((write) => !lost.has(write));
     while (writes.length > 0) {
-      const reads = writes
-        .splice(0, MAX_READS_AT_ONCE)
-        .map((write) => this.#readAndVerify(machine, [write], keyOfWrite(write), ""));
+      const reads = writes.splice(0, MAX_READS_AT_ONCE).map((write) => this.#readAndVerify(machine, write));
       if (!(await Promise.all(reads)).every(Boolean)) return false;
     }
     return true;
@@ -112,42 +110,41 @@ export class WorkloadClients {
     );
   }
 
+  /** The member cuts the pages, because it may have far more keys than `writes`, such as those that a recovery has spared. */
   async #verifyByRanges(machine: SimMachine, writes: readonly number[]): Promise<boolean> {
-    const maxKeys = hasRoomForLargeAnswers(this.#site.environment.settings)
-      ? Infinity
-      : MAX_KEYS_PER_SMALL_RANGE;
-    const left = writes.toSorted((a, b) => (keyOfWrite(a) < keyOfWrite(b) ? -1 : 1));
-    let from = "key";
-    do {
-      const page = left.splice(0, maxKeys);
-      const end = left[0] === undefined ? "kez" : keyOfWrite(left[0]);
-      if (!(await this.#readAndVerify(machine, page, from, end))) return false;
-      from = end;
-    } while (left.length > 0);
+    const expected = [...writes];
+    const limit = hasRoomForLargeAnswers(this.#site.environment.settings) ? 0 : MAX_KEYS_PER_SMALL_RANGE;
+    const pairs: KeyValue[] = [];
+    for (let from = "key"; ; from = `${pairs.at(-1)?.key}\0`) {
+      const page = await this.#readRange(machine, from, "kez", limit);
+      if (page === null) return false;
+      pairs.push(...page);
+      if (limit === 0 || page.length < limit) break;
+    }
+    checkHasWrites(machine, pairs, expected);
     return true;
   }
 
-  async #readAndVerify(
+  async #readAndVerify(machine: SimMachine, write: number): Promise<boolean> {
+    const pairs = await this.#readRange(machine, keyOfWrite(write), "", 0);
+    if (pairs !== null) checkHasWrites(machine, pairs, [write]);
+    return pairs !== null;
+  }
+
+  /** Resolves to null if the member does not answer. A `limit` of 0 means none. */
+  async #readRange(
     machine: SimMachine,
-    expected: readonly number[],
     key: string,
     end: string,
-  ): Promise<boolean> {
-    const answer = await this.#site.callEtcdApi(machine, etcdRequest("KV/Range", [1, key], [2, end]));
+    limit: number,
+  ): Promise<readonly KeyValue[] | null> {
+    const answer = await this.#site.callEtcdApi(
+      machine,
+      etcdRequest("KV/Range", [1, key], [2, end], [3, limit]),
+    );
     const isDone = this.#site.isFromExpectedCluster(answer);
     this.#outcomeCounts[isDone ? "done" : "failed"] += 1;
-    if (!isDone) return false;
-    const found = new Map(
-      answer
-        .repeatedMessageField(2)
-        .map(parseKeyValueFields)
-        .map((pair) => [pair.key, pair.value]),
-    );
-    const missing = expected.filter((write) => found.get(keyOfWrite(write)) !== valueForWriteId(write));
-    check("Linearizable reads", missing.length === 0, () => {
-      return `a read at ${machine.host} lacks the acknowledged writes ${missing.join(", ")}`;
-    });
-    return true;
+    return isDone ? answer.repeatedMessageField(2).map(parseKeyValueFields) : null;
   }
 
   /** Calls every peer RPC, and a Range, without credentials. None may succeed, whatever state the member is in. */
@@ -176,6 +173,14 @@ export class WorkloadClients {
       () => `${machine.host} returns keys without a login`,
     );
   }
+}
+
+function checkHasWrites(machine: SimMachine, pairs: readonly KeyValue[], expected: readonly number[]): void {
+  const found = new Map(pairs.map(({ key, value }) => [key, value]));
+  const missing = expected.filter((write) => found.get(keyOfWrite(write)) !== valueForWriteId(write));
+  check("Linearizable reads", missing.length === 0, () => {
+    return `a read at ${machine.host} lacks the acknowledged writes ${missing.join(", ")}`;
+  });
 }
 
 function keyOfWrite(write: number): string {
