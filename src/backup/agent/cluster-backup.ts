@@ -462,7 +462,7 @@ export class ClusterBackupTask {
     if (source === null) return;
     // If no member serves the log, the cluster may have lost its quorum. Send the report directly to every member, so
     // that each can tell whether the archive has entries that its own log lacks.
-    const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
+    const isUnserved = clock.nowMs() > lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
     await reportProgressToMembers(report, source, isUnserved ? this.#dependencies.sourceMembers.all : []);
   }
 

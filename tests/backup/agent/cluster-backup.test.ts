@@ -64,6 +64,24 @@ test("K7: an agent that has read nothing for a second is unsure", async () => {
   expect(backup.report).toMatchObject({ isUnsure: true, fault: "" });
 });
 
+test.each([false, true])(
+  "K7: without a quorum, a survivor learns how far the archive reaches (a proof is due: %p)",
+  async (isProofDue) => {
+    const { backup, store, member } = await runningBackup();
+    const survivor = new ScriptedMember(backup.clock, member.entries.slice(0, 3));
+    survivor.reply = { isCurrent: false };
+    member.fail();
+    if (isProofDue) {
+      backup.verdict = () => Promise.reject(new RaftKvError("unavailable", "no memory"));
+      store.damage(backup.proofs[0] ?? "", "truncate");
+    }
+    await backup.pass(3000);
+    backup.members.push(survivor);
+    await backup.pass(1000);
+    expect(survivor.reports.at(-1)).toMatchObject({ archivedIndex: 5, isUnsure: !isProofDue });
+  },
+);
+
 test("K7: an archive that cannot be listed counts for nothing, until it can again", async () => {
   const { backup, store } = await runningBackup();
   store.isDown = true;
