@@ -28,6 +28,12 @@ async function summaryOf(xml: string | null, status: number) {
   return summaryLines(readReport(`${directory.path}/report.xml`, status));
 }
 
+test("the summary keeps the start and the end of a long error", async () => {
+  const failure = `<failure message="first ${"x".repeat(5000)} last">trace</failure>`;
+  const [line] = await summaryOf(`<testsuites><testcase name="a">${failure}</testcase></testsuites>`, 1);
+  expect(line).toMatch(/: first x{1,999} … x{1,999} last$/);
+});
+
 test("the summary names failed tests with their errors, counts skipped ones by their reason, and ignores captured output", async () => {
   expect(await summaryOf(REPORT, 1)).toEqual([
     "skipped 1: no IPv6",

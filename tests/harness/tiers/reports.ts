@@ -7,7 +7,8 @@ export type TestResult = { readonly name: string } & (
   | { readonly outcome: "skipped"; readonly reason: string }
 );
 
-const MAX_MESSAGE_LENGTH = 600;
+const MESSAGE_START_LENGTH = 250;
+const MESSAGE_END_LENGTH = 900;
 
 /** Matches a test case with its children. Attribute values may contain ">". */
 const TEST_CASE = /<testcase((?:\s+[\w:.-]+="[^"]*")*)\s*(?:\/>|>([\s\S]*?)<\/testcase>)/g;
@@ -39,12 +40,13 @@ function resultOf(attributes: string, children: string): TestResult {
   };
 }
 
-/** Returns the start of the failure's message, in one line. */
+/** Returns the failure's message in one line. A long one keeps its end, because it often quotes a log. */
 function failureIn(children: string): string {
-  return (attribute(children, "message") ?? "")
+  const line = (attribute(children, "message") ?? "")
     .replaceAll(/(&#10;|\s)+/g, " ")
-    .replaceAll("&quot;", '"')
-    .slice(0, MAX_MESSAGE_LENGTH);
+    .replaceAll("&quot;", '"');
+  if (line.length <= MESSAGE_START_LENGTH + MESSAGE_END_LENGTH) return line;
+  return `${line.slice(0, MESSAGE_START_LENGTH)} … ${line.slice(-MESSAGE_END_LENGTH)}`;
 }
 
 function attribute(text: string, key: string): string | null {
