@@ -12,7 +12,7 @@ import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { DEFAULT_LOCK_TTL_SECONDS, LEAVES_QUEUE_HEADER } from "../api/etcd/locks/queue.ts";
-import { isStateMachineError, shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
+import { isVerdict, shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 import { waitForSignOfLife } from "../api/etcd/locks/rejoining.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
@@ -116,7 +116,7 @@ class BlockingCall {
       if (error.status === STATUS.unavailable) this.#leaveQueueAtNextLeader();
       // An earlier attempt may have added the client to the lock's queue, so a rejected retry leaves the outcome
       // unknown.
-      const isRefusal = !shouldRetryForwardedCall(error) && !isStateMachineError(error);
+      const isRefusal = !shouldRetryForwardedCall(error) && !isVerdict(error);
       throw this.#attempts > 1 && isRefusal ? ANSWER_LOST_ERROR : error;
     });
     if (this.#isWrite && signal.aborted) this.#leaveQueueAtNextLeader();

@@ -40,7 +40,7 @@ export function classifyPutReply(
  *
  * A gRPC error that is not retried is returned in `reply.status`. In that case, `reply.code` does not mean success or
  * failure. It says whether an earlier attempt of the call may have taken effect:
- * - "OK": no, because the state machine rejected the write.
+ * - "OK": no, because the error is a verdict.
  * - "FAILED_PRECONDITION": yes. This attempt of a write failed, but an earlier attempt may have succeeded.
  */
 export function forwardedCallOutcome(
@@ -50,15 +50,15 @@ export function forwardedCallOutcome(
   if (answer !== null) return { kind: "answered", reply: { code: "OK", value: answer } };
   if (isUnprocessed) return ATTEMPT_HAD_NO_EFFECT;
   if (error === null || shouldRetryForwardedCall(error)) return ATTEMPT_OUTCOME_UNKNOWN;
-  const code = isStateMachineError(error) ? "OK" : "FAILED_PRECONDITION";
+  const code = isVerdict(error) ? "OK" : "FAILED_PRECONDITION";
   return { kind: "answered", reply: { code, status: error } };
 }
 
 /**
- * The state machine gives all attempts of a write the same result. So an error from the state machine proves that no
- * attempt succeeded. After any other error, an earlier attempt may still have succeeded.
+ * A verdict is the same for all attempts of a write, so it proves that none succeeded. After any other error, an earlier
+ * attempt may still have succeeded.
  */
-export function isStateMachineError(error: GrpcError): boolean {
+export function isVerdict(error: GrpcError): boolean {
   return reasonOf(error) === "verdict";
 }
 

@@ -16,7 +16,7 @@ import {
 import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { GUARANTEED_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
-import { etcdError } from "../../src/net/wire/etcd-errors.ts";
+import { argumentError, etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { LegacyLeaderGrpcClient } from "../../src/api/legacy/old-leader.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
@@ -154,6 +154,7 @@ test("C2: a write that the next leader does not look at may have taken effect", 
 test.each([
   ["KV/Put", {}, "permission denied"],
   ["KV/Txn", {}, "invalid auth token"],
+  ["KV/Txn", {}, "too many operations in txn request"],
   ["KV/Put", {}, "mvcc: database space exceeded"],
   ["Auth/AuthEnable", {}, "user name is empty"],
   ["Cluster/MemberRemove", {}, "member not found"],
@@ -170,6 +171,25 @@ test.each([
   expect(calls).toBe(2);
   expect(await failure(client.call(name, request))).toContain(refusal);
 });
+
+test.each([
+  ["KV/Txn", etcdError("duplicate key given in txn request")],
+  ["KV/Txn", argumentError("invalid sort option")],
+  ["KV/Put", argumentError("key is not provided")],
+  ["KV/Put", argumentError("value is provided")],
+  ["KV/Put", argumentError("lease is provided")],
+  ["Lease/LeaseGrant", etcdError("too large lease TTL")],
+  ["Auth/RoleAdd", etcdError("role name is empty")],
+] as const)(
+  "C8: a %s that no member accepts gets its error after a doubtful attempt",
+  async (name, error) => {
+    let calls = 0;
+    serve(0, `/etcdserverpb.${name}`, (call) =>
+      call.fail(++calls === 1 ? etcdError("request timed out") : error),
+    );
+    expect(await failure(client.call(name, {}))).toContain(`${error.status} ${error.message}`);
+  },
+);
 
 test("a read gets its refusal also after a lost attempt", async () => {
   let calls = 0;

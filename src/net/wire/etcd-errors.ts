@@ -10,8 +10,9 @@ import { GrpcError, STATUS } from "../grpc/status.ts";
  */
 export type ErrorReason =
   /**
-   * The state machine rejected the command, so no attempt of this write has taken effect. If an earlier attempt had
-   * succeeded, the state machine would have recognised the retry instead of rejecting it.
+   * No attempt of this write has taken effect. Either every member refuses such a request, whatever its state and its
+   * settings, or the state machine has rejected it. If an earlier attempt had succeeded, the state machine would have
+   * recognised the retry instead.
    */
   | "verdict"
   | "answerLost"
@@ -42,27 +43,27 @@ export const STANDBY_NOT_LOADED_ERROR_TEXT =
 /**
  * Maps each etcd error text to its gRPC status and `ErrorReason`.
  *
- * The reason "verdict" means that the state machine rejected the write, which proves that no attempt of it succeeded.
- * "request is too large", "corrupt cluster" and "database space exceeded" prove no such thing: a member may return them
- * without proposing the write, even if an earlier attempt succeeded.
+ * The reason "verdict" proves that no attempt of a write succeeded. "request is too large", "too many operations",
+ * "corrupt cluster" and "database space exceeded" prove no such thing: a member may return them without proposing the
+ * write, even if another member accepted an earlier attempt.
  */
 export const ETCD_ERRORS = {
-  "key is not provided": [STATUS.invalidArgument],
+  "key is not provided": [STATUS.invalidArgument, "verdict"],
   "key not found": [STATUS.invalidArgument, "verdict"],
-  "value is provided": [STATUS.invalidArgument],
-  "lease is provided": [STATUS.invalidArgument],
+  "value is provided": [STATUS.invalidArgument, "verdict"],
+  "lease is provided": [STATUS.invalidArgument, "verdict"],
   "too many operations in txn request": [STATUS.invalidArgument],
-  "duplicate key given in txn request": [STATUS.invalidArgument],
-  "invalid sort option": [STATUS.invalidArgument],
+  "duplicate key given in txn request": [STATUS.invalidArgument, "verdict"],
+  "invalid sort option": [STATUS.invalidArgument, "verdict"],
   "request is too large": [STATUS.invalidArgument],
   "given member URLs are invalid": [STATUS.invalidArgument],
   "user name is empty": [STATUS.invalidArgument, "noUser"],
-  "role name is empty": [STATUS.invalidArgument],
+  "role name is empty": [STATUS.invalidArgument, "verdict"],
   "authentication failed, invalid user ID or password": [STATUS.invalidArgument],
   "invalid auth management": [STATUS.invalidArgument, "verdict"],
   "mvcc: required revision has been compacted": [STATUS.outOfRange, "verdict"],
   "mvcc: required revision is a future revision": [STATUS.outOfRange, "verdict"],
-  "too large lease TTL": [STATUS.outOfRange],
+  "too large lease TTL": [STATUS.outOfRange, "verdict"],
   "requested lease not found": [STATUS.notFound, "verdict"],
   "lease already exists": [STATUS.failedPrecondition, "verdict"],
   "user name already exists": [STATUS.failedPrecondition, "verdict"],
@@ -140,9 +141,11 @@ export const ANSWER_LOST_ERROR = etcdError("request timed out, possibly due to p
 
 /** Converts a decoding error to a gRPC error. The codecs word their errors as etcd does, so the text needs only etcd's prefix. */
 export function argumentError(cause: string | RaftKvError): GrpcError {
+  const text = describeError(cause);
+  if (Object.hasOwn(ETCD_ERRORS, text)) return etcdError(text as EtcdErrorText);
   // grpc-go reports malformed protobuf as INTERNAL, so etcd does too.
   const status = cause instanceof MalformedMessage ? STATUS.internal : STATUS.invalidArgument;
-  return grpcErrorWithReason("other", status, `etcdserver: ${describeError(cause)}`);
+  return grpcErrorWithReason("other", status, `etcdserver: ${text}`);
 }
 
 export const ETCD_TEXT_BY_REFUSAL: Readonly<Record<CommandRefusal, EtcdErrorText>> = {

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { isStateMachineError, shouldRetryForwardedCall } from "../../../src/leader-proxy/attempt-outcome.ts";
+import { isVerdict, shouldRetryForwardedCall } from "../../../src/leader-proxy/attempt-outcome.ts";
 import { CORRUPT_MEMBER_ERROR, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { errorCodeFromWire, errorCodeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {
@@ -13,10 +13,10 @@ import {
 } from "../../../src/net/wire/etcd-errors.ts";
 
 test("the reason decides, whatever the text is", () => {
-  expect(isStateMachineError(grpcErrorWithReason("verdict", STATUS.unknown, "reworded"))).toBe(true);
-  expect(
-    isStateMachineError(grpcErrorWithReason("other", STATUS.invalidArgument, "etcdserver: key not found")),
-  ).toBe(false);
+  expect(isVerdict(grpcErrorWithReason("verdict", STATUS.unknown, "reworded"))).toBe(true);
+  expect(isVerdict(grpcErrorWithReason("other", STATUS.invalidArgument, "etcdserver: key not found"))).toBe(
+    false,
+  );
   expect(shouldRetryForwardedCall(grpcErrorWithReason("answerLost", STATUS.unavailable, "reworded"))).toBe(
     false,
   );
@@ -41,7 +41,7 @@ test("a refusal that a member also gives before it proposes a write is no verdic
     "corrupt cluster",
     "permission denied",
   ] as const;
-  expect(texts.map(etcdError).filter(isStateMachineError)).toEqual([]);
+  expect(texts.map(etcdError).filter(isVerdict)).toEqual([]);
 });
 
 test("full disks have etcd's exact error, and only the reason names them", () => {
