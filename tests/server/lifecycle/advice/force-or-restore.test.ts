@@ -1,7 +1,6 @@
 /** The survivor was down during the last write, which the archive has. The printed commands must keep that write. */
 import { expect } from "bun:test";
 import { whyUnavailable } from "../../../harness/network-namespaces.ts";
-import type { LoggedProcess } from "../../../harness/processes.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { Terminal } from "../../../system/manual/terminal.ts";
 import { needs } from "../../../needs.ts";
@@ -11,11 +10,10 @@ const { longTest } = needs("network namespaces", whyUnavailable() === null);
 
 const CHOICE = /up to entry \d+\. The archive \S+ reaches entry \d+, so a restore keeps more/;
 
-async function archiveLastWrite(terminal: Terminal, flags: string): Promise<LoggedProcess> {
+async function archiveLastWrite(terminal: Terminal, flags: string): Promise<void> {
   await terminal.repeat(`raftkv put key last ${flags}`);
-  const agent = terminal.start("agent", `raftkv backup run archive ${flags}`);
+  terminal.start("agent", `raftkv backup run archive ${flags}`);
   await terminal.repeat(`{ raftkv status ${flags} || true; } | grep 'has every write'`);
-  return agent;
 }
 
 longTest(
@@ -33,12 +31,10 @@ longTest(
     pods.start(ALL);
     await pods.settled(ALL);
     await pods.stop([2]);
-    const agent = await archiveLastWrite(terminal, pods.at(...ALL));
+    await archiveLastWrite(terminal, pods.at(...ALL));
     await lose([0, 1]);
     pods.start([2]);
-    await Promise.all(ALL.map((n) => pods.logged(n, CHOICE))).catch((error: unknown) => {
-      throw new Error(`${String(error)} The agent's log ends with ${agent.output().slice(-350)}`);
-    });
+    for (const n of ALL) await pods.logged(n, CHOICE);
     expect(await terminal.run(`! raftkv check ${pods.at(2)}`)).toMatch(CHOICE);
 
     await terminal.run(

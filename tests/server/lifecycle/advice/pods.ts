@@ -88,6 +88,9 @@ export class Pods implements AsyncDisposable {
       if (own.length !== ordinals.length) throw new Error(status.slice(0, 1000));
       return true;
     });
+    // A voter refuses clients until it has noticed its promotion, and removed this file.
+    for (const n of ordinals)
+      await this.#terminal.repeat(`[ ! -e ${this.#namespace}/${n}/raftkv-standing.json ]`);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
