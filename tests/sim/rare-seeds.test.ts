@@ -33,6 +33,8 @@ const SEEDS = {
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2006839731: "the retry of a write is refused, because the members' clocks are years apart",
   2006839770: "an agent is cut off, and killed just before its archive is forgotten",
+  2085925623:
+    "a member that remembers eight calls forgets a put of the original API while it installs a snapshot",
   2173651753: "a transaction with a duplicate key reaches a frontend while the leader fails",
   2175476300: "a disk loses its cache just after its member has caught up from a rebuild",
   2212604953: "a disk is to be lost while the only server with an uncommitted removal is starting",

@@ -19,6 +19,11 @@ export interface Refusal {
 
 const SERVER_STOPPING_REFUSAL: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
 
+export const RETRY_TOO_LATE_REFUSAL: Refusal = {
+  error: "outcome unknown: the retry came too late to tell whether the write has taken effect",
+  code: "UNKNOWN_OUTCOME",
+};
+
 /** Returns a NOT_LEADER error, which names the leader if it is known. */
 export function notLeaderRefusal(leaderId: MemberId | null): Refusal {
   if (leaderId === null) return { error: "not the leader; no leader is known", code: "NOT_LEADER" };
@@ -57,10 +62,7 @@ export function refusalForPut(outcome: CommandOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind !== "expired") return alarmOrStandbyRefusal(outcome.result);
-      return {
-        error: "outcome unknown: the retry came too late to tell whether the write has taken effect",
-        code: "UNKNOWN_OUTCOME",
-      };
+      return RETRY_TOO_LATE_REFUSAL;
     case "notLeader":
       return notLeaderRefusal(outcome.leaderId);
     case "overloaded":

@@ -2,6 +2,7 @@
  * Checks that clients get no false errors. While the simulator promises a healthy cluster, every call must be served,
  * also across the failure of one member or frontend, unless the client has called that very process.
  */
+import { RETRY_TOO_LATE_REFUSAL } from "../../api/native/refusal.ts";
 import { ANSWER_LOST_ERROR } from "../../net/wire/etcd-errors.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { check } from "./violation.ts";
@@ -86,6 +87,7 @@ export class AvailabilityChecker {
     const mayLoseAnswer =
       !this.#serversRecogniseRetries || (disturbances.length > 0 && this.#lastUnkeptAnswerAtUs >= sentAtUs);
     if (mayLoseAnswer && describe().includes(ANSWER_LOST_ERROR.message.replace("etcdserver: ", ""))) return;
+    if (!this.#serversRecogniseRetries && describe().includes(RETRY_TOO_LATE_REFUSAL.error)) return;
     const tookUs = this.#timeline.nowUs - sentAtUs;
     const hasTimedOut =
       tookUs + EARLY_TIMEOUT_US >= timeoutUs && (mayWait || timeoutUs < FAILOVER_TIMEOUT_US);

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { RETRY_TOO_LATE_REFUSAL } from "../../../src/api/native/refusal.ts";
 import { ANSWER_LOST_ERROR } from "../../../src/net/wire/etcd-errors.ts";
 import { AvailabilityChecker } from "../../../src/sim/checks/availability.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
@@ -29,3 +30,20 @@ test.each<[string, string, boolean]>([
   if (isFalseError) expect(judge).toThrow(message);
   else expect(judge).not.toThrow();
 });
+
+test.each<[boolean, string, boolean]>([
+  [false, LOST, false],
+  [false, RETRY_TOO_LATE_REFUSAL.error, false],
+  [false, "outcome unknown: no leader served the call", true],
+  [true, RETRY_TOO_LATE_REFUSAL.error, true],
+])(
+  "only servers that forget calls may lose an answer without a failure: %p, %s",
+  (remember, message, isFalseError) => {
+    const checker = new AvailabilityChecker(new Timeline());
+    checker.promise([LEADER], remember);
+    const judge = () =>
+      checker.checkFailure({ endpoint: LEADER, sentAtUs: 0 }, Infinity, false, () => message);
+    if (isFalseError) expect(judge).toThrow(message);
+    else expect(judge).not.toThrow();
+  },
+);
