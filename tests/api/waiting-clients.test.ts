@@ -1,4 +1,4 @@
-/** The calls of clients use up the memory of a member that has no leader. It must still hear from its peers. */
+/** The calls of clients use up the memory of a member. Its peers and frontends must still reach it. */
 import { expect, test } from "bun:test";
 import { RpcServer } from "../../src/api/rpc-server.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
@@ -8,6 +8,7 @@ import { createMemorySocketPair } from "../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { RPC } from "../../src/net/methods.ts";
+import { members } from "../health/fake-members.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 const CONNECTIONS = 100;
@@ -44,3 +45,26 @@ test.each([RPC.KeyValueStore.Status.path, RPC.KeyValueStore.Announce.path, RPC.H
     expect(await connect()(path)).toBe("served");
   },
 );
+
+test("I3: Status is answered while a client that does not read holds the memory for answers", async () => {
+  const memoryBudget = new MemoryBudget(32 * 1024 * 1024);
+  const server = new RpcServer({ memoryBudget });
+  const status = members({})[0]?.server;
+  server.addService("KeyValueStore", { Status: async () => status as never });
+  const pair = createMemorySocketPair({});
+  server.serve(pair.server);
+  const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => pair.client });
+  await using stack = new AsyncDisposableStack();
+  stack.defer(() => server.close());
+  stack.defer(() => client.close());
+  memoryBudget.openAccount(() => {}).responseMemory.reserve(memoryBudget.maxBytes, () => {});
+
+  const answer = await new Promise((resolve) => {
+    const request = frameMessage(Buffer.alloc(0));
+    sendUnaryRequest(client, RPC.KeyValueStore.Status.path, request, { timeoutMs: Infinity }, resolve);
+  });
+
+  expect(answer).toBeInstanceOf(Buffer);
+  // An answer that waits gets its memory only once the reservation has timed out, and no longer counts.
+  expect(memoryBudget.responseMemory.reservedBytes).toBe(memoryBudget.maxBytes);
+});

@@ -38,14 +38,18 @@ function* splitIntoChunks(message: Buffer): Generator<Buffer> {
   for (let at = 0; at < message.length; at += CHUNK_BYTES) yield message.subarray(at, at + CHUNK_BYTES);
 }
 
-/** Sends a response and ends the call. Long strings and lists are not encoded until the client can receive them. */
+/**
+ * Sends a response and ends the call. Long strings and lists are not encoded until the client can receive them. That takes
+ * memory which other clients may hold, so a vital call is answered at once.
+ */
 export function sendReply(
   call: ServerCall,
   response: object,
   frame: RpcWithGrpcFraming["frameResponse"],
 ): void {
   const values: readonly unknown[] = Object.values(response);
-  const mayWait = values.some(isListOrLongString) && !values.some((value) => value instanceof Uint8Array);
+  const mayBeLong = values.some(isListOrLongString) && !values.some((value) => value instanceof Uint8Array);
+  const mayWait = mayBeLong && !call.memory.isVital;
   const { error, code, value } = response as Readonly<Record<string, unknown>>;
   if (typeof error === "string" && error !== "")
     call.record.replyError = typeof code === "string" ? code : "ERROR";
