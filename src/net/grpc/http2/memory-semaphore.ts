@@ -98,6 +98,8 @@ export class MemorySemaphore {
         this.#skippedTimeoutChecks = 0;
         for (const claim of this.reservationsWithTimeout.slice()) claim.enforceSlowClientTimeout();
       }
+      // Nothing else wakes the waiters when a shortage ends.
+      this.grantWaitingReservations();
       this.#isTimeoutCheckScheduled = false;
       this.scheduleTimeoutCheck();
     }, reservationTimeoutMs).unref();

@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, jest, test } from "bun:test";
 import {
   ClientMemoryQuota,
   MemorySemaphore,
@@ -48,4 +48,25 @@ test("clients with one small call at a time do not overtake each other", () => {
     running.shift()?.release();
   }
   expect(order).toEqual([0, 1, 2, 0, 1, 2, 0, 1, 2]);
+});
+
+test("a waiting client is served after a shortage, also if nobody releases memory", () => {
+  using clock = new DisposableStack();
+  jest.useFakeTimers();
+  clock.defer(() => jest.useRealTimers());
+  let isShort = true;
+  const semaphore = new MemorySemaphore({
+    totalBytes: 2 * MIB,
+    perClientBytes: Infinity,
+    reservationTimeoutMs: 500,
+    startsTimeoutsOnRequest: true,
+    isProcessShort: () => isShort,
+  });
+  new ClientMemoryQuota(semaphore).reserve(MIB, () => {});
+  const waiting = new ClientMemoryQuota(semaphore).reserve(MIB, () => {});
+  jest.advanceTimersByTime(500);
+  expect(waiting.isGranted).toBe(false);
+  isShort = false;
+  jest.advanceTimersByTime(500);
+  expect(waiting.isGranted).toBe(true);
 });
