@@ -23,8 +23,9 @@ import { unconditionalTxn, type TxnOperation } from "../../../engine/kv/txn/tran
 import { keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
-import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR, etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { EtcdContext } from "../context.ts";
+import { revisionInResponseHeader } from "../header.ts";
 import { errorForWriteOutcome, type StoreCaller } from "../store-access.ts";
 
 const EMPTY_TXN: TxnOperation = unconditionalTxn([]);
@@ -37,8 +38,34 @@ export interface QueuedKey {
   readonly isCreatedByThisCall: boolean;
 }
 
+/** What is known of the transaction that has put a key into the queue. */
+export interface Enqueued {
+  /** The store's revision after it. Null if its answer was lost. */
+  readonly revision: Revision | null;
+  readonly hasCreatedKey: boolean;
+}
+
+/** Creates the client's queue key, or updates its value. Rejects with GrpcError. */
+export async function enqueueKey(
+  context: EtcdContext,
+  caller: StoreCaller,
+  key: ByteString,
+  value: ByteString,
+  lease: LeaseId,
+): Promise<Enqueued> {
+  try {
+    const response = await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
+    return { revision: revisionInResponseHeader(response), hasCreatedKey: hasTxnSucceeded(response) };
+  } catch (error) {
+    // A member that catches up from a snapshot can lose the answer to an applied write. Failing would leave the key in
+    // the queue, and writing again could undo what the client has done at another member since.
+    if (error === ANSWER_LOST_ERROR) return { revision: null, hasCreatedKey: false };
+    throw error;
+  }
+}
+
 /** Returns the transaction that creates the client's queue key, or updates its value. It succeeds if the key is new. */
-export function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
+function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
   const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
   const range = singleKeyRange(key);
   const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;

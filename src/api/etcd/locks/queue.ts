@@ -24,8 +24,6 @@ import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
-import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
-import { revisionInResponseHeader } from "../header.ts";
 import { checkHasLeaderIfRequired, rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { runStepsOnQueue } from "../long-range.ts";
@@ -36,13 +34,7 @@ import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { lockOrElectionKeyForLease, keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
-import {
-  buildEnqueueTxn,
-  claimKey,
-  commitLockQueueTransaction,
-  hasTxnSucceeded,
-  removeKeyOfFailedCall,
-} from "./queue-writes.ts";
+import { claimKey, type Enqueued, enqueueKey, removeKeyOfFailedCall } from "./queue-writes.ts";
 import { KEY_REMOVED_ERROR, waitForSignOfLife, type WaitingCall } from "./rejoining.ts";
 
 /** The TTL of the lease that is granted when the client supplies none. */
@@ -123,17 +115,13 @@ export async function joinLockQueueAndWaitUntilFirst(
   const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
   const key = lockOrElectionKeyForLease(name, lease);
   if (waiting.call.header(LEAVES_QUEUE_HEADER) !== null) return leaveQueue(context, caller, name, key);
-  // A member that catches up from a snapshot can lose the answer. Failing would leave the key, and joining twice is safe.
-  const join = (): Promise<Buffer> =>
-    commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease)).catch((error: unknown) =>
-      error === ANSWER_LOST_ERROR ? join() : Promise.reject(error),
-    );
+  const join = (): Promise<Enqueued> => enqueueKey(context, caller, key, value, lease);
   const hasLeaseEnded = (): boolean => !context.machine.store.leases.has(lease);
-  for (let enqueued: Buffer | null = await join(); enqueued !== null;) {
+  for (let enqueued: Enqueued | null = await join(); enqueued !== null;) {
     reportAcceptanceToFrontend(waiting.call);
     const createRevision = await waitUntilFirst(context, waiting, name, key, enqueued);
-    if (createRevision !== null)
-      return { key, createRevision, lease, enqueuedAtRevision: revisionInResponseHeader(enqueued) };
+    const enqueuedAtRevision = enqueued.revision ?? context.machine.store.revision;
+    if (createRevision !== null) return { key, createRevision, lease, enqueuedAtRevision };
     if (hasLeaseEnded()) return null;
     // A PING would reach only the frontend, which must ask its own client.
     if (isFromFrontend(waiting.call)) throw KEY_REMOVED_ERROR;
@@ -175,7 +163,7 @@ async function waitUntilFirst(
   waiting: WaitingCall,
   name: ByteString,
   key: ByteString,
-  enqueued: Buffer,
+  enqueued: Enqueued,
 ): Promise<Revision | null> {
   const { machine, access, authorizer } = context;
   const { signal } = waiting;
@@ -188,8 +176,7 @@ async function waitUntilFirst(
   await catchUp();
   const createRevision = presentRevision();
   if (createRevision === undefined) return null;
-  const isCreatedByThisCall =
-    hasTxnSucceeded(enqueued) && createRevision === revisionInResponseHeader(enqueued);
+  const isCreatedByThisCall = enqueued.hasCreatedKey && createRevision === enqueued.revision;
   try {
     for (let hasClaimedKey = false; presentRevision() === createRevision; await catchUp()) {
       signal.throwIfAborted();

@@ -2,7 +2,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { StoreAccess } from "../../../../src/api/etcd/store-access.ts";
 import { ANSWER_LOST_ERROR } from "../../../../src/net/wire/etcd-errors.ts";
-import { failure } from "../../../conformance/any-etcd/etcd-api.ts";
+import { bytes, failure } from "../../../conformance/any-etcd/etcd-api.ts";
 import { leaderFirst, SimEtcdApi, startFrontend, withCluster } from "../../../frontend/simulated-cluster.ts";
 import { holdLock, queueAt, WAITER } from "./held-lock.ts";
 
@@ -34,6 +34,31 @@ test("a waiter goes on waiting if its member has lost the answer to its joining"
     await site.sleep(100);
     await client.call("Lease/LeaseRevoke", { ID: 1 });
     expect(await granted).toBe("lock/2");
+  }));
+
+test("a call whose answer was lost does not undo what its client has proclaimed since", () =>
+  withCluster(async (site) => {
+    const client = new SimEtcdApi(site.machines[0]);
+    const campaign = { name: bytes("vote"), lease: 1, value: bytes("old") };
+    await client.call("Lease/LeaseGrant", { ID: 1, TTL: 600 });
+    const proclaimed = Promise.withResolvers<void>();
+    const { write } = StoreAccess.prototype;
+    using _ = spyOn(StoreAccess.prototype, "write").mockImplementationOnce(async function (
+      this: StoreAccess,
+      ...args
+    ) {
+      await write.apply(this, args);
+      await proclaimed.promise;
+      throw ANSWER_LOST_ERROR;
+    });
+    const first = client.call("Election/Campaign", campaign);
+    await site.sleep(100);
+    const { leader } = await client.call("Election/Campaign", campaign);
+    await client.call("Election/Proclaim", { leader, value: bytes("new") });
+    proclaimed.resolve();
+    await first;
+    const { kv } = await client.call("Election/Leader", { name: campaign.name });
+    expect(kv?.value.toString()).toBe("new");
   }));
 
 test("a frontend that stops cancels the calls of its waiters", () =>
