@@ -24,7 +24,7 @@ export interface ArchiveRestoreInstructions {
   readonly howToRestoreText: string;
 }
 
-export type ArchiveProgressReport = Pick<ArchiveStatus, "name" | "reportedIndex" | "reportAgeMs">;
+export type ArchiveProgressReport = Pick<ArchiveStatus, "name" | "fault" | "reportedIndex" | "reportAgeMs">;
 
 export function isAgentSilent({ reportAgeMs = Infinity }: ArchiveProgressReport): boolean {
   return reportAgeMs >= AGENT_REPORT_TIMEOUT_MS;
@@ -64,8 +64,9 @@ function archiveVersusSurvivorText(
   archive: ArchiveProgressReport,
   steps: ArchiveRestoreInstructions,
 ): string {
-  const { reportedIndex: index = 0 } = archive;
-  const restore = `To restore it instead, ${steps.howToRestoreText}.`;
+  const { reportedIndex: index = 0, fault } = archive;
+  const warning = fault === "" ? "" : `Verify it before a restore, because it ${fault}. `;
+  const restore = `${warning}To restore it instead, ${steps.howToRestoreText}.`;
   if (index > lastIndex)
     return `reaches entry ${index}${isAgentSilent(archive) ? " or further" : ""}, so a restore keeps more than a force. ${restore}`;
   if (index === 0 || isAgentSilent(archive))

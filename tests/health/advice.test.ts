@@ -80,3 +80,18 @@ test.each([
   const text = textOf(members({ ...FOLLOWER, lastLogIndex: 20, commitIndex: 18, archives }, null, null));
   expect(text).toContain(`up to entry 20. The archive /a ${expected}`);
 });
+
+test.each([21, 20, 18, 0])(
+  "the advice names the fault of an archive that reaches entry %d",
+  (reportedIndex) => {
+    const fault = "has objects that were lost or altered";
+    const archive = { name: "/a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault, reportAgeMs: 0 };
+    const survivor = { ...FOLLOWER, lastLogIndex: 20, commitIndex: 18 };
+    const text = textOf(members({ ...survivor, archives: [{ ...archive, reportedIndex }] }, null, null));
+    const isRestoreOffered = text.includes("To restore it");
+    expect(isRestoreOffered).toBe(reportedIndex !== 18);
+    expect(text.includes(`Verify it before a restore, because it ${fault}. To restore it`)).toBe(
+      isRestoreOffered,
+    );
+  },
+);

@@ -267,7 +267,7 @@ function adviceToForceNewClusterOrRestore(
     "the survivor has files",
   );
   const reports = replicas.flatMap(({ archives = [] }) => archives);
-  const unreported = view?.archiveCliArguments?.slice(0, 1).map((name) => ({ name })) ?? [];
+  const unreported = view?.archiveCliArguments?.slice(0, 1).map((name) => ({ name, fault: "" })) ?? [];
   const stepsFor = (location: string): ArchiveRestoreInstructions => {
     if (view === null) {
       const flags = quotedCommand(
