@@ -196,9 +196,12 @@ export class ClusterConnection {
     return this.#leader !== null && !this.unreachableSinceMsByMember.has(this.#leader.id);
   }
 
-  /** Learns from the status of any server of this cluster, also of one that is not a known member. */
+  /**
+   * Learns the members from any server of this cluster, also from one that is not a known member. Only a poll finds the
+   * leader, because the status may have come from another address than the one that calls would go to.
+   */
   learnFromStatus(status: ServerStatus): void {
-    if (status.clusterId === this.cluster.clusterId) this.#updateFromStatus(status.id, status);
+    if (!this.#closed && status.clusterId === this.cluster.clusterId) this.#updateMembers(status);
   }
 
   /** Asks all members for their status. */

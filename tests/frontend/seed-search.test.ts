@@ -4,8 +4,10 @@ import { backupRelayService } from "../../src/api/backup/backup-relay.ts";
 import { journalService } from "../../src/api/journal/journal-service.ts";
 import type { CallContext } from "../../src/api/rpc-server.ts";
 import { defaultConfig } from "../../src/base/config/config.ts";
+import { deadlineIn } from "../../src/base/deadline.ts";
 import { startFrontendWithoutSupervisor } from "../../src/frontend/frontend.ts";
 import { findCluster } from "../../src/frontend/seed-search.ts";
+import { ClusterConnection } from "../../src/leader-proxy/cluster-connection.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { anonymousCall } from "../api/call-context.ts";
@@ -59,6 +61,18 @@ test.each([
   const status = client.call("Status", {}, 2000).then(({ members }) => members.map(({ id }) => id));
   expect(await peers.outcomeOf(status, 2000)).toEqual(memberIds);
   await peers.outcomeOf(frontend.stop());
+});
+
+test("a leader that answers at a seed counts as found only once it answers at its listed address", async () => {
+  const peers = new ScriptedPeers();
+  peers.set(1, { role: "leader", members: voters(0, 1, 2) });
+  const { dialer } = peers.server.authenticator;
+  const connection = new ClusterConnection({ cluster: { clusterId: "c", members: voters(4, 5) }, dialer });
+  connection.learnFromStatus(peers.statuses[1] as never);
+  expect(connection.cluster.members).toEqual(voters(0, 1, 2));
+  expect(connection.leader).toBeNull();
+  expect(await peers.outcomeOf(connection.waitForLeader(deadlineIn(1000)), 1000)).toMatchObject({ id: 1 });
+  connection.close();
 });
 
 const CALLS = {
