@@ -40,6 +40,7 @@ export interface QueuedKey {
 
 /** What is known of the transaction that has put a key into the queue. */
 export interface Enqueued {
+  readonly value: ByteString;
   /** The store's revision after it. Null if its answer was lost. */
   readonly revision: Revision | null;
   readonly hasCreatedKey: boolean;
@@ -55,11 +56,11 @@ export async function enqueueKey(
 ): Promise<Enqueued> {
   try {
     const response = await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease));
-    return { revision: revisionInResponseHeader(response), hasCreatedKey: hasTxnSucceeded(response) };
+    return { value, revision: revisionInResponseHeader(response), hasCreatedKey: hasTxnSucceeded(response) };
   } catch (error) {
-    // A member that catches up from a snapshot can lose the answer to an applied write. Failing would leave the key in
-    // the queue, and writing again could undo what the client has done at another member since.
-    if (error === ANSWER_LOST_ERROR) return { revision: null, hasCreatedKey: false };
+    // A member that catches up from a snapshot can lose the answer. Failing would leave the key in the queue, and writing
+    // again could undo what the client has done at another member since. So the caller reads what has happened.
+    if (error === ANSWER_LOST_ERROR) return { value, revision: null, hasCreatedKey: false };
     throw error;
   }
 }

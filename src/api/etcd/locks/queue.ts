@@ -24,6 +24,7 @@ import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
+import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
 import { checkHasLeaderIfRequired, rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { runStepsOnQueue } from "../long-range.ts";
@@ -176,6 +177,8 @@ async function waitUntilFirst(
   await catchUp();
   const createRevision = presentRevision();
   if (createRevision === undefined) return null;
+  // The write was not applied, or was overwritten. Either way, the key is that of another call, and must stay.
+  if (enqueued.revision === null && machine.store.get(key)?.value !== enqueued.value) throw ANSWER_LOST_ERROR;
   const isCreatedByThisCall = enqueued.hasCreatedKey && createRevision === enqueued.revision;
   try {
     for (let hasClaimedKey = false; presentRevision() === createRevision; await catchUp()) {

@@ -51,7 +51,7 @@ test("a call whose answer was lost does not undo what its client has proclaimed 
       await proclaimed.promise;
       throw ANSWER_LOST_ERROR;
     });
-    const first = client.call("Election/Campaign", campaign);
+    const first = client.call("Election/Campaign", campaign).catch(String);
     await site.sleep(100);
     const { leader } = await client.call("Election/Campaign", campaign);
     await client.call("Election/Proclaim", { leader, value: bytes("new") });
@@ -59,6 +59,19 @@ test("a call whose answer was lost does not undo what its client has proclaimed 
     await first;
     const { kv } = await client.call("Election/Leader", { name: campaign.name });
     expect(kv?.value.toString()).toBe("new");
+  }));
+
+test("a Campaign whose answer was lost does not win with the value of an earlier one", () =>
+  withCluster(async (site) => {
+    const client = new SimEtcdApi(site.machines[0]);
+    const campaign = { name: bytes("vote"), lease: 1, value: bytes("old") };
+    await client.call("Lease/LeaseGrant", { ID: 1, TTL: 600 });
+    await client.call("Election/Campaign", campaign);
+    using _ = spyOn(StoreAccess.prototype, "write").mockRejectedValueOnce(ANSWER_LOST_ERROR);
+    const second = client.call("Election/Campaign", { ...campaign, value: bytes("new") });
+    expect(await second.then(() => "won", String)).toContain("request timed out");
+    const { kv } = await client.call("Election/Leader", { name: campaign.name });
+    expect(kv?.value.toString()).toBe("old");
   }));
 
 test("a frontend that stops cancels the calls of its waiters", () =>
