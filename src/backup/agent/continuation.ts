@@ -6,13 +6,14 @@ import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import {
+  MAX_LINEAGE_SAMPLES,
   NEVER_MATCHING_LINEAGE_CHECKSUM,
   checksumOfSampleAtOrBefore,
 } from "../../engine/kv/state/lineage.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import { checkObjectAncestry, lastCommonIndex, hasDivergedObjects } from "../archive/ancestry.ts";
-import { buildArchivedHistory, type ArchivedHistory } from "../archive/catalogue.ts";
+import { buildArchivedHistory, type ArchivedHistory, type ArchiveObject } from "../archive/catalogue.ts";
 import { lastKnownCommittedIndex, findOriginMarker } from "../archive/choice.ts";
 import {
   historyFolder,
@@ -135,12 +136,22 @@ async function isHistoryPrefixOfClusterLog(
   const last = history.objects.findLast((each) => each.kind !== "hash");
   if (last === undefined || hasDivergedObjects(history, member)) return false;
   if (last.trace !== undefined) return checkObjectAncestry(last, member) === "own";
+  if (isBaseJustBeforeFirstCommand(last, member)) return true;
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
   const answers = successfulAnswers(
     await askAll(sources.all, (source) => memberConfirmsArchivedTimestamp(source, member.clusterId, last)),
   );
   if (answers.length === 0) throw new RaftKvError("unavailable", "no member answers");
   return answers.includes(true);
+}
+
+/**
+ * An agent that starts with a new cluster may take its base before the first command, where the lineage begins. Such a
+ * base has neither a checksum nor a time. It holds the cluster's initial state, which no rollback can change.
+ */
+function isBaseJustBeforeFirstCommand(object: ArchiveObject, { waypoints }: LogReply): boolean {
+  const firstCommandIndex = waypoints.length < MAX_LINEAGE_SAMPLES ? waypoints[0]?.index : undefined;
+  return object.kind === "base" && object.timeMs === 0 && firstCommandIndex === object.index + 1;
 }
 
 /**

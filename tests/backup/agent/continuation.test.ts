@@ -22,7 +22,7 @@ import {
   secondMs,
 } from "../archive/sample-names.ts";
 import { MountedStore } from "./scripted-backup.ts";
-import { ScriptedMember } from "./scripted-member.ts";
+import { noopAt, ScriptedMember } from "./scripted-member.ts";
 
 /** The member has six entries, and waypoints at 1, 4 and 5. */
 function setUp() {
@@ -73,6 +73,26 @@ test("K5: without its last entry, an archive of release 0.3 is continued only by
   expect(await find([logName(1, 5)])).toMatchObject({ history: { branch: 2 } });
   member.reply = { isCurrent: false };
   expect(await find([logName(1, 5)])).toBe("no member answers");
+});
+
+test.each([1, 7])(
+  "K5: a base from just before the cluster's first command is continued (the log begins at %p)",
+  async (firstIndex) => {
+    const { member, find } = setUp();
+    member.entries[0] = noopAt(1);
+    member.firstIndex = firstIndex;
+    expect(await find([baseName(1, { timeMs: 0 })])).toMatchObject({ history: { branch: 1 } });
+    // These bases are from other logs: the cluster has no command at 1, and has one at 2.
+    expect(await find([baseName(1)])).toMatchObject({ history: { branch: 2 } });
+    expect(await find([baseName(2, { timeMs: 0 })])).toMatchObject({ history: { branch: 2 } });
+  },
+);
+
+test("K5: a base without commands is not continued by a cluster that was restored at a later entry", async () => {
+  const { member, find } = setUp();
+  member.firstIndex = 4;
+  member.reply = { waypoints: waypoints.slice(2) };
+  expect(await find([baseName(1, { timeMs: 0 })])).toMatchObject({ history: { branch: 2 } });
 });
 
 test("K5: a new history records what it shares with each other one", async () => {
