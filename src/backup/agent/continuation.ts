@@ -13,7 +13,7 @@ import {
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import { checkObjectAncestry, lastCommonIndex, hasDivergedObjects } from "../archive/ancestry.ts";
-import { buildArchivedHistory, type ArchivedHistory, type ArchiveObject } from "../archive/catalogue.ts";
+import { buildArchivedHistory, type ArchivedHistory } from "../archive/catalogue.ts";
 import { lastKnownCommittedIndex, findOriginMarker } from "../archive/choice.ts";
 import {
   historyFolder,
@@ -67,8 +67,12 @@ export async function chooseHistoryToAppendTo(
   const own = histories
     .filter((each) => each.clusterId === clusterId)
     .toSorted((a, b) => b.branch - a.branch);
-  for (const history of own.filter((each) => !divergedFolders.has(historyFolder(each))))
-    if (await isHistoryPrefixOfClusterLog(history, member, sources)) return { history, originMarkers: [] };
+  for (const history of own.filter((each) => !divergedFolders.has(historyFolder(each)))) {
+    // An empty base fits every log of the cluster, so it must not bring back a history that a later one has replaced.
+    const isJustBegun = history === own[0] && endsJustBeforeFirstCommand(history, member);
+    if (isJustBegun || (await isHistoryPrefixOfClusterLog(history, member, sources)))
+      return { history, originMarkers: [] };
+  }
   // Ignore folders without any log entry or snapshot. Their agent has just started, or failed to store its first
   // snapshot.
   const filled = histories.filter((each) => lastKnownCommittedIndex(each) > 0);
@@ -136,7 +140,6 @@ async function isHistoryPrefixOfClusterLog(
   const last = history.objects.findLast((each) => each.kind !== "hash");
   if (last === undefined || hasDivergedObjects(history, member)) return false;
   if (last.trace !== undefined) return checkObjectAncestry(last, member) === "own";
-  if (isBaseJustBeforeFirstCommand(last, member)) return true;
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
   const answers = successfulAnswers(
     await askAll(sources.all, (source) => memberConfirmsArchivedTimestamp(source, member.clusterId, last)),
@@ -147,11 +150,14 @@ async function isHistoryPrefixOfClusterLog(
 
 /**
  * An agent that starts with a new cluster may take its base before the first command, where the lineage begins. Such a
- * base has neither a checksum nor a time. It holds the cluster's initial state, which no rollback can change.
+ * base has neither a checksum nor a time. It holds the empty state, which no rollback can change.
  */
-function isBaseJustBeforeFirstCommand(object: ArchiveObject, { waypoints }: LogReply): boolean {
+function endsJustBeforeFirstCommand(history: ArchivedHistory, member: LogReply): boolean {
+  const last = history.objects.findLast((each) => each.kind !== "hash");
+  if (last?.kind !== "base" || last.timeMs !== 0 || last.revision !== 1) return false;
+  const { waypoints } = member;
   const firstCommandIndex = waypoints.length < MAX_LINEAGE_SAMPLES ? waypoints[0]?.index : undefined;
-  return object.kind === "base" && object.timeMs === 0 && firstCommandIndex === object.index + 1;
+  return firstCommandIndex === last.index + 1 && !hasDivergedObjects(history, member);
 }
 
 /**

@@ -84,7 +84,7 @@ test.each([1, 7])(
     expect(await find([baseName(1, { timeMs: 0 })])).toMatchObject({ history: { branch: 1 } });
     // These bases are from other logs: the cluster has no command at 1, and has one at 2.
     expect(await find([baseName(1)])).toMatchObject({ history: { branch: 2 } });
-    expect(await find([baseName(2, { timeMs: 0 })])).toMatchObject({ history: { branch: 2 } });
+    expect(await find([baseName(2, { timeMs: 0, revision: 1 })])).toMatchObject({ history: { branch: 2 } });
   },
 );
 
@@ -93,6 +93,13 @@ test("K5: a base without commands is not continued by a cluster that was restore
   member.firstIndex = 4;
   member.reply = { waypoints: waypoints.slice(2) };
   expect(await find([baseName(1, { timeMs: 0 })])).toMatchObject({ history: { branch: 2 } });
+});
+
+test("K5: a base without commands is not continued if it may have data, or a later history has replaced it", async () => {
+  const { member, find } = setUp();
+  member.entries[0] = noopAt(1);
+  expect(await find([baseName(1, { timeMs: 0, revision: 50 })])).toMatchObject({ history: { branch: 2 } });
+  expect(await find([baseName(1, { timeMs: 0 }), ownBase(9, 2)])).toMatchObject({ history: { branch: 3 } });
 });
 
 test("K5: a new history records what it shares with each other one", async () => {
