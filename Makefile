@@ -28,7 +28,7 @@ $(error RAFTKV_COMPILER must be aot, jit or hardened, not "$(COMPILER)")
 endif
 
 # The releases that can be upgraded while they run, the oldest first.
-RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c 95f98a20 08ae288b
+RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c 95f98a20 08ae288b fe22a866
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 SYSTEM = $(shell uname -sm | tr 'A-Z ' 'a-z-' | sed 's/x86_64/x64/; s/aarch64/arm64/')

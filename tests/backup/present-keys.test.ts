@@ -20,7 +20,7 @@ async function readAll(keys: SnapshotKeyReader): Promise<readonly LiveKeyInSnaps
   return pages.flatMap((page) => Array.from(page, contentOf));
 }
 
-test.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b"])(
+test.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b", "fe22a866"])(
   "O1: a snapshot of %s has the same keys with and without an index",
   async (commit) => {
     const fs = (await recordedDisk(commit)).mount();

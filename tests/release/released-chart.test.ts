@@ -1,16 +1,22 @@
-/** An installation of the chart of release 0.5 or 0.6 can be upgraded with the values that it has. */
+/** An installation of the chart of release 0.5, 0.6 or 0.7 can be upgraded with the values that it has. */
 import { $ } from "bun";
 import { describe, expect } from "bun:test";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { needsProgram } from "../needs.ts";
 import { find, render, renderUpgrade, ROOT, storedSpec, type Manifest } from "./rendering.ts";
 
-const CHARTS = { "0.5": "95f98a20:src/release/chart", "0.6": "08ae288b:src/release/chart" } as const;
+const CHARTS = {
+  "0.5": "95f98a20:src/release/chart",
+  "0.6": "08ae288b:src/release/chart",
+  "0.7": "fe22a866:src/release/chart",
+} as const;
 const VALUES_OF_0_5 = `${import.meta.dir}/released-values.yaml`;
+const VALUES_OF_0_6 = [VALUES_OF_0_5, `${import.meta.dir}/released-values-0.6.yaml`];
 /** The files that together set every value of a release. */
 const ALL_VALUES = {
   "0.5": [VALUES_OF_0_5],
-  "0.6": [VALUES_OF_0_5, `${import.meta.dir}/released-values-0.6.yaml`],
+  "0.6": VALUES_OF_0_6,
+  "0.7": VALUES_OF_0_6,
 } as const;
 const { longTest } = needsProgram("helm");
 
@@ -59,7 +65,7 @@ function hasPath(values: unknown, path: string): boolean {
   return path.split(".").reduce((parent, name) => Object(parent)[name], values) !== undefined;
 }
 
-describe.each(["0.5", "0.6"] as const)("release %s", (release) => {
+describe.each(["0.5", "0.6", "0.7"] as const)("release %s", (release) => {
   longTest("the files of released values set every value in its schema", async () => {
     const files = await Promise.all(
       ALL_VALUES[release].map(async (path) => Bun.YAML.parse(await Bun.file(path).text())),
@@ -86,7 +92,7 @@ describe.each(["0.5", "0.6"] as const)("release %s", (release) => {
     ["no", "recover=a:restore,restore.a.at=2026-01-01T00:00:00Z"],
     ["no", "global.storageClass=fast,global.imageRegistry=mirror.example.com,global.imagePullSecrets={a}"],
     ["no", "global.storageClass.name=fast,global.imageRegistry.url=a,global.imagePullSecrets.a=b,global.c=1"],
-    // The chart of 0.6 refuses an unknown field at installation.
+    // From 0.6 on, the chart refuses an unknown field at installation.
     [
       "no",
       `podSecurityContext.enabled=true,${release === "0.5" ? "podSecurityContext.unknown=1," : ""}enabled=false`,

@@ -33,7 +33,7 @@ function withCurrentImports(code: string): string {
     .replaceAll(/from "(raftkv\/testing|[./]+src\/sdk\/testing(\/index)?\.ts)"/g, `from ${TESTING}`);
 }
 
-longTest.each(["afa4fc6c", "95f98a20", "08ae288b"])(
+longTest.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866"])(
   "the tests and examples of release %s compile",
   async (commit) => {
     await using project = await temporaryDirectory();

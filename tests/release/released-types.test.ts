@@ -7,7 +7,7 @@ import { TSC } from "./try-tools.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 
-const CASES = ["95f98a20", "08ae288b"].flatMap((commit) => [
+const CASES = ["95f98a20", "08ae288b", "fe22a866"].flatMap((commit) => [
   ["index", commit],
   ["testing", commit],
 ]);

@@ -73,7 +73,7 @@ export const LONG_PARTS: readonly Part[] = [
     command: overloadSmallMembers(`-limit 64 -only ${MEMORY_SAMPLE}`),
     tools: ["root", "go"],
   },
-  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=08ae288b" },
+  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=fe22a866" },
   // npm can loop without end while the registry has only a part of a new release of a dependency.
   { name: "package", minutes: 4, command: "timeout --kill-after 5s 25m make npm" },
   { name: "simulation/all-kinds", minutes: 4, command: "dist/raftkv simulate --seeds 100 --from 1" },

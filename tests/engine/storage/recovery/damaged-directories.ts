@@ -15,7 +15,16 @@ import { read } from "./damaged-server.ts";
 /** The files of a member at one moment, by their paths in the state directory. */
 type Moment = Map<string, Buffer>;
 
-const RELEASES = ["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b"];
+const RELEASES = [
+  "d319305",
+  "08cada9",
+  "c2b57a4",
+  "aa9af30c",
+  "afa4fc6c",
+  "95f98a20",
+  "08ae288b",
+  "fe22a866",
+];
 const RECORDED = await Promise.all(RELEASES.map(recordedDisk));
 
 function itemAt<T>(list: readonly T[], at: number): T {

@@ -7,7 +7,7 @@ import { longTest } from "../../../long-test.ts";
 import { damagedDirectory } from "./damaged-directories.ts";
 
 const ROOT = `${import.meta.dir}/../../../..`;
-const RELEASE = "08ae288b";
+const RELEASE = "fe22a866";
 const DIRECTORIES = Number(process.env["DIRECTORIES"] ?? 200);
 const MODULES = [
   "backup/inspection",

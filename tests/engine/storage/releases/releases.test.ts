@@ -32,6 +32,7 @@ const DISKS = {
   afa4fc6c: await recordedDisk("afa4fc6c"),
   "95f98a20": await recordedDisk("95f98a20"),
   "08ae288b": await recordedDisk("08ae288b"),
+  fe22a866: await recordedDisk("fe22a866"),
 };
 const bytes = (text: string): string => Buffer.from(text).toString("latin1");
 const FIRST_KEYS = {
@@ -70,105 +71,113 @@ function expectRetryIds(machine: KvStateMachine): void {
   expect(put(machine, "schlüssel", "another", 2)).toBe("applied");
 }
 
-describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b"] as const)(
-  "the files of %s",
-  (commit) => {
-    const disk = DISKS[commit];
-    const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
-    const segments = {
-      d319305: 0,
-      "08cada9": 0,
-      c2b57a4: 1,
-      aa9af30c: 2,
-      afa4fc6c: 2,
-      "95f98a20": 2,
-      "08ae288b": 2,
-    }[commit];
-    // From format 5 on, each server lays out its segments in its own way.
-    const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
-      segments > 0 ? stateDigest(machine) : [...machine.openFrozenView().sections()].join();
+describe.each([
+  "d319305",
+  "08cada9",
+  "c2b57a4",
+  "aa9af30c",
+  "afa4fc6c",
+  "95f98a20",
+  "08ae288b",
+  "fe22a866",
+] as const)("the files of %s", (commit) => {
+  const disk = DISKS[commit];
+  const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
+  const segments = {
+    d319305: 0,
+    "08cada9": 0,
+    c2b57a4: 1,
+    aa9af30c: 2,
+    afa4fc6c: 2,
+    "95f98a20": 2,
+    "08ae288b": 2,
+    fe22a866: 2,
+  }[commit];
+  // From format 5 on, each server lays out its segments in its own way.
+  const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
+    segments > 0 ? stateDigest(machine) : [...machine.openFrozenView().sections()].join();
 
-    test.each([
-      ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
-      ["/snapshots", [0, 1, 2, 3], allKeys, 3],
-    ])(
-      "O1, O2: %s opens with keys, members and retry ids, alike on all servers",
-      async (path, ids, keys, kinds) => {
-        const fs = disk.copyDurableState().mount();
-        expect((await readIdentities(fs, path)).map(({ serverId }) => serverId)).toEqual([...ids]);
-        const servers = await Promise.all(ids.map((id) => replay(fs, path, id)));
-        expect(new Set(servers.map(({ snapshot }) => snapshot?.info.position.index)).size).toBe(kinds);
-        for (const { machine, log, snapshot, identity } of servers) {
-          expect(keysOf(machine)).toEqual(keys);
-          expectRetryIds(machine);
-          const logged = log.entries.flatMap(({ payload }) =>
-            payload.kind === "configuration" ? [payload.configuration] : [],
-          );
-          const members = logged.at(-1) ?? snapshot?.configuration ?? identity.members;
-          expect(members).toMatchObject(ids.map((id) => ({ id, voter: true })));
-          expect<unknown>(log.entries).toEqual(servers[0]?.log.entries.slice(log.base.index));
-        }
-        expect(new Set(servers.map(stateOf)).size).toBe(1);
-      },
-    );
-
-    test("O2: an uncommitted entry stays in the log, where a leader can replace it", async () => {
+  test.each([
+    ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
+    ["/snapshots", [0, 1, 2, 3], allKeys, 3],
+  ])(
+    "O1, O2: %s opens with keys, members and retry ids, alike on all servers",
+    async (path, ids, keys, kinds) => {
       const fs = disk.copyDurableState().mount();
-      const [leader, follower] = [await replay(fs, "/uncommitted", 0), await replay(fs, "/uncommitted", 1)];
-      expect(leader.machine.get("greeting")).toBe("never committed");
-      expect(leader.log.entries.at(-1)?.index).toBe(follower.machine.appliedIndex + 1);
-      expect(leader.snapshot?.info.position.index).toBe(follower.machine.appliedIndex);
-    });
-
-    test("O1: backups and exports open", async () => {
-      const fs = disk.copyDurableState().mount();
-      for (const path of commit === "d319305" ? ["/backup"] : ["/backup", "/etcdctl-backup"]) {
-        const machine = new KvStateMachine();
-        await using backup = await readBackupFile(fs, path);
-        machine.restore(backup.state);
-        expect(stateDigest(machine)).toBe(stateDigest((await replay(fs, "/snapshots", 0)).machine));
+      expect((await readIdentities(fs, path)).map(({ serverId }) => serverId)).toEqual([...ids]);
+      const servers = await Promise.all(ids.map((id) => replay(fs, path, id)));
+      expect(new Set(servers.map(({ snapshot }) => snapshot?.info.position.index)).size).toBe(kinds);
+      for (const { machine, log, snapshot, identity } of servers) {
+        expect(keysOf(machine)).toEqual(keys);
         expectRetryIds(machine);
+        const logged = log.entries.flatMap(({ payload }) =>
+          payload.kind === "configuration" ? [payload.configuration] : [],
+        );
+        const members = logged.at(-1) ?? snapshot?.configuration ?? identity.members;
+        expect(members).toMatchObject(ids.map((id) => ({ id, voter: true })));
+        expect<unknown>(log.entries).toEqual(servers[0]?.log.entries.slice(log.base.index));
       }
-      const lines = (await Array.fromAsync(readJsonLines(readFileInChunks(fs, "/export")))).flat();
-      expect(Object.fromEntries(lines.map(({ key, value }) => [key, value]))).toEqual(allKeys);
-    });
+      expect(new Set(servers.map(stateOf)).size).toBe(1);
+    },
+  );
 
-    test("an inspection finds no damage, and only reads", async () => {
-      const fs = disk
-        .copyDurableState()
-        .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
-      const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
-      expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
-      expect<unknown>(servers[1]?.files.map(({ content }) => content?.kind)).toEqual([
-        "state",
-        "snapshot",
-        "log",
-        ...Array.from({ length: segments }, () => ["keys", "values"]).flat(),
-      ]);
-      const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
-      expect([entries.length, damage]).toEqual([
-        {
-          d319305: 27,
-          "08cada9": 32,
-          c2b57a4: 33,
-          aa9af30c: 32,
-          afa4fc6c: 33,
-          "95f98a20": 34,
-          "08ae288b": 33,
-        }[commit],
-        null,
-      ]);
-    });
+  test("O2: an uncommitted entry stays in the log, where a leader can replace it", async () => {
+    const fs = disk.copyDurableState().mount();
+    const [leader, follower] = [await replay(fs, "/uncommitted", 0), await replay(fs, "/uncommitted", 1)];
+    expect(leader.machine.get("greeting")).toBe("never committed");
+    expect(leader.log.entries.at(-1)?.index).toBe(follower.machine.appliedIndex + 1);
+    expect(leader.snapshot?.info.position.index).toBe(follower.machine.appliedIndex);
+  });
 
-    test("a new cluster erases them", async () => {
-      const fs = disk.copyDurableState().mount();
-      await eraseServer(fs, "/snapshots", 1);
-      expect(await fs.listDirectory("/snapshots/server_1")).toBeNull();
-    });
-  },
-);
+  test("O1: backups and exports open", async () => {
+    const fs = disk.copyDurableState().mount();
+    for (const path of commit === "d319305" ? ["/backup"] : ["/backup", "/etcdctl-backup"]) {
+      const machine = new KvStateMachine();
+      await using backup = await readBackupFile(fs, path);
+      machine.restore(backup.state);
+      expect(stateDigest(machine)).toBe(stateDigest((await replay(fs, "/snapshots", 0)).machine));
+      expectRetryIds(machine);
+    }
+    const lines = (await Array.fromAsync(readJsonLines(readFileInChunks(fs, "/export")))).flat();
+    expect(Object.fromEntries(lines.map(({ key, value }) => [key, value]))).toEqual(allKeys);
+  });
 
-test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b"] as const)(
+  test("an inspection finds no damage, and only reads", async () => {
+    const fs = disk
+      .copyDurableState()
+      .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
+    const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
+    expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
+    expect<unknown>(servers[1]?.files.map(({ content }) => content?.kind)).toEqual([
+      "state",
+      "snapshot",
+      "log",
+      ...Array.from({ length: segments }, () => ["keys", "values"]).flat(),
+    ]);
+    const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
+    expect([entries.length, damage]).toEqual([
+      {
+        d319305: 27,
+        "08cada9": 32,
+        c2b57a4: 33,
+        aa9af30c: 32,
+        afa4fc6c: 33,
+        "95f98a20": 34,
+        "08ae288b": 33,
+        fe22a866: 33,
+      }[commit],
+      null,
+    ]);
+  });
+
+  test("a new cluster erases them", async () => {
+    const fs = disk.copyDurableState().mount();
+    await eraseServer(fs, "/snapshots", 1);
+    expect(await fs.listDirectory("/snapshots/server_1")).toBeNull();
+  });
+});
+
+test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b", "fe22a866"] as const)(
   "O1: %s keeps its history, leases and users",
   async (commit) => {
     const { store, auth } = (await replay(DISKS[commit].copyDurableState().mount(), "/snapshots", 1)).machine;
@@ -185,6 +194,7 @@ longTest.each([
   // Only the record of an idle period covers each of these times.
   ["95f98a20", 34, 1_798_747_173_100],
   ["08ae288b", 33, 1_798_919_898_920],
+  ["fe22a866", 33, 1_799_154_631_536],
 ] as const)(
   "O1: the archive of %s gives the hashes and the state that its cluster had",
   async (commit, index, timeMs) => {
