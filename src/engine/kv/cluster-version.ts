@@ -12,6 +12,7 @@
  *   4   release 0.4: members have incarnations; the state machine keeps a running checksum of the log (lineage);
  *       revision timestamps go back if the clock does; the cluster remembers its backup archives, and can be
  *       a standby
+ *   5   release 0.8: tokens are signed with a secret that is not part of the replicated state
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -61,7 +62,7 @@ export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
 export const MIN_VERSION_FOR_STANDBY = 4;
 
 /** The highest cluster version that this program understands. */
-export const MAX_SUPPORTED_CLUSTER_VERSION = 4;
+export const MAX_SUPPORTED_CLUSTER_VERSION = 5;
 
 /** Returns the version that a peer's message reports. Release 0.1 omits the field, which means the first version. */
 export function clusterVersionOrDefault(field: number | undefined): number {
