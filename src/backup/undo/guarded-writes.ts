@@ -45,10 +45,10 @@ export async function writeIfUnmodified(
       target: "MOD",
       mod_revision: expectedModRevision,
     })),
-    success: steps.map(({ key, value, lease }) =>
+    success: steps.map(({ key, value }) =>
       value === null
         ? { request_delete_range: { key: keyToBuffer(key) } }
-        : { request_put: { key: keyToBuffer(key), value: keyToBuffer(value), lease: String(lease) } },
+        : { request_put: { key: keyToBuffer(key), value: keyToBuffer(value) } },
     ),
   });
   return succeeded ? Number(header.revision) : null;

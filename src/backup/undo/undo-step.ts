@@ -10,7 +10,11 @@ export interface UndoWrite {
   readonly key: ByteString;
   /** The value to put. null: the key is to be deleted. */
   readonly value: ByteString | null;
-  readonly lease: LeaseId;
+  /**
+   * Whether the old or the replaced version has a lease. Such a step is never written. The key belongs to a process:
+   * deleting it can give a lock a second holder, and restoring it can block a lock that was released.
+   */
+  readonly isLeased: boolean;
   /** The mod revision that the key must still have for the step to apply; 0 if the key must be absent. */
   readonly expectedModRevision: Revision;
 }
@@ -18,12 +22,9 @@ export interface UndoWrite {
 const MAX_BATCH_KEYS = 4096;
 const MAX_BATCH_BYTES = 4 * 1024 * 1024;
 
-/** Returns whether a key already has the value and lease that the undo would write. `present` is null for a missing key. */
-export function isUndoWriteAlreadyApplied(
-  { value, lease }: UndoWrite,
-  present: StoredKeyValue | null,
-): boolean {
-  return value === (present?.value ?? null) && lease === (present?.lease ?? NO_LEASE);
+/** Returns whether a version of a key has a lease. `version` is null for a missing key. */
+export function hasLease(version: { readonly lease: LeaseId } | null): boolean {
+  return version !== null && version.lease !== NO_LEASE;
 }
 
 /**
@@ -57,10 +58,10 @@ export async function* writesToRevertRevision(
       ({ previous, isDeletion, value, lease }) =>
         isDeletion || previous?.value !== value || previous.lease !== lease,
     );
-    yield real.map(({ key, previous, isDeletion }) => ({
+    yield real.map(({ key, lease, previous, isDeletion }) => ({
       key,
       value: previous?.value ?? null,
-      lease: previous?.lease ?? NO_LEASE,
+      isLeased: lease !== NO_LEASE || hasLease(previous),
       expectedModRevision: isDeletion ? 0 : revision,
     }));
   }
@@ -83,10 +84,10 @@ export async function* diffKeysIntoUndoWrites(
     const step = {
       key,
       value: then?.value ?? null,
-      lease: then?.lease ?? NO_LEASE,
+      isLeased: hasLease(now) || hasLease(then),
       expectedModRevision: now?.modRevision ?? 0,
     };
-    if (!isUndoWriteAlreadyApplied(step, now)) {
+    if (now?.value !== then?.value || now?.lease !== then?.lease) {
       steps.push(step);
       bytes += key.length + (step.value?.length ?? 0);
     }

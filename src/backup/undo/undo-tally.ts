@@ -6,16 +6,12 @@ import type { UndoWrite } from "./undo-step.ts";
  * - put, delete: the undo writes the key.
  * - unchanged: the key already has the wanted value.
  * - changedAgain: skipped, because a later write has changed the key.
- * - leaseEnded: skipped, because the old value's lease no longer exists.
+ * - leased: skipped, because the key has a lease, or its old value had one.
  * - tooLarge: skipped, because a Txn with the old value exceeds the request size limit.
  */
-export type KeyOutcome = "put" | "delete" | "unchanged" | "changedAgain" | "leaseEnded" | "tooLarge";
+export type KeyOutcome = "put" | "delete" | "unchanged" | "changedAgain" | "leased" | "tooLarge";
 
-export const SKIP_REASONS = [
-  "changedAgain",
-  "tooLarge",
-  "leaseEnded",
-] as const satisfies readonly KeyOutcome[];
+export const SKIP_REASONS = ["changedAgain", "tooLarge", "leased"] as const satisfies readonly KeyOutcome[];
 
 /** The maximum number of keys listed per outcome. Further keys are only counted. */
 const MAX_LISTED_KEYS_PER_REASON = 10_000;
@@ -28,13 +24,13 @@ export class UndoTally {
     delete: 0,
     unchanged: 0,
     changedAgain: 0,
-    leaseEnded: 0,
+    leased: 0,
     tooLarge: 0,
   };
   readonly skippedKeys: Readonly<Record<(typeof SKIP_REASONS)[number], ByteString[]>> = {
     changedAgain: [],
     tooLarge: [],
-    leaseEnded: [],
+    leased: [],
   };
   /** The first MAX_EXAMPLE_WRITES writes, for display. */
   readonly exampleWrites: UndoWrite[] = [];

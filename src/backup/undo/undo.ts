@@ -14,7 +14,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { hasErrorName } from "../../client-core/classify.ts";
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
-import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
 import type { SpillFile } from "../batch-file.ts";
 import { mayBeSizeLimitError } from "./cluster-history-source.ts";
 import {
@@ -25,12 +25,7 @@ import {
 } from "./guarded-writes.ts";
 import { ConcurrentDeletionTracker } from "./later-deletions.ts";
 import { newestRevision, type RevisionHistorySource, type StoredKeyValue } from "./history-source.ts";
-import {
-  isUndoWriteAlreadyApplied,
-  writesToRevertRevision,
-  diffKeysIntoUndoWrites,
-  type UndoWrite,
-} from "./undo-step.ts";
+import { hasLease, writesToRevertRevision, diffKeysIntoUndoWrites, type UndoWrite } from "./undo-step.ts";
 import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
 
 export interface UndoGoal {
@@ -61,7 +56,6 @@ export interface UndoContext {
 }
 
 const MAX_TRANSACTIONS_IN_FLIGHT = 8;
-const MAX_CACHED_LEASES = 10_000;
 const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["unavailable", "unknownOutcome", "overloaded"]);
 
 export class UndoOperation {
@@ -78,7 +72,6 @@ export class UndoOperation {
   revisionBeforeUndo: Revision = 0;
   readonly #context: UndoContext;
   readonly #concurrentDeletionTracker: ConcurrentDeletionTracker;
-  readonly #leaseLivenessCache = new Map<LeaseId, Promise<boolean>>();
 
   private constructor(context: UndoContext, since: Revision) {
     this.#context = context;
@@ -165,7 +158,7 @@ export class UndoOperation {
    */
   async #applyWritesWithRetries(all: readonly UndoWrite[], isStale = false): Promise<void> {
     const { etcd, clusterHistory } = this.#context;
-    let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
+    let [steps, failures, isDoubtful] = [all, 0, false];
     for (let mustRead = isStale; ; mustRead = true) {
       const outcomes = await this.#withRetries(() => this.#decideKeyOutcomes(steps, mustRead));
       for (const [step, outcome] of outcomes) {
@@ -190,12 +183,6 @@ export class UndoOperation {
         }
         if (hasErrorName(error, "resultTooLarge", "messageTooLarge"))
           return this.appliedTally.add(first, "tooLarge");
-        if (hasErrorName(error, "leaseNotFound")) {
-          for (const { lease } of steps) this.#leaseLivenessCache.delete(lease);
-          // The retry skips the keys whose lease has ended. Each "lease not found" error therefore removes at least one
-          // key, so n keys need at most n of these retries.
-          if ((refusals += 1) <= all.length) continue;
-        }
         if (error.code === "unknownOutcome") isDoubtful = this.hasUnknownOutcome = true;
         await this.#backOffOrRethrow(error, (failures += 1));
         // The failed Txn may have been applied, and another client may have deleted its keys since. Read the new
@@ -216,35 +203,18 @@ export class UndoOperation {
     const isDeleted = ({ key, expectedModRevision }: UndoWrite): boolean =>
       expectedModRevision === 0 && this.#concurrentDeletionTracker.wasDeleted(key);
     const judge = (step: UndoWrite, present: StoredKeyValue | null): KeyOutcome => {
-      if (isUndoWriteAlreadyApplied(step, present)) return "unchanged";
+      if (step.isLeased || hasLease(present)) return "leased";
+      if (step.value === (present?.value ?? null)) return "unchanged";
       return (present?.modRevision ?? 0) !== step.expectedModRevision || isDeleted(step)
         ? "changedAgain"
         : writeKindOf(step);
     };
-    const outcomes =
-      mustRead || steps.some(isDeleted)
-        ? await readAndMapCurrentKeys(this.#context.etcd, steps, judge)
-        : steps.map(writeKindOf);
-    const leases = new Set(steps.filter((_, at) => outcomes[at] === "put").map(({ lease }) => lease));
-    leases.delete(NO_LEASE);
-    const ended = new Set<LeaseId>();
-    await Promise.all(
-      [...leases].map(async (lease) => (await this.#isLeaseAlive(lease)) || ended.add(lease)),
-    );
-    return steps.map((step, at) => {
-      const outcome = outcomes[at] ?? writeKindOf(step);
-      return [step, outcome === "put" && ended.has(step.lease) ? "leaseEnded" : outcome];
-    });
-  }
-
-  #isLeaseAlive(lease: LeaseId): Promise<boolean> {
-    const known = this.#leaseLivenessCache.get(lease);
-    if (known !== undefined) return known;
-    if (this.#leaseLivenessCache.size >= MAX_CACHED_LEASES) this.#leaseLivenessCache.clear();
-    const asked = this.#context.clusterHistory.grantedTtlSeconds(lease, 0).then((ttl) => ttl !== null);
-    asked.catch(() => this.#leaseLivenessCache.delete(lease));
-    this.#leaseLivenessCache.set(lease, asked);
-    return asked;
+    if (mustRead || steps.some(isDeleted))
+      return readAndMapCurrentKeys(this.#context.etcd, steps, (step, present) => [
+        step,
+        judge(step, present),
+      ]);
+    return steps.map((step) => [step, step.isLeased ? "leased" : writeKindOf(step)]);
   }
 
   async #withRetries<T>(read: () => Promise<T>): Promise<T> {

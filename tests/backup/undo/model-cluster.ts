@@ -30,7 +30,7 @@ interface TxnRequest {
   readonly compare?: readonly { readonly key: Buffer; readonly mod_revision: number }[];
   readonly success: readonly {
     readonly request_range?: RangeRequest;
-    readonly request_put?: { readonly key: Buffer; readonly value: Buffer; readonly lease: string };
+    readonly request_put?: { readonly key: Buffer; readonly value: Buffer };
     readonly request_delete_range?: { readonly key: Buffer };
   }[];
 }
@@ -97,10 +97,8 @@ export class ModelCluster {
     );
   }
 
-  #call(method: string, request: RangeRequest & TxnRequest & { readonly ID: string }): object {
+  #call(method: string, request: RangeRequest & TxnRequest): object {
     if (method === "KV/Range") return this.#range(request);
-    if (method === "Lease/LeaseTimeToLive")
-      return { TTL: this.leases.has(BigInt(request.ID)) ? "9" : "-1", grantedTTL: "9" };
     if (request.success.length > this.maxOperations)
       throw new RaftKvError("invalidArgument", "too many operations in txn request", {
         cause: etcdError("too many operations in txn request"),
@@ -121,7 +119,6 @@ export class ModelCluster {
     const writes = success.map(({ request_put: put, request_delete_range: deletion }) => ({
       key: (put ?? deletion)?.key.toString("latin1") ?? "",
       value: put?.value.toString("latin1") ?? null,
-      lease: BigInt(put?.lease ?? 0),
     }));
     if (writes.some(({ value }) => (value?.length ?? 0) > this.maxValueBytes))
       throw new RaftKvError("invalidArgument", "request is too large", {
@@ -131,10 +128,6 @@ export class ModelCluster {
     const succeeded = compare.every(
       (each) => (now.get(each.key.toString("latin1"))?.revision ?? 0) === each.mod_revision,
     );
-    if (succeeded && writes.some(({ lease }) => lease !== 0n && !this.leases.has(lease)))
-      throw new RaftKvError("failedPrecondition", "requested lease not found", {
-        cause: etcdError("requested lease not found"),
-      });
     return { succeeded, header: { revision: String(succeeded ? this.write(writes, true) : this.revision) } };
   }
 

@@ -64,7 +64,7 @@ function act(model: ModelCluster, what: bigint | readonly Required<Write>[]): vo
 }
 
 longTest(
-  "H6: beside other writers, lost calls and compactions, an undo overwrites no later write and restores every other key",
+  "H6: beside other writers, lost calls and compactions, an undo overwrites no later write and restores every other key without a lease",
   async () => {
     const scenario = fc.record({
       kind: fc.constantFrom("revision" as const, "to" as const),
@@ -105,6 +105,7 @@ longTest(
           keys.get(key)?.value,
           keys.get(key)?.lease,
         ];
+        const isLeased = (keys: typeof wanted, key: string): boolean => (keys.get(key)?.lease ?? 0n) !== 0n;
         const listed = new Set(Object.values(undo.appliedTally.skippedKeys).flat());
         for (const key of KEYS) {
           const later = model.log.filter((each) => each.key === key && each.revision > since);
@@ -115,6 +116,10 @@ longTest(
           for (const [at, change] of later.entries()) {
             if (!change.isByUndo) continue;
             expect(isTarget).toBe(true);
+            expect([isLeased(model.at(change.revision - 1), key), isLeased(wanted, key)]).toEqual([
+              false,
+              false,
+            ]);
             expect(content(model.at(change.revision), key)).toEqual(content(wanted, key));
             // No comparison shows a key that was put and deleted after the last look at the history.
             if (at > 0) expect([seen.has(key), later[at - 1]?.isDeletion]).toEqual([false, true]);
@@ -132,8 +137,12 @@ longTest(
           expect(model.log.some((each) => each.key === key && each.revision > since && !each.isByUndo)).toBe(
             true,
           );
-        for (const key of undo.appliedTally.skippedKeys.leaseEnded)
-          expect(model.leases).not.toContain(wanted.get(key)?.lease);
+        for (const key of undo.appliedTally.skippedKeys.leased)
+          expect(
+            isLeased(wanted, key) ||
+              isLeased(seen, key) ||
+              model.log.some((each) => each.key === key && each.revision > since && each.lease !== 0n),
+          ).toBe(true);
         for (const { lease } of end.values()) expect(lease === 0n || model.leases.has(lease)).toBe(true);
         expect(undo.appliedTally.totalKeyCount).toBe(undo.plannedTally.totalKeyCount);
       },

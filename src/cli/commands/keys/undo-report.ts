@@ -9,7 +9,7 @@ import { keyToText, valueToText } from "../../shared/keys.ts";
 const SKIP_REASON_TEXTS = {
   changedAgain: "changed again",
   tooLarge: "the old value is too large for a transaction",
-  leaseEnded: "the lease has ended",
+  leased: "with a lease, now or before",
 } as const;
 
 /** The preview of an undo lists at most this many skipped keys for each reason. The final report does not have this limit. */

@@ -53,8 +53,8 @@ export const undoCommand = defineClientCommand({
   summary: "Take back a revision, or make a prefix what it was",
   details:
     "It shows its plan, and asks. It writes new revisions, so watchers see the changes, and it can be undone itself. A key " +
-    "that has been changed again is left alone and listed, and the exit code is 1. A key whose lease has ended is not " +
-    "brought back.\n\nAfter an interruption, run the same command again. The plan takes disk space in $TMPDIR or /var/tmp.",
+    "that has been changed again is left alone and listed, and the exit code is 1. A key that has a lease, or whose " +
+    "old value had one, is also left alone and listed, but the exit code stays 0.\n\nAfter an interruption, run the same command again. The plan takes disk space in $TMPDIR or /var/tmp.",
   arguments: {
     revision: optionalArgument(
       integerReader(1, Number.MAX_SAFE_INTEGER),
