@@ -22,7 +22,8 @@ export const exportCommand = defineClientCommand({
     'lease also has the time of its lease in seconds, such as "ttl":30. An import gives it a new lease, which is not ' +
     "renewed: the key is deleted after that time, unless it is set again.\n\n" +
     "The file shows the data at one moment, and has every write that was acknowledged before the command started. The " +
-    "cluster keeps serving. The file appears, or replaces an older one, when it is complete. Meanwhile a snapshot takes disk space beside it, or for stdout in $TMPDIR or /var/tmp.",
+    "cluster keeps serving. The file appears, or replaces an older one, when it is complete. Meanwhile a snapshot takes disk space beside it, or for stdout in $TMPDIR or /var/tmp.\n\n" +
+    "With --prefix or --at, it needs no snapshot, and only the permission to read those keys.",
   arguments: { file: argument(filePathReader, 'The file to write. "-" writes to stdout') },
   options: {
     prefix: option("TEXT", utf8TextReader, "Only keys that begin with this"),
@@ -48,12 +49,14 @@ export const exportCommand = defineClientCommand({
         cleanup,
         signal,
       );
-      if (revision !== null) {
+      if (revision !== null || prefix !== null) {
         let entries = 0;
-        const lines = exportRevisionAsJsonLines(historySource, range, revision, signal, () => (entries += 1));
+        let exported = revision;
+        const query = { range, revision, onNewestRevisionResolved: (newest: number) => (exported = newest) };
+        const lines = exportRevisionAsJsonLines(historySource, query, signal, () => (entries += 1));
         const warnings = await writeBackup(new OsFileSystem(), file, joinIntoTextChunks(lines));
-        const text = `exported the state at revision ${revision}${isStdout(file) ? "" : ` to ${file}`}`;
-        const json = { ok: true, file, entries, ...extraJsonFields };
+        const text = `exported the state at revision ${exported}${isStdout(file) ? "" : ` to ${file}`}`;
+        const json = { ok: true, file, revision: exported, entries, ...extraJsonFields };
         return backupSummaryResult(file, text, warnings, json);
       }
       using frontend = new FrontendClient(address, timeout, dialer);
@@ -65,7 +68,6 @@ export const exportCommand = defineClientCommand({
         withByteProgress(snapshot.chunks(signal), totalBytes),
         directory,
         () => (entries += 1),
-        range,
       );
       const warnings = await writeBackup(new OsFileSystem(), file, joinIntoTextChunks(lines));
       const text = `exported the state at entry ${position.index}${isStdout(file) ? "" : ` to ${file}`}`;
