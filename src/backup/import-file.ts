@@ -18,14 +18,9 @@ const ETCD_RESPONSE_START_PATTERN = /^\s*\{\s*"(?:header|kvs|count|more)"/;
 const JSON_DOCUMENT_START_PATTERN = /^\s*(?:\[|\{\s*\n)/;
 const BYTE_ORDER_MARK = Buffer.from("\uFEFF");
 
-const DROPPED_FIELD_WARNINGS = {
-  lease: "keys that had a lease in etcd, and now do not expire",
-  flags: "keys whose Consul flags were dropped",
-};
-
 /**
  * Yields the file's records in order, in batches. At the end, calls `warn` about data that could not be imported, such
- * as leases. If a record is invalid, yields all earlier records and then throws LineError.
+ * as Consul's flags. Throws LineError for an invalid record.
  */
 export async function* readImportFile(
   file: AsyncIterable<Uint8Array>,
@@ -35,16 +30,14 @@ export async function* readImportFile(
   const isLines = ![ETCD_RESPONSE_START_PATTERN, JSON_DOCUMENT_START_PATTERN].some((form) =>
     form.test(head.toString()),
   );
-  const counts = { lease: 0, flags: 0 };
+  let flagged = 0;
   for await (const lines of isLines
     ? readJsonLines(chunks)
     : readTopLevelValues(new JsonCursor(chunks), warn)) {
-    for (const { droppedAttribute } of lines)
-      if (droppedAttribute !== undefined) counts[droppedAttribute] += 1;
+    flagged += lines.filter(({ hasConsulFlags }) => hasConsulFlags === true).length;
     yield lines;
   }
-  for (const what of ["lease", "flags"] as const)
-    if (counts[what] > 0) warn(`${DROPPED_FIELD_WARNINGS[what]}: ${counts[what]}`);
+  if (flagged > 0) warn(`keys whose Consul flags were dropped: ${flagged}`);
 }
 
 async function* readTopLevelValues(

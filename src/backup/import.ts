@@ -5,6 +5,7 @@ import type { FrontendClient } from "../cli-client/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
 import { MAX_RESPONSE_BYTES_KEPT_FOR_RETRY } from "../engine/kv/log-rules.ts";
 import { collectGarbageIfDue } from "./garbage.ts";
+import { sizeOfLine, type CheckedImport } from "./import-check.ts";
 import { LineError, type ImportLine } from "./records.ts";
 
 interface Clients {
@@ -36,16 +37,18 @@ const MAX_BATCHES_IN_FLIGHT = 4;
 const OVERLOAD_RETRY_DELAY_MS = 100;
 
 /**
- * Writes `records` to the cluster, and reports the number of lines written so far to `onImported`.
+ * Writes the records to the cluster, and reports the number of lines written so far to `onImported`.
  *
  * If a key occurs twice, its last line wins. Concurrent batches may be applied in any order, so a batch waits while an
  * in-flight batch has one of its keys.
+ *
+ * Only the cluster knows its size limit. So a large line is written first: if the cluster refuses it, nothing has changed.
  *
  * On failure, waits for all in-flight calls. Then rejects with LineError if one line was the cause, or else with
  * RaftKvError.
  */
 export async function importLines(
-  records: AsyncIterable<readonly ImportLine[]>,
+  { records, largest }: CheckedImport,
   clients: Clients,
   timeoutMs: number,
   onImported: (lines: number) => void,
@@ -79,8 +82,10 @@ export async function importLines(
   const mustWait = ({ keys }: LineBatch): boolean =>
     inFlight.size === MAX_BATCHES_IN_FLIGHT ||
     [...inFlight.keys()].some((other) => !other.keys.isDisjointFrom(keys));
+  const isLarge = largest !== null && sizeOfLine(largest) > MAX_BATCH_BYTES;
+  if (isLarge) await put([largest], false);
   try {
-    for await (const batch of groupIntoBatches(records)) {
+    for await (const batch of groupIntoBatches(isLarge ? linesLeftAfter(largest, records()) : records())) {
       while (mustWait(batch)) await Promise.race(inFlight.values());
       if (errors.length > 0) break;
       inFlight.set(batch, send(batch));
@@ -91,28 +96,38 @@ export async function importLines(
   if (errors.length > 0) throw errors[0];
 }
 
-/** Groups lines into batches. At an invalid line, it yields the pending batch before it throws the LineError. */
+/** Yields the lines without `written`, and without the earlier lines of its key, which must not overwrite it. */
+async function* linesLeftAfter(
+  written: ImportLine,
+  records: AsyncIterable<readonly ImportLine[]>,
+): AsyncGenerator<readonly ImportLine[]> {
+  let hasPassed = false;
+  for await (const lines of records) {
+    const left: ImportLine[] = [];
+    for (const line of lines) {
+      if (hasPassed || line.key !== written.key) left.push(line);
+      else hasPassed = line.value === written.value && line.ttl === written.ttl;
+    }
+    yield left;
+  }
+}
+
 async function* groupIntoBatches(records: AsyncIterable<readonly ImportLine[]>): AsyncGenerator<LineBatch> {
   let batch: LineBatch | null = null;
-  try {
-    for await (const lines of records) {
-      for (const line of lines) {
-        const bytes = line.key.length + line.value.length;
-        const isPlain =
-          line.ttl === null && decodeUtf8OrNull(line.key) !== null && decodeUtf8OrNull(line.value) !== null;
-        if (batch !== null && (batch.canUsePutMany !== isPlain || !fitsInBatch(batch, line, bytes))) {
-          yield batch;
-          batch = null;
-        }
-        batch ??= { canUsePutMany: isPlain, leaseTtlSeconds: line.ttl, keys: new Set(), lines: [], bytes: 0 };
-        batch.keys.add(line.key);
-        batch.lines.push(line);
-        batch.bytes += bytes;
+  for await (const lines of records) {
+    for (const line of lines) {
+      const bytes = sizeOfLine(line);
+      const isPlain =
+        line.ttl === null && decodeUtf8OrNull(line.key) !== null && decodeUtf8OrNull(line.value) !== null;
+      if (batch !== null && (batch.canUsePutMany !== isPlain || !fitsInBatch(batch, line, bytes))) {
+        yield batch;
+        batch = null;
       }
+      batch ??= { canUsePutMany: isPlain, leaseTtlSeconds: line.ttl, keys: new Set(), lines: [], bytes: 0 };
+      batch.keys.add(line.key);
+      batch.lines.push(line);
+      batch.bytes += bytes;
     }
-  } catch (error) {
-    if (batch !== null) yield batch;
-    throw error;
   }
   if (batch !== null) yield batch;
 }

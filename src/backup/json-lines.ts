@@ -24,10 +24,7 @@ export function formatLine({ key, value, ttl }: KeyValueRecord): string {
   return `${JSON.stringify(line)}\n`;
 }
 
-/**
- * Yields the parsed lines of a stream in order, in batches, and skips blank lines. If a line is invalid, yields all
- * earlier lines and then throws LineError.
- */
+/** Yields the parsed lines of a stream in order, in batches, and skips blank lines. Throws LineError for an invalid line. */
 export async function* readJsonLines(
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<readonly ImportLine[]> {
@@ -39,12 +36,7 @@ export async function* readJsonLines(
     let start = 0;
     for (let end = bytes.indexOf(NEWLINE); end !== -1; end = bytes.indexOf(NEWLINE, start)) {
       number += 1;
-      try {
-        lines.push(...parseLine(bytes.subarray(start, end), number));
-      } catch (error) {
-        yield lines;
-        throw error;
-      }
+      lines.push(...parseLine(bytes.subarray(start, end), number));
       start = end + 1;
     }
     yield lines;

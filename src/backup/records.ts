@@ -2,7 +2,7 @@
  * One key-value pair that `raftkv import` reads. A record's JSON fields show which program has written it:
  *
  *   {"key":"a","value":"1","ttl":30}                 raftkv export: text, or {"base64":"…"}
- *   {"key":"a","value":"1","revision":5}             raftkv list --json: the import ignores "revision"
+ *   {"key":"a","value":"1","revision":5}             raftkv list --json: the import ignores "revision". A leased key has "lease"
  *   {"key":"YQ==","value":"MQ==","mod_revision":2}   etcdctl get -w json: key and value in base64, no empty fields
  *   {"key":"a","value":"MQ==","flags":0}             consul kv export: the value in base64
  */
@@ -14,13 +14,12 @@ import { describeFormatMismatch } from "../engine/storage/refusal.ts";
 import { escapeUnprintable } from "../base/observability/printable.ts";
 
 export interface KeyValueRecord extends KeyValueToPut {
-  /** The lease's TTL in seconds; null if the key has no lease. */
+  /** The lease's TTL in seconds; null if the key has no lease, or if the TTL is unknown. */
   readonly ttl: number | null;
-  /**
-   * Set if the record is imported without one of its attributes. A lease is dropped because etcd's output lacks its
-   * TTL. Consul's flags are dropped because RaftKV has no equivalent.
-   */
-  readonly droppedAttribute?: "lease" | "flags";
+  /** Set if the key had a lease whose TTL the record lacks, as in the output of etcdctl or of `raftkv list`. */
+  readonly hasLeaseWithoutTtl?: boolean;
+  /** Set if the key had flags in Consul. They are dropped, because RaftKV has no equivalent. */
+  readonly hasConsulFlags?: boolean;
 }
 
 /** Where a record begins. */
@@ -83,7 +82,7 @@ export function decodeImportRecord(record: unknown, place: RecordLocation): KeyV
 }
 
 function decodeRaftKvRecord(
-  { key, value, ttl = null, ...others }: Fields,
+  { key, value, ttl = null, lease, ...others }: Fields,
   place: RecordLocation,
 ): KeyValueRecord {
   const { format } = others;
@@ -103,6 +102,7 @@ function decodeRaftKvRecord(
     key: bytesFromJson(key) ?? throwInvalidField(place, "key", key, BYTES_FIELD_SYNTAX_HINT),
     value: bytesFromJson(value) ?? throwInvalidField(place, "value", value, BYTES_FIELD_SYNTAX_HINT),
     ttl: ttl === null ? null : Number(ttl),
+    ...(ttl === null && namesLease(lease) && { hasLeaseWithoutTtl: true }),
   };
 }
 
@@ -112,7 +112,12 @@ function decodeEtcdRecord({ key, value, lease }: Fields, place: RecordLocation):
     value: decodeBase64Field(place, "value", value ?? ""),
     ttl: null,
   };
-  return Number(lease ?? 0) === 0 ? content : { ...content, droppedAttribute: "lease" };
+  return namesLease(lease) ? { ...content, hasLeaseWithoutTtl: true } : content;
+}
+
+/** Returns whether the field "lease" has the id of a lease. The id can be a number or a string, and 0 means none. */
+function namesLease(lease: unknown): boolean {
+  return Number(lease ?? 0) !== 0;
 }
 
 function decodeConsulRecord({ key, value, flags }: Fields, place: RecordLocation): KeyValueRecord {
@@ -121,7 +126,7 @@ function decodeConsulRecord({ key, value, flags }: Fields, place: RecordLocation
     value: decodeBase64Field(place, "value", value === null ? "" : value),
     ttl: null,
   };
-  return Number(flags) === 0 ? content : { ...content, droppedAttribute: "flags" };
+  return Number(flags) === 0 ? content : { ...content, hasConsulFlags: true };
 }
 
 function decodeBase64Field(place: RecordLocation, field: string, value: unknown): ByteString {

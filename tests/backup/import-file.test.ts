@@ -48,8 +48,7 @@ async function read(text: string | Uint8Array, chunkBytes: number = 5): Promise<
 }
 
 test("the exports of etcd and Consul are decoded, and what they lose is reported", async () => {
-  const lease = "keys that had a lease in etcd, and now do not expire: 1";
-  expect(await read(ETCD)).toEqual({ pairs: PAIRS, warnings: [lease], error: null });
+  expect(await read(ETCD)).toEqual({ pairs: PAIRS, warnings: [], error: null });
   const flags = "keys whose Consul flags were dropped: 1";
   expect(await read(CONSUL)).toEqual({ pairs: PAIRS, warnings: [flags], error: null });
 });

@@ -54,7 +54,7 @@ test("empty lines are skipped, \\r\\n ends a line, and the last line needs no ne
   });
 });
 
-test("I2: a bad line is an error after all lines before it", async () => {
+test("I2: a bad line is an error that names it", async () => {
   const good = '{"key":"a","value":"1"}\n';
   const form = 'it is not of the form {"key":"…","value":"…"}';
   const bytes = 'expected a string or {"base64":"…"}';
@@ -68,13 +68,12 @@ test("I2: a bad line is an error after all lines before it", async () => {
       '{"key":"a","value":"1","ttl":0}',
       'the field "ttl" is 0: expected a whole number of seconds, at least 1',
     ],
-    ['{"key":"a","value":"1","lease":5}', 'the field "lease" is unknown: expected "key", "value" or "ttl"'],
+    ['{"key":"a","value":"1","tll":5}', 'the field "tll" is unknown: expected "key", "value" or "ttl"'],
     ['{"key":"a","value":{"base64":"/w"}}', `the field "value" is {"base64":"/w"}: ${bytes}`],
     [Buffer.from([0x22, 0xff, 0x22]), "it is not UTF-8 text"],
   ] as const) {
     const text = Buffer.concat([Buffer.from(good + good), Buffer.from(bad), Buffer.from(`\n${good}`)]);
-    const { lines, error: found } = await read(text, 1000);
-    expect([lines.length, found]).toEqual([2, `3: ${error}`]);
+    expect((await read(text, 1000)).error).toBe(`3: ${error}`);
   }
 });
 

@@ -2,6 +2,7 @@ import { keyToBuffer } from "../../backup/undo/cluster-history-source.ts";
 import type { KeysQuery, RevisionHistorySource, StoredKeyValue } from "../../backup/undo/history-source.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesToJson } from "../../base/json-bytes.ts";
+import { NO_LEASE } from "../../engine/kv/key-version.ts";
 import { keyToText, valueToText } from "./keys.ts";
 import { silentResult, type CliResult } from "./result.ts";
 import { TableLayout } from "./table.ts";
@@ -62,10 +63,12 @@ async function* jsonLines(
 }
 
 function formatKeyValueAsJsonLine(
-  { key, value, modRevision }: StoredKeyValue,
+  { key, value, lease, modRevision }: StoredKeyValue,
   keysOnly: boolean,
   fields: object,
 ): string {
   const pair = keysOnly ? { key: bytesToJson(key) } : { key: bytesToJson(key), value: bytesToJson(value) };
-  return `${JSON.stringify({ ...pair, revision: modRevision, ...fields })}\n`;
+  // Without the lease, an import of this line would make the key permanent.
+  const leased = lease === NO_LEASE ? {} : { lease: String(lease) };
+  return `${JSON.stringify({ ...pair, revision: modRevision, ...leased, ...fields })}\n`;
 }

@@ -1,6 +1,9 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { NO_LEASE, type LeaseId } from "./key-version.ts";
 
+/** The longest TTL that a member grants, as in etcd. */
+export const MAX_TTL_SECONDS = 9_000_000_000;
+
 /**
  * A lease and the keys attached to it, which are deleted when it is revoked. It has no expiry time, because the state
  * machine has no clock. The leader detects expired leases, and revokes them through the log.

@@ -82,12 +82,13 @@ longTest(
       stdout: "ignore",
       stderr: "inherit",
     });
-    importing.stdin.write(lines.slice(0, LINES / 2).join(""));
-    await importing.stdin.flush();
-    await waitFor("the import has begun", async () => (await cluster.get("k0")) !== null);
-    await cluster.kill([(await cluster.leader(3)).id]);
-    importing.stdin.write(lines.slice(LINES / 2).join(""));
+    importing.stdin.write(lines.join(""));
     await importing.stdin.end();
+    await waitFor("the import has begun", async () => (await cluster.get("k0")) !== null);
+    // Otherwise the import could end while the test looks for the leader.
+    importing.kill("SIGSTOP");
+    await cluster.kill([(await cluster.leader(3)).id]);
+    importing.kill("SIGCONT");
     expect(await importing.exited).toBe(0);
     const last = lines.slice(-KEYS).map((line) => line.trimEnd());
     expect(await exportedLines()).toEqual(last.toSorted());

@@ -5,6 +5,7 @@ import type { GrpcMethodImplementation, ServerCall } from "../../../net/grpc/ser
 import { streamingMethodAnsweringInOrder } from "../../../net/grpc/server/answering-method.ts";
 import { MIN_VERSION_FOR_BATCHED_RENEWALS } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
+import { MAX_TTL_SECONDS } from "../../../engine/kv/leases.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import {
@@ -38,7 +39,6 @@ import {
 
 /** A shorter TTL is raised to this minimum, so that the lease outlives a leader election. */
 const MIN_TTL_SECONDS = 2;
-const MAX_TTL_SECONDS = 9_000_000_000;
 
 /**
  * The leader sends this reply to have a renewal retried. A lease's remaining TTL may have been saved in the Raft log,

@@ -1,9 +1,12 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { importLines } from "../../../backup/import.ts";
-import { readImportFile } from "../../../backup/import-file.ts";
+import { checkImport, openImportInput, type CheckedImport } from "../../../backup/import-check.ts";
+import { keyToBuffer } from "../../../backup/undo/cluster-history-source.ts";
+import { bytesToJson } from "../../../base/json-bytes.ts";
 import { LineError } from "../../../backup/records.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
+import { keyToText } from "../../shared/keys.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { successResult } from "../../shared/result.ts";
 import { filePathReader } from "../../shared/values.ts";
@@ -13,10 +16,13 @@ export const importCommand = defineClientCommand({
   summary: "Set the keys in an export of RaftKV, etcd or Consul",
   details:
     'Each line is {"key":"…","value":"…"}, as "raftkv export" writes it; its help explains more. If a key appears more ' +
-    "than once, its last line counts. An import that failed can be repeated: lines that were already imported have the " +
-    "same effect again.\n\n" +
+    "than once, its last line counts. The whole file is checked before the first write. Meanwhile stdin or a " +
+    "pipe takes disk space in $TMPDIR or /var/tmp. An import that failed can be repeated: lines that were already " +
+    "imported have the same effect again.\n\n" +
     `The file can also be the output of 'etcdctl get --prefix "" -w json' or of "consul kv export". Their base64 is decoded. ` +
-    "Leases of etcd and flags of Consul are dropped, with a warning.",
+    "Flags of Consul are dropped, with a warning.\n\n" +
+    `A key with a "ttl" gets a new lease. A key with a lease but no TTL, as etcdctl and "raftkv list --json" print it, is ` +
+    "skipped and listed, because it would never expire.",
   arguments: { file: argument(filePathReader, 'The file to read. "-" reads stdin') },
   defaultTimeoutSeconds: 30,
   examples: ["import data.jsonl"],
@@ -24,11 +30,13 @@ export const importCommand = defineClientCommand({
     using progress = new ProgressLine();
     const startMs = performance.now();
     let lines = 0;
-    const chunks = file === "-" ? Bun.stdin.stream() : Bun.file(file).stream();
-    const warnings: string[] = [];
-    const records = readImportFile(chunks, (warning) => warnings.push(warning));
+    await using cleanup = new AsyncDisposableStack();
+    const input = await openImportInput(file, cleanup);
+    let checked: CheckedImport;
     try {
-      await importLines(records, { etcd, frontend }, timeout, (imported) => {
+      progress.show("checking the file");
+      checked = await checkImport(input);
+      await importLines(checked, { etcd, frontend }, timeout, (imported) => {
         lines = imported;
         progress.show(`${imported.toLocaleString("en")} keys imported`);
       });
@@ -40,8 +48,15 @@ export const importCommand = defineClientCommand({
     }
     const seconds = (performance.now() - startMs) / 1000;
     const text = `imported ${lines.toLocaleString("en")} ${lines === 1 ? "key" : "keys"} in ${seconds.toFixed(1)} s`;
-    const stderr = warnings.map((warning) => `warning: ${warning}`).join("\n") || null;
-    const json = { ok: true, file, lines, seconds, warnings };
+    const { warnings, leasedKeys } = checked;
+    const notes = warnings.map((warning) => `warning: ${warning}`);
+    if (leasedKeys.size > 0) {
+      const count = `${leasedKeys.size.toLocaleString("en")} ${leasedKeys.size === 1 ? "key" : "keys"}`;
+      notes.push(`skipped ${count} with a lease but no TTL ("raftkv export" writes the TTL):`);
+      for (const key of leasedKeys) notes.push(`  ${keyToText(keyToBuffer(key))}`);
+    }
+    const stderr = notes.join("\n") || null;
+    const json = { ok: true, file, lines, seconds, warnings, skipped: Array.from(leasedKeys, bytesToJson) };
     return successResult(text, json, stderr);
   },
 });

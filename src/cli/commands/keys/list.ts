@@ -13,7 +13,7 @@ export const listCommand = defineClientCommand({
   summary: "List keys and values",
   details:
     "All of them are from the same moment. The table shows the beginning of long values. With --json, each key is a line " +
-    'of JSON: {"key":"…","value":"…","revision":5}. "raftkv import" reads these lines.',
+    'of JSON: {"key":"…","value":"…","revision":5}. A leased key also has "lease". "raftkv import" reads these lines.',
   arguments: { PREFIX: optionalArgument(utf8TextReader, "Only keys that begin with this") },
   options: {
     prefix: option("TEXT", utf8TextReader, "The same as PREFIX"),

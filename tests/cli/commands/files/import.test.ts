@@ -11,6 +11,7 @@ import { fakeFrontend, freePort } from "../../fake-frontend.ts";
 import { fakeServer } from "../../fake-server.ts";
 import { raftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
 import { longTest } from "../../../long-test.ts";
 
 const textOf = (bytes: string | null): string => decodeWtf8(Buffer.from(bytes ?? "", "latin1")) ?? "";
@@ -125,27 +126,91 @@ longTest("I1: unusual keys and values arrive exactly as they are, also from stdi
   expect(frontend.store).toEqual(new Map(texts.map((text) => [text.slice(0, 4096), text])));
 });
 
-longTest("I2: a bad line ends the import after all lines before it, and the error names it", async () => {
+longTest("I2: a bad line is named before any write, in a file, on stdin and in a named pipe", async () => {
   await using directory = await temporaryDirectory();
   await using frontend = await storingFrontend();
-  const file = await fileOf(directory.path, `${lines(5000)}\n{"key":"k"}\n${lines(10)}`);
-  expect(await failureLine(["import", file, "--address", frontend.address])).toBe(
-    `${file}:5002: the field "value" is missing: expected a string or {"base64":"…"}; 5000 lines were imported`,
+  const stdin = `${lines(5000)}\n{"key":"k"}\n${lines(10)}`;
+  const file = await fileOf(directory.path, stdin);
+  const problem =
+    '5002: the field "value" is missing: expected a string or {"base64":"…"}; 0 lines were imported';
+  expect(await failureLine(["import", file, "--address", frontend.address])).toBe(`${file}:${problem}`);
+  expect((await raftkv(["import", "-", "--address", frontend.address], { stdin })).stderr).toBe(
+    `raftkv: -:${problem}\n`,
   );
+  const program = ["bash", "-c", 'exec "$0" import <(cat "$1") --address "$2"', EXECUTABLE];
+  expect((await raftkv([file, frontend.address], { program })).stderr).toEndWith(`:${problem}\n`);
+  expect(frontend.store.size).toBe(0);
+
+  await fileOf(directory.path, lines(5000));
+  expect((await raftkv([file, frontend.address], { program })).exitCode).toBe(0);
   expect(frontend.store.size).toBe(5000);
 });
 
-test("the output of etcdctl is imported, with a warning about its leases", async () => {
+test.each([
+  ['{"key":"","value":"1"}', 'the field "key" is empty: a key needs at least one byte'],
+  [
+    '{"key":"a","value":"1","ttl":9000000001}',
+    'the field "ttl" is 9000000001: expected at most 9000000000 seconds',
+  ],
+])("I2: %s, which no cluster accepts, is refused before any write", async (line, problem) => {
   await using directory = await temporaryDirectory();
   await using frontend = await storingFrontend();
-  const kvs = [{ key: btoa("a"), mod_revision: 2, value: btoa("1"), lease: 7 }];
-  const file = await fileOf(directory.path, JSON.stringify({ header: {}, kvs, count: 1 }));
+  const file = await fileOf(directory.path, lines(1) + line);
+  expect(await failureLine(["import", file, "--address", frontend.address])).toBe(
+    `${file}:2: ${problem}; 0 lines were imported`,
+  );
+  expect(frontend.store.size).toBe(0);
+});
+
+const lineOf = (value: string): string => formatLine({ key: "large", value, ttl: null });
+
+test("I2: a value above the cluster's size limit is refused before any write, and a smaller one keeps its turn", async () => {
+  await using directory = await temporaryDirectory();
+  let isRefused = true;
+  await using frontend = await storingFrontend((keys) =>
+    isRefused && keys.includes("large") ? etcdError("request is too large") : null,
+  );
+  const large = "x".repeat(300_000);
+  const file = await fileOf(directory.path, lines(5) + lineOf("first") + lineOf(large));
+  const args = ["import", file, "--address", frontend.address];
+  expect(await failureLine(args)).toBe(
+    `${file}:7: ${frontend.address}: request is too large; 0 lines were imported`,
+  );
+  expect(frontend.store.size).toBe(0);
+
+  isRefused = false;
+  await runCommand(args);
+  expect([frontend.store.size, frontend.store.get("large")]).toEqual([6, large]);
+  await fileOf(directory.path, lineOf(large) + lineOf("last"));
+  await runCommand(args);
+  expect(frontend.store.get("large")).toBe("last");
+});
+
+const ETCD_RECORDS = [
+  { key: btoa("held"), mod_revision: 2, value: btoa("1"), lease: 7 },
+  { key: btoa("plain"), mod_revision: 3, value: btoa("2") },
+];
+
+test.each([
+  ["etcdctl's output", JSON.stringify({ header: {}, kvs: ETCD_RECORDS, count: 2 })],
+  ["an array of its records", JSON.stringify(ETCD_RECORDS, null, 2)],
+  ["its records on lines", ETCD_RECORDS.map((each) => JSON.stringify(each)).join("\n")],
+  ["the output of list", '{"key":"held","value":"1","lease":"-7"}\n{"key":"plain","value":"2","lease":"0"}'],
+  [
+    "a file whose last line for a key has a lease",
+    '{"key":"held","value":"0"}\n{"key":"plain","value":"0","lease":7}\n' +
+      '{"key":"held","value":"1","lease":7}\n{"key":"plain","value":"2"}',
+  ],
+])("a key with a lease but no TTL is skipped and listed, in %s", async (_, text) => {
+  await using directory = await temporaryDirectory();
+  await using frontend = await storingFrontend();
+  const file = await fileOf(directory.path, text);
   const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
   expect([exitCode, output.stderr]).toEqual([
     0,
-    "warning: keys that had a lease in etcd, and now do not expire: 1",
+    'skipped 1 key with a lease but no TTL ("raftkv export" writes the TTL):\n  held',
   ]);
-  expect(frontend.store).toEqual(new Map([["a", "1"]]));
+  expect(frontend.store).toEqual(new Map([["plain", "2"]]));
 });
 
 test("I2: a write that the cluster refuses is named by its line", async () => {

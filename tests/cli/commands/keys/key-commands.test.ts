@@ -240,7 +240,7 @@ longTest("a command takes the port from config.ini, and only without --address",
 });
 
 longTest("the keys with a prefix are listed and exported, and the list can be imported", async () => {
-  for (const key of ["copy", "copy/a", "copy0"]) await run("put", key, "1", "--ttl", "1d");
+  for (const key of ["copy", "copy/a", "copy0"]) await run("put", key, "1");
   const listed = (await start(["list", "copy/", "--json"]).end()).stdout;
   expect(parseLines(listed)).toMatchObject([{ key: "copy/a", value: "1" }]);
   await run("delete", "copy/a");

@@ -1,0 +1,70 @@
+/** Reads the whole input of `raftkv import` before the first write, so that a bad record changes nothing. */
+import { stat } from "node:fs/promises";
+import type { ByteString } from "../base/byte-string.ts";
+import { MAX_TTL_SECONDS } from "../engine/kv/leases.ts";
+import { spoolDirectory } from "./backup-input.ts";
+import { SpillFile } from "./batch-file.ts";
+import { readImportFile } from "./import-file.ts";
+import { LineError, type ImportLine } from "./records.ts";
+
+/** Returns the input from its beginning, at each call. */
+type ReadInput = () => AsyncIterable<Uint8Array>;
+
+export interface CheckedImport {
+  readonly warnings: readonly string[];
+  /** The keys whose last record has a lease but no TTL. They are not written, because they would never expire. */
+  readonly leasedKeys: ReadonlySet<ByteString>;
+  /** The record to write that has the most bytes; null if there is none. */
+  readonly largest: ImportLine | null;
+  /** Yields the records to write, in order. */
+  records(): AsyncIterable<readonly ImportLine[]>;
+}
+
+/** Opens a file, or stdin for "-". A pipe can be read only once, so it is copied to a temporary file that `cleanup` closes. */
+export async function openImportInput(file: string, cleanup: AsyncDisposableStack): Promise<ReadInput> {
+  if (file !== "-" && (await stat(file)).isFile()) return () => Bun.file(file).stream();
+  const copy = cleanup.use(await SpillFile.create<Uint8Array>(spoolDirectory()));
+  for await (const chunk of (file === "-" ? Bun.stdin : Bun.file(file)).stream()) await copy.append([chunk]);
+  return async function* () {
+    for await (const chunks of copy.batches()) yield* chunks;
+  };
+}
+
+/** Checks every record of the input. Rejects with LineError for the first invalid one. */
+export async function checkImport(read: ReadInput): Promise<CheckedImport> {
+  const warnings: string[] = [];
+  const leasedKeys = new Set<ByteString>();
+  let largest: ImportLine | null = null;
+  for await (const lines of readImportFile(read(), (warning) => warnings.push(warning))) {
+    for (const line of lines) {
+      if (line.key === "")
+        throw new LineError(line, 'the field "key" is empty: a key needs at least one byte');
+      if ((line.ttl ?? 0) > MAX_TTL_SECONDS)
+        throw new LineError(
+          line,
+          `the field "ttl" is ${line.ttl}: expected at most ${MAX_TTL_SECONDS} seconds`,
+        );
+      if (line.hasLeaseWithoutTtl === true) {
+        leasedKeys.add(line.key);
+        continue;
+      }
+      leasedKeys.delete(line.key);
+      if (largest === null || sizeOfLine(line) > sizeOfLine(largest)) largest = line;
+    }
+  }
+  return {
+    warnings,
+    leasedKeys,
+    largest: largest !== null && leasedKeys.has(largest.key) ? null : largest,
+    async *records() {
+      for await (const lines of readImportFile(read(), () => {}))
+        yield lines.filter(
+          ({ key, hasLeaseWithoutTtl }) => hasLeaseWithoutTtl !== true && !leasedKeys.has(key),
+        );
+    },
+  };
+}
+
+export function sizeOfLine({ key, value }: ImportLine): number {
+  return key.length + value.length;
+}
