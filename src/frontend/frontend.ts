@@ -6,7 +6,12 @@ import type { Authenticator } from "../auth/identity.ts";
 import { selfCommand } from "../base/process/self-command.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
-import { askSeedsWhileLeaderIsMissing, findCluster, seedAddresses, type SeedServer } from "./seed-search.ts";
+import {
+  askSeedsWhileMembersAreMissing,
+  findCluster,
+  seedAddresses,
+  type SeedServer,
+} from "./seed-search.ts";
 import type { Config } from "../base/config/config.ts";
 import { listenHosts } from "../base/config/peers.ts";
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
@@ -186,7 +191,7 @@ export interface RoutingFrontendOptions extends CommonFrontendOptions {
 export async function startFrontendWithoutSupervisor(options: RoutingFrontendOptions): Promise<Frontend> {
   const { seeds, authenticator } = options;
   const logger = createLogger("frontend");
-  const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds) });
+  const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds), mayRelay: true });
   const serving = await startFrontendServices(options, current, createProcessManagerThatRefuses("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
@@ -195,7 +200,7 @@ export async function startFrontendWithoutSupervisor(options: RoutingFrontendOpt
     logger.info("cluster found", { ...cluster });
     current.set(cluster);
     if (current.connection !== null)
-      void askSeedsWhileLeaderIsMissing(authenticator.dialer, seeds, current.connection);
+      void askSeedsWhileMembersAreMissing(authenticator.dialer, seeds, current.connection, logger);
   };
   const searching = search();
   return {

@@ -9,7 +9,12 @@ import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
-import { RetryIdAllocator, formatCallIds, FORWARDED_RETRY_IDS_HEADER } from "../routing/call-ids.ts";
+import {
+  RetryIdAllocator,
+  formatCallIds,
+  FORWARDED_RETRY_IDS_HEADER,
+  RELAY_HEADER,
+} from "../routing/call-ids.ts";
 import type { KeyValueSizeLimits } from "../net/wire/arguments.ts";
 import { ATTEMPT_HAD_NO_EFFECT, type AttemptOutcome } from "../leader-proxy/attempt-outcome.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
@@ -182,6 +187,7 @@ class Attempts implements LeaderCall {
           ? [FORWARDED_RETRY_IDS_HEADER, formatCallIds(this.#ids)]
           : [RETRY_IDS_HEADER, clientIds],
       );
+      if (options.currentCluster.connection?.leader?.isRelay) metadata.push([RELAY_HEADER, "1"]);
     }
     if (route.metadataFor !== undefined) metadata.push(...route.metadataFor(call));
     return delayedCalls.withHeaderIfTooManyDelayed(withClientVersionOf(call, metadata));

@@ -1,7 +1,8 @@
 /** Finds a cluster through the addresses of some of its servers. */
 import { RaftKvError } from "../base/errors.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import type { MemberId } from "../engine/raft/entry.ts";
+import { findMemberById } from "../engine/raft/configuration.ts";
+import type { Member, MemberId } from "../engine/raft/entry.ts";
 import { majority } from "../engine/raft/quorum.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { askStatus } from "../net/probe.ts";
@@ -21,7 +22,11 @@ export interface SeedServer {
 const STATUS_TIMEOUT_MS = 1000;
 /** The pause between two rounds of polling the seeds. */
 const SEED_POLL_INTERVAL_MS = 100;
-const LOST_LEADER_POLL_INTERVAL_MS = 1000;
+const MISSING_MEMBER_POLL_INTERVAL_MS = 1000;
+/** How long a member's own address may take to answer, before its seed is used. */
+const OWN_ADDRESS_TIMEOUT_MS = 500;
+const OTHER_CLUSTER_WARNING =
+  "another cluster answers at an address of --servers. If it has replaced the former one, as after a restore, restart this frontend";
 
 /** Returns the addresses of the seeds that have a server id. These addresses override the ones in the cluster's configuration. */
 export function seedAddresses(seeds: readonly SeedServer[]): AddressOverrides {
@@ -50,23 +55,54 @@ export async function findCluster(
 }
 
 /**
- * Asks the seeds again whenever no leader answers, until the connection is closed. All known members may have been
- * replaced while this process could not reach them, and then only a seed leads to the new ones.
+ * Asks the seeds again whenever a member does not answer, until the connection is closed.
+ *
+ * - All known members may have been replaced while this process could not reach them. Only a seed leads to the new ones.
+ * - The seeds may be the only reachable ports, as behind "docker -p". A member is then called at its seed.
  */
-export async function askSeedsWhileLeaderIsMissing(
+export async function askSeedsWhileMembersAreMissing(
   dialer: Dialer,
   seeds: readonly SeedServer[],
   connection: ClusterConnection,
+  logger: Logger,
 ): Promise<void> {
+  const { clusterId } = connection.cluster;
+  const reportedClusterIds = new Set<string>();
   const ask = async (seed: SeedServer): Promise<void> => {
     const status = await fetchStatusOfSeedServer(dialer, seed, STATUS_TIMEOUT_MS);
-    if (!(status instanceof RaftKvError)) connection.learnFromStatus(status);
+    if (status instanceof RaftKvError) return;
+    connection.learnFromStatus(status);
+    if (status.clusterId !== clusterId) {
+      if (connection.leader !== null && !connection.unreachableSinceMsByMember.has(connection.leader.id))
+        return;
+      if (!reportedClusterIds.has(status.clusterId))
+        logger.warn(OTHER_CLUSTER_WARNING, { address: seed.address, clusterId: status.clusterId });
+      reportedClusterIds.add(status.clusterId);
+    }
+    // A seed of another cluster becomes a detour too. It gets no calls, but `check` then reports what answers there.
+    const id = status.clusterId === clusterId ? status.id : memberToExpectAtSeed(connection, seed, status);
+    if ((await connection.status(id, OWN_ADDRESS_TIMEOUT_MS)) === null)
+      connection.setDetour(id, seed.address);
   };
-  for (;;) {
-    await Bun.sleep(LOST_LEADER_POLL_INTERVAL_MS);
-    if (connection.closed) return;
-    if (!connection.hasAnsweringLeader) await Promise.all(seeds.map(ask));
+  // A member's own address is preferred, because a client port may give this process fewer rights.
+  const endDetourIfNeedless = async ({ id, address }: Member): Promise<void> => {
+    if (!connection.detours.has(id)) return;
+    const status = await fetchStatusOfSeedServer(dialer, { id, address }, OWN_ADDRESS_TIMEOUT_MS);
+    if (!(status instanceof RaftKvError) && status.clusterId === clusterId) connection.setDetour(id, null);
+  };
+  for (; !connection.closed; await Bun.sleep(MISSING_MEMBER_POLL_INTERVAL_MS)) {
+    await Promise.all(connection.cluster.members.map(endDetourIfNeedless));
+    if (!connection.reachesAllMembers) await Promise.all(seeds.map(ask));
   }
+}
+
+function memberToExpectAtSeed(
+  { cluster, detours }: ClusterConnection,
+  seed: SeedServer,
+  stranger: ServerStatus,
+): MemberId {
+  const known = cluster.members.find(({ id, address }) => (detours.get(id) ?? address) === seed.address);
+  return (known ?? findMemberById(cluster.members, stranger.id) ?? cluster.members[0] ?? stranger).id;
 }
 
 /**

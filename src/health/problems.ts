@@ -170,6 +170,8 @@ export function clusterProblems(
 ): readonly Problem[] {
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
+  const successor = memberWhoseAddressHasSuccessor(members);
+  if (successor !== undefined) return [replacedClusterProblem(successor)];
   // Take alarms from the most up-to-date server, because a lagging one may still show a disarmed alarm.
   const latest = mostUpToDateStatus(members);
   const situation = { members, connectionFlags: flags };
@@ -226,6 +228,23 @@ export function clusterProblems(
   if (first === undefined) return problems;
   const text = `${first.text} ${freeSpaceAdvice(flags, latest?.vitals?.revision)}`;
   return problems.with(problems.indexOf(first), { ...first, text });
+}
+
+/**
+ * Returns a member at whose address another cluster answers, if no member runs. Only a frontend that has outlived its
+ * cluster reports that.
+ */
+function memberWhoseAddressHasSuccessor(members: readonly MemberStatus[]): MemberStatus | undefined {
+  const isGone = members.every(({ server, waitsFor }) => server === null && !waitsFor);
+  return isGone ? members.find(({ otherServer, supervised }) => otherServer && !supervised) : undefined;
+}
+
+function replacedClusterProblem({ address, otherServer }: MemberStatus): Problem {
+  const text =
+    `No member of this frontend's cluster answers, but ${otherServer} answers at ${address}. ` +
+    "If that cluster has replaced the former one, as after a restore or a force, restart the frontend. " +
+    "Otherwise start the members with their own data directories.";
+  return problem("noMajority", null, text);
 }
 
 function prefixQuotaProblem(flags: SuggestedConnectionFlags): Problem {
@@ -299,10 +318,15 @@ function noLeaderProblem(situation: AdviceContext, naming: MemberLabeler): Probl
     return problem("noLeader", null, text);
   }
   const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
+  const led = situation.members.find((member) => canVote(member) && member.server?.leaderId !== undefined);
+  const caveat =
+    led === undefined
+      ? ""
+      : `${naming.labelAtSentenceStart(led.id)} still has a leader. If that lasts, the other members are only out of reach from here: force nothing, and check at ${led.address}. `;
   return problem(
     "noMajority",
     null,
-    `There is no majority. Writes need ${missing}. ${lostQuorumAdvice(situation, naming)}`,
+    `There is no majority. Writes need ${missing}. ${caveat}${lostQuorumAdvice(situation, naming)}`,
   );
 }
 

@@ -21,12 +21,16 @@ export type ObservedMember = Omit<MemberStatus, "supervised" | "name" | "etcdId"
 export interface TermLeader {
   readonly id: MemberId;
   readonly term: Term;
+  /** Whether `id` is a follower that gets the leader's calls, because the leader's address has never answered. */
+  readonly isRelay?: true;
 }
 
 export interface ClusterConnectionOptions {
   readonly cluster: Cluster;
   readonly dialer: Dialer;
   readonly addresses?: AddressOverrides;
+  /** Whether some members may be out of reach for good, so that a follower must stand in for the leader. */
+  readonly mayRelay?: boolean;
   /** Called when the leader reports a changed member list. */
   readonly onMembersChanged?: (cluster: Cluster) => void;
 }
@@ -74,6 +78,9 @@ export class ClusterConnection {
     MemberId,
     { readonly lastApplied: number; readonly freshUntil: Deadline }
   >();
+  readonly #mayRelay: boolean;
+  /** For each member that has been polled, whether it has ever answered. */
+  readonly #hasEverAnswered = new Map<MemberId, boolean>();
   readonly #avoidedUntil = new Map<MemberId, Deadline>();
   readonly #waiters = new Set<Waiter>();
   /** The servers with an outstanding Status call from leader discovery. They are not polled again until it ends. */
@@ -88,9 +95,11 @@ export class ClusterConnection {
     cluster,
     dialer,
     addresses = new Map(),
+    mayRelay = false,
     onMembersChanged = () => {},
   }: ClusterConnectionOptions) {
     this.#onMembersChanged = onMembersChanged;
+    this.#mayRelay = mayRelay;
     this.#members = new KnownMembers(cluster, addresses);
     this.#clients = new MemberRpcClients(this.#members.cluster, dialer);
   }
@@ -187,13 +196,26 @@ export class ClusterConnection {
 
   async #fetchStatus(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
     const answer = await this.#clients.fetchStatusOrFailure(id, timeoutMs);
-    if (answer.status !== null) this.#updateFromStatus(id, answer.status);
+    if (answer.status === null) this.#noteSilence(id);
+    else this.#updateFromStatus(id, answer.status);
     return answer;
   }
 
-  /** Whether a leader is known, and has answered the last `pollMemberStatuses`. */
-  get hasAnsweringLeader(): boolean {
-    return this.#leader !== null && !this.unreachableSinceMsByMember.has(this.#leader.id);
+  /** Whether a leader is known, and all members have answered the last `pollMemberStatuses`. */
+  get reachesAllMembers(): boolean {
+    return this.#leader !== null && this.unreachableSinceMsByMember.size === 0;
+  }
+
+  /** The addresses at which members are called because their own do not answer. */
+  get detours(): ReadonlyMap<MemberId, string> {
+    return this.#members.detours;
+  }
+
+  /** Calls a member at `address` in place of its own address. Null ends that. */
+  setDetour(id: MemberId, address: string | null): void {
+    if (this.#closed) return;
+    this.#members.setDetour(id, address);
+    this.#connectToServers();
   }
 
   /**
@@ -221,7 +243,8 @@ export class ClusterConnection {
     this.unreachableSinceMsByMember = new Map(
       silent.map(({ id }) => [id, this.unreachableSinceMsByMember.get(id) ?? Date.now()]),
     );
-    return this.cluster.members.map(({ id, address, voter }) => {
+    return this.cluster.members.map((member) => {
+      const { id, address, voter } = this.#members.withDetour(member);
       const { status: server = null, failureDetails } = answers.find((answer) => answer.id === id) ?? {};
       return { id, address, voter, reachable: server !== null, server, ...failureDetails };
     });
@@ -264,8 +287,15 @@ export class ClusterConnection {
       this.#clientsWithPendingStatusCall.delete(client);
       if (!(answer instanceof RaftKvError) && this.#clients.isExpectedServer(id, answer))
         this.#updateFromStatus(id, answer);
-      else if (client === this.clientForMember(id)) this.#lastStatuses.delete(id);
+      else if (client === this.clientForMember(id)) {
+        this.#lastStatuses.delete(id);
+        this.#noteSilence(id);
+      }
     });
+  }
+
+  #noteSilence(id: MemberId): void {
+    if (!this.#hasEverAnswered.has(id)) this.#hasEverAnswered.set(id, false);
   }
 
   #updateFromStatus(id: MemberId, status: ServerStatus): void {
@@ -273,10 +303,15 @@ export class ClusterConnection {
     this.#updateMembers(status);
     const { role, term, lastApplied } = status;
     this.#lastStatuses.set(id, { lastApplied, freshUntil: deadlineIn(STATUS_IS_FRESH_MS) });
-    if (role !== "leader" && this.#leader?.id === id && term >= this.#highestTerm) this.#leader = null;
-    if (role !== "leader" || term < this.#highestTerm || this.clientForMember(id) === null) return;
+    this.#hasEverAnswered.set(id, true);
+    const isRelay = this.#mayRelay && this.#hasEverAnswered.get(status.leaderId ?? id) === false;
+    const takesCalls = role === "leader" || isRelay;
+    if (!takesCalls && this.#leader?.id === id && term >= this.#highestTerm) this.#leader = null;
+    if (!takesCalls || term < this.#highestTerm || this.clientForMember(id) === null) return;
+    // Keep the relay of this term, because each change sends the in-flight calls again.
+    if (isRelay && this.#leader?.term === term) return;
     this.#highestTerm = term;
-    this.#leader = { id, term };
+    this.#leader = isRelay ? { id, term, isRelay } : { id, term };
     this.#searchBeganAtMs = null;
     this.#wakeWaiters();
   }
@@ -284,10 +319,19 @@ export class ClusterConnection {
   #updateMembers(status: ServerStatus): void {
     const changed = this.#members.updateFromServerStatus(status);
     if (changed === "nothing") return;
-    this.#clients.setServers(this.#members.serversToPoll);
+    this.#connectToServers();
     // Forget a leader that is no longer in the member list, although it keeps leading until its removal is committed.
     if (this.#leader !== null && this.clientForMember(this.#leader.id) === null) this.#leader = null;
     if (changed === "cluster") this.#onMembersChanged(this.cluster);
+  }
+
+  #connectToServers(): void {
+    const { cluster, serversToPoll } = this.#members;
+    const unconfirmed = serversToPoll.filter((server) => !cluster.members.includes(server));
+    this.#clients.setServers([
+      ...cluster.members.map((each) => this.#members.withDetour(each)),
+      ...unconfirmed,
+    ]);
   }
 
   #wakeWaiters(): void {

@@ -116,7 +116,7 @@ export class CurrentCluster {
       const leader = await connection.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS));
       if (leader === null) break;
       const status = await connection.status(leader.id, STATUS_TIMEOUT_MS);
-      if (status?.role === "leader") return status;
+      if (status?.role === "leader" || (status !== null && connection.leader?.isRelay)) return status;
       connection.forgetLeader(leader);
     }
     return null;

@@ -1,5 +1,5 @@
 import { isSameConfiguration } from "../engine/raft/configuration.ts";
-import type { LogIndex, Member, Term } from "../engine/raft/entry.ts";
+import type { LogIndex, Member, MemberId, Term } from "../engine/raft/entry.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "./cluster.ts";
 
@@ -15,6 +15,8 @@ type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configu
 export class KnownMembers {
   #cluster: Cluster;
   readonly #addressOverrides: AddressOverrides;
+  /** The addresses at which members are called because their own do not answer. */
+  readonly #detours = new Map<MemberId, string>();
   /** The term and configuration index of the member list last reported by a leader, or -1 before any such report. */
   #termOfLatestMemberList: Term = -1;
   #configurationIndex: LogIndex = -1;
@@ -36,6 +38,21 @@ export class KnownMembers {
   /** The servers to poll when looking for the leader: the known members, then those that only followers have reported. */
   get serversToPoll(): readonly Member[] {
     return [...this.#cluster.members, ...this.#membersUnconfirmedByLeader];
+  }
+
+  get detours(): ReadonlyMap<MemberId, string> {
+    return this.#detours;
+  }
+
+  /** Sets the address at which a member is called in place of its own. Null ends that. */
+  setDetour(id: MemberId, address: string | null): void {
+    if (address === null) this.#detours.delete(id);
+    else this.#detours.set(id, address);
+  }
+
+  /** Returns the member with the address to which calls go. */
+  withDetour(member: Member): Member {
+    return { ...member, address: this.#detours.get(member.id) ?? member.address };
   }
 
   /**

@@ -11,6 +11,8 @@ import { validateFrontendRetryIds } from "../engine/kv/commands/write-ids.ts";
 
 /** The metadata key under which a forwarded write carries its retry ids. */
 export const FORWARDED_RETRY_IDS_HEADER = "raftkv-call";
+/** With this metadata, a frontend that cannot reach the leader asks a follower to forward a write of KeyValueStore. */
+export const RELAY_HEADER = "raftkv-relay";
 
 /** Numbers the writes of one process. */
 export class RetryIdAllocator {

@@ -1,6 +1,6 @@
 import { newCluster, type Cluster } from "../../src/leader-proxy/cluster.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
-import { RpcServer } from "../../src/api/rpc-server.ts";
+import { RpcServer, type CallContext } from "../../src/api/rpc-server.ts";
 import type {
   AddMemberArgs,
   GenericResponse,
@@ -23,6 +23,8 @@ export function never(): Promise<never> {
 export class FakeStore {
   role = "follower";
   term = 1;
+  /** The leader that a follower reports. */
+  leaderId: number | null = null;
   abstains = false;
   clusterId: string;
   /** Empty: as a server that waits to be added. */
@@ -35,7 +37,7 @@ export class FakeStore {
   /** All received PutMany calls, in order. */
   readonly batches: PutManyArgs[] = [];
   onStatus: () => Promise<void> = async () => {};
-  onPut: (put: KeyValue) => Promise<Partial<GenericResponse>> = async () =>
+  onPut: (put: KeyValue, call: CallContext) => Promise<Partial<GenericResponse>> = async () =>
     this.role === "leader" ? { success: true } : { code: "NOT_LEADER", error: "not the leader" };
   onPutMany: (args: PutManyArgs) => Promise<Partial<GenericResponse>> = async () =>
     this.role === "leader" ? { success: true } : { code: "NOT_LEADER", error: "not the leader" };
@@ -66,9 +68,9 @@ export class FakeStore {
         this.batches.push(args);
         return this.onPutMany(args);
       },
-      Put: (put) => {
+      Put: (put, call) => {
         this.puts.push(put);
-        return this.onPut(put);
+        return this.onPut(put, call);
       },
     });
     this.#server.addService("FrontEnd", {
@@ -116,7 +118,8 @@ export class FakeStore {
     const { id, clusterId, role, term, abstains, configurationIndex, commitIndex } = this;
     const members = [...this.members];
     const status = { id, clusterId, role, term, abstains, members, configurationIndex, commitIndex };
-    return { ...status, ...(role === "leader" ? { leaderId: id } : {}), pid: process.pid, version: "fake" };
+    const leaderId = role === "leader" ? id : this.leaderId;
+    return { ...status, ...(leaderId !== null && { leaderId }), pid: process.pid, version: "fake" };
   }
 }
 

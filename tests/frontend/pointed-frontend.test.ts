@@ -6,6 +6,7 @@ import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontendWithoutSupervisor, type Frontend } from "../../src/frontend/frontend.ts";
 import type { SeedServer } from "../../src/frontend/seed-search.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
+import { RELAY_HEADER } from "../../src/routing/call-ids.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { longTest } from "../long-test.ts";
@@ -78,6 +79,40 @@ test("an address given for a server id overrides the cluster's configuration", a
   expect(await client.call("Put", PUT, PATIENT_MS)).toMatchObject(SERVED);
   const { members } = await client.call("Status", {}, PATIENT_MS);
   expect(members.map(({ reachable }) => reachable)).toEqual([true, true, false]);
+});
+
+/** Makes the member list name ports on which nothing listens. */
+async function listClosedPorts(): Promise<void> {
+  const port = await freePorts(3);
+  const members = fakes.cluster.members.map((each) => ({ ...each, address: `127.0.0.1:${port + each.id}` }));
+  for (const store of fakes.stores) store.configure(members, 5);
+}
+
+test("it serves through the given ports if the members' own addresses do not answer", async () => {
+  await listClosedPorts();
+  await point(...[0, 1, 2].map((id) => ({ id: null, address: fakes.addressOf(id) })));
+  expect(await client.call("Put", PUT, PATIENT_MS)).toMatchObject(SERVED);
+  expect(fakes.stores.map(({ puts }) => puts.length)).toEqual([0, 1, 0]);
+});
+
+test("a follower forwards the calls if only its port answers", async () => {
+  await listClosedPorts();
+  const follower = Object.assign(fakes.store(2), { leaderId: 1, term: 2 });
+  follower.onPut = async (_, call) => ({ success: call.header(RELAY_HEADER) !== null });
+  await point({ id: null, address: fakes.addressOf(2) });
+  expect(await client.call("Put", PUT, PATIENT_MS)).toMatchObject(SERVED);
+  expect(follower.puts).toMatchObject([{ routerCall: 1 }]);
+});
+
+test("it calls a member at its own address, and no follower, if that address answers", async () => {
+  const port = await freePorts(1);
+  await fakes.store(2).listenAlsoOn(port);
+  Object.assign(fakes.store(2), { leaderId: 1, term: 2 });
+  await point({ id: null, address: `127.0.0.1:${port}` });
+  expect(await client.call("Put", PUT, PATIENT_MS)).toMatchObject(SERVED);
+  expect(fakes.stores.map(({ puts }) => puts.length)).toEqual([0, 1, 0]);
+  const { members } = await client.call("Status", {}, PATIENT_MS);
+  expect(members.map(({ address }) => address)).toEqual([0, 1, 2].map(fakes.addressOf));
 });
 
 longTest("calls wait until a server appears at the address", async () => {

@@ -95,3 +95,11 @@ test.each([21, 20, 18, 0])(
     );
   },
 );
+
+test("a lost majority is put in doubt while a voter still has a leader", () => {
+  const all = members(null, FOLLOWER, null);
+  Object.assign(all[0] ?? {}, { failure: { id: 0, cause: "refused", detail: "" } });
+  expect(textOf(all)).toContain("force nothing, and check at db1:1");
+  Object.assign(all[1]?.server ?? {}, { leaderId: undefined });
+  expect(textOf(all)).not.toContain("force nothing");
+});

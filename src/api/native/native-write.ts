@@ -10,6 +10,7 @@ import {
   refusedReply,
   type ReplyFromFrontend,
 } from "../../leader-proxy/frontend-reply.ts";
+import { RELAY_HEADER } from "../../routing/call-ids.ts";
 import { errorReplyForUnservedCall } from "../../leader-proxy/leader-call.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -46,7 +47,7 @@ export function writeOrForwardToLeader(
 
 /**
  * Serves a write of the KeyValueStore service. Only the leader accepts it. Other members reply with an error that names
- * the leader.
+ * the leader, unless the call has RELAY_HEADER.
  */
 export async function writeAsLeader(
   { node, access, requestTimeoutMs }: WriteContext,
@@ -54,16 +55,19 @@ export async function writeAsLeader(
   parse: () => Command,
 ): Promise<Partial<GenericResponse>> {
   const leads = (): boolean => node.status().role === "leader";
+  const needsLeadership = call.header(RELAY_HEADER) === null;
   const { code = "OK", error = "" } = await catchAsFrontendReply(() => {
     const command = parse();
-    if (!leads()) return replyForWriteOutcome({ kind: "timedOut", refusal: "notLeader" });
+    if (needsLeadership && !leads()) return replyForWriteOutcome({ kind: "timedOut", refusal: "notLeader" });
     return access
-      .routeWrite(withDeadlineLeavingTimeToReply(call, requestTimeoutMs), command, true)
+      .routeWrite(withDeadlineLeavingTimeToReply(call, requestTimeoutMs), command, needsLeadership)
       .then(replyForWriteOutcome);
   });
   if (code === "OK") return { success: true };
   // UNAVAILABLE means that nothing was written, so the client can safely be redirected to the leader.
-  return code === "UNAVAILABLE" && !leads() ? notLeaderRefusal(node.status().leaderId) : { code, error };
+  return code === "UNAVAILABLE" && needsLeadership && !leads()
+    ? notLeaderRefusal(node.status().leaderId)
+    : { code, error };
 }
 
 function replyForWriteOutcome(outcome: AuthorizedWriteOutcome): ReplyFromFrontend {
