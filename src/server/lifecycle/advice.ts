@@ -30,7 +30,7 @@ import {
 } from "./model/order.ts";
 import { isFromOtherInstallation } from "./model/own-peer-state.ts";
 import type { PlatformState } from "./model/platform.ts";
-import type { RecoveryAdvice, WaitStep } from "./model/step.ts";
+import type { RecoveryAdvice, SurveyedMember, WaitStep } from "./model/step.ts";
 import {
   CONSIDERED_LEADERLESS_AFTER_MS,
   WAIT_FOR_PARTITION_TO_HEAL_MS,
@@ -141,7 +141,8 @@ export function leaderlessText(advice: RecoveryAdvice, facts: StartupFacts): str
 
 /** Returns the recovery advice for the operator, as shown in the log, `raftkv check` and the dashboard; "" if there is none. */
 export function adviceText(advice: RecoveryAdvice, facts: StartupFacts): string {
-  return `${ignoredRecoveryOrderText(advice, facts)} ${remedyText(advice, facts)}`.trim();
+  const parts = [ignoredRecoveryOrderText, remedyText, formerFoundersText].map((text) => text(advice, facts));
+  return parts.filter((text) => text !== "").join(" ");
 }
 
 /** Explains why the recovery order has no effect. Returns "" if there is no order, or if it can take effect. */
@@ -214,6 +215,27 @@ function stuckRolloutAdvice({ intent, survey }: StartupFacts): string {
   if (stuck.length === 0 || outdated.includes(self.name)) return "";
   const command = kubectlCommandText(self.address, `delete pod ${stuck.map(({ name }) => name).join(" ")}`);
   return `Pods with earlier settings do not answer, and Kubernetes does not replace them while no pod is ready. Run ${command}, which keeps their volume claims.`;
+}
+
+/**
+ * Says how to go on without initial members that no longer exist; "" if all of them answer. A new cluster begins with
+ * the members in the flags, so it waits even for one that was removed long ago.
+ */
+function formerFoundersText(
+  { members, recoveryOrderText }: RecoveryAdvice,
+  { intent, survey }: StartupFacts,
+): string {
+  const orderKind = parseRecoveryOrder(recoveryOrderText)?.kind;
+  const needsFounders = orderKind === undefined ? peersWithData(members).length === 0 : orderKind !== "force";
+  if (asAutoJoinIntent(intent).platform !== null || !needsFounders) return "";
+  const isFounder = ({ address }: SurveyedMember): boolean =>
+    survey?.desiredMembers.some((each) => each.address === address) === true;
+  const silent = members.filter((member) => member.kind === "silent" && isFounder(member));
+  if (silent.length === 0) return "";
+  return (
+    `If ${joinMemberNames(silent)} no longer belonged to the cluster, start all members with an --initial-cluster ` +
+    "that lists only the present ones, as NAME=PEER_URL,NAME=PEER_URL, and keep their other flags."
+  );
 }
 
 function unreachableMembersText({ members, isMajorityUnreachable, remedy }: RecoveryAdvice): string {

@@ -134,3 +134,25 @@ longTest("B9: a survivor of release 0.5 sees the better log of a member that is 
   launch(cluster, [0], order, { program });
   expect(await logged(cluster, 0, /more complete log|forced a new cluster/)).toBe("more complete log");
 });
+
+longTest("B9: an order to restore names a way past a founder that was replaced", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const [backup, present] = [`${cluster.directory}/backup`, [0, 2, 3]];
+  await create(cluster, [...FOUNDERS, 3]);
+  await cluster.stop([1]);
+  await waitFor("m1 is removed", async () => {
+    const member = (await membersAt(cluster, 0)).find(({ name }) => name === "m1");
+    return member === undefined || cluster.call(0, "cluster/member/remove", { ID: member.ID });
+  });
+  await cluster.run("snapshot", "save", backup, "--address", cluster.clientAddress(0));
+  const clusterId = await logged(cluster, 0, /(?<=clusterId\W+)\w[\w-]+/);
+  await loseDisks(cluster, present);
+
+  const order = [`--replace-cluster=${clusterId}:restore`, `--restore=${backup}`];
+  launch(cluster, present, order);
+  for (const n of present) await logged(cluster, n, /If m1 no longer .* --initial-cluster that lists only/);
+  await cluster.kill(present);
+  const listed = present.map((n) => `m${n}=http://127.0.0.1${n}:${cluster.basePort}`);
+  launch(cluster, present, [...order, `--initial-cluster=${listed.join()}`]);
+  await expectOneCluster(cluster, present);
+});
