@@ -361,6 +361,7 @@ export interface BootstrapArgs {
   readonly peers: string;
   readonly hasLongIds: boolean;
   readonly firstVersion?: number;
+  readonly revision: number;
 }
 
 export interface PeerCheck {

@@ -6,14 +6,12 @@
  * a multiple of 512 with 1 to 512 zero bytes, and then adds the SHA-256 of all preceding bytes.
  */
 import { createHash } from "node:crypto";
-import { RaftKvError } from "../base/errors.ts";
 import { loadSegments } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { BoltReader, isBoltFile } from "../etcd-files/bbolt/reader.ts";
 import { checkSnapshotHash, importDatabase, type ImportProgressCallback } from "../etcd-files/import.ts";
 import { mergeRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
-import { MAX_BUMPED_REVISION } from "../engine/storage/recovery/restored-state.ts";
 import { corruptFileError } from "../engine/storage/refusal.ts";
 import {
   readFileInChunks,
@@ -126,41 +124,4 @@ async function verifySha256Trailer({ path, file }: OpenFileWithOffset, snapshotB
   if (!expected.equals(await file.read(snapshotBytes, 2 * TRAILER_ALIGNMENT_BYTES))) {
     throw corruptFileError(path, snapshotBytes, NOT_A_SNAPSHOT_MESSAGE);
   }
-}
-
-/**
- * Reads a backup and raises its revision by `bump`. Rejects like `readBackupFile` and `bumpRevision`, and with
- * RaftKvError "failedPrecondition" for the backup of an empty standby.
- */
-export async function readBackupAndBumpRevision(
-  fs: FileSystem,
-  path: string,
-  bump: number,
-  progress?: ImportProgressCallback,
-): Promise<Backup> {
-  const backup = await readBackupFile(fs, path, progress);
-  const { isStandby, standby } = backup.state.clusterInfo;
-  if (!isStandby || standby?.loads !== 0) return bumpRevision(backup, bump);
-  await backup[Symbol.asyncDispose]();
-  throw new RaftKvError("failedPrecondition", `${path} is of a standby that had not loaded its source yet`);
-}
-
-/**
- * Raises the backup's revision by `bump`, and marks all earlier revisions as compacted. Does nothing if `bump` is 0. If
- * the new revision would be too high, disposes of the backup and rejects with RaftKvError "invalidArgument".
- */
-export async function bumpRevision<B extends Pick<Backup, "state"> & AsyncDisposable>(
-  backup: B,
-  bump: number,
-): Promise<B> {
-  if (bump === 0) return backup;
-  const { store } = backup.state;
-  const revision = store.revision + bump;
-  if (revision > MAX_BUMPED_REVISION) {
-    await backup[Symbol.asyncDispose]();
-    const why = `the backup has revision ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
-    throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
-  }
-  store.setRevisionsAfterLoad(revision, revision);
-  return backup;
 }

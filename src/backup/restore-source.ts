@@ -1,4 +1,5 @@
 /** The input of a restore: a snapshot file, or a point of an archive. */
+import { RaftKvError } from "../base/errors.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import type { ImportProgressCallback } from "../etcd-files/import.ts";
@@ -6,7 +7,7 @@ import { openArchivedState } from "./archive/archived-state.ts";
 import type { RestoreTargetPoint } from "./archive/choice.ts";
 import type { ArchivePosition } from "./archive/layout.ts";
 import type { ArchiveReadContext } from "./archive/replay.ts";
-import { bumpRevision, readBackupAndBumpRevision } from "./backup-file.ts";
+import { readBackupFile } from "./backup-file.ts";
 import type { ObjectStore } from "./objects/object-store.ts";
 import { historyId } from "./archive/coverage-text.ts";
 import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
@@ -28,27 +29,30 @@ export interface RestoreSource extends AsyncDisposable {
   readonly state: KvState;
   /** Identifies the restored state. Members that restore the same state compute the same identity. */
   readonly restoredStateId: string;
-  /** The archive position that was restored, before --bump-revision is applied; null for a snapshot file. */
+  /** The archive position that was restored; null for a snapshot file. */
   readonly archived: (ArchivePosition & { readonly clusterId: string }) | null;
   readonly warnings: readonly string[];
 }
 
-/** Opens a snapshot file for a restore, and adds `bump` to its revision. Rejects with RaftKvError. */
+/** Opens a snapshot file for a restore. Rejects with RaftKvError. */
 export async function openSnapshotSource(
   fs: FileSystem,
   path: string,
-  bump: number,
   progress?: ImportProgressCallback,
 ): Promise<RestoreSource> {
-  const backup = await readBackupAndBumpRevision(fs, path, bump, progress);
+  const backup = await readBackupFile(fs, path, progress);
+  const { isStandby, standby } = backup.state.clusterInfo;
+  if (isStandby && standby?.loads === 0) {
+    await backup[Symbol.asyncDispose]();
+    throw new RaftKvError("failedPrecondition", `${path} is of a standby that had not loaded its source yet`);
+  }
   const name = `snapshot ${backup.info.position.index}/${backup.info.checksum}`;
   return { ...backup, restoredStateId: name, archived: null, warnings: [] };
 }
 
-/** Restores a point of an archive, and adds `bump` to its revision. Rejects with RaftKvError. */
+/** Restores a point of an archive. Rejects with RaftKvError. */
 export async function openArchiveSource(
   { open, clusterId, restorePoint }: ArchiveSource,
-  bump: number,
   reading: Omit<ArchiveReadContext, "store">,
 ): Promise<RestoreSource> {
   const { replay, warnings } = await openArchivedState(
@@ -57,7 +61,7 @@ export async function openArchiveSource(
     restorePoint,
   );
   const archived = { ...replay.appliedPosition, clusterId: replay.base.clusterId };
-  const source = {
+  return {
     info: { position: replay.snapshotHeader.position },
     state: replay.stateMachine.state,
     restoredStateId: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
@@ -65,5 +69,4 @@ export async function openArchiveSource(
     warnings,
     [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose](),
   };
-  return bumpRevision(source, bump);
 }

@@ -26,18 +26,6 @@ import {
  */
 export const MIN_VOTERS_FOR_REJOIN = 3;
 
-/**
- * The recommended --bump-revision. It is far above any likely number of lost writes, so that no revision is reused
- * after a recovery.
- */
-export const ADVISED_REVISION_BUMP = 1_000_000_000;
-
-const REVISION_BUMP_FLAGS: readonly string[] = [
-  "--bump-revision",
-  String(ADVISED_REVISION_BUMP),
-  "--mark-compacted",
-];
-const FORCE_NEW_CLUSTER_FLAGS = `--force-new-cluster ${REVISION_BUMP_FLAGS.join(" ")}`;
 const ASK_AGAIN_LATER_ADVICE =
   "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
 
@@ -151,8 +139,8 @@ export function lostQuorumAdvice(
     ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.labelInMidSentence(survivor.id)}, `
     : "";
   const force = isSupervised
-    ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_NEW_CLUSTER_FLAGS}"`
-    : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_NEW_CLUSTER_FLAGS}"`;
+    ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} --force-new-cluster"`
+    : `stop all members, ${unmark}and start ${chosen} once with "--force-new-cluster"`;
   const choice =
     survivor &&
     adviceOnBestRecoverySource(
@@ -184,8 +172,8 @@ export function manualRestoreInstructions(
 ): ArchiveRestoreInstructions {
   const restore =
     supervised === null
-      ? `stop all members, move their files away, and start each as for a new cluster, with ${quotedCommand("--restore", location, ...REVISION_BUMP_FLAGS)}`
-      : `stop the frontend, move raft_state away, and run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", "--servers", supervised, ...REVISION_BUMP_FLAGS)}`;
+      ? `stop all members, move their files away, and start each as for a new cluster, with ${quotedCommand("--restore", location)}`
+      : `stop the frontend, move raft_state away, and run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", "--servers", supervised)}`;
   return {
     statusCommand: quotedCommand("raftkv", "backup", "status", location, "--json"),
     howToRestoreText: `${restore} (add the agent's options for keys and S3)`,
@@ -220,7 +208,7 @@ function damagedMembersAdvice(
 export function damagedFilesAdvice(stateDirectory: string, stateFile: string): string {
   return (
     `If they are lost for good, stop all members, compare the survivor that ${quotedCommand("raftkv", "inspect", stateDirectory)} shows with theirs, ` +
-    `and start the one with the highest term and index once with "${FORCE_NEW_CLUSTER_FLAGS}". That loses the history, and the writes that it lacks. ${salvageAdvice(stateFile)}`
+    `and start the one with the highest term and index once with "--force-new-cluster". That loses the history, and the writes that it lacks. ${salvageAdvice(stateFile)}`
   );
 }
 
@@ -249,7 +237,7 @@ export function adviceForClusterThatStartedEmpty(
   flags: SuggestedConnectionFlags,
 ): string {
   const location = archiveLocationFromName(name);
-  const source = ["--from-cluster", history, ...REVISION_BUMP_FLAGS];
+  const source = ["--from-cluster", history];
   return (
     `If the old volumes exist, mount them. Otherwise stop all members, move their files away, and start each with ${quotedCommand("--restore", location, ...source)} ` +
     `and the agent's options for keys and S3. Under a frontend, run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", ...source)} instead. ` +

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { readBackupAndBumpRevision } from "../../src/backup/backup-file.ts";
+import { readBackupFile } from "../../src/backup/backup-file.ts";
 import { longTest } from "../long-test.ts";
 import { bytesOf, etcdDisk } from "./recorded.ts";
 
@@ -100,7 +100,7 @@ test("members with one peer address are refused", async () => {
 
 test("a snapshot of 3.5.16 has its keys, and none of the members of its stale bucket", async () => {
   const fs = (await etcdDisk("members-3.5.16", "/snapshot.db")).mount();
-  await using backup = await readBackupAndBumpRevision(fs, "/snapshot.db", 0);
+  await using backup = await readBackupFile(fs, "/snapshot.db");
   const { state, configuration } = backup;
   expect([state.store.keyCount > 10, configuration, state.clusterInfo.members.size]).toEqual([true, [], 0]);
 });

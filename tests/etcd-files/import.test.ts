@@ -7,7 +7,7 @@ import { requireDefined } from "../../src/base/assert.ts";
 import { Random } from "../../src/base/random.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
-import { readBackupFile, readBackupAndBumpRevision } from "../../src/backup/backup-file.ts";
+import { readBackupFile } from "../../src/backup/backup-file.ts";
 import {
   BRANCH_ELEMENT_OFFSETS,
   BRANCH_PAGE_FLAG,
@@ -38,7 +38,8 @@ const IDENTITY = { clusterId: "new", serverId: 0, members: initialConfiguration(
 /** Restores a file, and resolves to the state that a start of the server finds. */
 async function restored(fs: FileSystem, path: string, bump = 0, directory = "/state"): Promise<KvState> {
   {
-    await using backup = await readBackupAndBumpRevision(fs, path, bump);
+    await using backup = await readBackupFile(fs, path);
+    backup.state.store.jumpToRevision(backup.state.store.revision + bump);
     await createServerStorage(fs, directory, IDENTITY, restoredInitialState(backup, IDENTITY));
   }
   const { storage, recovered } = await openServerStorage(fs, directory, 0);

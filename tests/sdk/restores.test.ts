@@ -75,7 +75,7 @@ longTest.each([
     await mirror.reach((await kv.put("s/lost", "")).revision);
 
     // The revision rises, repeats and falls.
-    for (const [round, flags] of [BUMP, BUMP, []].entries()) {
+    for (const [round, flags] of [BUMP, BUMP, ["--bump-revision=0"]].entries()) {
       await restore(cluster, after, flags);
       await using fresh = await connect(options);
       await fresh.put(`s/${round}`, "");

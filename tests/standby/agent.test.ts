@@ -79,6 +79,22 @@ longTest("Y4: a standby without keys keeps its users when the source comes back 
   }),
 );
 
+longTest("B2: a standby that is forced keeps the revisions of its source, and goes on following", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    const [member] = pair.standby.machines;
+    const { revision } = standbyState(pair);
+    for (const machine of pair.standby.machines) machine.kill();
+    member.flags.forceNewCluster = true;
+    member.start();
+    await pair.standby.requireEventually("it serves", () => member.isServing);
+    expect(standbyState(pair).revision).toBe(revision);
+    await replaceAgent(pair);
+    await source.requireEventually("a key", () => pair.workload.putPermanentKey());
+    await source.requireEventually("the key is copied", () => standbyState(pair).revision > revision);
+  }),
+);
+
 longTest("Y4: an older copy that SOURCE names beside the members does not replace the standby", () =>
   atSite(1, async (source) => {
     const pair = await following(source);

@@ -72,7 +72,7 @@ export async function intentFromFlagsWithoutAutoJoin(
  */
 function flagsThatApplyToRestore(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
-  return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
+  return bumpsNoBackup ? { ...flags, "bump-revision": null, "mark-compacted": false } : flags;
 }
 
 async function memberCreationMethodIfNoData(
@@ -116,7 +116,7 @@ export async function memberCreationMethodFromEtcdFlags(
     warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
     return { kind: flags.rejoin ? "lost" : "added" };
   }
-  if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
+  if (bump && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
   const named = initialMemberUrls(urls);
   checkInitialMembers(named);
   const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
@@ -192,7 +192,7 @@ async function requireUrlInInitialCluster(
 
 /** Warns that restore flags were ignored. This is not an error, because a service manager reuses the flags at every start. */
 function warnNotRestored({ restore, "bump-revision": bump }: EtcdFlags, why: string): void {
-  if (restore !== null || bump > 0)
+  if (restore !== null || bump)
     createLogger("server").warn(`nothing was restored: ${why}`, { restore, bump });
 }
 

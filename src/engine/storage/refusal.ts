@@ -9,7 +9,7 @@ export const RESTORE_COPY_ADVICE = "Restore a copy that is up to date, or a back
 
 export const LOST_LOG_TAIL_ADVICE =
   "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
-  "start once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
+  "start once with --force-new-cluster";
 
 /** Strips the advice for operators from an error message. The advice is not needed if the member repairs the damage itself. */
 export function withoutAdvice(message: string): string {

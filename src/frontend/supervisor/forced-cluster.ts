@@ -72,6 +72,7 @@ async function forceNewClusterFromBestSurvivor(
       addresses: new MemberAddressBook(config, []),
       authenticator: local.authenticator,
       log: logger,
+      system: { nowEpochMs: Date.now },
     },
     mark,
     revisionBump,

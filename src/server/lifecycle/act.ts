@@ -4,7 +4,6 @@
  */
 import { requireDefined, unreachable } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
-import { ADVISED_REVISION_BUMP } from "../../health/advice.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { listServerIdsOnDisk } from "../../engine/storage/server-files.ts";
@@ -205,7 +204,7 @@ export class StartupStepRunner {
 
   async #bootstrapAlone(order: RecoveryOrder | null, facts: StartupFacts): Promise<void> {
     const intent = asAutoJoinIntent(facts.intent);
-    const { backupPath, revisionBump } = intent.origin;
+    const { backupPath } = intent.origin;
     const found = (origin: ClusterTokenAndBackup): Promise<void> => {
       const id = bootstrapMemberId(intent);
       // `#createMemberFiles` sets the current files aside, which must not happen before the backup has been opened. So
@@ -223,11 +222,7 @@ export class StartupStepRunner {
     if (order.kind !== "restore")
       return this.#attemptRecoveryOrder(text, () => found(NO_CLUSTER_TOKEN_OR_BACKUP));
     if (backupPath === null) await this.#requireUploadedBackup(text, intent.self);
-    const origin = {
-      ...intent.origin,
-      backupPath: backupPath ?? this.#backupReceiver.backupPath,
-      revisionBump: revisionBump || ADVISED_REVISION_BUMP,
-    };
+    const origin = { ...intent.origin, backupPath: backupPath ?? this.#backupReceiver.backupPath };
     await this.#attemptRecoveryOrder(text, () => found(origin)).finally(() =>
       this.#backupReceiver.expectBackupForRecoveryOrder("").catch(nullIfRaftKvError),
     );

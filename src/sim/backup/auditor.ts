@@ -67,7 +67,7 @@ export class RestoreAuditor {
     await this.#checkLineage(archiveReader);
     const last = present?.revision ?? 50;
     for (const revision of [
-      random.int(2, last + 5),
+      random.pick([1, ...this.observedStates.revisions]) + random.int(1, 5),
       random.int(Math.max(2, last - REVISIONS_WRITTEN_AFTER_ROLLBACK), last + 1),
     ])
       await this.#checkRestoreAtRevision(archiveReader, revision);

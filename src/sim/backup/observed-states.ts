@@ -36,7 +36,8 @@ export class ObservedStoreStates {
       const text = serializeStoreAt(store, revision);
       const state = this.#statesByContent.get(text) ?? {
         revision,
-        parent: this.#statesByContent.get(serializeStoreAt(store, revision - 1)),
+        parent:
+          this.#statesByContent.get(serializeStoreAt(store, revision - 1)) ?? this.#stateBeforeJump(store),
         lastReachedAtMs: 0,
       };
       state.lastReachedAtMs = timeline.nowUs / 1000;
@@ -46,6 +47,17 @@ export class ObservedStoreStates {
         fail(new Violation("Histories stay apart", `two different states have ${trace}`));
     };
     return machine;
+  }
+
+  /** The revisions of all states. */
+  get revisions(): readonly number[] {
+    return Array.from(this.#statesByContent.values(), ({ revision }) => revision);
+  }
+
+  /** Returns the newest state with the keys of a store whose revision has jumped. */
+  #stateBeforeJump(store: StoreReader): ObservedStoreState | undefined {
+    const pairs = pairsAt(store, store.revision);
+    return this.revisions.map((each) => this.find(each, pairs)).findLast((state) => state !== undefined);
   }
 
   find(revision: number, pairs: readonly ObservedKeyValue[]): ObservedStoreState | undefined {
@@ -77,10 +89,11 @@ interface ObservedKeyValue {
 }
 
 function serializeStoreAt(store: StoreReader, revision: number): string {
-  return serializeState(
-    revision,
-    [...store.versionsAt(FULL_KEY_RANGE, revision)].filter((each) => each !== null),
-  );
+  return serializeState(revision, pairsAt(store, revision));
+}
+
+function pairsAt(store: StoreReader, revision: number): readonly ObservedKeyValue[] {
+  return [...store.versionsAt(FULL_KEY_RANGE, revision)].filter((each) => each !== null);
 }
 
 function serializeState(revision: number, pairs: readonly ObservedKeyValue[]): string {

@@ -12,6 +12,7 @@ import type { KeyValue } from "../model/key-history.ts";
 import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 import { valueForWriteId } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
+import { RevisionMeanings } from "./revision-meanings.ts";
 import type { ClusterSite } from "./site.ts";
 
 /** Each read has its own connection, and a member with little memory closes some of several hundred. */
@@ -41,11 +42,13 @@ export class WorkloadClients {
   shouldWrite = true;
   readonly #site: ClusterSite;
   readonly #outcomeCounts: OutcomeCounts;
+  readonly #revisionMeanings: RevisionMeanings;
   #writeCount = 0;
 
   constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     this.#site = site;
     this.#outcomeCounts = outcomes;
+    this.#revisionMeanings = new RevisionMeanings(site);
   }
 
   /** Sends reads and writes to random members until the simulation ends. */
@@ -81,8 +84,10 @@ export class WorkloadClients {
     );
     const isDone = this.#site.isFromExpectedCluster(answer);
     this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
-    if (isDone) this.#site.ledgerOfWrites.acknowledgedWriteIds.push(write);
-    return isDone;
+    if (!isDone) return false;
+    this.#site.ledgerOfWrites.acknowledgedWriteIds.push(write);
+    await this.#revisionMeanings.checkPut(machine, answer);
+    return true;
   }
 
   /**

@@ -102,16 +102,27 @@ export function removeForcedMarkerAndStart(machine: SimMachine): void {
   machine.start();
 }
 
-/** Restores a backup at all members. --restore stays set afterwards, and must have no effect at later starts. */
+/**
+ * Restores one backup at all members, `times` times. `writeWhatIsLost` runs before each. --restore stays set
+ * afterwards, and must have no effect at later starts.
+ */
 export async function restoreSiteFromBackup(
   site: ClusterSite,
-  afterBackup?: () => Promise<void>,
+  writeWhatIsLost?: () => Promise<unknown>,
+  times: number = 1,
 ): Promise<void> {
-  const { machines, ledgerOfWrites, environment } = site;
+  const { machines, ledgerOfWrites } = site;
   const kept = [...ledgerOfWrites.acknowledgedWriteIds];
   const backup = await takeBackup(site, machines[0]).catch(nullIfRaftKvError);
   if (backup === null) return;
-  if (afterBackup) await afterBackup();
+  for (let left = times; left > 0; left--) {
+    await writeWhatIsLost?.();
+    await restartFromBackup(site, backup, [...kept]);
+  }
+}
+
+async function restartFromBackup(site: ClusterSite, backup: Buffer, kept: number[]): Promise<void> {
+  const { machines, environment } = site;
   site.traceOperatorAction("restores a backup");
   environment.faultCounter.increment("repeatedRestore");
   await killClusterAndResetExpectations(site, kept);

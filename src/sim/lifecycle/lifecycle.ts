@@ -174,7 +174,8 @@ export class LifecycleRun {
       if (happens("majorityUnmounted", 0.15)) await restartMajorityOnEmptyVolumes(site);
       if (happens("forcedCluster", 0.1))
         await runForceNewClusterScenario(site, (survivor) => clients.verifyAllWrites(survivor));
-      if (happens("repeatedRestore", 0.1)) await restoreSiteFromBackup(site);
+      if (happens("repeatedRestore", 0.1))
+        await restoreSiteFromBackup(site, () => clients.put(site.machines[0]), random.int(1, 2));
       if (happens("rolledBackMajority", 0.2)) await restartMajorityOnStaleVolumes(site, clients);
       if (happens("fileCopies", 0.3)) await restoreFileCopies(site, clients);
       if (happens("mixedDamage", 0.2)) await testRecoveryFromDamageAndLag(site, clients);

@@ -241,7 +241,7 @@ export class SimMachine {
 
 /** Translates flags as cli/commands/serve/etcd.ts does. */
 function startupIntentFromFlags(flags: MachineFlags, address: string, clock: SimProcess): StartupIntent {
-  const origin = { token: null, backupPath: flags.restore ?? null, revisionBump: 0 };
+  const origin = { token: null, backupPath: flags.restore ?? null, revisionBump: null };
   if (flags.createAutoJoinSettings !== undefined)
     return { kind: "automatic", ...flags.createAutoJoinSettings(clock), origin };
   const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
@@ -257,7 +257,7 @@ function startupIntentFromFlags(flags: MachineFlags, address: string, clock: Sim
     ownAddresses: [address],
     howToCreateFiles: creations[flags.initialClusterState],
     rejoinsIfListedByCluster: flags.autoRejoin,
-    forceNewCluster: flags.forceNewCluster ? { revisionBump: 0 } : null,
+    forceNewCluster: flags.forceNewCluster ? { revisionBump: null } : null,
   };
 }
 

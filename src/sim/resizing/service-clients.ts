@@ -6,6 +6,7 @@ import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { valueForWriteId } from "../lifecycle/ledger.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
+import { RevisionMeanings } from "../lifecycle/revision-meanings.ts";
 import { etcdClusterIdOfResponse, type ClusterSite } from "../lifecycle/site.ts";
 import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 
@@ -17,6 +18,7 @@ export class StatefulSetClients {
    * once after an operator requests a recovery.
    */
   expectsNewCluster = true;
+  readonly revisionMeanings: RevisionMeanings;
   readonly #site: ClusterSite;
   readonly #outcomeCounts: OutcomeCounts;
   /** The ids of the clusters that have acknowledged a write, the current one last. */
@@ -26,6 +28,7 @@ export class StatefulSetClients {
   constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     this.#site = site;
     this.#outcomeCounts = outcomes;
+    this.revisionMeanings = new RevisionMeanings(site);
   }
 
   /** Writes to random pods until the simulation ends. */
@@ -55,6 +58,7 @@ export class StatefulSetClients {
       return `${pod.host} acknowledges a write in a cluster that ${which}`;
     });
     this.#site.ledgerOfWrites.acknowledgedWriteIds.push(write);
+    await this.revisionMeanings.checkPut(pod, answer);
     return true;
   }
 

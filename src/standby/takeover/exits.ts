@@ -6,6 +6,7 @@ import { hasStaleUsers } from "../../auth/stale-users.ts";
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
 import { STANDBY_ASSUMED_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { revisionAfterLostWrites } from "../../engine/kv/revision-jump.ts";
 import { pause } from "../../base/clock.ts";
 import { standbyPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
 import { StandbyWriter, type StandbySyncContext } from "../claim.ts";
@@ -24,11 +25,6 @@ import {
   type TakeoverPlan,
 } from "./plan.ts";
 
-/**
- * A takeover from a lost source raises the revision by this much, so that it does not reuse revisions that the standby
- * never received. This is more revisions than a source creates in a day.
- */
-const LOST_SOURCE_REVISION_BUMP = 1_000_000_000;
 /** How long to wait for the agent to advance `progress.upToDateAsOfMs`, which shows that it still reaches the source. */
 const AGENT_REPORT_WAIT_MS = 1500;
 
@@ -118,8 +114,8 @@ export async function planTakeoverOfLostSource(
     );
   const ports = await Promise.all(addresses.map(parts.probePort));
   const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
-  const revision =
-    Math.max(state.revision, sourceRevision, snapshotLoad.revisionBeforeLoad) + LOST_SOURCE_REVISION_BUMP;
+  const highestKnown = Math.max(state.revision, sourceRevision, snapshotLoad.revisionBeforeLoad);
+  const revision = revisionAfterLostWrites(highestKnown, upToDateAsOfMs, state.timeMs);
   const lines = [
     `The standby has revision ${state.revision}, with every write up to ${isoTimeText(upToDateAsOfMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&

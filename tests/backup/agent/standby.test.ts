@@ -3,7 +3,7 @@ import { tmpdir } from "node:os";
 import { lastCommonIndex } from "../../../src/backup/archive/ancestry.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import { readBackupAndBumpRevision } from "../../../src/backup/backup-file.ts";
+import { openSnapshotSource } from "../../../src/backup/restore-source.ts";
 import { inspectLog } from "../../../src/backup/inspection.ts";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
@@ -207,7 +207,7 @@ test("a snapshot from before the first load is not restored", async () => {
   const source = requireDefined(await maintenance.openSnapshot(), "there is a snapshot");
   const fs = new MemoryDisk().mount();
   await fs.writeFile("backup", await source.read(0, source.info.totalBytes));
-  await expect(readBackupAndBumpRevision(fs, "backup", 0)).rejects.toThrow("had not loaded");
+  await expect(openSnapshotSource(fs, "backup")).rejects.toThrow("had not loaded");
 });
 
 test("an inspection shows the versions of a step, and hides its users", async () => {

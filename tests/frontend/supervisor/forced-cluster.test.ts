@@ -48,6 +48,7 @@ test("B5: a frontend without the flag completes a change that was interrupted, o
   await forceNewClusterOnDisk(fs, supervised.stateDirectory, 1, {
     newClusterId: "new",
     revisionBump: 0,
+    nowMs: 0,
     checkBeforeChangingFiles: async () => {},
   });
   await (await supervised.supervisor()).adoptExistingCluster();

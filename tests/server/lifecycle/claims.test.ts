@@ -105,7 +105,7 @@ test("P19: a single member restores no backup after a call, because it would not
   const { store } = memoryArchive();
   await tenPuts(store);
   const source = { open: async () => store, clusterId: null, restorePoint: null };
-  const backup = await openArchiveSource(source, 0, countedReading(store));
+  const backup = await openArchiveSource(source, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const { peers, created } = bootstrapping({
     howToCreateFiles: { ...ALONE, origin: { ...NO_CLUSTER_TOKEN_OR_BACKUP, backupPath: "archive" } },

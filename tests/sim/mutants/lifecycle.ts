@@ -4,6 +4,17 @@ import type { Mutant } from "./mutant.ts";
 /** Rules P15 to P22: each of these takes out a safeguard against failing disks or mistakes of an operator. */
 export const lifecycleMutants: readonly Mutant[] = [
   {
+    name: "restores-jump-alike",
+    seed: 2,
+    rule: "B2",
+    violates: "Revisions",
+    what: "Each restore adds the same number to the revision of its backup.",
+    file: "src/engine/kv/revision-jump.ts",
+    find: "if (ofClock > revision) return ofClock;",
+    replace: "if (ofClock > 0) return revision + MIN_JUMP_WITHOUT_CLOCK;",
+    focus: among(1, "repeatedRestore"),
+  },
+  {
     name: "ports-close-after-creation",
     seed: 1,
     rule: "P22",

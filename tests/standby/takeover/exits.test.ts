@@ -33,7 +33,7 @@ longTest(
         (await planTakeoverOfLostSource(parts, new StandbyClient(parts))).run(() => {}),
       );
       await pair.standby.learnClusterIdFrom(pair.standby.machines[0]);
-      expect(standbyState(pair).revision).toBe(highest + 1_000_000_000);
+      expect(standbyState(pair).revision).toBeGreaterThan(highest + 1_000_000_000);
     }),
 );
 

@@ -15,6 +15,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { RaftKvError } from "../../../base/errors.ts";
+import { firstRevisionOfNewCluster, type RevisionBump } from "../../../engine/kv/revision-jump.ts";
 import { initialConfiguration } from "../../../engine/raft/configuration.ts";
 import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
@@ -37,7 +38,6 @@ export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warni
 
 /**
  * Creates a cluster's files in `stateDir`. `source` is the path of a snapshot file, or a function that opens a backup.
- * `bump` is added to the revision if `source` is a path.
  *
  * A failure leaves no cluster, and rejects with RaftKvError: "corruption" for a damaged file, "failedPrecondition" if
  * the file is not a snapshot or the directory is not empty, "io" or "diskFull".
@@ -47,17 +47,19 @@ export async function restoreClusterFiles(
   source: string | (() => Promise<RestoreSource>),
   stateDir: string,
   servers: number,
-  bump: number = 0,
+  bump: RevisionBump = null,
 ): Promise<RestoredCluster> {
   await requireEmptyDirectory(fs, stateDir);
-  await using content = await (typeof source === "string" ? openSnapshotSource(fs, source, bump) : source());
+  await using content = await (typeof source === "string" ? openSnapshotSource(fs, source) : source());
+  const { store } = content.state;
+  store.jumpToRevision(firstRevisionOfNewCluster(store, bump, Date.now()));
   const lock = new FrontendLock(fs, stateDir);
   const isNew = (await fs.listDirectory(stateDir)) === null;
   await lock.take();
   try {
     await requireEmptyDirectory(fs, stateDir);
     const clusterId = await writeNewClusterFiles(fs, content, stateDir, servers);
-    const { keyCount: keys, revision } = content.state.store;
+    const { keyCount: keys, revision } = store;
     const { info, archived, warnings } = content;
     return { clusterId, logPosition: info.position, keyCount: keys, revision, archived, warnings };
   } catch (error) {

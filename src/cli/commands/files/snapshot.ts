@@ -23,7 +23,7 @@ import { integerReader } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { countLiveKeys, openSnapshotKeyReader } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
+import { REUSED_REVISIONS_WARNING } from "../../../engine/kv/revision-jump.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, defineCommand, option, optionalArgument } from "../../shared/command.ts";
 import { ProgressLine, withByteProgress } from "../../shared/progress-line.ts";
@@ -131,13 +131,13 @@ export const snapshotRestoreCommand = defineCommand({
     ...REMOTE_RESTORE_OPTIONS,
   },
   examples: [
-    "snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted",
+    "snapshot restore backup.json raft_state",
     'snapshot restore s3://backups/raftkv raft_state --at "10m ago"',
   ],
   async run({ file, directory, servers, ...flags }) {
     const bump = revisionBumpFromFlags(flags);
     if (flags.to !== null) {
-      if (directory === null && bump === 0 && !("servers" in flags.given))
+      if (directory === null && bump === null && !("servers" in flags.given))
         return createRemoteRestoreService(file, flags);
       throw new UsageError(
         "--to excludes DIRECTORY, --servers and --bump-revision: the member decides those",
@@ -152,15 +152,16 @@ export const snapshotRestoreCommand = defineCommand({
     const fs = new OsFileSystem();
     const open = (): Promise<RestoreSource> =>
       archive === null
-        ? openSnapshotSource(fs, input.path, bump, (step, bytes, totalBytes) =>
+        ? openSnapshotSource(fs, input.path, (step, bytes, totalBytes) =>
             line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
           )
-        : openArchiveSource(archive, bump, archiveReadContextForCli(line));
+        : openArchiveSource(archive, archiveReadContextForCli(line));
     const { clusterId, logPosition, keyCount, revision, archived, ...restored } = await restoreClusterFiles(
       fs,
       open,
       directory,
       servers,
+      bump,
     );
     // For a custom directory, tell the user to set persistent_state_path. Otherwise --start would create an empty
     // cluster in the default directory.
@@ -169,7 +170,7 @@ export const snapshotRestoreCommand = defineCommand({
     const origin =
       archived === null ? "" : `restored cluster ${archived.clusterId} at ${archivePositionText(archived)}\n`;
     const text = `${origin}created a cluster of ${servers} with ${keyCount} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
-    const warnings = [...restored.warnings, ...(bump === 0 ? [REVISION_ROLLBACK_WARNING] : [])];
+    const warnings = [...restored.warnings, ...(bump === 0 ? [REUSED_REVISIONS_WARNING] : [])];
     const warning = warnings.join("; ") || null;
     const json = {
       ok: true,

@@ -113,7 +113,7 @@ export const frontendCommand = defineCommand({
       throw new UsageError('--backup-to and --servers exclude each other: run "raftkv backup run"');
     const bump = revisionBumpFromFlags(values);
     const forced = values["force-new-cluster"] ? { revisionBump: bump } : null;
-    if (bump > 0 && forced === null) throw new UsageError("--bump-revision needs --force-new-cluster");
+    if (bump && forced === null) throw new UsageError("--bump-revision needs --force-new-cluster");
     if (forced !== null && servers !== null)
       throw new UsageError(
         "--force-new-cluster and --servers exclude each other: give it to the surviving server",

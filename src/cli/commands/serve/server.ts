@@ -35,6 +35,7 @@ import {
 } from "../../shared/options.ts";
 import { warningIfOwnHostIsLoopback } from "../../shared/own-name.ts";
 import { UsageError, type Output } from "../../shared/result.ts";
+import type { RevisionBump } from "../../../engine/kv/revision-jump.ts";
 import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
 import {
   addressListReader,
@@ -133,14 +134,14 @@ export const serverCommand = defineCommand({
     if (id === null) throw new UsageError("--id is missing: give the server's number, from 0 up");
     const bump = revisionBumpFromFlags(values);
     const forced = values["force-new-cluster"] ? { revisionBump: bump } : null;
-    if (bump > 0 && values.restore === null && forced === null) {
+    if (bump && values.restore === null && forced === null) {
       throw new UsageError("--bump-revision needs --restore or --force-new-cluster");
     }
     const creation = memberCreationMethodFromFlags({
       id,
       peers,
       clusterId: values["cluster-id"],
-      revisionBump: values.restore === null ? 0 : bump,
+      revisionBump: values.restore === null ? null : bump,
       archive: detectArchiveToRestore(values.restore, values, "--restore ARCHIVE"),
       ...values,
     });
@@ -234,7 +235,7 @@ interface FirstStartFlags {
   readonly clusterId: string | null;
   readonly restore: string | null;
   readonly archive: ArchiveSource | null;
-  readonly revisionBump: number;
+  readonly revisionBump: RevisionBump;
   readonly "new-cluster-id": string | null;
 }
 

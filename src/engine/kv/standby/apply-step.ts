@@ -95,7 +95,7 @@ function* applyToStore(context: StandbyCommandContext, step: StandbyUpdate): Ste
       break;
     case "open":
       if (step.revision < store.revision) return null;
-      if (step.revision > store.revision) store.setRevisionsAfterLoad(step.revision, step.revision);
+      store.jumpToRevision(step.revision);
       break;
     case "claim":
   }

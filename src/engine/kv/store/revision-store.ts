@@ -251,6 +251,11 @@ export class RevisionStore implements StoreReader, QueryableStore {
     return this.segments.pins.add(revision, onEvict);
   }
 
+  /** Continues at a later revision, and compacts all earlier ones. Does nothing if the store has reached `revision`. */
+  jumpToRevision(revision: Revision): void {
+    if (revision > this.revision) this.setRevisionsAfterLoad(revision, revision);
+  }
+
   /** Sets the current and the compacted revision, as the last step of loading a store. */
   setRevisionsAfterLoad(revision: Revision, compactedRevision: Revision): void {
     this.writer.finishLoadingAtRevision(revision);

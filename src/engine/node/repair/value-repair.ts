@@ -42,7 +42,7 @@ const PEER_PROGRESS_TIMEOUT_MS = 10_000;
 
 const LOST_VALUE_RECOVERY_HINT =
   "No member has a copy. Put the file back, or restore a backup. To go on without the value, and at worst without that entry, stop all " +
-  "members, and start one with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
+  "members, and start one with --force-new-cluster";
 
 interface RepairAttemptTimes {
   readonly firstAttemptAtMs: number;

@@ -12,17 +12,17 @@
  */
 import { clusterInfoAfter, type Alarm } from "../../kv/cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
+import { firstRevisionOfNewCluster, type RevisionBump } from "../../kv/revision-jump.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import { findMemberById, type Configuration } from "../../raft/configuration.ts";
 import type { Member, MemberId } from "../../raft/entry.ts";
 import { requireDefined } from "../../../base/assert.ts";
-import { RaftKvError } from "../../../base/errors.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { migrateFormat1 } from "../legacy/format1-migration.ts";
 import { unusableFileError } from "../refusal.ts";
-import { MAX_BUMPED_REVISION, withDerivedTokenKey } from "./restored-state.ts";
+import { withDerivedTokenKey } from "./restored-state.ts";
 import {
   serverPaths,
   snapshotName,
@@ -60,8 +60,9 @@ export interface FormerCluster {
 
 export interface ForceNewClusterOptions {
   readonly newClusterId: string;
-  /** The amount added to the revision (--bump-revision). Unless it is 0, all earlier revisions are compacted. */
-  readonly revisionBump: number;
+  readonly revisionBump: RevisionBump;
+  /** The wall-clock time, from which the new revision is chosen. */
+  readonly nowMs: number;
   /** The server's address in the new cluster. By default it keeps its former address. */
   readonly address?: string;
   /** Called before any file is changed. If the promise rejects, the operation is aborted. */
@@ -118,7 +119,7 @@ async function rewriteAsNewCluster(
   fs: FileSystem,
   server: StoppedServerData,
   valueFiles: ValueFiles,
-  { newClusterId, revisionBump, address, checkBeforeChangingFiles }: ForceNewClusterOptions,
+  { newClusterId, revisionBump, nowMs, address, checkBeforeChangingFiles }: ForceNewClusterOptions,
 ): Promise<ForceNewClusterResult> {
   const { paths, lastPosition, lostLogTailMessage, stateFileDamage, configurationsNewestFirst } = server;
   const { serverId, formerClusters = [] } = server.identity;
@@ -144,7 +145,10 @@ async function rewriteAsNewCluster(
   const { state: old, skippedTransactionWarnings } = await applyWholeLog(fs, server, (segments) =>
     valueFiles.writeBufferedSegmentData(segments),
   );
-  const state = stateForNewCluster(old, serverId, newClusterId, revisionBump);
+  // A standby gives out no revisions of its own, and copies the lost ones from its source again.
+  const bump = revisionBump ?? (old.clusterInfo.isStandby ? 0 : null);
+  old.store.jumpToRevision(firstRevisionOfNewCluster(old.store, bump, nowMs));
+  const state = stateForNewCluster(old, serverId, newClusterId);
   // `stateForNewCluster` has advanced `appliedIndex` to one past the end of the log, as if a new leader had appended a
   // no-op. The new checkpoint's file name therefore differs from the old one's, even if the log is empty.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
@@ -208,14 +212,7 @@ function ownMember({ paths, identity: { serverId }, configurationsNewestFirst }:
   );
 }
 
-function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump: number): KvState {
-  const { store } = old;
-  const revision = store.revision + bump;
-  if (bump > 0 && revision > MAX_BUMPED_REVISION) {
-    const why = `the revision is ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
-    throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
-  }
-  if (bump > 0) store.setRevisionsAfterLoad(revision, revision);
+function stateForNewCluster(old: KvState, id: MemberId, clusterId: string): KvState {
   // Keep the attributes of the lost members, so that their ids count as used and are not given to new members.
   const members = new Map(old.clusterInfo.members);
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });

@@ -13,16 +13,6 @@ import type { InitialServerState } from "../server-storage.ts";
 import type { ServerIdentity } from "../identity.ts";
 import type { SnapshotInfo } from "../snapshot/snapshot-stream.ts";
 
-/**
- * The highest revision that --bump-revision may produce. JavaScript's integers are exact up to 2^53, so this leaves
- * half of the range for later writes.
- */
-export const MAX_BUMPED_REVISION = 2 ** 52;
-
-export const REVISION_ROLLBACK_WARNING =
-  "the revision goes back to that of the backup. Watchers and caches that know a later one, such as those of Kubernetes, miss " +
-  "changes without an error. Restart all clients, or restore with --bump-revision 1000000000 --mark-compacted";
-
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
 export function restoredInitialState(
   { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },

@@ -27,7 +27,7 @@
  *   active     the files are neither another installation's copy           "serve"
  *              nor beyond repair
  */
-import { ADVISED_REVISION_BUMP, MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import {
   PRE_BOOTSTRAP_WAIT_MS,
@@ -123,18 +123,16 @@ function reasonToDelayBootstrap(context: DecisionContext): WaitReason | null {
 }
 
 function bootstrapStep(context: DecisionContext): StartupStep {
-  const { intent, survey, recoveryOrder } = context;
+  const { intent, survey } = context;
   const members = survey.desiredMembers.map(({ address }, id) => ({ id, address, voter: true }));
   const id = members.findIndex(({ address }) => address === intent.self.address);
   if (id === -1) return waitStep("noCluster");
-  const bump = intent.origin.revisionBump || (recoveryOrder?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
-  const origin = { ...intent.origin, revisionBump: bump };
   return (
     decideWhetherBootstrapMustWait(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
       kind: "bootstrap",
       id,
       members,
-      origin,
+      origin: intent.origin,
       flagNamesForMismatchError: "flags",
       yieldsAfterRestore: true,
     }

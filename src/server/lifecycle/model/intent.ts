@@ -1,6 +1,7 @@
 /** Defines the intent: what the operator allows a starting member to do. cli/ derives the intent from the flags and settings. */
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { assert } from "../../../base/assert.ts";
+import type { RevisionBump } from "../../../engine/kv/revision-jump.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { AutoJoinSettings } from "./platform.ts";
@@ -32,8 +33,7 @@ export interface AutoJoinIntent extends AutoJoinSettings {
 }
 
 export interface ForceNewClusterIntent {
-  /** The amount added to the revision (--bump-revision). */
-  readonly revisionBump: number;
+  readonly revisionBump: RevisionBump;
 }
 
 /** How a member with an empty data directory creates its files. */
@@ -85,8 +85,7 @@ export interface ClusterTokenAndBackup {
   readonly backupPath: string | null;
   /** Set if `backupPath` is an archive. */
   readonly archive?: ArchiveSource | null;
-  /** The amount added to the backup's revision. */
-  readonly revisionBump: number;
+  readonly revisionBump: RevisionBump;
 }
 
 /** A cluster that is to be created. */
@@ -106,7 +105,7 @@ export interface NewClusterSpec {
 export const NO_CLUSTER_TOKEN_OR_BACKUP: ClusterTokenAndBackup = {
   token: null,
   backupPath: null,
-  revisionBump: 0,
+  revisionBump: null,
 };
 
 /** Allows nothing but a start from existing files. */

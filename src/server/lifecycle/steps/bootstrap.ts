@@ -3,7 +3,7 @@
  *
  *   1. A server without files listens on its port and waits.
  *   2. The server with the lowest id polls the others until all of them are waiting. Then it draws an id for the new
- *      cluster and sends it to each of them, once.
+ *      cluster, chooses the revision of a restored one, and sends both to each of them, once.
  *   3. A server that receives the id copies the secret of the sender (shared-secret.ts), creates its files and starts.
  *   4. The server with the lowest id creates its own files last, and starts.
  *
@@ -48,6 +48,8 @@ import {
   clusterVersionOrDefault,
   MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
 } from "../../../engine/kv/cluster-version.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import { firstRevisionOfNewCluster } from "../../../engine/kv/revision-jump.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { NoDataFilesError } from "../../../engine/storage/refusal.ts";
@@ -208,11 +210,8 @@ class BootstrappingServer {
     this.#bootstrapSettingsText = [
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
-      ...(backup === null ? [] : [backup.restoredStateId]),
-      ...(revisionBump === 0 ? [] : [`--bump-revision ${revisionBump}`]),
-      // A restore replaces the backup's token signing key, but release 0.1 keeps the key. A mix of releases would
-      // therefore start with different states. This extra text makes their settings differ, so their bootstrap fails.
-      ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
+      // An earlier release spells the bump differently, so it takes no part in a restore. It would begin with another state.
+      ...(backup === null ? [] : [backup.restoredStateId, `--bump-revision=${revisionBump ?? "unset"}`]),
     ].join(", ");
     this.#clusterSpec = cluster;
     this.#existingClusterDetector = calls;
@@ -246,6 +245,7 @@ class BootstrappingServer {
           clusterId,
           hasLongIds,
           ...(hasLongIds ? { firstVersion } : {}),
+          revision: this.#chooseFirstRevision(),
         });
       }
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
@@ -255,6 +255,13 @@ class BootstrappingServer {
       }
       await pause(system.clock, PEER_POLL_INTERVAL_MS);
     }
+  }
+
+  /** Returns the revision of the restored cluster, or 0 without a backup. Until all members wait, the old cluster may still write. */
+  #chooseFirstRevision(): Revision {
+    if (this.#backup === null) return 0;
+    const bump = this.#clusterSpec.origin?.revisionBump ?? null;
+    return firstRevisionOfNewCluster(this.#backup.state.store, bump, this.#setupContext.system.nowEpochMs());
   }
 
   /**
@@ -379,7 +386,9 @@ class BootstrappingServer {
     clusterId,
     hasLongIds,
     firstVersion = MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
+    revision,
   }: NewClusterIdentity): Promise<void> {
+    this.#backup?.state.store.jumpToRevision(revision);
     const { id, addresses } = this.#setupContext;
     const lowest = requireDefined(this.#members[0], "a cluster has members");
     const identity: ServerIdentity = {

@@ -4,7 +4,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { ADVISED_REVISION_BUMP } from "../../../health/advice.ts";
+import { REUSED_REVISIONS_WARNING, type RevisionBump } from "../../../engine/kv/revision-jump.ts";
 import { pause } from "../../../base/clock.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
@@ -12,6 +12,7 @@ import {
   type FormerCluster,
   forceNewClusterOnDisk,
 } from "../../../engine/storage/recovery/forced-cluster.ts";
+import type { OperatingSystem } from "../../system.ts";
 import type { ForcedStartMarker } from "../facts/force-mark.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
 import { type ForcedStartAnnouncement, type SurveyDependencies, surveyPeers } from "../facts/survey.ts";
@@ -26,16 +27,13 @@ const COMPETING_SURVIVOR_POLL_MS = 200;
 const LOST_WRITES_WARNING =
   "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged.";
 
-const REUSED_REVISIONS_WARNING =
-  "the revisions of lost writes will be used again for other writes. Watchers and caches that know them, such as those of " +
-  "Kubernetes, miss changes without an error. Restart all clients, or force with --bump-revision 1000000000 --mark-compacted";
-
 const SKIPPED_TXN_WARNING =
   "a transaction is left out, even if it was acknowledged. Later writes may have other revisions, and later transactions other outcomes";
 
 interface ForceNewClusterDependencies extends SurveyDependencies, StateLocation {
   readonly id: MemberId;
   readonly log: Logger;
+  readonly system: Pick<OperatingSystem, "nowEpochMs">;
 }
 
 /**
@@ -51,7 +49,7 @@ export type ForcedStartAnnouncer = (former: FormerCluster, notice: ForcedStartAn
 export async function forceNewCluster(
   server: ForceNewClusterDependencies,
   mark: ForcedStartMarker,
-  bump: number,
+  bump: RevisionBump,
   clusterId: string,
   announce: ForcedStartAnnouncer | null,
 ): Promise<void> {
@@ -63,6 +61,7 @@ export async function forceNewCluster(
   const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, {
     newClusterId: clusterId,
     revisionBump: bump,
+    nowMs: server.system.nowEpochMs(),
     checkBeforeChangingFiles: check,
   });
   await mark.write();
@@ -116,7 +115,8 @@ export async function forceNewClusterForRecoveryOrder(
   };
   const forcing = {
     newClusterId: clusterId,
-    revisionBump: ADVISED_REVISION_BUMP,
+    revisionBump: null,
+    nowMs: server.system.nowEpochMs(),
     checkBeforeChangingFiles: check,
     ...(isCopy && { address: self.address }),
   };

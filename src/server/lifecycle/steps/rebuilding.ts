@@ -285,8 +285,7 @@ function peerHasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean 
 }
 
 function adviceForDamagedSoleVoter({ options }: FileRepairContext, learner: ServerStatus): string {
-  const byFlags =
-    "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
+  const byFlags = "stop all members and start the one with the most entries once with --force-new-cluster";
   return (
     `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
     `${learner.lastApplied}. Put an intact copy of the file back, or ${options.intent.kind === "manual" ? byFlags : RECOVERY_ORDER_ADVICE}`

@@ -9,7 +9,11 @@ import {
 import { stoppingError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { closeOnError } from "../../../engine/storage/fs/file-system.ts";
-import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
+import {
+  firstRevisionOfNewCluster,
+  REUSED_REVISIONS_WARNING,
+  type RevisionBump,
+} from "../../../engine/kv/revision-jump.ts";
 import { systemClock } from "../../system.ts";
 import { createImportProgressLogger } from "./import-progress.ts";
 import type { MemberSetupContext } from "./new-server.ts";
@@ -17,16 +21,32 @@ import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
 const PROGRESS_LOG_INTERVAL_MS = 2000;
 
-/** Opens a backup: an archive, or the path of a snapshot. Rejects like `openSnapshotSource` and `openArchiveSource`. */
+type RestoringMember = Pick<MemberSetupContext, "fs" | "id" | "stateDirectory">;
+
+/**
+ * Opens a backup: an archive, or the path of a snapshot. Checks that it can take `bump`, but leaves its revision as it
+ * is. Rejects like `openSnapshotSource`, `openArchiveSource` and `firstRevisionOfNewCluster`.
+ */
 export async function openBackup(
-  { fs, id, stateDirectory }: Pick<MemberSetupContext, "fs" | "id" | "stateDirectory">,
+  member: RestoringMember,
   source: ArchiveSource | string,
-  bump: number,
+  bump: RevisionBump,
+  stop: AbortSignal,
+): Promise<RestoreSource> {
+  const backup = await openSnapshotOrArchive(member, source, stop);
+  return closeOnError({ close: async () => backup[Symbol.asyncDispose]() }, async () => {
+    firstRevisionOfNewCluster(backup.state.store, bump, 0);
+    return backup;
+  });
+}
+
+async function openSnapshotOrArchive(
+  { fs, id, stateDirectory }: RestoringMember,
+  source: ArchiveSource | string,
   stop: AbortSignal,
 ): Promise<RestoreSource> {
   const log = createLogger("server", String(id));
-  if (typeof source === "string")
-    return openSnapshotSource(fs, source, bump, createImportProgressLogger(log));
+  if (typeof source === "string") return openSnapshotSource(fs, source, createImportProgressLogger(log));
   let logAtMs = systemClock.nowMs() + PROGRESS_LOG_INTERVAL_MS;
   const onProgress = (text: string): void => {
     if (stop.aborted) throw stoppingError();
@@ -45,7 +65,7 @@ export async function openBackup(
   await remove();
   await fs.makeDirectory(directory);
   const backup = await closeOnError({ close: remove }, () =>
-    openArchiveSource(source, bump, {
+    openArchiveSource(source, {
       scratchDirectory: directory,
       writesMovableSegmentFiles: true,
       onProgress,
@@ -65,7 +85,7 @@ export function reportRestoredBackup(
   { id, journal }: MemberSetupContext,
   path: string,
   { state, archived }: RestoreSource,
-  bump: number,
+  bump: RevisionBump,
 ): void {
   const log = createLogger("server", String(id));
   const { keyCount: keys, revision } = state.store;
@@ -79,7 +99,7 @@ export function reportRestoredBackup(
     member: id,
     text: `restored a backup, and began at revision ${revision}`,
   });
-  if (bump === 0) log.warn(REVISION_ROLLBACK_WARNING);
+  if (bump === 0) log.warn(REUSED_REVISIONS_WARNING);
 }
 
 /**

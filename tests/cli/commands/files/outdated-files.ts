@@ -49,6 +49,7 @@ export function force(stateDir: string) {
   return forceNewClusterOnDisk(fs, stateDir, 1, {
     newClusterId: "next",
     revisionBump: 0,
+    nowMs: 0,
     checkBeforeChangingFiles: async () => {},
   });
 }

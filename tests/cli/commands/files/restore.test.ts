@@ -37,6 +37,8 @@ longTest(
     await Bun.write(file, await snapshotBytes(sampleMachine(), { ...HEADER, configuration: SPREAD }));
     const { exitCode, output } = await runCommand(["snapshot", "restore", file, `${stateDir}/`]);
     expect(exitCode).toBe(0);
+    const expected = sampleMachine();
+    expected.store.jumpToRevision((output.json as { revision: number }).revision);
     expect(output.stdout).toContain(`created a cluster of 3 with 3 keys in ${stateDir}`);
     expect(output.json).toMatchObject({ ok: true, servers: 3, index: 5, term: 2, keys: 3 });
 
@@ -61,7 +63,7 @@ longTest(
       if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
       // All but the last part, which has the cluster version.
       expect(stateDigest(machine).split("-").slice(0, -1)).toEqual(
-        stateDigest(sampleMachine()).split("-").slice(0, -1),
+        stateDigest(expected).split("-").slice(0, -1),
       );
     }
     expect((await runCommand(["inspect", stateDir])).exitCode).toBe(0);

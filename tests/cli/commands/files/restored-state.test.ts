@@ -84,7 +84,8 @@ test("B3: a token of the old cluster is not valid in the restored one", async ()
 });
 
 test.each([
-  [[], 0, "miss changes without an error"],
+  [[], 0, null],
+  [["--bump-revision=0"], 0, "miss changes without an error"],
   [["--bump-revision=7", "--mark-compacted"], 0, null],
   [["--bump-revision=7"], 2, "needs --mark-compacted"],
   [["--mark-compacted"], 2, "needs a --bump-revision"],

@@ -80,6 +80,7 @@ test("P20, B5: a cluster can be forced from a copy, but not from an original wit
     forceNewClusterOnDisk(fs, STATE_DIR, 1, {
       newClusterId: "b",
       revisionBump: 0,
+      nowMs: 0,
       checkBeforeChangingFiles: async () => {},
     });
   await expect(force()).rejects.toMatchObject({ code: "corruption" });
@@ -105,6 +106,7 @@ function forceCopy(fs: FileSystem, clusterId: string): Promise<unknown> {
   return forceNewClusterOnDisk(inNewPlace(fs), STATE_DIR, 1, {
     newClusterId: clusterId,
     revisionBump: 0,
+    nowMs: 0,
     checkBeforeChangingFiles: async () => {},
   });
 }

@@ -93,6 +93,7 @@ test.each([
       forceNewClusterOnDisk(fs, STATE_DIR, 1, {
         newClusterId: "b",
         revisionBump: 0,
+        nowMs: 0,
         checkBeforeChangingFiles: async () => {},
       }),
   ],
@@ -230,6 +231,7 @@ test("P15, B5: a damaged value does not stop a forced start, which keeps the log
   const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     newClusterId: "b",
     revisionBump: 0,
+    nowMs: 0,
     checkBeforeChangingFiles: async () => {},
   });
   expect(forced.keyCount).toBe(KEYS.length);

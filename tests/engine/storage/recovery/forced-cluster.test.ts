@@ -8,7 +8,7 @@ import { encodeCopiedKeyVersion } from "../../../../src/engine/kv/standby/items.
 import { EMPTY_STANDBY_UPDATE, type StandbyUpdate } from "../../../../src/engine/kv/standby/standby-step.ts";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
-import { bumpRevision, readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
+import { readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
 import { openStoppedServerForBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
@@ -31,6 +31,7 @@ import { longTest } from "../../../long-test.ts";
 const FORCING: ForceNewClusterOptions = {
   newClusterId: "forced",
   revisionBump: 0,
+  nowMs: 0,
   checkBeforeChangingFiles: async () => {},
 };
 const ALONE = [{ id: 1, address: "", voter: true }];
@@ -246,7 +247,8 @@ test.each([0, 1000])(
     await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, revisionBump: bump });
     const members = [await Member.start(fs)];
     for (const backup of backups) {
-      const beginning = restoredInitialState(await bumpRevision(backup, bump), IDENTITY);
+      backup.state.store.jumpToRevision(backup.state.store.revision + bump);
+      const beginning = restoredInitialState(backup, IDENTITY);
       members.push(await Member.create(new MemoryDisk().mount(), undefined, beginning));
     }
     const revisions = bump === 0 ? [...kept, 141, 191, 192] : kept;

@@ -40,6 +40,7 @@ function force(fs: FileSystem) {
   return forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     newClusterId: "b",
     revisionBump: 0,
+    nowMs: 0,
     checkBeforeChangingFiles: async () => {},
   });
 }

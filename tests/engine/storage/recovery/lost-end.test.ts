@@ -199,6 +199,7 @@ test("P17: the only voter changes nothing until the loss is accepted, and then k
   const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     newClusterId: "b",
     revisionBump: 0,
+    nowMs: 0,
     checkBeforeChangingFiles: async () => {},
   });
   expect(forced).toMatchObject({
@@ -238,6 +239,7 @@ test("P15: accepting a lost end keeps later segments, and the intact log when it
   await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     newClusterId: "b",
     revisionBump: 0,
+    nowMs: 0,
     checkBeforeChangingFiles: async () => {},
   });
   await fs.writeFile(FIRST, intact);
@@ -295,7 +297,12 @@ test("P17: a last log file that may not be read is no lost end, so forcing does 
       : null,
   );
   await expect(readServer(refusing, STATE_DIR)).rejects.toMatchObject({ code: "io" });
-  const forcing = { newClusterId: "forced", revisionBump: 0, checkBeforeChangingFiles: async () => {} };
+  const forcing = {
+    newClusterId: "forced",
+    revisionBump: 0,
+    nowMs: 0,
+    checkBeforeChangingFiles: async () => {},
+  };
   await expect(forceNewClusterOnDisk(refusing, STATE_DIR, 1, forcing)).rejects.toMatchObject({ code: "io" });
   expect((await readServer(fs, STATE_DIR)).log.entries).toEqual(puts(1, 10, 2));
 });

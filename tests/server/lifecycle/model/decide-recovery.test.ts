@@ -295,6 +295,6 @@ table("B9: orders", AUTOMATIC, [
     "wait noLeader -> await m0",
     [order("a:restore"), peers(holder(1), EMPTY_2), EARLY],
   ],
-  ["a restore", "bootstrap bumped", [order("a:restore")]],
+  ["a restore", "bootstrap", [order("a:restore")]],
   ["a fresh start", "bootstrap", [order("a:empty"), HAD_FILES]],
 ]);

@@ -230,12 +230,12 @@ test("B2: first members must agree on their token, backup and bump, and then beg
   const { store } = memoryArchive();
   await tenPuts(store);
   const source = { open: async () => store, clusterId: null, restorePoint: null };
-  const backup = await openArchiveSource(source, 100, countedReading(store));
+  const backup = await openArchiveSource(source, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const peers = new ScriptedPeers();
   peers.setBoth({
     ...WAITING,
-    peers: `${WAITING.peers}, token t, ${backup.restoredStateId}, --bump-revision 100`,
+    peers: `${WAITING.peers}, token t, ${backup.restoredStateId}, --bump-revision=100`,
   });
   expect(
     await create(
