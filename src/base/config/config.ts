@@ -121,6 +121,12 @@ export async function loadFrontendPort(): Promise<number> {
   return parseIniSettings(parseIniText(text, DEFAULT_CONFIG_PATH), DEFAULT_CONFIG_PATH).FrontEnd.port;
 }
 
+/** Resolves to whether the working directory has a config.ini that says where a cluster is, and is not another program's. */
+export async function hasOwnConfigFile(): Promise<boolean> {
+  const text = await readConfigFile(null).catch(() => "");
+  return /^\s*(\[\s*FrontEnd\s*\]|(base_address|base_port|persistent_state_path)\s*[=:])/im.test(text);
+}
+
 async function readConfigFile(path: string | null): Promise<string> {
   const name = path ?? DEFAULT_CONFIG_PATH;
   let bytes: Uint8Array;

@@ -11,7 +11,11 @@ import { isPeerCertificate, Authenticator } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { loadClientTls } from "../../net/tls.ts";
 import { chooseAddress } from "./connection/chosen-address.ts";
-import { resolveConnectionTarget, type ConnectionTarget } from "./connection/destination.ts";
+import {
+  resolveConnectionTarget,
+  type ClusterVariables,
+  type ConnectionTarget,
+} from "./connection/destination.ts";
 import type { TlsFiles } from "../../net/grpc/tls/tls-credentials.ts";
 import {
   defineCommand,
@@ -42,13 +46,12 @@ export function connectionOptions(timeoutSeconds: number) {
       "ADDRESSES",
       dialAddressesReader,
       "HOST:PORT or URL of a frontend, or of the client port of any member. Of a list with commas, the first that " +
-        "responds is used. If not given, 127.0.0.1 with the port in config.ini, or 8001",
+        "responds is used. If not given, RAFTKV_ADDRESS, ETCDCTL_ENDPOINTS, or 127.0.0.1 with the port in config.ini or 8001",
     ),
     endpoints: option(
       "URLS",
       dialAddressesReader,
-      "As --address, but also uses ETCDCTL_CACERT, _CERT, _KEY, _USER and _PASSWORD. " +
-        "If not given, ETCDCTL_ENDPOINTS, unless there is a local frontend or its files",
+      "As --address, but also uses ETCDCTL_CACERT, _CERT, _KEY, _USER and _PASSWORD",
     ),
     tls: option(
       "DIRECTORY",
@@ -119,6 +122,8 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
   readonly defaultTimeoutSeconds: number;
   /** Returns whether the ETCDCTL_* variables apply. By default they do. A command that only reads files must return false. */
   readonly usesEtcdctlVariables?: (options: ValuesOf<Options> & CommonFlagValues) => boolean;
+  /** The variables that apply if those of etcdctl do not. By default none, so that a command for files calls nothing. */
+  readonly otherVariables?: ClusterVariables;
   /**
    * Advice to append to the error if the login fails with "unavailable". A login needs a quorum. A command that itself
    * needs no quorum uses this text to explain how to skip the login.
@@ -130,6 +135,7 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
 export function defineClientCommand<Arguments extends Parameters, Options extends Parameters>({
   defaultTimeoutSeconds,
   usesEtcdctlVariables,
+  otherVariables = "none",
   loginUnavailableAdvice,
   ...definition
 }: ClientCommandDefinition<Arguments, Options>): CliCommand {
@@ -137,7 +143,8 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
     ...definition,
     sharedOptions: connectionOptions(defaultTimeoutSeconds),
     async run(values) {
-      const destination = await resolveConnectionTarget(values, usesEtcdctlVariables?.(values));
+      const variables = usesEtcdctlVariables?.(values) === false ? otherVariables : "all";
+      const destination = await resolveConnectionTarget(values, variables);
       const { tlsFiles } = destination;
       const connection = await connectAndLogIn(values, destination, loginUnavailableAdvice);
       const { address, addresses, dialer } = connection;
@@ -151,10 +158,11 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
 /** Chooses a responding address, and logs in if a user is given. Rejects with RaftKvError. */
 async function connectAndLogIn(
   connection: ValuesOf<ConnectionFlagDefinitions>,
-  { addresses: given, tlsFiles, loginOptions }: ConnectionTarget,
+  target: ConnectionTarget,
   withoutLogin: string | undefined,
 ): Promise<Pick<ResolvedConnectionSettings, "address" | "addresses" | "dialer" | "login">> {
-  const dialer = createCommandDialer(connection, tlsFiles);
+  const { addresses: given, loginOptions } = target;
+  const dialer = createCommandDialer(connection, target);
   const address = await chooseAddress(given, connection.timeout, dialer);
   const addresses = [...new Set([address, ...given])];
   if (loginOptions === null) return { address, addresses, dialer, login: null };
@@ -171,11 +179,11 @@ async function connectAndLogIn(
 /** Returns the command's dialer. With a server certificate or the cluster secret, its calls have the privileges of a server. */
 export function createCommandDialer(
   { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionFlagDefinitions>,
-  files: TlsFiles | null,
+  { tlsFiles: files, usesSecret }: ConnectionTarget,
 ): Dialer {
   const dialer = createTlsDialer(files, allowsWeak);
   const cert = files?.cert ?? null;
-  const authenticator = new Authenticator({ dialer, clusterSecretPath: secret });
+  const authenticator = new Authenticator({ dialer, clusterSecretPath: usesSecret ? secret : null });
   if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert))))
     return authenticator.privilegedDialer;
   // With a client certificate, act as the user that the certificate names. The cluster secret is then used only if

@@ -19,12 +19,9 @@ export interface LoginOptions {
   /** The user name. It may have the form NAME:PASSWORD if no file or variable supplies a password. */
   readonly userName: string;
   readonly passwordFile: string | null;
-  /** The password from ETCDCTL_PASSWORD or ETCDCTL_USER. */
-  readonly etcdctlPassword: string | undefined;
-  /**
-   * Whether the name is from ETCDCTL_USER. Errors must then not suggest --password-file, because that option can make
-   * the command ignore the ETCDCTL_* variables.
-   */
+  /** The password from RAFTKV_PASSWORD, ETCDCTL_PASSWORD or ETCDCTL_USER. */
+  readonly variablePassword: string | undefined;
+  /** Whether the name is from ETCDCTL_USER. Errors then suggest ETCDCTL_PASSWORD. */
   readonly isUserNameFromEnvironment?: boolean;
 }
 
@@ -33,11 +30,10 @@ export interface LoginOptions {
  * read in several ways (see `readPasswordsToTry`). Rejects with RaftKvError.
  */
 export async function logInWithGivenCredentials<T>(
-  { userName: user, passwordFile: file, etcdctlPassword: ofEtcdctl, isUserNameFromEnvironment }: LoginOptions,
+  { userName: user, passwordFile: file, variablePassword: given, isUserNameFromEnvironment }: LoginOptions,
   logIn: (accounts: readonly Account[]) => Promise<T>,
 ): Promise<T> {
   if (file !== null) return logIn(await readAccountsToTry(file, user));
-  const given = process.env["RAFTKV_PASSWORD"] || ofEtcdctl;
   const [, name, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   if (given || name === undefined || password === undefined) {
     const source = isUserNameFromEnvironment ? "ETCDCTL_PASSWORD" : "--password-file";

@@ -89,17 +89,18 @@ longTest("check names a connected client whose certificate expires, but only to 
 });
 
 needs("network namespaces", HAS_NAMESPACES).longTest(
-  "a frontend at the default address wins over ETCDCTL_ENDPOINTS",
+  "a command calls the same cluster whether or not a local frontend runs",
   async () => {
     await using directory = await temporaryDirectory();
     const script = `
     ip link set lo up; mkdir own; export ETCDCTL_ENDPOINTS=http://127.0.0.1:2379
     "$0" etcd >/dev/null 2>&1 & member=$!
     until "$0" put k member >/dev/null 2>&1; do sleep 0.1; done
-    "$0" get k
+    "$0" get k; echo
     (cd own; exec "$0" --start 1 >/dev/null 2>&1) & frontend=$!
     until "$0" put k frontend --address 127.0.0.1:8001 >/dev/null 2>&1; do sleep 0.1; done
-    "$0" get k
+    "$0" get k; echo
+    RAFTKV_ADDRESS=127.0.0.1:8001 "$0" get k; echo
     kill $frontend; wait $frontend
     (cd own; "$0" get k)
     kill $member; wait`;
@@ -107,10 +108,8 @@ needs("network namespaces", HAS_NAMESPACES).longTest(
       program: ["timeout", "240", ...UNSHARE, "sh", "-c", script],
       cwd: directory.path,
     });
-    expect(stdout).toBe("member\nfrontend\n");
-    expect(stderr).toMatch(
-      /^using .*\nignoring .* a frontend .*\nignoring .* has raft_state.*\n.*no frontend answers/,
-    );
+    expect(stdout.split(/\n+/)).toEqual(["member", "member", "frontend", ""]);
+    expect(stderr).toMatch(/^using .*\nusing .*\n.*127.0.0.1:2379, but raft_state .*127.0.0.1:8001.*\n$/);
   },
 );
 

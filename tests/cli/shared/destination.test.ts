@@ -1,10 +1,13 @@
 import { expect, spyOn, test } from "bun:test";
+import { join } from "node:path";
 import type { RawCommandLineOptions } from "../../../src/cli/shared/command.ts";
 import {
   resolveConnectionTarget,
+  type ClusterVariables,
   type ConnectionTarget,
 } from "../../../src/cli/shared/connection/destination.ts";
 import * as terminal from "../../../src/cli/shared/terminal.ts";
+import { temporaryDirectory } from "../temporary-directory.ts";
 
 const SHELL = { ENDPOINTS: "https://a:1,https://b:1", CACERT: "ca", CERT: "c", KEY: "k", USER: "u:p:q" };
 const NO_CREDENTIALS = { tlsFiles: null, loginOptions: null };
@@ -12,15 +15,22 @@ const NO_CREDENTIALS = { tlsFiles: null, loginOptions: null };
 async function resolved(
   given: RawCommandLineOptions,
   variables: RawCommandLineOptions = SHELL,
+  files: Readonly<Record<string, string>> = {},
+  uses: ClusterVariables = "all",
 ): Promise<ConnectionTarget & { remark: string }> {
   using remark = spyOn(terminal, "printNotice").mockResolvedValue();
+  await using directory = await temporaryDirectory();
+  for (const [name, text] of Object.entries(files)) await Bun.write(join(directory.path, name), text);
   using cleanup = new DisposableStack();
-  for (const [name, text] of Object.entries(variables)) {
-    process.env[`ETCDCTL_${name}`] = text;
-    cleanup.defer(() => void delete process.env[`ETCDCTL_${name}`]);
+  cleanup.adopt(process.cwd(), (before) => process.chdir(before));
+  process.chdir(directory.path);
+  for (const [short, text] of Object.entries(variables)) {
+    const name = short.startsWith("RAFTKV_") ? short : `ETCDCTL_${short}`;
+    process.env[name] = text;
+    cleanup.defer(() => void delete process.env[name]);
   }
   return {
-    ...(await resolveConnectionTarget({ given, httpsOption: null })),
+    ...(await resolveConnectionTarget({ given, httpsOption: null }, uses)),
     remark: remark.mock.calls.join(),
   };
 }
@@ -30,17 +40,16 @@ test.each<[RawCommandLineOptions, object]>([
     { endpoints: "b:1" },
     {
       tlsFiles: { ca: "ca", cert: "c", key: "k" },
-      loginOptions: { userName: "u", etcdctlPassword: "p:q" },
+      loginOptions: { userName: "u", variablePassword: "p:q" },
       remark: "",
     },
   ],
   [
     { endpoints: "b:1", cacert: "own", user: "v" },
-    { tlsFiles: { ca: "own" }, loginOptions: { userName: "v", etcdctlPassword: undefined } },
+    { tlsFiles: { ca: "own" }, loginOptions: { userName: "v", variablePassword: undefined } },
   ],
   [{ endpoints: "a:1,c:1" }, { ...NO_CREDENTIALS, remark: expect.stringContaining("c:1 is not in") }],
   [{ address: "a:1" }, { ...NO_CREDENTIALS, remark: "" }],
-  [{ secret: "s" }, { ...NO_CREDENTIALS, remark: expect.stringContaining("--secret is given") }],
 ])("in a shell for etcdctl, %j gets only the credentials that are meant for it", async (given, expected) => {
   expect(await resolved(given)).toMatchObject(expected);
 });
@@ -48,7 +57,7 @@ test.each<[RawCommandLineOptions, object]>([
 test("as in etcdctl, an http:// endpoint gets no TLS, and a separate password leaves the name whole", async () => {
   expect(
     await resolved({ endpoints: "http://a:1" }, { CACERT: "ca", USER: "a:b", PASSWORD: "p" }),
-  ).toMatchObject({ tlsFiles: null, loginOptions: { userName: "a:b", etcdctlPassword: "p" } });
+  ).toMatchObject({ tlsFiles: null, loginOptions: { userName: "a:b", variablePassword: "p" } });
 });
 
 test.each<[RawCommandLineOptions, string]>([
@@ -57,4 +66,71 @@ test.each<[RawCommandLineOptions, string]>([
   [{ key: "k" }, "--cert and --key belong together"],
 ])("%j is refused", async (given, message) => {
   await expect(resolved(given, {})).rejects.toThrow(message);
+});
+
+const CONFIG = { "config.ini": "[FrontEnd]\nport = 8002" };
+const STATE = {
+  "raft_state/server_7.json": JSON.stringify({ identity: { members: [{ id: 7, address: "db7:9001" }] } }),
+};
+
+test.each<[RawCommandLineOptions, RawCommandLineOptions, Record<string, string>, string]>([
+  [{ address: "flag:1" }, { RAFTKV_ADDRESS: "own:1", ENDPOINTS: "etcd:1" }, CONFIG, "flag:1"],
+  [{ endpoints: "flag:1" }, { RAFTKV_ADDRESS: "own:1", ENDPOINTS: "etcd:1" }, CONFIG, "flag:1"],
+  [{}, { RAFTKV_ADDRESS: "http://own:1,own:2", ENDPOINTS: "etcd:1" }, CONFIG, "own:1,own:2"],
+  [{}, { RAFTKV_ADDRESS: "", ENDPOINTS: "etcd:1" }, {}, "etcd:1"],
+  [{ tls: "d", secret: "s" }, { RAFTKV_PASSWORD: "p", ENDPOINTS: "etcd:1" }, {}, "etcd:1"],
+  [{}, { ENDPOINTS: "etcd:1" }, { "config.ini": "[database]\nport = 5432" }, "etcd:1"],
+  [{}, { ENDPOINTS: "http://localhost:8002" }, CONFIG, "localhost:8002"],
+  [{}, { ENDPOINTS: "[::1]:9002" }, CONFIG, "[::1]:9002"],
+  [{}, { ENDPOINTS: "db7:9001,db8:9001" }, STATE, "db7:9001,db8:9001"],
+  [{}, { USER: "u:p" }, {}, "127.0.0.1:2379"],
+  [{}, {}, CONFIG, "127.0.0.1:8002"],
+  [{}, {}, {}, "127.0.0.1:8001"],
+])("flags %j, variables %j and files %j name %s", async (given, variables, files, expected) => {
+  expect((await resolved(given, variables, files)).addresses.join()).toBe(expected);
+});
+
+test.each<[RawCommandLineOptions, Record<string, string>, RegExp]>([
+  [SHELL, CONFIG, /ETCDCTL_ENDPOINTS .* a:1, b:1, but config.ini .* 127.0.0.1:8002/],
+  [SHELL, STATE, /ETCDCTL_ENDPOINTS .* a:1, b:1, but raft_state .* 127.0.0.1:8001/],
+  [{ DISCOVERY_SRV: "example.com" }, {}, /ETCDCTL_DISCOVERY_SRV is not supported/],
+  [{ RAFTKV_ADDRESS: "no address" }, {}, /RAFTKV_ADDRESS must be/],
+  [{ RAFTKV_ADDRESS: "https://own:1" }, {}, /RAFTKV_ADDRESS has an https/],
+])("variables %j with files %j are refused", async (variables, files, message) => {
+  await expect(resolved({}, variables, files)).rejects.toThrow(message);
+});
+
+test("the credentials of etcdctl reach neither RAFTKV_ADDRESS nor the cluster of this directory", async () => {
+  expect(await resolved({}, { ...SHELL, RAFTKV_ADDRESS: "own:1" })).toMatchObject(NO_CREDENTIALS);
+  expect(await resolved({}, { USER: "u:p", CACERT: "ca" }, CONFIG)).toMatchObject({
+    ...NO_CREDENTIALS,
+    addresses: ["127.0.0.1:8002"],
+  });
+});
+
+test.each<[RawCommandLineOptions, string, boolean]>([
+  [{ endpoints: "localhost:2379" }, "localhost:2379", false],
+  [{ endpoints: "localhost:2379", secret: "s" }, "localhost:2379", true],
+  [{ endpoints: "localhost:8001" }, "localhost:2379", true],
+  [{}, "localhost:8001", true],
+])("with %j and ETCDCTL_ENDPOINTS=%s, the secret is used: %p", async (given, ENDPOINTS, usesSecret) => {
+  expect(await resolved(given, { ENDPOINTS }, STATE)).toMatchObject({ usesSecret });
+});
+
+test.each<[RawCommandLineOptions, RawCommandLineOptions, string | undefined]>([
+  [{ user: "u" }, { RAFTKV_ADDRESS: "own:1" }, "own"],
+  [{ user: "u", address: "own:2" }, { RAFTKV_ADDRESS: "own:1,own:2" }, "own"],
+  [{ user: "u", address: "other:1" }, {}, "own"],
+  [{ user: "u", address: "other:1" }, { RAFTKV_ADDRESS: "own:1" }, undefined],
+  [{}, SHELL, "p:q"],
+])("with %j, %j and RAFTKV_PASSWORD, the password is %p", async (given, variables, expected) => {
+  const { loginOptions } = await resolved(given, { ...variables, RAFTKV_PASSWORD: "own" });
+  expect(loginOptions?.variablePassword).toBe(expected);
+});
+
+test("a command that ignores the variables of etcdctl reads RAFTKV_ADDRESS, unless it only reads files", async () => {
+  const both = { ...SHELL, RAFTKV_ADDRESS: "own:1" };
+  expect((await resolved({}, SHELL, CONFIG, "onlyRaftKv")).addresses).toEqual(["127.0.0.1:8002"]);
+  expect((await resolved({}, both, {}, "onlyRaftKv")).addresses).toEqual(["own:1"]);
+  expect((await resolved({}, both, {}, "none")).addresses).toEqual(["127.0.0.1:8001"]);
 });

@@ -21,8 +21,9 @@ interface AgentConnectionSettings {
 export async function resolveAgentConnection(
   values: ValuesOf<ConnectionFlagDefinitions> & Pick<CommonFlagValues, "given" | "httpsOption">,
 ): Promise<AgentConnectionSettings> {
-  const { addresses, tlsFiles, loginOptions } = await resolveConnectionTarget(values);
-  const dialer = createCommandDialer(values, tlsFiles);
+  const target = await resolveConnectionTarget(values);
+  const { addresses, loginOptions } = target;
+  const dialer = createCommandDialer(values, target);
   if (loginOptions === null) return { addresses, dialer, user: loginOptions };
   let known = await logInWithGivenCredentials(loginOptions, async (given) => given);
   const accounts = async (): Promise<readonly Account[]> => {

@@ -29,9 +29,10 @@ export const newClusterCommand = defineClientCommand({
     erase: booleanFlag("Stop the present cluster, and ERASE ALL ITS DATA"),
     yes: booleanFlag("Do not ask"),
   },
-  // Ignore etcdctl's variables by default: if the local frontend is down, --erase must not hit the cluster in
+  // Ignore etcdctl's variables by default: --erase is meant for a frontend, and must not hit the cluster in
   // ETCDCTL_ENDPOINTS.
   usesEtcdctlVariables: ({ given }) => "endpoints" in given,
+  otherVariables: "onlyRaftKv",
   defaultTimeoutSeconds: 20,
   examples: ["new-cluster 3"],
   async run({ servers, erase, "set-aside": setsAside, yes, address, frontend }) {

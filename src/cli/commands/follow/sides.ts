@@ -130,13 +130,14 @@ async function readOrPromptForSourceAccounts(user: string, file: string | null):
 /** Builds the standby's connection settings. ETCDCTL_* variables are ignored, because they may be meant for the source. */
 export async function standbyLinkOptionsFromFlags(values: StandbyFlagValues): Promise<ClusterLinkOptions> {
   try {
-    const { addresses, tlsFiles, loginOptions } = await resolveConnectionTarget(values, false);
+    const target = await resolveConnectionTarget(values, "onlyRaftKv");
+    const { addresses, loginOptions } = target;
     const accounts =
       loginOptions === null ? [] : await logInWithGivenCredentials(loginOptions, async (given) => given);
     return {
       name: "standby",
       addresses,
-      dialer: createCommandDialer(values, tlsFiles),
+      dialer: createCommandDialer(values, target),
       loadAccounts: createPasswordFileReloader(accounts, loginOptions?.passwordFile ?? null),
     };
   } catch (error) {

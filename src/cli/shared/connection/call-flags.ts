@@ -33,7 +33,9 @@ export function connectionFlagsForAdvice(
 ): SuggestedConnectionFlags {
   const url = `${tlsFiles === null ? "http" : "https"}://${address}`;
   const isDefault = !("endpoints" in given) && addresses.length === 1;
-  const where = "address" in given ? { address } : { endpoints: isDefault ? null : url };
+  const ignoresEtcdctl =
+    "address" in given || (!("endpoints" in given) && Boolean(process.env["RAFTKV_ADDRESS"]));
+  const where = ignoresEtcdctl ? { address } : { endpoints: isDefault ? null : url };
   const user = "user" in given ? login?.name : null;
   const files = Object.fromEntries(CREDENTIAL_PATH_OPTIONS.map((name) => [name, given[name]]));
   const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
@@ -42,7 +44,7 @@ export function connectionFlagsForAdvice(
   // cluster. etcdctl will then report the conflict instead of using the wrong value.
   const isNeeded = ([name]: readonly [string, unknown]): boolean =>
     name in given ||
-    "address" in given ||
+    ignoresEtcdctl ||
     !process.env[`ETCDCTL_${name.toUpperCase()}`] ||
     !isAllowedByEtcdctlEndpoints(address);
   return {

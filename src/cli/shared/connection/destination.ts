@@ -1,13 +1,21 @@
-/** Determines a command's addresses and credentials from its options and from etcdctl's environment variables. */
+/**
+ * Determines a command's addresses and credentials. The first of these names the cluster: a flag, RAFTKV_ADDRESS, the
+ * ETCDCTL_* variables, config.ini, the default. Credentials in variables go only to the cluster that their own
+ * variables name.
+ */
 import { existsSync } from "node:fs";
-import { loadFrontendPort } from "../../../base/config/config.ts";
 import { clientTlsFilesIn } from "../../../base/config/tls.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { requireTlsForHttpsUrls, type CommonFlagValues, type RawCommandLineOptions } from "../command.ts";
 import type { LoginOptions } from "../password.ts";
 import { UsageError } from "../result.ts";
 import { dialAddressesReader } from "../values.ts";
+import { findAddressOutside, readAddressVariable } from "./address-lists.ts";
 import { resolveEtcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts";
+import { findLocalCluster, localFrontendAddress, namesLocalCluster } from "./local-cluster.ts";
+
+/** The environment variables that may name a command's cluster. */
+export type ClusterVariables = "all" | "onlyRaftKv" | "none";
 
 export interface ConnectionTarget {
   readonly addresses: readonly string[];
@@ -15,6 +23,8 @@ export interface ConnectionTarget {
   readonly tlsFiles: TlsFiles | null;
   /** The user to log in as, or null. */
   readonly loginOptions: LoginOptions | null;
+  /** Whether the command may prove that it has the cluster secret. */
+  readonly usesSecret: boolean;
 }
 
 /** The system CA bundles of Debian, Red Hat, and Alpine or macOS. */
@@ -24,24 +34,37 @@ const SYSTEM_CA_BUNDLE_PATHS: readonly string[] = [
   "/etc/ssl/cert.pem",
 ];
 
-/**
- * Resolves the addresses, TLS files and user from the options and the ETCDCTL_* environment variables. Rejects with
- * UsageError or RaftKvError.
- */
+/** Resolves the addresses, TLS files and user. Rejects with UsageError or RaftKvError. */
 export async function resolveConnectionTarget(
   values: Pick<CommonFlagValues, "given" | "httpsOption">,
-  usesVariables: boolean = true,
+  uses: ClusterVariables = "all",
 ): Promise<ConnectionTarget> {
   const { given } = values;
   if ("address" in given && "endpoints" in given)
     throw new UsageError("--address and --endpoints exclude each other");
-  const variables = usesVariables ? await resolveEtcdctlVariables(given) : {};
+  const flag = given["address"] ?? given["endpoints"];
+  const variable = flag === undefined && uses !== "none" ? process.env["RAFTKV_ADDRESS"] || null : null;
+  const usesEtcdctl = uses === "all" && variable === null && !("address" in given);
+  const variables = usesEtcdctl ? await resolveEtcdctlVariables(given) : {};
   const endpoints = given["endpoints"] ?? variables.endpoints ?? "";
   const tlsFiles = resolveTlsFiles(given, variables, endpoints);
   requireTlsForHttpsUrls(values, tlsFiles !== null);
-  const user = resolveLoginOptions(given, variables);
-  const addresses = dialAddressesReader.read(given["address"] ?? endpoints);
-  return { addresses: addresses ?? [`127.0.0.1:${await loadFrontendPort()}`], tlsFiles, loginOptions: user };
+  if (tlsFiles === null && /https:\/\//i.test(variable ?? ""))
+    throw new UsageError("RAFTKV_ADDRESS has an https:// URL: give the certificates with --tls DIRECTORY");
+  const loginOptions = resolveLoginOptions(given, variables);
+  const addresses =
+    variable === null
+      ? (dialAddressesReader.read(flag ?? endpoints) ?? [await localFrontendAddress()])
+      : readAddressVariable("RAFTKV_ADDRESS", variable);
+  const usesSecret = "secret" in given || !(await namesAnotherCluster(variables));
+  return { addresses, tlsFiles, loginOptions, usesSecret };
+}
+
+/** Resolves to whether ETCDCTL_ENDPOINTS applies, and names another cluster than the one whose secret is in this directory. */
+async function namesAnotherCluster({ endpoints }: EtcdctlVariables): Promise<boolean> {
+  if (endpoints === undefined) return false;
+  const local = await findLocalCluster();
+  return local !== null && !namesLocalCluster(dialAddressesReader.read(endpoints) ?? [], local);
 }
 
 /** Returns the TLS files that the options and variables select; null for plaintext. Throws UsageError. */
@@ -76,13 +99,22 @@ function resolveLoginOptions(
   const { user: typed, "password-file": passwordFile = null } = given;
   if (typed !== undefined) {
     const isItsPassword = user === undefined ? !typed.includes(":") : user === typed;
-    return { userName: typed, passwordFile, etcdctlPassword: isItsPassword ? password : undefined };
+    const variablePassword = raftKvPassword(given) ?? (isItsPassword ? password : undefined);
+    return { userName: typed, passwordFile, variablePassword };
   }
   if (user === undefined) {
     if (passwordFile !== null) throw new UsageError("--password-file needs --user");
     return null;
   }
-  if (password !== undefined) return { userName: user, passwordFile, etcdctlPassword: password };
+  if (password !== undefined) return { userName: user, passwordFile, variablePassword: password };
   const [name = "", ...rest] = user.split(":");
-  return { userName: name, passwordFile, etcdctlPassword: rest.join(":"), isUserNameFromEnvironment: true };
+  return { userName: name, passwordFile, variablePassword: rest.join(":"), isUserNameFromEnvironment: true };
+}
+
+/** Returns RAFTKV_PASSWORD, unless a flag names another cluster than RAFTKV_ADDRESS does. */
+function raftKvPassword(given: RawCommandLineOptions): string | undefined {
+  const { RAFTKV_ADDRESS: cluster, RAFTKV_PASSWORD: password } = process.env;
+  const flag = given["address"] ?? given["endpoints"];
+  const isForAnotherCluster = cluster && flag && findAddressOutside(flag, cluster) !== null;
+  return isForAnotherCluster ? undefined : password || undefined;
 }
