@@ -1,13 +1,13 @@
 /** The entry point. Runs one command, handles signals, and sets the exit code. */
 // oxlint-disable-next-line import/no-unassigned-import -- it must run before the other modules are loaded
 import "./cli/early-restart.ts";
-import { existsSync, readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { basename } from "node:path";
 import { untilAborted } from "./base/clock.ts";
 import { ownArguments } from "./base/process/self-command.ts";
 import { dispatch } from "./cli/dispatch.ts";
 import { failureResult, type InterruptibleJob, type LongRunningService } from "./cli/shared/result.ts";
+import { isHangupIgnored } from "./base/process/hangup.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
 import {
@@ -139,13 +139,6 @@ function createAbortSignalForTermination(): AbortSignal {
     });
   }
   return controller.signal;
-}
-
-/** Returns whether SIGHUP is ignored, as under nohup. Installing a handler would undo that. */
-function isHangupIgnored(): boolean {
-  if (!existsSync("/proc/self/status")) return false;
-  const mask = /^SigIgn:\s*(\w+)$/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1] ?? "0";
-  return ((BigInt(`0x${mask}`) >> BigInt(constants.signals.SIGHUP - 1)) & 1n) === 1n;
 }
 
 /** Exits on uncaught errors. Memory cannot be trusted after a bug, and the next process recovers from disk. */

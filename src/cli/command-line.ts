@@ -18,7 +18,8 @@ import { inspectCommand } from "./commands/files/inspect.ts";
 import { withLegacyJsonFields } from "./legacy/json-fields.ts";
 import { rewriteLegacyArgs } from "./legacy/spellings.ts";
 import { listCommand } from "./commands/keys/list.ts";
-import { lockCommand } from "./commands/keys/lock.ts";
+import { lockCommand } from "./commands/keys/lock/lock.ts";
+import { lockWatchdogCommand } from "./commands/keys/lock/watchdog.ts";
 import {
   memberAddCommand,
   memberListCommand,
@@ -164,6 +165,7 @@ const ALL_COMMANDS: readonly CliCommand[] = [
   simulationWorkerCommand,
   backupTestRestoreCommand,
   chartSecretsCommand,
+  lockWatchdogCommand,
 ];
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */

@@ -2,34 +2,24 @@
  * Importing this module re-executes the process if the JavaScript runtime must be started with different settings. It
  * must be the program's first import, because any module loaded before the re-exec has to be loaded again.
  */
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { basename } from "node:path";
 import { MEMBER_BUN_TUNING, SMALL_ADDRESS_SPACE_TUNING } from "../base/config/runtime-settings.ts";
 import { reexecUnlessBunTuned } from "./shared/execute-again.ts";
+import { setProcessName } from "../base/process/process-name.ts";
 
 const isInvokedViaEtcdLink = basename(process.argv0) === "etcd";
 const isEtcdCommand = isInvokedViaEtcdLink || process.argv[2] === "etcd";
 const isInfoOnlyInvocation = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
 if (isEtcdCommand && !isInfoOnlyInvocation) reexecUnlessBunTuned(MEMBER_BUN_TUNING);
 else if (isMemoryOvercommitDisabled()) reexecUnlessBunTuned(SMALL_ADDRESS_SPACE_TUNING);
-if (isInvokedViaEtcdLink) setProcessNameToEtcd();
+// After a re-exec, Linux names a process after the executable, and not after the symlink through which it was started.
+if (isInvokedViaEtcdLink) setProcessName("etcd");
 
 function isMemoryOvercommitDisabled(): boolean {
   try {
     return readFileSync("/proc/sys/vm/overcommit_memory", "latin1").trim() === "2";
   } catch {
     return false;
-  }
-}
-
-/**
- * Sets the process name to "etcd", so that `pgrep etcd` finds the process. After a re-exec, Linux names a process after
- * the executable, and not after the `etcd` symlink through which it was started.
- */
-function setProcessNameToEtcd(): void {
-  try {
-    writeFileSync("/proc/self/comm", "etcd", { flag: "r+" });
-  } catch {
-    // There is no /proc, or it is read-only.
   }
 }

@@ -3,7 +3,6 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { Deployment } from "../../harness/deployment.ts";
 import { hasEnded, sendSignal } from "../../harness/processes.ts";
-import { EXECUTABLE } from "../../harness/programs.ts";
 import { PATIENT } from "../../harness/settings.ts";
 import { waitFor } from "../../harness/waiting.ts";
 
@@ -34,22 +33,16 @@ test("F4: SIGTERM and SIGHUP at the same moment, as at a logout, end the fronten
 
 test("a later signal ends a process that is still stopping", async () => {
   await cluster.startRaft(1);
-  const deafCommand = ["sh", "-c", 'trap "" TERM; echo running; sleep 1000'];
-  const lock = cluster.spawn("lock", [
-    EXECUTABLE,
-    "lock",
-    "l",
-    "--address",
-    cluster.frontendAddress,
-    "--",
-    ...deafCommand,
-  ]);
-  await waitFor("the command runs", () => lock.output().includes("running"));
+  const frontend = cluster.process("frontend");
+  // The frontend waits for its servers to end, and a stopped one does not.
+  const servers = cluster.pids(0);
+  sendSignal(servers, "SIGSTOP");
   await waitFor("a repeated SIGTERM ends the process", () => {
-    sendSignal([lock.pid], "SIGTERM");
-    return hasEnded(lock.pid);
+    sendSignal([frontend.pid], "SIGTERM");
+    return hasEnded(frontend.pid);
   });
-  expect((await lock.ended).code).toBe(143);
+  sendSignal(servers, "SIGKILL");
+  expect((await frontend.ended).code).toBe(143);
 });
 
 test("F1, P10: a server started by hand replaces a killed one, and keeps other processes off its files", async () => {

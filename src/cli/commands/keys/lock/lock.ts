@@ -1,0 +1,92 @@
+import { RaftKvError } from "../../../../base/errors.ts";
+import { FrontendConnection } from "../../../../cli-client/frontend-connection.ts";
+import type { TimeBudget } from "../../../../client-core/budget.ts";
+import { HeldLease } from "../../../../sdk/lease.ts";
+import { waitToAcquireLock, type LockContender, type HeldLock } from "../../../../sdk/locks.ts";
+import { defineClientCommand } from "../../../shared/client-command.ts";
+import { argument, option, type CliCommand } from "../../../shared/command.ts";
+import { ProgressLine } from "../../../shared/progress-line.ts";
+import { silentResult } from "../../../shared/result.ts";
+import { ttlSecondsReader, utf8TextReader } from "../../../shared/values.ts";
+import { inheritedDescriptors, isLockKeyGone, runUnderLock } from "./locked-command.ts";
+import { Watchdog } from "./watchdog.ts";
+
+/** The descriptors are listed before the command opens its connection. */
+export const lockCommand: CliCommand = {
+  ...defineLockCommand([]),
+  run: (args) => defineLockCommand(inheritedDescriptors()).run(args),
+};
+
+function defineLockCommand(descriptors: readonly number[]): CliCommand {
+  return defineClientCommand({
+    name: "lock",
+    summary: "Run a command while holding a lock that only one process can have",
+    details:
+      "Waits until the lock is free, runs the command, and releases the lock. The exit code is that of the command. It has " +
+      "the caller's terminal, process group and descriptors, and gets the signals that raftkv gets. If a signal ends it, " +
+      "the processes that it has started are ended before the lock is released.\n\n" +
+      "If the lock cannot be renewed for two thirds of --ttl, the command and its descendants get SIGTERM. They get SIGKILL " +
+      "when all of --ttl has passed, also after Ctrl-Z, and at once if raftkv is killed or the key of the lock is deleted.\n\n" +
+      "No lock can stop a paused machine from writing when it wakes. To guard a write, compare the create revision of the " +
+      "key in RAFTKV_LOCK_KEY with RAFTKV_LOCK_REV. ETCD_LOCK_KEY and ETCD_LOCK_REV have the same values.",
+    arguments: { name: argument(utf8TextReader, "The name of the lock") },
+    trailingArgsNameInHelp: "COMMAND",
+    options: {
+      ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
+    },
+    defaultTimeoutSeconds: 5,
+    examples: [
+      "lock backup -- ./backup.sh --full",
+      "lock deploy --ttl 2m -- sh -c 'git pull && make install'",
+    ],
+    run: async ({ name, rest, ttl, addresses, login, timeout, dialer }) => ({
+      kind: "job",
+      keepsExitCodeAfterSignal: true,
+      async run(signal) {
+        using frontend = new FrontendConnection(addresses, timeout, dialer);
+        await frontend.connect();
+        using watchdog = new Watchdog();
+        await watchdog.untilReady();
+        const connection = frontend.getFailoverConnection(login);
+        // `raftkv lock` should fail during an outage. But `waitToAcquireLock` keeps retrying if the error is a KvError
+        // "unavailable". It does not retry a RaftKvError, so convert the error to that class.
+        const newLease = (budget: TimeBudget): Promise<HeldLease> =>
+          HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
+            frontend.rethrowAsRaftKvError(error),
+          );
+        await using lock = await waitForLock({ connection, name, value: "", newLease }, signal).catch(
+          (error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)),
+        );
+        const exitCode =
+          lock === null || signal.aborted
+            ? Number(signal.reason)
+            : await runUnderLock(lock, { words: rest, descriptors }, watchdog);
+        lock?.lease.abortIfRenewalOverdue();
+        if (lock === null || !lock.signal.aborted) {
+          return silentResult(exitCode);
+        }
+        throw new RaftKvError(
+          "unavailable",
+          `the lock ${JSON.stringify(name)} was lost: ${lockLossReason(lock)}`,
+        );
+      },
+    }),
+  });
+}
+
+/**
+ * Acquires the lock. Aborting `signal` cancels the wait, but does not release an acquired lock, because the child
+ * process needs the lock until it exits.
+ */
+async function waitForLock(contender: LockContender, signal: AbortSignal): Promise<HeldLock> {
+  using line = new ProgressLine();
+  line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
+  return await waitToAcquireLock(contender, { deadline: Infinity, signal });
+}
+
+function lockLossReason(lock: HeldLock): string {
+  if (isLockKeyGone(lock)) return "its key is gone";
+  return lock.lease.signal.aborted
+    ? "the cluster did not renew it in time"
+    : lock.signal.reason.cause.message;
+}

@@ -1,0 +1,176 @@
+/** How `raftkv lock` runs and ends its command. */
+import { expect } from "bun:test";
+import { listProcesses } from "../../../../src/cli/commands/keys/lock/process-table.ts";
+import { EtcdClient } from "../../../../src/cli-client/etcd-client.ts";
+import { Deployment } from "../../../harness/deployment.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
+import { PATIENT } from "../../../harness/settings.ts";
+import { waitFor } from "../../../harness/waiting.ts";
+import { afterLongTests, beforeLongTests } from "../../../long-hooks.ts";
+import { longTest } from "../../../long-test.ts";
+import { needs } from "../../../needs.ts";
+import { runCommand } from "../../command-answer.ts";
+import { isAlive } from "../../process-family.ts";
+import { raftkv } from "../../raftkv-process.ts";
+import { raftkvAtTerminal } from "../../terminal-session.ts";
+
+/** Starts a child, an orphan, a child without variables and an orphan in its own group, and prints all pids. */
+const FAMILY = `
+  echo $$
+  sleep 600 & echo $!
+  (sleep 600 & echo $!)
+  env -i sleep 600 & echo $!
+  (set -m; sleep 600 & echo $!)
+  echo started; wait`;
+
+let cluster: Deployment;
+
+beforeLongTests(async () => {
+  cluster = await Deployment.create({ settings: PATIENT });
+  await cluster.startFrontend("--start", "1");
+  await waitFor("the cluster serves", () => cluster.put("ready", "yes").then(() => true));
+});
+
+afterLongTests(() => cluster.close());
+
+function lockArgs(name: string, ...flags: readonly string[]): readonly string[] {
+  return ["lock", name, ...flags, "--address", cluster.frontendAddress, "--"];
+}
+
+/** Runs a script under a lock, as a job with its own process group. Resolves when the script has printed "started". */
+async function startJob(lock: readonly string[], script: string, wrapper: readonly string[] = []) {
+  const job = Bun.spawn([...wrapper, EXECUTABLE, ...lock, "bash", "-c", `ulimit -c 0; ${script}`], {
+    stdio: ["pipe", "pipe", "ignore"],
+    cwd: cluster.directory,
+    detached: true,
+  });
+  let output = "";
+  void job.stdout.pipeTo(new WritableStream({ write: (chunk) => void (output += Buffer.from(chunk)) }));
+  const untilPrinted = (text: string) => waitFor(`the script prints ${text}`, () => output.includes(text));
+  await untilPrinted("started");
+  const pids = new Set(output.match(/^\d+$/gm)?.map(Number));
+  const running = (): readonly number[] => listProcesses().flatMap(({ pid }) => (pids.has(pid) ? pid : []));
+  return { job, running, untilPrinted, output: () => output };
+}
+
+longTest.each<[string, NodeJS.Signals, 1 | -1]>([
+  ["Ctrl-C", "SIGINT", -1],
+  ["Ctrl-\\", "SIGQUIT", -1],
+  ["SIGTERM to raftkv", "SIGTERM", 1],
+])("after %s, no process of the command is left when the lock is released", async (_, signal, sign) => {
+  const { job, running } = await startJob(lockArgs(signal), `trap 'exit 3' INT QUIT TERM; ${FAMILY}`);
+  expect(running().length).toBe(5);
+  process.kill(sign * job.pid, signal);
+  expect([await job.exited, running()]).toEqual([3, []]);
+});
+
+longTest.each<[string, 1 | -1]>([
+  ["the job", -1],
+  ["raftkv alone", 1],
+])("SIGKILL to %s ends all processes of the command, long before the lock is free", async (name, sign) => {
+  const { job, running } = await startJob(lockArgs(name, "--ttl", "1h"), FAMILY);
+  expect(running().length).toBe(5);
+  process.kill(sign * job.pid, "SIGKILL");
+  await waitFor("all processes have ended", () => running().length === 0);
+});
+
+longTest("the command is killed if raftkv is suspended for longer than the lease lasts", async () => {
+  const { job, running } = await startJob(lockArgs("suspended", "--ttl", "3"), FAMILY);
+  job.kill("SIGSTOP");
+  await waitFor("all processes have ended", () => running().length === 0);
+  job.kill("SIGCONT");
+  expect(await job.exited).toBe(1);
+});
+
+longTest("a lost lock ends the command's descendants, but no other process of the job", async () => {
+  const bystander = ["sh", "-c", '"$@"; echo "the caller goes on after $?"', "sh"];
+  const { running, untilPrinted } = await startJob(lockArgs("lost"), `trap "" TERM; ${FAMILY}`, bystander);
+  await runCommand(["delete", "lost/", "--prefix", "--address", cluster.frontendAddress]);
+  await untilPrinted("the caller goes on after 1");
+  await waitFor("all processes have ended", () => running().length === 0);
+});
+
+needs("Linux", process.platform === "linux").longTest(
+  "an orphan without variables is reaped when it exits, and killed when the lock is lost",
+  async () => {
+    const script = "(env -i sleep 600 & echo $!); (env -i sleep 600 & echo $!); echo started; read";
+    const { job, running } = await startJob(lockArgs("orphans"), script);
+    const [first = NaN] = running();
+    process.kill(first);
+    await waitFor("no zombie is left", () => !isAlive(first));
+    expect(running().length).toBe(1);
+    await runCommand(["delete", "orphans/", "--prefix", "--address", cluster.frontendAddress]);
+    expect(await job.exited).toBe(1);
+    await waitFor("the other orphan has ended", () => running().length === 0);
+  },
+);
+
+longTest("a process that a successful command leaves in the background keeps running", async () => {
+  const { job, running } = await startJob(lockArgs("daemon"), "sleep 600 & echo $!; echo started; read");
+  await job.stdin.end();
+  await job.exited;
+  await raftkv([...lockArgs("daemon"), "true"]);
+  const left = running();
+  for (const pid of left) process.kill(pid);
+  expect(left.length).toBe(1);
+});
+
+longTest("the command gets each signal once, whether it is sent to raftkv or to the job", async () => {
+  const traps = 'for s in HUP INT USR1; do trap "echo $s \\$((++n))" $s; done; trap "exit 0" TERM';
+  const script = `${traps}; (trap "" HUP INT; exec sleep 600) & echo started; while :; do wait; done`;
+  const { job, untilPrinted, output } = await startJob(lockArgs("signals"), script);
+  const steps = [
+    ["HUP", 1],
+    ["HUP", 1],
+    ["INT", -1],
+    ["USR1", 1],
+    ["HUP", -1],
+    ["USR1", 1],
+  ] as const;
+  for (const [at, [name, sign]] of steps.entries()) {
+    process.kill(sign * job.pid, `SIG${name}`);
+    await untilPrinted(`${name} ${at + 1}`);
+  }
+  job.kill("SIGTERM");
+  expect(await job.exited).toBe(0);
+  expect(output()).toBe("started\nHUP 1\nHUP 2\nINT 3\nUSR1 4\nHUP 5\nUSR1 6\n");
+});
+
+longTest("under nohup, the command survives a hangup", async () => {
+  const { job, untilPrinted } = await startJob(lockArgs("nohup"), "echo started; read; echo survived", [
+    "nohup",
+  ]);
+  process.kill(-job.pid, "SIGHUP");
+  await job.stdin.end();
+  await untilPrinted("survived");
+  expect(await job.exited).toBe(0);
+});
+
+longTest("the command can ask at the terminal", async () => {
+  const script = 'printf "Password: " >/dev/tty; read word </dev/tty; echo "got $word"';
+  const args = [...lockArgs("terminal"), "sh", "-c", script];
+  expect(await raftkvAtTerminal(args, ["secret\n"], cluster.directory)).toEqual({
+    exitCode: 0,
+    shown: expect.stringContaining("got secret"),
+  });
+});
+
+longTest("the command inherits the caller's descriptors", async () => {
+  const program = ["bash", "-c", '"$@" <(echo text) 3>&1', "bash", EXECUTABLE];
+  const args = [...lockArgs("descriptors"), "sh", "-c", 'cat "$0" >&3'];
+  expect(await raftkv(args, { program })).toEqual({ exitCode: 0, stdout: "text\n", stderr: "" });
+});
+
+longTest("the command learns the lock's key and its create revision", async () => {
+  const script = "echo $RAFTKV_LOCK_KEY $RAFTKV_LOCK_REV $ETCD_LOCK_KEY $ETCD_LOCK_REV started; read";
+  const { job, output } = await startJob(lockArgs("fence"), script);
+  using client = new EtcdClient(cluster.frontendAddress, 30_000);
+  const { kvs } = await client.call("KV/Range", {
+    key: Buffer.from("fence/"),
+    range_end: Buffer.from("fence0"),
+  });
+  const pair = kvs.map((each) => `${each.key} ${each.create_revision}`).join();
+  await job.stdin.end();
+  await job.exited;
+  expect(output()).toBe(`${pair} ${pair} started\n`);
+});
