@@ -1,11 +1,13 @@
 /** `raftkv cert …`: certificates for TLS. */
 import { X509Certificate } from "node:crypto";
+import { isIPv6 } from "node:net";
 import { join } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
 import { isPeerCertificate } from "../../../auth/identity.ts";
 import { timestampedSetAsidePath } from "../../../frontend/supervisor/stopped-servers.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
+import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -33,7 +35,8 @@ export const certServerCommand = defineCommand({
   summary: "Create a certificate for servers and frontends",
   details:
     "Copy the new directory to each machine, and start RaftKV there with --tls DIRECTORY. To renew a certificate, replace " +
-    "its files: running processes notice that.\n\n" +
+    "its files: running processes notice that. The command refuses to replace a certificate that has further hosts, or " +
+    "that of a client.\n\n" +
     "The first certificate also creates a CA, in the directory ca. The key ca/ca.key can sign certificates for " +
     "everything: do not copy it to the servers.",
   arguments: {
@@ -78,7 +81,10 @@ export const certCaCommand = defineCommand({
     const fs = new OsFileSystem();
     const old = (await readPemFile(fs, CA_CERT_PATH)) ?? "";
     const ca = await createCa();
-    const oldFiles = old === "" ? null : await backUpFiles(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
+    const names = ["ca.key", "ca.crt"];
+    const oldFiles = (await hasFile(fs, CA_DIRECTORY, names))
+      ? await backUpFiles(fs, CA_DIRECTORY, names)
+      : null;
     await writeFiles(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
     const next = old === "" ? "" : ': "raftkv cert ca --help" tells how to change to it';
     const kept = oldFiles === null ? "" : `\nthe old CA is in ${oldFiles}/: delete it after the change`;
@@ -93,32 +99,84 @@ export const certCaCommand = defineCommand({
 async function issueCertificateFiles(directory: string, subject: CertificateSubject): Promise<CliResult> {
   const fs = new OsFileSystem();
   const old = await readCertificate(fs, directory);
-  // Never overwrite a server certificate with a client's: running servers would reload it and lose their peer
-  // connections.
-  if (old !== null && isPeerCertificate(old) && subject.hosts.length === 0) {
-    throw new RaftKvError(
-      "failedPrecondition",
-      `${directory}/ has the certificate of a server: choose another name`,
-    );
-  }
+  if (old !== null) requireSameHolder(directory, old, subject);
   const { ca, isNew } = await findOrCreateCa(fs);
   const { cert, key } = await createCertificate(ca, subject);
-  // If another CA issued the existing certificate, back it up before overwriting it, because the local CA cannot
-  // reissue it.
+  // Back up the files that the local CA cannot create again: those of another CA, and those of an unknown origin.
   const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
-  const oldFiles = isForeign ? await backUpFiles(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
+  const hasUnknownFiles = old === null && (await hasFile(fs, directory, ["tls.key", "tls.crt"]));
+  const losesTrust = await trustsOtherCa(fs, directory, ca.cert);
+  const oldFiles =
+    isForeign || hasUnknownFiles || losesTrust
+      ? await backUpFiles(fs, directory, ["ca.crt", "tls.key", "tls.crt"])
+      : null;
   await writeFiles(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
   const until = new Date(Date.now() + subject.validityDays * 86_400_000).toISOString().slice(0, 10);
   const lines = [
     ...(isNew ? [`created a CA: keep ${CA_KEY_PATH} secret`] : []),
     `created ${directory}/, valid until ${until}: use it with --tls ${directory}`,
-    ...(oldFiles === null
-      ? []
-      : [
-          `the previous certificate has another CA, whose servers refuse the new one: its files are in ${oldFiles}/`,
-        ]),
+    ...(isForeign ? ["the previous certificate has another CA, whose servers refuse the new one"] : []),
+    ...(oldFiles === null ? [] : [`the previous files are in ${oldFiles}/`]),
   ];
   return successResult(lines.join("\n"), { ok: true, directory, until, oldFiles });
+}
+
+/**
+ * Throws RaftKvError unless the new certificate can stand in for the old one. Running processes reload the files, and
+ * would lose their connections or act as another user.
+ */
+function requireSameHolder(
+  directory: string,
+  old: X509Certificate,
+  { commonName, hosts }: CertificateSubject,
+): void {
+  const refuse = (what: string): never => {
+    throw new RaftKvError("failedPrecondition", `${directory}/ has the certificate of ${what}`);
+  };
+  const oldHosts = hostsOf(old);
+  const isForServer = isPeerCertificate(old) || (old.keyUsage === undefined && oldHosts.length > 0);
+  if (hosts.length === 0) {
+    if (isForServer) refuse("a server: choose another name");
+    if (commonNameOf(old) !== commonName)
+      refuse(`the client ${commonNameOf(old)}: move it, or choose another name`);
+    return;
+  }
+  if (!isForServer) refuse(`the client ${commonNameOf(old)}: choose another directory with --out`);
+  const dropped = oldHosts.filter((host) => !hosts.some((each) => coversHost(each, host)));
+  if (dropped.length > 0)
+    refuse(
+      `${dropped.join(",")}, which the new one would lack: list these hosts too, or choose another directory with --out`,
+    );
+}
+
+function hostsOf({ subjectAltName = "" }: X509Certificate): readonly string[] {
+  return Array.from(subjectAltName.matchAll(/(?:^|, )(?:DNS|IP Address):([^,]+)/g), ([, host = ""]) =>
+    canonicalHost(host),
+  );
+}
+
+/** Returns whether a certificate for `pattern`, which may be a wildcard, is valid for `host`. */
+function coversHost(pattern: string, host: string): boolean {
+  return [host, host.replace(/^[^.]+/, "*")].includes(canonicalHost(pattern));
+}
+
+function canonicalHost(host: string): string {
+  return isIPv6(host) ? (URL.parse(`http://[${host}]`)?.hostname.slice(1, -1) ?? host) : host.toLowerCase();
+}
+
+async function hasFile(fs: OsFileSystem, directory: string, names: readonly string[]): Promise<boolean> {
+  const texts = await Promise.all(names.map((name) => readPemFile(fs, join(directory, name))));
+  return texts.some((text) => text !== null);
+}
+
+/** Resolves to whether ca.crt in `directory` has a certificate that `cas` lacks. */
+async function trustsOtherCa(fs: OsFileSystem, directory: string, cas: string): Promise<boolean> {
+  const trusted = (await readPemFile(fs, join(directory, "ca.crt"))) ?? "";
+  return pemCertificates(trusted).some((each) => !cas.includes(each));
+}
+
+function pemCertificates(text: string): readonly string[] {
+  return text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
 }
 
 /** Resolves to the certificate in `directory`; null if it is missing or invalid. */
@@ -132,8 +190,7 @@ async function readCertificate(fs: OsFileSystem, directory: string): Promise<X50
 }
 
 function isIssuedByOneOf(certificate: X509Certificate, cas: string): boolean {
-  const all = cas.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
-  return all.some((ca) => certificate.verify(new X509Certificate(ca).publicKey));
+  return pemCertificates(cas).some((ca) => certificate.verify(new X509Certificate(ca).publicKey));
 }
 
 /** Copies files that are about to be replaced, and resolves to the directory of the copies. */

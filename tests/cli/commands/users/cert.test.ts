@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
-import { rm } from "node:fs/promises";
-import { join } from "node:path";
+import { rename, rm } from "node:fs/promises";
+import { basename, join } from "node:path";
 import { raftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 import { longTest } from "../../../long-test.ts";
@@ -28,3 +28,41 @@ longTest(
   },
   120_000,
 );
+
+longTest("cert server replaces a certificate only by one for at least the same hosts", async () => {
+  await using directory = await temporaryDirectory();
+  const cert = (line: string) => raftkv(["cert", ...line.split(" ")], { cwd: directory.path });
+  const current = (): Promise<string> => Bun.file(join(directory.path, "server/tls.crt")).text();
+  await cert("server 10.0.0.1,fd00::1,db1.example.com");
+  const first = await current();
+  expect(await cert("server 10.0.0.1,10.0.0.5")).toMatchObject({
+    exitCode: 1,
+    stderr: expect.stringMatching(/fd00::1,db1.example.com, which the new one would lack.* --out/),
+  });
+  expect((await cert("server 10.0.0.5 --out fourth")).exitCode).toBe(0);
+  expect(await current()).toBe(first);
+  for (const hosts of ["DB1.example.com,FD00:0::1,10.0.0.1", "10.0.0.5,10.0.0.1,fd00::1,*.example.com"])
+    expect((await cert(`server ${hosts}`)).exitCode).toBe(0);
+  expect(await current()).not.toBe(first);
+});
+
+longTest("cert replaces the certificate of a client only by one for the same client", async () => {
+  await using directory = await temporaryDirectory();
+  const cert = (line: string) => raftkv(["cert", ...line.split(" ")], { cwd: directory.path });
+  await cert("client alice");
+  expect((await cert("server db1 --out alice")).stderr).toMatch(/the client alice.* --out/);
+  expect((await cert("client alice")).exitCode).toBe(0);
+  await rename(join(directory.path, "alice"), join(directory.path, "bob"));
+  expect((await cert("client bob")).stderr).toContain("bob/ has the certificate of the client alice");
+});
+
+longTest.each([
+  ["server db1", "server/tls.key", "a key without a certificate"],
+  ["server db1", "server/ca.crt", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----"],
+  ["ca", "ca/ca.key", "a key without a certificate"],
+])("cert %s keeps a %s that it has not created", async (line, path, text) => {
+  await using directory = await temporaryDirectory();
+  await Bun.write(join(directory.path, path), text);
+  const { stdout } = await raftkv(["cert", ...line.split(" "), "--json"], { cwd: directory.path });
+  expect(await Bun.file(join(directory.path, JSON.parse(stdout).oldFiles, basename(path))).text()).toBe(text);
+});
