@@ -15,7 +15,7 @@ import { findMemberById } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerWithUrls, PeerUrlSelector } from "../net/peer-urls.ts";
 import type { MemberAddressBook } from "../net/member-addresses.ts";
-import { etcdMemberIdOf, serverIdForEtcdMemberId } from "../engine/storage/member-ids.ts";
+import { etcdMemberIdOf, serverIdOfAlarmMember } from "../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 
 /** The attributes that a server chooses itself. */
@@ -88,7 +88,12 @@ export class Members {
 
   /** Converts an etcd member id to the server id of a current or former member. Returns null for an unknown id. */
   fromEtcdMemberId(memberId: bigint): MemberId | null {
-    return serverIdForEtcdMemberId(this.clusterIdentity, this.#currentAndFormerMemberIds(), memberId);
+    return this.#currentAndFormerMemberIds().find((id) => this.toEtcdMemberId(id) === memberId) ?? null;
+  }
+
+  /** Like `fromEtcdMemberId`, but also accepts the small id with which an alarm is stored. */
+  fromAlarmMemberId(memberId: bigint): MemberId | null {
+    return serverIdOfAlarmMember(this.clusterIdentity, this.#currentAndFormerMemberIds(), memberId);
   }
 
   /** Returns all members with their peer URLs. */

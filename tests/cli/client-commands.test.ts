@@ -180,8 +180,10 @@ longTest("member add, promote and remove send the server's id and options", asyn
   );
   await succeed(frontend, "member", "remove", "1234567890123456");
   await succeed(frontend, "member", "remove", "8E9E05C52164694D");
-  // The etcd id of server 0, but a number is a server id.
-  await succeed(frontend, "member", "remove", "1");
+  expect(await failureLine(["member", "remove", "1", "--address", frontend.address])).toMatch(
+    /^1 can mean server 0 .* or server 1 /,
+  );
+  await succeed(frontend, "member", "remove", "127.0.0.1:9002");
   expect(await failureLine(["member", "remove", "twin", "--address", frontend.address])).toStartWith(
     '"twin" names several members: use one of the servers 1 (twin at',
   );

@@ -1,7 +1,4 @@
-/**
- * Parses the arguments that identify a member. A short decimal number always means a RaftKV server id, as in earlier
- * releases. This holds even if another member's hexadecimal etcd id consists of the same digits.
- */
+/** Parses the arguments that identify a member. A short decimal number means a RaftKV server id. */
 import { serverIdReader, type ValueReader } from "../../base/config/value-reader.ts";
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -18,11 +15,13 @@ export const memberSelectorReader: ValueReader<MemberSelector> = {
   read: (text) => (/^-?\d{0,10}$/.test(text) ? serverIdReader.read(text) : text),
 };
 
-/** Resolves a name or etcd id to a server id. Rejects with RaftKvError "invalidArgument" unless exactly one member matches. */
+/** Resolves a name, address or etcd id to a server id. Rejects with RaftKvError "invalidArgument" unless exactly one member matches. */
 export async function resolveServerId(frontend: FrontendClient, given: MemberSelector): Promise<MemberId> {
   if (typeof given === "number") return given;
   const { members } = await frontend.call("Status", {});
-  const found = members.filter(({ name, etcdId }) => name === given || etcdId === given.toLowerCase());
+  const found = members.filter(
+    ({ name, address, etcdId }) => name === given || address === given || etcdId === given.toLowerCase(),
+  );
   const [member, other] = found;
   if (member !== undefined && other === undefined) return member.id;
   const text = JSON.stringify(given.slice(0, 100));
@@ -31,6 +30,22 @@ export async function resolveServerId(frontend: FrontendClient, given: MemberSel
     (each) => `${each.id} (${describeMember(each)})`,
   );
   throw new RaftKvError("invalidArgument", `${what}: use one of the servers ${choices.join(", ")}`);
+}
+
+/**
+ * Like `resolveServerId`, but refuses a number that etcdctl shows for another member. Only clusters that began with
+ * release 0.1 or 0.2 have such ids.
+ */
+export async function resolveUnambiguousServerId(
+  frontend: FrontendClient,
+  given: MemberSelector,
+): Promise<MemberId> {
+  if (typeof given !== "number") return resolveServerId(frontend, given);
+  const status = await frontend.call("Status", {}).catch(nullIfRaftKvError);
+  const meant = status?.members.filter(({ id, etcdId }) => id === given || etcdId === String(given)) ?? [];
+  if (meant.length < 2) return given;
+  const choices = meant.map((each) => `server ${each.id} (${describeMember(each)})`).join(" or ");
+  throw new RaftKvError("invalidArgument", `${given} can mean ${choices}: give the name or the address`);
 }
 
 /**

@@ -49,7 +49,7 @@ export const SERVER_ID_ARGUMENT = argument(serverIdReader, "Id of the server: 0,
 
 export const MEMBER_ARGUMENT = argument(
   memberSelectorReader,
-  'ID, NAME or ETCD ID of the server in "raftkv member list". A number is its ID',
+  'ID, ADDRESS, NAME or ETCD ID of the server in "raftkv member list"',
 );
 
 /** The --allow-weak-certificates option of servers, frontends and client commands. */

@@ -7,7 +7,7 @@
  *   inherited   The id that the member had before a conversion from etcd, or before --force-new-cluster.
  *
  * All ids are derived from `ServerIdentity`, so a server knows them before it has any log entry, and they never change
- * (rule B1). Every cluster also accepts small ids in requests.
+ * (rule B1). Stored alarms have small ids in every cluster.
  */
 import { createHash } from "node:crypto";
 import type { MemberId } from "../raft/entry.ts";
@@ -59,10 +59,10 @@ export function hexMemberIdOf(cluster: EtcdIdSettings, id: MemberId): string {
 }
 
 /**
- * Accepts a member id in either form: the 64-bit id, or the legacy id (the server id plus one). Returns null if none of
- * `servers` matches.
+ * Finds the member of an alarm, by its id or its small id. Returns null if none of `servers` matches. A request that
+ * changes a member must not use this, because the small id 2 is not the member that raftkv shows as 2.
  */
-export function serverIdForEtcdMemberId(
+export function serverIdOfAlarmMember(
   cluster: EtcdIdSettings,
   servers: readonly MemberId[],
   memberId: bigint,

@@ -24,7 +24,7 @@ const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write"
 /** Returns the journal event for a command. Returns null for routine changes, such as an automatic compaction. */
 export function journalEventForCommand(
   command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
-  members: Pick<Members, "fromEtcdMemberId">,
+  members: Pick<Members, "fromAlarmMemberId">,
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
   if (command.kind === "clusterInfo") return clusterInfoEvent(command, members);
@@ -76,7 +76,7 @@ function describeAuthChange(change: AuthChange): string {
  */
 function clusterInfoEvent(
   { change, author }: ChangeClusterInfoCommand & CommandStamp,
-  members: Pick<Members, "fromEtcdMemberId">,
+  members: Pick<Members, "fromAlarmMemberId">,
 ): NewEvent | null {
   switch (change.kind) {
     case "member":
@@ -89,7 +89,7 @@ function clusterInfoEvent(
         : null;
     case "alarm": {
       const cause = change.alarm.type === CORRUPT_ALARM ? "CORRUPT" : "NOSPACE";
-      const member = members.fromEtcdMemberId(BigInt(change.alarm.member));
+      const member = members.fromAlarmMemberId(BigInt(change.alarm.member));
       const text = `${member === null ? "the cluster " : ""}${change.isActive ? "has" : "no longer has"} the alarm ${cause}`;
       return { kind: change.isActive ? "alarmRaised" : "alarmEnded", member, cause, text };
     }

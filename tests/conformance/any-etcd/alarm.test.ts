@@ -17,7 +17,7 @@ const NO_ALARMS = Buffer.alloc(0);
 async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promise<EtcdApi> {
   const context: Partial<Record<keyof AlarmContext, unknown>> = {
     headerEncoder: new ResponseHeaderEncoder("cluster", 1, () => 1),
-    members: { toEtcdMemberId: legacyMemberId, fromEtcdMemberId: () => null },
+    members: { toEtcdMemberId: legacyMemberId, fromAlarmMemberId: () => null },
     machine: new KvStateMachine(),
     node: { status: () => ({ id: 1, diskFull }), health: { stallCause: null } },
     authorizer: EVERY_RIGHT,

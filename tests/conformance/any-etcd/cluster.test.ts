@@ -127,13 +127,19 @@ test("a member that has not started has peer URLs, which can change, but no name
   await client.call("Cluster/MemberRemove", { ID });
 });
 
+async function memberIds(): Promise<readonly string[]> {
+  return (await cluster.client().call("Cluster/MemberList")).members.map(({ ID }) => ID);
+}
+
 onlyRaftKv.test("a server at the address of two members answers only for itself", async () => {
   // Requests of a past term are answered, and change nothing.
   const [term, leaderId] = [1, 2];
   await waitFor("term 1 is over", async () => {
     const state = await cluster.deployment.server(1).call("GetState", {}, 60_000);
     if (state.term > term) return true;
-    await cluster.client().call("Maintenance/MoveLeader", { targetID: state.isLeader ? 1 : 2 });
+    await cluster
+      .client()
+      .call("Maintenance/MoveLeader", { targetID: (await memberIds())[state.isLeader ? 0 : 1] });
     return false;
   });
   const info = { position: { index: 1, term }, totalBytes: 1, checksum: "00000000" };
@@ -173,18 +179,19 @@ onlyRaftKv.test("a server at the address of two members answers only for itself"
 
 onlyRaftKv.longTest("a member cannot move to another name of another member's address", async () => {
   const peerURLs = [`http://localhost:${cluster.deployment.basePort}`];
-  expect(await failure(cluster.client().call("Cluster/MemberUpdate", { ID: 2, peerURLs }))).toBe(
+  const [, ID] = await memberIds();
+  expect(await failure(cluster.client().call("Cluster/MemberUpdate", { ID, peerURLs }))).toBe(
     "9 etcdserver: Peer URLs already exists",
   );
 });
 
 onlyRaftKv.longTest("any server moves the leadership, and removes a member", async () => {
   const client = cluster.client(0);
+  const ids = await memberIds();
   for (const target of [1, 2, 0]) {
-    expect((await client.call("Maintenance/MoveLeader", { targetID: target + 1 })).header).toBeNull();
+    expect((await client.call("Maintenance/MoveLeader", { targetID: ids[target] })).header).toBeNull();
     expect((await cluster.leader()).id).toBe(target);
   }
-  const ids = (await client.call("Cluster/MemberList")).members.map(({ ID }) => ID);
   const { members } = await cluster.client(1).call("Cluster/MemberRemove", { ID: ids[2] });
   expect(members.map(({ ID }) => ID)).toEqual(ids.slice(0, 2));
   await waitFor("server 1 knows it", async () => {

@@ -301,7 +301,10 @@ story(
     await it.resize(3, 4);
     it.statefulSet.replaceVolume(it.pod(0), new Volume());
     await it.awaitDesiredSize();
-    await it.site.callEtcdApi(it.pod(0), etcdRequest("Cluster/MemberRemove", [1, 4]));
+    const list = await it.site.callEtcdApi(it.pod(0), etcdRequest("Cluster/MemberList"));
+    const last = it.site.isFromExpectedCluster(list) ? list.repeatedMessageField(2).at(-1) : undefined;
+    const id = requireDefined(last, "the members are listed").bigIntegerField(1);
+    await it.site.callEtcdApi(it.pod(0), etcdRequest("Cluster/MemberRemove", [1, id]));
     await it.logs("To add it again");
     await it.site.sleep(10_000);
     expect(await it.members()).toBe("0 1 2");

@@ -31,8 +31,9 @@ longTest("a member joins with the secret, and after its removal waits, alive and
   await untilVoterWithData(cluster, 3);
   expect(await probes()).toEqual([200, 200]);
 
+  const { member_id: ID } = (await cluster.call(3, "maintenance/status", {})).header;
   // A change is refused until the one before it is committed.
-  await waitFor("m3 is removed", () => cluster.call(0, "cluster/member/remove", { ID: "4" }));
+  await waitFor("m3 is removed", () => cluster.call(0, "cluster/member/remove", { ID }));
   await waitFor("m3 names the next step", () => joining.output().includes("To add it again"));
   expect(await probes()).toEqual([200, 503]);
 

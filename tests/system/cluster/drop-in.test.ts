@@ -103,7 +103,7 @@ longTest("P9: an added member joins once, and not again after it has lost its fi
   await using members = await Deployment.create({ style: "etcd" });
   const url = members.clientUrl(0);
   await members.start(0);
-  await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)], isLearner: true });
+  const [first] = await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)], isLearner: true });
   const learner = await members.start(1, { peers: [0, 1], flags: [EXISTING] });
   await learner.stop("SIGKILL");
   await rm(members.dataDirectory(1), { recursive: true });
@@ -112,7 +112,7 @@ longTest("P9: an added member joins once, and not again after it has lost its fi
     output: expect.stringContaining("has run before, but has no files"),
   });
 
-  await post(url, "cluster/member/remove", { ID: 2 });
+  await post(url, "cluster/member/remove", { ID: first.member.ID });
   const [added] = await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)] });
   const voter = await members.start(1, { peers: [0, 1], flags: [EXISTING] });
   const [list] = await post(url, "cluster/member/list");
@@ -125,7 +125,7 @@ longTest("P9: an added member joins once, and not again after it has lost its fi
   expect((await post(members.clientUrl(1), "maintenance/status"))[0]).not.toHaveProperty("isLearner");
   // On a slow disk, the member is ready before its promotion is committed. Until then, other changes are refused.
   await waitFor("the member is removed", async () => {
-    await post(url, "cluster/member/remove", { ID: 3 });
+    await post(url, "cluster/member/remove", { ID: added.member.ID });
     return (await post(url, "cluster/member/list"))[0].members.length === 1;
   });
   expect(await voter.ended).toEqual({

@@ -51,14 +51,15 @@ longTest("B1: all members, their headers and their metrics have the same long id
   expect((await post(2, "maintenance/status")).leader).toBe(ids[2]);
 });
 
-longTest("B1: an id that is off by one names no member", async () => {
-  const ID = String(BigInt(ids[1] ?? 0) ^ 1n);
-  for (const change of ["remove", "promote", "update"]) {
-    const { message } = await post(0, `cluster/member/${change}`, { ID, peerURLs: [members.peerUrl(4)] });
-    expect(message).toBe("etcdserver: member not found");
+longTest("B1: neither a server id nor an id that is off by one names a member", async () => {
+  for (const ID of ["1", "2", String(BigInt(ids[1] ?? 0) ^ 1n)]) {
+    for (const change of ["remove", "promote", "update"]) {
+      const { message } = await post(0, `cluster/member/${change}`, { ID, peerURLs: [members.peerUrl(4)] });
+      expect(message).toBe("etcdserver: member not found");
+    }
+    const { message } = await post(0, "maintenance/transfer-leadership", { targetID: ID });
+    expect(message).toBe("etcdserver: bad leader transferee");
   }
-  const { message } = await post(0, "maintenance/transfer-leadership", { targetID: ID });
-  expect(message).toBe("etcdserver: bad leader transferee");
 });
 
 longTest("an alarm is listed with the long id, and ends with either id", async () => {

@@ -27,7 +27,7 @@ const ALARM_ACTION_DEACTIVATE = 2;
 const ALARM_TYPE_NAMES = ["NONE", "NOSPACE", "CORRUPT"];
 const ALARM_TYPE_NONE = 0;
 
-type MemberIdMapping = Pick<Members, "toEtcdMemberId" | "fromEtcdMemberId">;
+type MemberIdMapping = Pick<Members, "toEtcdMemberId" | "fromAlarmMemberId">;
 
 export interface AlarmContext extends EtcdContext {
   readonly members: MemberIdMapping;
@@ -89,12 +89,12 @@ export function alarmText(members: MemberIdMapping, alarm: Alarm): string {
 
 /** Converts an alarm's etcd member id to the form stored in the log. An unknown id, which etcd allows, is left unchanged. */
 function toStoredAlarm(members: MemberIdMapping, alarm: Alarm): Alarm {
-  const id = members.fromEtcdMemberId(BigInt(alarm.member));
+  const id = members.fromAlarmMemberId(BigInt(alarm.member));
   return id === null ? alarm : { ...alarm, member: alarmMemberId(id) };
 }
 
 function etcdMemberIdOf(members: MemberIdMapping, { member }: Alarm): bigint {
-  const id = members.fromEtcdMemberId(BigInt(member));
+  const id = members.fromAlarmMemberId(BigInt(member));
   return id === null ? BigInt(member) : members.toEtcdMemberId(id);
 }
 

@@ -13,6 +13,7 @@ import {
   memberNameCells,
   memberNameAndEtcdIdToJson,
   resolveServerId,
+  resolveUnambiguousServerId,
 } from "../../shared/named-member.ts";
 import { peerUrlsReader } from "../../etcd/flag-values.ts";
 import { addEtcdMember } from "./etcd-member.ts";
@@ -103,12 +104,12 @@ export const memberRemoveCommand = defineClientCommand({
   summary: "Remove a server from the cluster, also one that is lost for good",
   details:
     "The files of the server are kept. The frontend stops the server if it runs on the frontend's machine. Elsewhere, " +
-    'stop it yourself. A number is a server id, which counts from 0: "etcdctl member remove 2" removes server 1.',
+    "stop it yourself.",
   arguments: { id: MEMBER_ARGUMENT },
   defaultTimeoutSeconds: 10,
   examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
   async run({ id: given, frontend }) {
-    const id = await resolveServerId(frontend, given);
+    const id = await resolveUnambiguousServerId(frontend, given);
     const { text, json } = await fetchAndFormatMemberDetails(frontend, id);
     await frontend.call("RemoveMember", { arg: id });
     return successResult(`server ${id} is no longer a member${text}`, { ok: true, id, ...json });
