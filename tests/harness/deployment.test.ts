@@ -72,7 +72,7 @@ needs("network namespaces", HAS_NAMESPACES).describe("in namespaces", () => {
     await cluster.startFrontend("--servers", cluster.peers(IDS));
     await insist(cluster, 0, "kv/put", PAIR);
     expect(await cluster.run("get", "key", "--tls=alice", "--timeout=60")).toMatchObject({
-      stdout: "value\n",
+      stdout: "value",
     });
     expect((await cluster.leader(IDS)).members[1]?.address).toStartWith(cluster.network.nameOf(1));
   });

@@ -28,7 +28,7 @@ export async function tryCluster(executable: string, directory: string): Promise
   const { members } = await raftkv("status", "--json").json();
   process.kill(members[0].server.pid, "SIGKILL");
   await waitFor("the server starts again", () => raftkv("start-server", "0").text());
-  equal(await raftkv("get", "key").text(), "value\n");
+  equal(await raftkv("get", "key").text(), "value");
   for (const path of ["/", "/playground", "/metrics"])
     equal((await fetch(`http://${address}${path}`)).status, 200);
   frontend.kill();
@@ -70,7 +70,7 @@ export async function tryEmulated(command: readonly string[], directory: string)
   first.kill("SIGKILL");
   await first.exited;
   await using second = start();
-  equal(await poll("a get succeeds", () => client("get", "key")), "value\n");
+  equal(await poll("a get succeeds", () => client("get", "key")), "value");
   second.kill();
   equal(await second.exited, 0);
 }

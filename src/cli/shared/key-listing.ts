@@ -2,15 +2,16 @@ import { keyToBuffer } from "../../backup/undo/cluster-history-source.ts";
 import type { KeysQuery, RevisionHistorySource, StoredKeyValue } from "../../backup/undo/history-source.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesToJson } from "../../base/json-bytes.ts";
+import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
 import { keyToText, valueToText } from "./keys.ts";
 import { silentResult, type CliResult } from "./result.ts";
-import { TableLayout } from "./table.ts";
+import { pipedRow, printPipedRows, TableLayout } from "./table.ts";
 import { printAll, printData, printText } from "./terminal.ts";
 
 /**
- * Prints the matching keys in sorted order, all read at one revision. The output is a table, or with `json` one JSON
- * object per key. `fields` is added to each object.
+ * Prints the matching keys in sorted order, all read at one revision. The output is a table, rows for a pipe, or
+ * with `json` one JSON object per key. `fields` is added to each object.
  */
 export async function printKeys(
   past: RevisionHistorySource,
@@ -19,7 +20,8 @@ export async function printKeys(
   fields: object,
 ): Promise<CliResult> {
   if (json) await printAll(jsonLines(past, query, fields), printData);
-  else await printAll(keyTableLines(past, query), printText);
+  else if (isTerminal("stdout")) await printAll(keyTableLines(past, query), printText);
+  else await printPipedRows(pipedKeyRows(past, query));
   return silentResult(0);
 }
 
@@ -35,11 +37,28 @@ export async function* keyTableLines(past: RevisionHistorySource, query: KeysQue
   }
   // Delay the headings until the first page, so that an immediate failure prints none.
   let hasBegun = false;
+  for await (const page of pagesOfListing(past, { ...query, revision })) {
+    if (!hasBegun) yield `${layout.headingLine()}\n`;
+    hasBegun = true;
+    for (const pair of page) yield `${layout.formatRow(keyRowCells(pair, keysOnly))}\n`;
+  }
+}
+
+async function* pipedKeyRows(past: RevisionHistorySource, query: KeysQuery): AsyncGenerator<string> {
+  for await (const page of pagesOfListing(past, query))
+    for (const { key, value } of page) yield pipedRow(query.keysOnly === true ? [key] : [key, value]);
+}
+
+/** Yields the pages of keys. An error after the first page says that the listing is incomplete. */
+async function* pagesOfListing(
+  past: RevisionHistorySource,
+  query: KeysQuery,
+): AsyncGenerator<readonly StoredKeyValue[]> {
+  let hasBegun = false;
   try {
-    for await (const page of past.keys({ ...query, revision })) {
-      if (!hasBegun) yield `${layout.headingLine()}\n`;
+    for await (const page of past.keys(query)) {
       hasBegun = true;
-      for (const pair of page) yield `${layout.formatRow(keyRowCells(pair, keysOnly))}\n`;
+      yield page;
     }
   } catch (error) {
     if (!hasBegun || !(error instanceof RaftKvError)) throw error;

@@ -7,7 +7,7 @@ export type CliResult = FinishedCommand | InterruptibleJob | LongRunningService;
 export interface Output {
   /**
    * The text for stdout, without its final newline. A string always has its control characters escaped. Bytes are
-   * escaped only if stdout is a terminal.
+   * escaped, and get the newline, only if stdout is a terminal.
    */
   readonly stdout: string | Uint8Array | null;
   /** A notice or an error message for the user. */

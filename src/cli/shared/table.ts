@@ -1,4 +1,8 @@
-import { coloured } from "./terminal.ts";
+/** Tables for terminals, and plain rows for pipes and files. */
+import type { TextParts } from "../../backup/text-chunks.ts";
+import type { ByteString } from "../../base/byte-string.ts";
+import { isTerminal } from "../../base/observability/is-terminal.ts";
+import { coloured, printAll, printData } from "./terminal.ts";
 import { escapeUnprintable } from "../../base/observability/printable.ts";
 
 /** A table cell. null is shown as "-", and columns with numbers are aligned to the right. */
@@ -70,4 +74,23 @@ export class TableLayout {
 function uncolouredCellText(cell: Cell): string {
   if (cell === null) return "-";
   return escapeUnprintable(typeof cell === "object" ? cell.text : String(cell));
+}
+
+/** Returns a line with tabs between the fields, and all bytes unchanged. */
+export function pipedRow(fields: readonly (ByteString | number | bigint)[]): ByteString {
+  return `${fields.join("\t")}\n`;
+}
+
+/** Prints the results of `pipedRow`, as `printAll` does. */
+export function printPipedRows(rows: TextParts): Promise<void> {
+  return printAll(rows, (chunk) => printData(Buffer.from(chunk, "latin1")));
+}
+
+/** Returns a table with one column for a terminal, and otherwise only the names. They are escaped, so that each is one line. */
+export function renderNames(heading: string, names: readonly string[]): string | Uint8Array {
+  if (!isTerminal("stdout")) return Buffer.from(names.map((name) => `${escapeUnprintable(name)}\n`).join(""));
+  return renderTable(
+    [heading],
+    names.map((name) => [name]),
+  );
 }

@@ -11,6 +11,7 @@ import { ERASE_LINE } from "./progress-line.ts";
 import type { Output } from "./result.ts";
 
 const ESC = "\u001B";
+const NEWLINE = 0x0a;
 
 /** The values of FORCE_COLOR that turn colours on, as in Node.js. */
 const TRUTHY_FORCE_COLOR_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
@@ -62,8 +63,12 @@ export async function print({ stdout, stderr, json }: Output, asJson: boolean): 
     return;
   }
   if (typeof stdout === "string") await printText(`${stdout}\n`);
-  else if (stdout !== null) await printData(Buffer.concat([stdout, Buffer.from("\n")]));
+  else if (stdout !== null) await printData(isTerminal("stdout") ? withFinalNewline(stdout) : stdout);
   if (stderr !== null) await write(Bun.stderr, `${sanitizeForTerminal(stderr)}\n`);
+}
+
+function withFinalNewline(bytes: Uint8Array): Uint8Array {
+  return bytes.at(-1) === NEWLINE ? bytes : Buffer.concat([bytes, Buffer.of(NEWLINE)]);
 }
 
 /** Prints text to stdout while a command is still running. Resolves to false if the reader has closed the pipe. */

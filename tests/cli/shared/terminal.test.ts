@@ -38,7 +38,7 @@ longTest("names are escaped in sentences and tables, and cannot add a row", asyn
   expect(await piped("role", "add", RAW)).toBe(`created the role ${ESCAPED}\n`);
   expect(await shown("role", "list")).toBe(`ROLE\n${ESCAPED}\n`);
   await piped("user", "add", `${RAW}\nroot`, "--without-password");
-  expect(await piped("user", "list")).toBe(`USER\n${ESCAPED}\\nroot\n`);
+  expect(await piped("user", "list")).toBe(`${ESCAPED}\\nroot\n`);
 });
 
 longTest("a name cannot add a line to a sentence", async () => {
@@ -59,7 +59,7 @@ test("errors are escaped", async () => {
 });
 
 longTest("a value is escaped only at a terminal", async () => {
-  expect(await piped("get", "key")).toBe(`${RAW}\n`);
+  expect(await piped("get", "key")).toBe(RAW);
   expect(await shown("get", "key")).toBe(`${ESCAPED}\n`);
   await cluster.put("lines", "ü\n\tb");
   expect(await shown("get", "lines")).toBe("ü\n\tb\n");

@@ -139,12 +139,12 @@ longTest.each(versions("3.7"))(
     const run = (...args: string[]) => raftkv([...args, "--address", pair.source.clientAddress(0)]);
     const before = await pair.logIndex();
     expect(await run("auth", "status")).toMatchObject({ stdout: "authentication is disabled\n" });
-    expect(await run("get", "first", "--user", "root")).toMatchObject({ stdout: "first\n" });
-    expect(await run("get", "first", "--at", "2")).toMatchObject({ stdout: "first\n" });
+    expect(await run("get", "first", "--user", "root")).toMatchObject({ stdout: "first" });
+    expect(await run("get", "first", "--at", "2")).toMatchObject({ stdout: "first" });
     expect(await pair.logIndex()).toBe(before);
     await pair.enableUsers();
     expect(await run("auth", "status")).toMatchObject({ stdout: "authentication is enabled\n" });
-    expect(await run("get", "first", "--user", "root:root")).toMatchObject({ stdout: "first\n" });
+    expect(await run("get", "first", "--user", "root:root")).toMatchObject({ stdout: "first" });
   },
 );
 

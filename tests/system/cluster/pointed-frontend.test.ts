@@ -59,7 +59,7 @@ longTest("L4: without a majority it serves local reads and snapshots, and no oth
   await cluster.put("k", "v");
   await waitFor("server 0 has the value", async () => (await cluster.getOn(0, "k")) === "v");
   await cluster.kill([1, 2]);
-  expect(await cluster.run("get", "k", "--consistency", "local")).toMatchObject({ code: 0, stdout: "v\n" });
+  expect(await cluster.run("get", "k", "--consistency", "local")).toMatchObject({ code: 0, stdout: "v" });
   const client = new EtcdApi(cluster.frontendAddress);
   const snapshot = client.snapshot().finally(() => client.close());
   expect(await cluster.run("get", "k", "--timeout", "1")).toMatchObject({ code: 1, stdout: "" });

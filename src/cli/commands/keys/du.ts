@@ -1,6 +1,7 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
+import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import {
   MAX_KEY_GROUPS_TO_LIST,
@@ -12,7 +13,7 @@ import { defineClientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText } from "../../shared/keys.ts";
 import { successResult } from "../../shared/result.ts";
-import { renderTable, type Cell } from "../../shared/table.ts";
+import { pipedRow, renderTable, type Cell } from "../../shared/table.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 
 export const duCommand = defineClientCommand({
@@ -21,7 +22,7 @@ export const duCommand = defineClientCommand({
   details:
     "Prints keys, bytes and bytes of history for each child of PREFIX, the largest first. A child is a key, or a prefix up " +
     "to the next slash. Bytes are those of keys and values. History is earlier versions and deleted keys, back to the " +
-    "last compaction. No value is read.",
+    "last compaction. No value is read. A pipe or a file gets exact numbers and names, with tabs between them and no headings.",
   arguments: { PREFIX: optionalArgument(utf8TextReader, "Only keys that begin with this") },
   options: {
     limit: option(
@@ -49,18 +50,36 @@ export const duCommand = defineClientCommand({
     };
     const sizes = await connection.callOrAdviseUpgrade(SIZES_UNDER_PREFIX_RPC, query, "to show sizes");
     const stderr = sizes.partial ? "keys that you may not read are left out" : null;
-    return successResult(renderSizeTable(sizes), sizeReportJson(prefix, sizes), stderr);
+    const render = isTerminal("stdout") ? renderSizeTable : renderPipedSizes;
+    return successResult(render(sizes), sizeReportJson(prefix, sizes), stderr);
   },
 });
 
-function renderSizeTable({ children, others, otherChildren, total }: SizeBreakdownUnderPrefix): string {
+/** Returns the size and the name of each child, of the other children together, and of all. */
+function namedSizes({
+  children,
+  others,
+  otherChildren,
+  total,
+}: SizeBreakdownUnderPrefix): readonly { readonly size: KeyspaceSize; readonly name: string }[] {
+  return [
+    ...children,
+    ...(otherChildren > 0 ? [{ size: others, name: `(${otherChildren} more)` }] : []),
+    { size: total, name: "(total)" },
+  ];
+}
+
+function renderPipedSizes(sizes: SizeBreakdownUnderPrefix): Buffer {
+  const rows = namedSizes(sizes).map(({ size, name }) =>
+    pipedRow([size.keys, size.bytes, size.historyBytes, name]),
+  );
+  return Buffer.from(rows.join(""), "latin1");
+}
+
+function renderSizeTable(sizes: SizeBreakdownUnderPrefix): string {
   return renderTable(
     ["KEYS", "BYTES".padStart(SIZE_COLUMN_WIDTH), "HISTORY", "NAME"],
-    [
-      ...children.map(({ name, size }) => sizeRow(size, keyToText(Buffer.from(name, "latin1")))),
-      ...(otherChildren > 0 ? [sizeRow(others, `(${otherChildren} more)`)] : []),
-      sizeRow(total, "(total)"),
-    ],
+    namedSizes(sizes).map(({ size, name }) => sizeRow(size, keyToText(Buffer.from(name, "latin1")))),
   );
 }
 

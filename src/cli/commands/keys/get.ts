@@ -12,7 +12,7 @@ export const getCommand = defineClientCommand({
   name: "get",
   summary: "Print the value of a key",
   details:
-    "A pipe or a file gets the exact value and a newline. At a terminal, control characters are escaped. " +
+    "A pipe or a file gets exactly the value. At a terminal, control characters are escaped, and the line is ended. " +
     "If the key does not exist, stdout stays empty and the exit code is 1. With --prefix, " +
     'the output is that of "raftkv list".',
   arguments: { key: argument(utf8TextReader, "The key, or the prefix") },

@@ -8,6 +8,7 @@ import {
 import { formatZonedTime, localTimeZone, type RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import { keyToBuffer } from "../../../backup/undo/cluster-history-source.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
+import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { encodeWtf8 } from "../../../base/text.ts";
 import type {
   HistoryChange,
@@ -20,7 +21,7 @@ import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shared/keys.ts";
 import { UsageError, verdictResult } from "../../shared/result.ts";
-import { tableLines, type Cell } from "../../shared/table.ts";
+import { pipedRow, printPipedRows, tableLines, type Cell } from "../../shared/table.ts";
 import { printAll, printNotice, printText, printData } from "../../shared/terminal.ts";
 import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
 import { FROM_ARCHIVE_OPTIONS, openHistorySource } from "./past-options.ts";
@@ -37,8 +38,8 @@ export const historyCommand = defineClientCommand({
   name: "history",
   summary: "Show who changed a key, when, and to what",
   details:
-    "The oldest change comes first. The table shows the beginning of long values. With --json, each change is a line of " +
-    "JSON with the whole value. If there is no change, the exit code is 1.",
+    "The oldest change comes first. A terminal shows the beginning of long values. A pipe or a file gets the exact " +
+    "bytes, with tabs between the fields and no headings. With --json, each change is a line of JSON. If there is no change, the exit code is 1.",
   arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
     prefix: booleanFlag("Show the changes of all keys that begin with KEY"),
@@ -75,7 +76,9 @@ export const historyCommand = defineClientCommand({
       }
     }
     if (json) await printAll(jsonLines(pages(), zone), printData);
-    else await printAll(formatChangesAsTableLines(pages(), zone, prefix), printText);
+    else if (isTerminal("stdout"))
+      await printAll(formatChangesAsTableLines(pages(), zone, prefix), printText);
+    else await printPipedRows(pipedChangeRows(pages(), zone, prefix));
     if (isPartial) await printNotice("keys that you may not read are left out");
     const hint = prefix ? "" : ". For the keys that begin with it, add --prefix";
     const stderr =
@@ -152,18 +155,40 @@ async function* formatChangesAsTableLines(
   if (rows.length > 0) yield* takeTable();
 }
 
-function changeRowCells(
-  { revision, stamp, isDeletion, key, value }: HistoryChange,
+function changeRowCells(change: HistoryChange, zone: string, withKey: boolean): readonly Cell[] {
+  return [
+    ...describeChange(change, zone),
+    ...(withKey ? [keyToText(keyToBuffer(change.key))] : []),
+    change.isDeletion ? "" : valueToText(keyToBuffer(change.value)),
+  ];
+}
+
+async function* pipedChangeRows(
+  pages: AsyncIterable<readonly HistoryChange[]>,
   zone: string,
   withKey: boolean,
-): readonly Cell[] {
+): AsyncGenerator<string> {
+  for await (const changes of pages) {
+    for (const change of changes) {
+      yield pipedRow([
+        ...describeChange(change, zone).map((field) => Buffer.from(String(field)).toString("latin1")),
+        ...(withKey ? [change.key] : []),
+        ...(change.isDeletion ? [] : [change.value]),
+      ]);
+    }
+  }
+}
+
+/** Returns the revision, time, author and kind of a change. */
+function describeChange(
+  { revision, stamp, isDeletion }: HistoryChange,
+  zone: string,
+): readonly (string | number)[] {
   return [
     revision,
     stamp === null ? "unknown" : formatZonedTime(stamp.timeMs, zone),
     stamp === null ? "unknown" : authorText(stamp),
     isDeletion ? "delete" : "put",
-    ...(withKey ? [keyToText(keyToBuffer(key))] : []),
-    isDeletion ? "" : valueToText(keyToBuffer(value)),
   ];
 }
 

@@ -12,7 +12,8 @@ export const listCommand = defineClientCommand({
   name: "list",
   summary: "List keys and values",
   details:
-    "All of them are from the same moment. The table shows the beginning of long values. With --json, each key is a line " +
+    "All of them are from the same moment. A terminal shows the beginning of long values. A pipe or a file gets the exact " +
+    "key, a tab, the exact value and a newline. For values that may have newlines, use --json. Then each key is a line " +
     'of JSON: {"key":"…","value":"…","revision":5}. A leased key also has "lease". "raftkv import" reads these lines.',
   arguments: { PREFIX: optionalArgument(utf8TextReader, "Only keys that begin with this") },
   options: {

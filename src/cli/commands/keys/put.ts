@@ -6,15 +6,13 @@ import { successResult } from "../../shared/result.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
 import { ttlSecondsReader, utf8TextReader } from "../../shared/values.ts";
 
-const NEWLINE = 0x0a;
-
 export const putCommand = defineClientCommand({
   name: "put",
   summary: "Set a key",
   details: "The command succeeds once the write is on the disks of a majority of the servers.",
   arguments: {
     key: argument(utf8TextReader, "The key"),
-    value: argument(utf8TextReader, 'The value. "-" reads it from stdin, without the newline at its end'),
+    value: argument(utf8TextReader, 'The value. "-" reads it from stdin, byte for byte'),
   },
   options: {
     ttl: option("TIME", ttlSecondsReader, "Delete the key after this time, unless it is set again"),
@@ -36,10 +34,6 @@ export const putCommand = defineClientCommand({
   },
 });
 
-/**
- * Reads a value from stdin, and strips one trailing newline. `get` adds that newline, so `raftkv get a | raftkv put b
- * -` copies a value exactly.
- */
 async function readStdin(): Promise<Buffer> {
   const chunks: Uint8Array[] = [];
   let byteLength = 0;
@@ -50,6 +44,5 @@ async function readStdin(): Promise<Buffer> {
       throw new RaftKvError("invalidArgument", `the value on stdin has more than ${MAX_MESSAGE_BYTES} bytes`);
     }
   }
-  const bytes = Buffer.concat(chunks);
-  return bytes.at(-1) === NEWLINE ? bytes.subarray(0, -1) : bytes;
+  return Buffer.concat(chunks);
 }

@@ -5,6 +5,7 @@ import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { hasCode } from "../../../client-core/errors.ts";
 import { ResumingWatch } from "../../../sdk/watch.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
+import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import {
@@ -16,8 +17,9 @@ import {
   valueToText,
 } from "../../shared/keys.ts";
 import { probeIsMember } from "../../shared/connection/chosen-address.ts";
+import { pipedRow } from "../../shared/table.ts";
 import { silentResult } from "../../shared/result.ts";
-import { printText, printData } from "../../shared/terminal.ts";
+import { printData } from "../../shared/terminal.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 
 export const watchCommand = defineClientCommand({
@@ -25,7 +27,8 @@ export const watchCommand = defineClientCommand({
   summary: "Print each change of a key, until Ctrl-C",
   details:
     "The watch continues without a gap when a server fails. Each line shows the revision of a change. To continue " +
-    "after an interruption, watch from the revision after the last one.\n\n" +
+    "after an interruption, watch from the revision after the last one. A terminal shows the beginning of long " +
+    "values. A pipe or a file gets the exact bytes, with tabs between the fields.\n\n" +
     'With --json, each change is a line of JSON: {"type":"put","key":"…","value":"…","revision":5} or ' +
     '{"type":"delete","key":"…","revision":6}.',
   arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
@@ -43,6 +46,8 @@ export const watchCommand = defineClientCommand({
   async run({ key, prefix, from, base64, json, address, addresses, login, timeout, dialer }) {
     // If the user passes an empty key without --prefix, watch the smallest possible key, "\0".
     const range = toKeyAndRangeEnd(key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64), prefix);
+    const formatPlain = isTerminal("stdout") ? formatChangeAsTextLine : formatChangeAsPipedRow;
+    const format = json ? formatChangeAsJsonLine : formatPlain;
     return {
       kind: "job",
       async run(signal) {
@@ -64,8 +69,8 @@ export const watchCommand = defineClientCommand({
             range,
             options,
           )) {
-            const line = json ? formatChangeAsJsonLine(kv) : formatChangeAsTextLine(kv);
-            if (!(await (json ? printData(line) : printText(line)))) break;
+            const line = format(kv);
+            if (!(await printData(line))) break;
             collectGarbageIfDue(line.length + kv.value.length);
           }
         } catch (error) {
@@ -91,6 +96,12 @@ function formatChangeAsJsonLine(kv: KeyValue): string {
       ? { type: "put", key, value: keyToJson(kv.value), revision }
       : { type: "delete", key, revision };
   return `${JSON.stringify(change)}\n`;
+}
+
+function formatChangeAsPipedRow({ mod_revision: revision, version, key, value }: KeyValue): Buffer {
+  const name = key.toString("latin1");
+  const change = version > 0n ? ["put", name, value.toString("latin1")] : ["delete", name];
+  return Buffer.from(pipedRow([revision, ...change]), "latin1");
 }
 
 function formatChangeAsTextLine(kv: KeyValue): string {

@@ -7,7 +7,7 @@ import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
-import { renderTable } from "../../shared/table.ts";
+import { renderNames, renderTable } from "../../shared/table.ts";
 import { userOrRoleNameReader, utf8TextReader } from "../../shared/values.ts";
 
 const ROLE_ARGUMENT = argument(userOrRoleNameReader, "The name of the role");
@@ -29,8 +29,7 @@ export const roleListCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   async run({ etcd }) {
     const { roles } = await etcd.call("Auth/RoleList", {});
-    const rows = roles.map((role) => [role]);
-    return successResult(renderTable(["ROLE"], rows), { roles });
+    return successResult(renderNames("ROLE", roles), { roles });
   },
 });
 

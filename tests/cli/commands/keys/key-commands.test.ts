@@ -65,6 +65,11 @@ async function stdoutOf(...args: readonly string[]): Promise<string> {
   return (await start(args).end()).stdout.toString();
 }
 
+async function shownAtTerminal(...args: readonly string[]): Promise<string> {
+  return (await raftkvAtTerminal([...args, "--address", cluster.frontendAddress], [], cluster.directory))
+    .shown;
+}
+
 async function jsonLines(...args: readonly string[]): Promise<readonly object[]> {
   const { stdout } = await start([...args, "--json"]).end();
   return parseLines(stdout);
@@ -79,11 +84,38 @@ function parseLines(text: Buffer): readonly object[] {
 }
 
 longTest("I1: get prints exactly the bytes that put has read from stdin", async () => {
-  for (const value of [Buffer.of(0xff, 0, 0x0a), Buffer.alloc(1 << 20, "ü\n")]) {
-    const line = Buffer.concat([value, Buffer.from("\n")]);
-    expect(await start(["put", "copy", "-"], [], line).end()).toMatchObject({ exitCode: 0 });
-    expect((await start(["get", "copy"]).end()).stdout.equals(line)).toBe(true);
+  for (const value of [
+    Buffer.of(0xff, 0, 0x0a),
+    Buffer.of(0xff),
+    Buffer.of(),
+    Buffer.alloc(1 << 20, "ü\n"),
+  ]) {
+    expect(await start(["put", "copy", "-"], [], value).end()).toMatchObject({ exitCode: 0 });
+    using etcd = new EtcdClient(cluster.frontendAddress, 60_000);
+    const { kvs } = await etcd.call("KV/Range", { key: Buffer.from("copy") });
+    expect(kvs[0]?.value.equals(value)).toBe(true);
+    expect((await start(["get", "copy"]).end()).stdout.equals(value)).toBe(true);
   }
+});
+
+longTest("I1: a pipe gets whole values and no headings, and a terminal gets lines", async () => {
+  const value = `\xff\x1b ${"x".repeat(100)}\n`;
+  await start(["put", "raw/\u001B", "-"], [], Buffer.from(value, "latin1")).end();
+  const revision = String(Number(await change("raw/\u001B", null)) - 1);
+  const piped = async (line: string): Promise<string> =>
+    (await start(line.split(" ")).end()).stdout.toString("latin1");
+  expect(await piped(`get raw/\u001B --at ${revision}`)).toBe(value);
+  expect(await piped(`list raw/ --at ${revision}`)).toBe(`raw/\u001B\t${value}\n`);
+  expect(await piped(`get raw/ --prefix --at ${revision}`)).toBe(`raw/\u001B\t${value}\n`);
+  expect(await piped(`list raw/ --keys-only --at ${revision}`)).toBe("raw/\u001B\n");
+  expect(await piped("list raw/")).toBe("");
+  const changes = [`put\traw/\u001B\t${value}\n`, "delete\traw/\u001B\n"];
+  expect((await piped("history raw/ --prefix")).split(/^\d+\t\S+\t127.0.0.1\t/m)).toEqual(["", ...changes]);
+  const watch = start(["watch", "raw/", "--prefix", "--from", revision]);
+  await waitFor("both changes are printed", () => watch.output().includes("delete"));
+  watch.child.kill();
+  expect((await watch.end()).stdout.toString("latin1").split(/^\d+\t/m)).toEqual(["", ...changes]);
+  expect(await shownAtTerminal("get", "ready")).toBe("yes\n");
 });
 
 longTest("du prints the largest children, the sum of the others, and keys as text", async () => {
@@ -96,7 +128,10 @@ longTest("du prints the largest children, the sum of the others, and keys as tex
   ] as const) {
     await cluster.put(`/du/${key}`, "v".repeat(length));
   }
-  expect(String((await run("du", "/du/", "--limit", "2")).output.stdout).split("\n")).toEqual([
+  expect(await stdoutOf("du", "/du/", "--limit", "1")).toBe(
+    "1\t999\t2007\t/du/a/\n3\t120\t0\t(3 more)\n4\t1119\t2007\t(total)\n",
+  );
+  expect((await shownAtTerminal("du", "/du/", "--limit", "2")).trimEnd().split("\n")).toEqual([
     "KEYS    BYTES  HISTORY  NAME",
     "   1    999 B  2.01 kB  /du/a/",
     String.raw`   1    108 B      0 B  /du/\u001b[2J`,
@@ -118,7 +153,7 @@ longTest("I1: keys and values that are not text are shown and accepted in base64
     found: true,
     value: { base64: "/w==" },
   });
-  expect(await stdoutOf("list", "--prefix", "bin/")).toBe(
+  expect(await shownAtTerminal("list", "--prefix", "bin/")).toBe(
     'KEY                    VALUE\n{"base64":"YmluL/8="}  {"base64":"/w=="}\n',
   );
   expect(await jsonLines("get", "bin/", "--prefix")).toEqual([
@@ -150,7 +185,7 @@ longTest("list shows keys in their order, also more than fit into one page", asy
   expect(all.length).toBe(2500);
   expect(all.at(-1)).toEqual({ key: "many/2499", revision: expect.any(Number) });
   await run("put", "many/0001", `two\nlines ${"x".repeat(100)}`);
-  expect(await stdoutOf("list", "--prefix", "many/", "--limit", "2")).toBe(
+  expect(await shownAtTerminal("list", "--prefix", "many/", "--limit", "2")).toBe(
     `KEY        VALUE\nmany/0000  0\nmany/0001  two\\nlines ${"x".repeat(49)}…\n`,
   );
 });
@@ -232,11 +267,9 @@ longTest("a command takes the port from config.ini, and only without --address",
     const { stdout, stderr } = await raftkv(["get", "ready", ...args], { cwd: directory.path });
     return stdout + stderr;
   };
-  expect(await get(`[Other]\nno setting\n[frontend]\nport = ${cluster.frontendPort}\n[Raft]\n?`)).toBe(
-    "yes\n",
-  );
+  expect(await get(`[Other]\nno setting\n[frontend]\nport = ${cluster.frontendPort}\n[Raft]\n?`)).toBe("yes");
   expect(await get("[FrontEnd]\nport = x")).toStartWith('raftkv: config.ini: [FrontEnd] port = "x"');
-  expect(await get("[FrontEnd]\nport = x", "--address", cluster.frontendAddress)).toBe("yes\n");
+  expect(await get("[FrontEnd]\nport = x", "--address", cluster.frontendAddress)).toBe("yes");
 });
 
 longTest("the keys with a prefix are listed and exported, and the list can be imported", async () => {
@@ -258,7 +291,7 @@ async function change(key: string, value: string | null): Promise<string> {
 
 longTest("history shows when a key was changed, and --at reads it at that time", async () => {
   const first = Number(await change("past/\u001B[2J", "one\n"));
-  const shown = (await start(["history", "past/", "--prefix", "--since", "1h"]).end()).stdout.toString();
+  const shown = await shownAtTerminal("history", "past/", "--prefix", "--since", "1h");
   const [, time = ""] = /^ +\d+ +(\S+) +127.0.0.1 +put +past\/\\u001b\[2J +one\\n$/m.exec(shown) ?? [];
   await change("past/\u001B[2J", null);
   expect((await run("get", "past/\u001B[2J", "--at", time)).output.json).toMatchObject({
@@ -293,7 +326,7 @@ longTest("undo asks, leaves a key that was changed again alone, and can be undon
   expect(shown).toMatch(
     /put +undo\/a = old\n[^]*\[y\/N\][^]*1 key left alone \(changed again\):\n +undo\/b\n/,
   );
-  expect(await stdoutOf("list", "undo/")).toMatch(/undo\/a +old\nundo\/b +new\n$/);
+  expect(await stdoutOf("list", "undo/")).toMatch(/undo\/a\told\nundo\/b\tnew\n$/);
   const [, own = ""] =
     /to take this back, with the same --address and login: raftkv undo (\d+)/.exec(shown) ?? [];
   expect((await run("undo", own, "--yes", "--json")).output.json).toMatchObject({
@@ -310,7 +343,7 @@ longTest("undo asks, leaves a key that was changed again alone, and can be undon
     "--json",
   );
   expect(back.output.json).toMatchObject({ ok: true, counts: { put: 2 } });
-  expect(await stdoutOf("list", "undo/")).toMatch(/undo\/a +old\nundo\/b +old\n$/);
+  expect(await stdoutOf("list", "undo/")).toMatch(/undo\/a\told\nundo\/b\told\n$/);
 });
 
 longTest(
@@ -325,7 +358,7 @@ longTest(
       value: "v2",
       at: { revision: 3, zone: "UTC" },
     });
-    expect((await raftkv(["list", "k1", ...alone])).stdout).toMatch(/k1 +v1\nk10 +v10\n$/);
+    expect((await raftkv(["list", "k1", ...alone])).stdout).toMatch(/^k1\tv1\nk10\tv10\n$/);
     expect(await failureLine(["get", "k2", "--at", "12", ...alone])).toContain(
       "the newest that it has is revision 11",
     );
@@ -362,7 +395,9 @@ longTest(
     const commands = ["get k", "list", "put k v", "put k v --ttl 5s", "delete k", "watch k"];
     const lines = await Promise.all(commands.map((command) => failureLine([...command.split(" "), ...at])));
     for (const line of lines) expect(line).toMatch(/leader|did not answer|no answer/);
-    expect(await failureLine(["lock", "k", ...at, "--", "true"])).toMatch(/leader|did not answer/);
+    expect((await raftkv(["lock", "k", ...at, "--", "true"])).stderr).toMatch(
+      /^raftkv: .*(leader|did not answer).*\n$/,
+    );
     expect(await holder.end()).toMatchObject({ exitCode: 1, stdout: Buffer.from("held\nended\n") });
     expect(await run("get", "ready", "--consistency", "local")).toMatchObject({ exitCode: 0 });
   },

@@ -76,7 +76,7 @@ longTest(
   async () => {
     const addresses = `${cluster.frontendAddress},${cluster.frontendAddress.replace("127.0.0.1", "localhost")}`;
     const { exitCode, stdout } = await raftkv(["list", "data/b", "--address", addresses, "--timeout", "1m"]);
-    expect([exitCode, stdout.split("\n").length]).toEqual([0, LARGE_KEYS + 2]);
+    expect([exitCode, stdout.split("\n").length]).toEqual([0, LARGE_KEYS + 1]);
   },
 );
 
