@@ -128,7 +128,11 @@ export const hostListReader: ValueReader<readonly string[]> = {
  */
 export const clientCertificateNameReader: ValueReader<string> = {
   expected: "1 to 64 letters, digits and ._@-, but not ca or server",
-  read: (text) => (/^(?!(ca|server)$)\w[\w.@-]{0,63}$/.test(text) ? text : null),
+  read(text) {
+    // The usual error would repeat the text.
+    if (text.includes(":")) throw new UsageError("NAME has a colon: give only the name, without a password");
+    return /^(?!(ca|server)$)\w[\w.@-]{0,63}$/.test(text) ? text : null;
+  },
 };
 
 /** Wraps `parse` in a reader that also accepts "http://host:port" or "https://host:port" in place of "host:port". */

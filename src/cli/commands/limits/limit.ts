@@ -20,6 +20,7 @@ import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
+import { refuseUserWithPassword, withoutPossiblePassword } from "../users/user-name.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { userOrRoleNameReader, utf8TextReader } from "../../shared/values.ts";
 import { countLimitReader, sizeLimitReader, formatSizeLimit } from "../../../base/config/amounts.ts";
@@ -88,6 +89,7 @@ export const limitSetCommand = withUserFlagAsLimitTarget(
         throw new UsageError(
           given.length > 0 ? problem : `${problem}, such as --keys or --writes-per-second`,
         );
+      await refuseUserWithPassword(values.etcd, values["for-user"] ?? "");
       const { former } = await callLimitsService(values, SET_LIMIT_RPC, limit);
       const lines = [`limited ${limitTargetText(limit)}: ${limitValuesText(limit)}`];
       if (former !== null) lines.push(`this replaces: ${limitValuesText(former)}`);
@@ -148,12 +150,14 @@ export const limitRemoveCommand = withUserFlagAsLimitTarget(
     examples: ["limit remove /registry/events/", "limit remove --user batch"],
     async run(values) {
       const subject = parseLimitSubject(values);
+      // Even a removal that finds no limit is written to the Raft log, so look first if the name may contain a password.
+      if (subject.scope === "user" && subject.name.includes(":")) {
+        const { limits } = await callLimitsService(values, LIST_LIMITS_RPC, { local: false });
+        if (!limits.some(({ limit }) => limit.scope === "user" && limit.name === subject.name))
+          throw noLimitError({ ...subject, name: withoutPossiblePassword(subject.name) });
+      }
       const { former } = await callLimitsService(values, REMOVE_LIMIT_RPC, { ...subject, isDryRun: false });
-      if (former === null)
-        throw new RaftKvError(
-          "failedPrecondition",
-          `there is no limit for ${limitTargetText(subject)}: see "raftkv limit list"`,
-        );
+      if (former === null) throw noLimitError(subject);
       return successResult(`removed the limit for ${limitTargetText(subject)}: ${limitValuesText(former)}`, {
         ok: true,
         former: limitJson(former),
@@ -161,6 +165,13 @@ export const limitRemoveCommand = withUserFlagAsLimitTarget(
     },
   }),
 );
+
+function noLimitError(subject: LimitSubject): RaftKvError {
+  return new RaftKvError(
+    "failedPrecondition",
+    `there is no limit for ${limitTargetText(subject)}: see "raftkv limit list"`,
+  );
+}
 
 interface LimitTargetFlagValues {
   readonly prefix: string | null;

@@ -4,8 +4,9 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { askPassword, readPasswordsToTry } from "../../shared/password.ts";
+import { renderNames } from "../../shared/table.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
-import { renderTable } from "../../shared/table.ts";
+import { requireUserIfNameHasColon, withoutPossiblePassword } from "./user-name.ts";
 import { userOrRoleNameReader, filePathReader } from "../../shared/values.ts";
 
 const USER_ARGUMENT = argument(userOrRoleNameReader, "The name of the user");
@@ -26,8 +27,7 @@ export const userListCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   async run({ etcd }) {
     const { users } = await etcd.call("Auth/UserList", {});
-    const rows = users.map((user) => [user]);
-    return successResult(renderTable(["USER"], rows), { users });
+    return successResult(renderNames("USER", users), { users });
   },
 });
 
@@ -39,8 +39,7 @@ export const userGetCommand = defineClientCommand({
   examples: ["user get alice"],
   async run({ name, etcd }) {
     const { roles } = await etcd.call("Auth/UserGet", { name });
-    const rows = roles.map((role) => [role]);
-    return successResult(renderTable(["ROLE"], rows), { name, roles });
+    return successResult(renderNames("ROLE", roles), { name, roles });
   },
 });
 
@@ -51,11 +50,23 @@ export const userAddCommand = defineClientCommand({
   arguments: { name: USER_ARGUMENT },
   options: {
     "without-password": booleanFlag("Let the user in only with a certificate"),
+    "allow-colon": booleanFlag("Accept a colon as part of NAME. It never begins a password"),
     ...NEW_PASSWORD_OPTION,
   },
   defaultTimeoutSeconds: 5,
   examples: ["user add alice", "user add backup --new-password-file backup.password"],
-  async run({ name, "without-password": withoutPassword, [NEW_PASSWORD_FILE_FLAG]: file, etcd }) {
+  async run({
+    name,
+    "without-password": withoutPassword,
+    "allow-colon": allowsColon,
+    [NEW_PASSWORD_FILE_FLAG]: file,
+    etcd,
+  }) {
+    if (name.includes(":") && !allowsColon) {
+      throw new UsageError(
+        `NAME has a colon, so it may contain a password. Give only the name, and the password at the prompt or with --${NEW_PASSWORD_FILE_FLAG}. If the name itself has a colon, add --allow-colon`,
+      );
+    }
     if (withoutPassword && file !== null) {
       throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE_FLAG} exclude each other`);
     }
@@ -75,6 +86,7 @@ export const userPasswordCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   examples: ["user password alice"],
   async run({ name, [NEW_PASSWORD_FILE_FLAG]: file, etcd }) {
+    await requireUserIfNameHasColon(etcd, name);
     const password = await readNewPassword(name, file);
     await etcd.call("Auth/UserChangePassword", { name, password });
     return successResult(`changed the password of ${escapeUnprintable(name)}`, { ok: true, name });
@@ -89,6 +101,7 @@ export const userGrantCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   examples: ["user grant alice web"],
   async run({ name, role, etcd }) {
+    await requireUserIfNameHasColon(etcd, name);
     await etcd.call("Auth/UserGrantRole", { user: name, role });
     return successResult(`${escapeUnprintable(name)} has the role ${escapeUnprintable(role)} now`, {
       ok: true,
@@ -105,6 +118,7 @@ export const userRevokeCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   examples: ["user revoke alice web"],
   async run({ name, role, etcd }) {
+    await requireUserIfNameHasColon(etcd, name);
     await etcd.call("Auth/UserRevokeRole", { name, role });
     return successResult(
       `${escapeUnprintable(name)} does not have the role ${escapeUnprintable(role)} any more`,
@@ -124,6 +138,7 @@ export const userDeleteCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   examples: ["user delete alice"],
   async run({ name, etcd }) {
+    await requireUserIfNameHasColon(etcd, name);
     await etcd.call("Auth/UserDelete", { name });
     return successResult(`deleted the user ${escapeUnprintable(name)}`, { ok: true, name });
   },
@@ -131,13 +146,8 @@ export const userDeleteCommand = defineClientCommand({
 
 async function readNewPassword(user: string, file: string | null): Promise<string> {
   if (file !== null) return (await readPasswordsToTry(file))[0];
-  // This command takes NAME:PASSWORD as one name, which the operator may not expect. So the prompt explains that, and
-  // omits the text after the colon in case it is a password.
-  const hint = user.includes(":")
-    ? "The colon and what follows it are part of the name, and not a password. "
-    : "";
   const password = askPassword(
-    `${hint}New password of ${user.replace(/:.*/s, ":…")}: `,
+    `New password of ${withoutPossiblePassword(user)}: `,
     `--${NEW_PASSWORD_FILE_FLAG}`,
   );
   if (askPassword("The same again: ", `--${NEW_PASSWORD_FILE_FLAG}`) === password) return password;

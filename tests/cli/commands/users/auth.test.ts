@@ -84,7 +84,7 @@ longTest("from no users to a cluster in which each user may do what its roles al
   });
   expect(await run("--user alice:alice's get config")).toBe("1");
   // A name may have a colon.
-  await runAsRoot(`user add alice:2 --new-password-file ${root}`);
+  await runAsRoot(`user add alice:2 --allow-colon --new-password-file ${root}`);
   expect(await run(`user get alice:2 --json --user alice:2 --password-file ${root}`)).toContain('"roles":[]');
   expect((await atTerminal("user get alice:2 --user alice:2", ["root's\r"])).exitCode).toBe(0);
   await runAsRoot("user delete alice:2");
@@ -104,9 +104,9 @@ longTest("from no users to a cluster in which each user may do what its roles al
   );
 
   expect(await runAsRoot("get config")).toBe("1");
-  expect(await runAsRoot("user list")).toBe("USER\nalice\nroot");
+  expect(await runAsRoot("user list")).toBe("alice\nroot");
   expect(await runAsRoot("user list --json")).toBe('{"users":["alice","root"]}');
-  expect(await runAsRoot("user get alice")).toBe("ROLE\nweb");
+  expect(await runAsRoot("user get alice")).toBe("web");
   expect(await runAsRoot("user get alice --json")).toBe('{"name":"alice","roles":["web"]}');
 });
 
@@ -118,16 +118,36 @@ longTest("with authentication, /metrics names no limited user or prefix", async 
   ]);
 });
 
+longTest("the password of NAME:PASSWORD reaches no name, message or file", async () => {
+  const file = await passwordFile("other.password", "other");
+  await runAsRoot("user add dave --without-password");
+  for (const line of [
+    "user add erin:hunter2",
+    "user add erin:hunter2 --without-password",
+    `user add erin:hunter2 --new-password-file ${file}`,
+    `user password dave:hunter2 --new-password-file ${file}`,
+    "user get dave:hunter2",
+    "user grant dave:hunter2 root",
+    "user revoke dave:hunter2 root",
+    "user delete dave:hunter2",
+    "limit set --for-user dave:hunter2 --writes-per-second 1",
+    "limit remove --for-user dave:hunter2",
+    `get k --user dave:hunter2 --password-file ${file}`,
+  ]) {
+    expect(await runAsRoot(line)).toMatch(/^(?!.*hunter2)(raftkv: |no such key)/s);
+  }
+  expect((await raftkv(["cert", "client", "dave:hunter2"])).stderr).toContain("NAME has a colon");
+  const found = await Bun.$`grep -rl hunter2 ${at.directory}`.nothrow().text();
+  expect(found).toBe("");
+  await runAsRoot("user delete dave");
+});
+
 longTest(
-  "the prompt warns of NAME:PASSWORD without showing it, and accepts a name with a colon",
+  "a user whose name has a colon is created with --allow-colon, and needs no flag afterwards",
   async () => {
-    const added = await atTerminal("user add dave:hunter2", ["\u0003"]);
-    expect(added.shown).toContain("part of the name, and not a password");
-    const changed = await atTerminal("user password dave:hunter2", ["x\r", "x\r"]);
-    expect(changed.shown).toContain("user name not found");
-    expect(added.shown + changed.shown).not.toContain("hunter2");
-    expect((await atTerminal("user add system:api", ["x\r", "x\r"])).exitCode).toBe(0);
-    await runAsRoot("user delete system:api");
+    expect((await atTerminal("user add system:api --allow-colon", ["x\r", "x\r"])).exitCode).toBe(0);
+    expect(await runAsRoot("user grant system:api root")).toBe("system:api has the role root now");
+    expect(await runAsRoot("user delete system:api")).toBe("deleted the user system:api");
   },
 );
 
