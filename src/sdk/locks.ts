@@ -1,19 +1,13 @@
 /**
  * Locks and elections, with the same keys as etcd's Go client. Each contender creates the key <name>/<lease id>,
  * attached to its lease. The keys form a queue, oldest first. The first contender holds the lock. Every other contender
- * waits until its predecessor's key is deleted.
+ * waits until its predecessor's key is deleted. Other keys under the name do not count (lock-queue.ts).
  *
  * Example: A, B and C create their keys at revisions 10, 12 and 15. A holds the lock with fencing token 10, B watches
  * A's key, and C watches B's. If B gives up, C reads the queue again and watches A's key.
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
-import {
-  parseBytesArgument,
-  parseKeyArgument,
-  parseRangeArgument,
-  rejectUnknownOptions,
-  type Range,
-} from "./arguments.ts";
+import { parseBytesArgument, parseKeyArgument, rejectUnknownOptions, type Range } from "./arguments.ts";
 import {
   abortError,
   linkedAbortController,
@@ -26,6 +20,14 @@ import {
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, hasCode, invalidArgument } from "../client-core/errors.ts";
 import type { HeldLease } from "./lease.ts";
+import {
+  isInQueue,
+  keyRangeOfLockQueue,
+  LEASE_REMOVED_MESSAGE,
+  readKeyAhead,
+  readQueueHead,
+  type QueueKeyAtRevision,
+} from "./lock-queue.ts";
 import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import { sendGuardedTxn } from "./transaction.ts";
 import type { CallOptions, Guard, Leader, Lock } from "./types.ts";
@@ -64,12 +66,8 @@ export async function acquireIfFree(
   budget: TimeBudget,
 ): Promise<HeldLock | undefined> {
   // Read first, so that polling a lock that is held causes no writes.
-  const { kvs } = await contender.connection.read(
-    RPCS.range,
-    { ...keyRangeOfLockQueue(contender.name), limit: 1, keys_only: true },
-    budget,
-  );
-  if (kvs.length > 0) return undefined;
+  const [holder] = await readQueueHead(contender.connection, contender.name, budget);
+  if (holder !== undefined) return undefined;
   try {
     return await acquireByJoiningQueue(acquireLockIfUncontended, contender, budget);
   } catch (error) {
@@ -83,8 +81,7 @@ async function acquireByJoiningQueue(
   contender: LockContender,
   budget: TimeBudget,
 ): Promise<HeldLock> {
-  const { connection, name } = contender;
-  const queue = keyRangeOfLockQueue(name);
+  const { connection } = contender;
   for (let isFirst = true; ; isFirst = false) {
     const lease = await contender.newLease(singleCallBudget(connection, budget)).catch((error: unknown) => {
       if (isFirst || timeLeftMs(budget) <= RETRY_DELAY_MS) throw error;
@@ -93,13 +90,13 @@ async function acquireByJoiningQueue(
     if (lease === false) continue;
     const waiting = linkedAbortController(budget.signal, lease.signal);
     try {
-      const [guard, revision] = await takeTurn(contender, queue, lease, {
+      const [guard, revision] = await takeTurn(contender, lease, {
         ...budget,
         signal: waiting.signal,
       });
       lease.abortIfRenewalOverdue();
       waiting.signal.throwIfAborted();
-      return newHeldLock(connection, lease, guard, revision);
+      return newHeldLock(contender, lease, guard, revision);
     } catch (error) {
       await lease[Symbol.asyncDispose]();
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
@@ -115,16 +112,17 @@ async function acquireByJoiningQueue(
 
 /**
  * Puts the contender's key only if the lock has no other contender, and otherwise rejects with "conflict". A failed
- * attempt thus leaves no key that others could mistake for the holder's.
+ * attempt thus leaves no key that others could mistake for the holder's. If there are other keys under the name, no
+ * comparison shows that the queue is empty. The contender then joins the queue, and gives up unless it is first.
  */
 async function acquireLockIfUncontended(
-  { connection, name, value }: LockContender,
-  queue: Range,
+  contender: LockContender,
   lease: HeldLease,
   budget: TimeBudget,
 ): Promise<LockGuardAndAcquiredRevision> {
+  const { connection, name, value } = contender;
   const key = contenderKey(name, lease);
-  const isEmpty = { ...queue, target: "CREATE", create_revision: 0 } as const;
+  const isEmpty = { ...keyRangeOfLockQueue(name), target: "CREATE", create_revision: 0 } as const;
   const request = {
     compare: [isEmpty],
     success: [
@@ -143,42 +141,49 @@ async function acquireLockIfUncontended(
   const created = response.succeeded
     ? responseRevision(response)
     : response.responses[0]?.response_range?.kvs[0]?.create_revision;
-  if (created === undefined) throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
-  return [{ key, fencingToken: Number(created) }, responseRevision(response)];
-}
-
-async function joinQueueAndWait(
-  { connection, name, value }: LockContender,
-  queue: Range,
-  lease: HeldLease,
-  budget: TimeBudget,
-): Promise<LockGuardAndAcquiredRevision> {
-  const key = contenderKey(name, lease);
-  const put = { key: parseKeyArgument(key), value: parseBytesArgument(value, "a value"), lease: lease.id };
-  const guard = {
-    key,
-    fencingToken: responseRevision(
-      await connection.write(RPCS.put, put, singleCallBudget(connection, budget)),
-    ),
-  };
-  const before = {
-    ...queue,
-    max_create_revision: guard.fencingToken - 1,
-    sort_target: "CREATE",
-    sort_order: "DESCEND",
-    limit: 1,
-  } as const;
-  for (;;) {
-    const response = await sendGuardedTxn(
+  if (created !== undefined) return [{ key, fencingToken: Number(created) }, responseRevision(response)];
+  const [holder] = await readQueueHead(connection, name, singleCallBudget(connection, budget));
+  if (holder === undefined) {
+    const guard = await joinQueue(contender, lease, budget);
+    const [ahead, revision] = await readKeyAhead(
       connection,
-      { success: [{ request_range: before }] },
+      name,
       guard,
       singleCallBudget(connection, budget),
     );
-    const ahead = response.responses[0]?.response_range?.kvs[0];
-    if (ahead === undefined) return [guard, responseRevision(response)];
+    if (ahead === undefined) return [guard, revision];
+  }
+  throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
+}
+
+async function joinQueue(
+  { connection, name, value }: LockContender,
+  lease: HeldLease,
+  budget: TimeBudget,
+): Promise<Guard> {
+  const key = contenderKey(name, lease);
+  const put = { key: parseKeyArgument(key), value: parseBytesArgument(value, "a value"), lease: lease.id };
+  const response = await connection.write(RPCS.put, put, singleCallBudget(connection, budget));
+  return { key, fencingToken: responseRevision(response) };
+}
+
+async function joinQueueAndWait(
+  contender: LockContender,
+  lease: HeldLease,
+  budget: TimeBudget,
+): Promise<LockGuardAndAcquiredRevision> {
+  const { connection, name } = contender;
+  const guard = await joinQueue(contender, lease, budget);
+  for (;;) {
+    const [ahead, revision] = await readKeyAhead(
+      connection,
+      name,
+      guard,
+      singleCallBudget(connection, budget),
+    );
+    if (ahead === undefined) return [guard, revision];
     await raceAgainstDeadline(
-      waitForNextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal),
+      waitForNextChange(connection, { key: ahead.key }, revision, budget.signal),
       budget,
     );
     if (timeLeftMs(budget) < 2)
@@ -187,7 +192,7 @@ async function joinQueueAndWait(
 }
 
 function newHeldLock(
-  connection: FailoverConnection,
+  { connection, name }: LockContender,
   lease: HeldLease,
   guard: Guard,
   revision: number,
@@ -204,15 +209,27 @@ function newHeldLock(
   });
   // The lock's key is watched, because an operator can delete it while lease renewals keep succeeding.
   const watchKey = async (): Promise<void> => {
+    const key = parseKeyArgument(guard.key);
     for (let checked = revision; !signal.aborted;) {
-      await waitForNextChange(connection, { key: parseKeyArgument(guard.key) }, checked, signal);
+      await waitForNextChange(connection, { key }, checked, signal);
       const response = await sendGuardedTxn(
         connection,
-        {},
+        { success: [{ request_range: { key } }] },
         guard,
         connection.newTimeBudget({ signal }),
       ).catch(falseIfTransient);
-      if (response !== false) checked = responseRevision(response);
+      if (response === false) continue;
+      checked = responseRevision(response);
+      const own = response.responses[0]?.response_range?.kvs[0];
+      if (own === undefined || isInQueue(name, own)) continue;
+      lose(new KvError("lockLost", LEASE_REMOVED_MESSAGE));
+      // The guard stays valid while the key exists, and revoking the lease no longer deletes the key.
+      await sendGuardedTxn(
+        connection,
+        { success: [{ request_delete_range: { key } }] },
+        guard,
+        connection.newTimeBudget(),
+      );
     }
   };
   watchKey().catch(lose);
@@ -243,17 +260,10 @@ export async function readLockQueueHead(
   connection: FailoverConnection,
   name: string,
   options: CallOptions,
-): Promise<readonly [KeyValue | undefined, number]> {
+): Promise<QueueKeyAtRevision> {
   requireLockName(name);
   rejectUnknownOptions(options);
-  const request = {
-    ...keyRangeOfLockQueue(name),
-    sort_target: "CREATE",
-    sort_order: "ASCEND",
-    limit: 1,
-  } as const;
-  const response = await connection.read(RPCS.range, request, connection.newTimeBudget(options));
-  return [response.kvs[0], responseRevision(response)];
+  return readQueueHead(connection, name, connection.newTimeBudget(options));
 }
 
 export function electionLeaderOf(first: KeyValue | undefined): Leader | undefined {
@@ -310,10 +320,6 @@ export function requireLockName(name: string): void {
 
 function contenderKey(name: string, lease: HeldLease): string {
   return `${name}/${lease.id.toString(16)}`;
-}
-
-function keyRangeOfLockQueue(name: string): Range {
-  return parseRangeArgument({ prefix: `${name}/` });
 }
 
 /** Returns the deadline and signal for one RPC while waiting for a lock. The RPC gets at most the client's default timeout. */

@@ -1462,6 +1462,49 @@ async function waitForAllAborted(signals, deadline) {
   await raceAgainstDeadline(Promise.all(aborts), { deadline });
 }
 
+// src/net/wire/lock-queue-key.ts
+var GRANTED_LEASE_ID_PATTERN = /^[1-9a-f][\da-f]{13,15}$/;
+function isLockQueueKey(suffix, lease, version) {
+  if (lease === 0n)
+    return false;
+  return suffix === lease.toString(16) || version > 1 && GRANTED_LEASE_ID_PATTERN.test(suffix);
+}
+
+// src/sdk/reading/pages.ts
+var FIRST_PAGE_KEY_LIMIT = 32;
+var MAX_PAGE_KEYS = 2048;
+var MAX_PAGE_GROWTH_FACTOR = 4;
+var MAX_PAGE_BYTES = 2 * 1024 * 1024;
+var MIN_PAGE_BYTES = 64 * 1024;
+var FRACTION_OF_TIME_LEFT_PER_PAGE = 1 / 4;
+async function readPage(connection, request, options) {
+  const { currentEndpoint } = connection;
+  const budget = connection.newTimeBudget(options);
+  const wantedMs = timeLeftMs(budget) * FRACTION_OF_TIME_LEFT_PER_PAGE;
+  const startMs = performance.now();
+  const response = await connection.read(RPCS.range, request, budget).catch((error) => {
+    const isConnected = currentEndpoint !== null && currentEndpoint === connection.currentEndpoint;
+    if (hasCode(error, "unavailable") && isConnected && request.limit > 1)
+      return null;
+    throw error;
+  });
+  if (response === null)
+    return readPage(connection, { ...request, limit: 1 }, options);
+  const { kvs, more } = response;
+  const revision = request.revision || responseRevision(response);
+  if (!more)
+    return { kvs, revision, nextPageRequest: null };
+  const { key } = requireDefined(kvs.at(-1), "a page has keys");
+  const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
+  const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
+  return { kvs, revision, nextPageRequest: { ...request, ...rest, revision, limit } };
+}
+function nextPageKeyLimit(kvs, timeFactor) {
+  const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+  const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));
+  return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_PAGE_GROWTH_FACTOR, wantedBytes / bytes)));
+}
+
 // src/sdk/transaction.ts
 var COMPARE_RESULT_BY_OPERATOR = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" };
 var NUMERIC_COMPARE_TARGETS = [
@@ -1533,6 +1576,77 @@ async function operationToRequestOp(operation, codec) {
   if (typeof keys === "object" && !(keys instanceof Uint8Array))
     rejectUnknownFields(keys, "key", "prefix");
   return { request_delete_range: parseRangeArgument(keys) };
+}
+
+// src/sdk/lock-queue.ts
+var LEASE_REMOVED_MESSAGE = "a write has removed the lease from the key of the lock";
+function keyRangeOfLockQueue(name) {
+  return parseRangeArgument({ prefix: `${name}/` });
+}
+function isInQueue(name, { key, lease, version }) {
+  return isLockQueueKey(key.toString("latin1", Buffer.byteLength(name) + 1), lease, Number(version));
+}
+function readQueueHead(connection, name, budget) {
+  const request = {
+    ...keyRangeOfLockQueue(name),
+    sort_target: "CREATE",
+    sort_order: "ASCEND",
+    limit: 1
+  };
+  return readLowestRanked(connection, name, budget, (created) => created, async () => {
+    const response = await connection.read(RPCS.range, request, budget);
+    return [response.kvs[0], responseRevision(response)];
+  });
+}
+function readKeyAhead(connection, name, guard, budget) {
+  const request = {
+    ...keyRangeOfLockQueue(name),
+    max_create_revision: guard.fencingToken - 1,
+    sort_target: "CREATE",
+    sort_order: "DESCEND",
+    limit: 1
+  };
+  const rankOf = (created) => created < guard.fencingToken ? -created : Infinity;
+  return readLowestRanked(connection, name, budget, rankOf, async () => {
+    const success = [{ request_range: request }, { request_range: { key: parseKeyArgument(guard.key) } }];
+    const response = await sendGuardedTxn(connection, { success }, guard, budget);
+    const [ahead, own] = response.responses.map((each) => each.response_range?.kvs[0]);
+    if (own !== undefined && !isInQueue(name, own))
+      throw new KvError("lockLost", LEASE_REMOVED_MESSAGE);
+    return [ahead, responseRevision(response)];
+  });
+}
+async function readLowestRanked(connection, name, budget, rankOf, readAnyKey) {
+  for (;; ) {
+    const [candidate, revision] = await readAnyKey();
+    if (candidate === undefined || isInQueue(name, candidate))
+      return [candidate, revision];
+    try {
+      let found;
+      let lowest = Infinity;
+      for await (const kv of queueKeysAt(connection, name, revision, budget)) {
+        const rank = rankOf(Number(kv.create_revision));
+        if (rank >= lowest)
+          continue;
+        found = kv;
+        lowest = rank;
+      }
+      return [found, revision];
+    } catch (error) {
+      if (!hasCode(error, "compacted"))
+        throw error;
+    }
+  }
+}
+async function* queueKeysAt(connection, name, revision, budget) {
+  const ids = { key: parseKeyArgument(`${name}/-`), range_end: parseKeyArgument(`${name}/g`) };
+  let request = { ...ids, revision, limit: FIRST_PAGE_KEY_LIMIT };
+  while (request !== null) {
+    const options = { timeoutMs: Math.max(1, Math.ceil(timeLeftMs(budget))), signal: budget.signal };
+    const { kvs, nextPageRequest } = await readPage(connection, request, options);
+    yield* kvs.filter((kv) => isInQueue(name, kv));
+    request = nextPageRequest;
+  }
 }
 
 // src/base/backoff.ts
@@ -1998,8 +2112,8 @@ function waitToAcquireLock(contender, budget) {
   return acquireByJoiningQueue(joinQueueAndWait, contender, budget);
 }
 async function acquireIfFree(contender, budget) {
-  const { kvs } = await contender.connection.read(RPCS.range, { ...keyRangeOfLockQueue(contender.name), limit: 1, keys_only: true }, budget);
-  if (kvs.length > 0)
+  const [holder] = await readQueueHead(contender.connection, contender.name, budget);
+  if (holder !== undefined)
     return;
   try {
     return await acquireByJoiningQueue(acquireLockIfUncontended, contender, budget);
@@ -2010,8 +2124,7 @@ async function acquireIfFree(contender, budget) {
   }
 }
 async function acquireByJoiningQueue(takeTurn, contender, budget) {
-  const { connection, name } = contender;
-  const queue = keyRangeOfLockQueue(name);
+  const { connection } = contender;
   for (let isFirst = true;; isFirst = false) {
     const lease = await contender.newLease(singleCallBudget(connection, budget)).catch((error) => {
       if (isFirst || timeLeftMs(budget) <= RETRY_DELAY_MS)
@@ -2022,13 +2135,13 @@ async function acquireByJoiningQueue(takeTurn, contender, budget) {
       continue;
     const waiting = linkedAbortController(budget.signal, lease.signal);
     try {
-      const [guard, revision] = await takeTurn(contender, queue, lease, {
+      const [guard, revision] = await takeTurn(contender, lease, {
         ...budget,
         signal: waiting.signal
       });
       lease.abortIfRenewalOverdue();
       waiting.signal.throwIfAborted();
-      return newHeldLock(connection, lease, guard, revision);
+      return newHeldLock(contender, lease, guard, revision);
     } catch (error) {
       await lease[Symbol.asyncDispose]();
       if (budget.signal?.aborted === true)
@@ -2043,9 +2156,10 @@ async function acquireByJoiningQueue(takeTurn, contender, budget) {
     }
   }
 }
-async function acquireLockIfUncontended({ connection, name, value }, queue, lease, budget) {
+async function acquireLockIfUncontended(contender, lease, budget) {
+  const { connection, name, value } = contender;
   const key = contenderKey(name, lease);
-  const isEmpty = { ...queue, target: "CREATE", create_revision: 0 };
+  const isEmpty = { ...keyRangeOfLockQueue(name), target: "CREATE", create_revision: 0 };
   const request = {
     compare: [isEmpty],
     success: [
@@ -2061,35 +2175,36 @@ async function acquireLockIfUncontended({ connection, name, value }, queue, leas
   };
   const response = await connection.read(RPCS.txn, request, singleCallBudget(connection, budget));
   const created = response.succeeded ? responseRevision(response) : response.responses[0]?.response_range?.kvs[0]?.create_revision;
-  if (created === undefined)
-    throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
-  return [{ key, fencingToken: Number(created) }, responseRevision(response)];
+  if (created !== undefined)
+    return [{ key, fencingToken: Number(created) }, responseRevision(response)];
+  const [holder] = await readQueueHead(connection, name, singleCallBudget(connection, budget));
+  if (holder === undefined) {
+    const guard = await joinQueue(contender, lease, budget);
+    const [ahead, revision] = await readKeyAhead(connection, name, guard, singleCallBudget(connection, budget));
+    if (ahead === undefined)
+      return [guard, revision];
+  }
+  throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
 }
-async function joinQueueAndWait({ connection, name, value }, queue, lease, budget) {
+async function joinQueue({ connection, name, value }, lease, budget) {
   const key = contenderKey(name, lease);
   const put = { key: parseKeyArgument(key), value: parseBytesArgument(value, "a value"), lease: lease.id };
-  const guard = {
-    key,
-    fencingToken: responseRevision(await connection.write(RPCS.put, put, singleCallBudget(connection, budget)))
-  };
-  const before = {
-    ...queue,
-    max_create_revision: guard.fencingToken - 1,
-    sort_target: "CREATE",
-    sort_order: "DESCEND",
-    limit: 1
-  };
+  const response = await connection.write(RPCS.put, put, singleCallBudget(connection, budget));
+  return { key, fencingToken: responseRevision(response) };
+}
+async function joinQueueAndWait(contender, lease, budget) {
+  const { connection, name } = contender;
+  const guard = await joinQueue(contender, lease, budget);
   for (;; ) {
-    const response = await sendGuardedTxn(connection, { success: [{ request_range: before }] }, guard, singleCallBudget(connection, budget));
-    const ahead = response.responses[0]?.response_range?.kvs[0];
+    const [ahead, revision] = await readKeyAhead(connection, name, guard, singleCallBudget(connection, budget));
     if (ahead === undefined)
-      return [guard, responseRevision(response)];
-    await raceAgainstDeadline(waitForNextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal), budget);
+      return [guard, revision];
+    await raceAgainstDeadline(waitForNextChange(connection, { key: ahead.key }, revision, budget.signal), budget);
     if (timeLeftMs(budget) < 2)
       throw new KvError("conflict", `the lock ${JSON.stringify(name)} did not become free in time`);
   }
 }
-function newHeldLock(connection, lease, guard, revision) {
+function newHeldLock({ connection, name }, lease, guard, revision) {
   const held = new AbortController;
   const { signal } = held;
   const lose = (cause) => held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
@@ -2098,11 +2213,18 @@ function newHeldLock(connection, lease, guard, revision) {
     lose(hasCode(reason.cause, "clusterChanged") ? reason.cause : reason);
   });
   const watchKey = async () => {
+    const key = parseKeyArgument(guard.key);
     for (let checked = revision;!signal.aborted; ) {
-      await waitForNextChange(connection, { key: parseKeyArgument(guard.key) }, checked, signal);
-      const response = await sendGuardedTxn(connection, {}, guard, connection.newTimeBudget({ signal })).catch(falseIfTransient);
-      if (response !== false)
-        checked = responseRevision(response);
+      await waitForNextChange(connection, { key }, checked, signal);
+      const response = await sendGuardedTxn(connection, { success: [{ request_range: { key } }] }, guard, connection.newTimeBudget({ signal })).catch(falseIfTransient);
+      if (response === false)
+        continue;
+      checked = responseRevision(response);
+      const own = response.responses[0]?.response_range?.kvs[0];
+      if (own === undefined || isInQueue(name, own))
+        continue;
+      lose(new KvError("lockLost", LEASE_REMOVED_MESSAGE));
+      await sendGuardedTxn(connection, { success: [{ request_delete_range: { key } }] }, guard, connection.newTimeBudget());
     }
   };
   watchKey().catch(lose);
@@ -2127,14 +2249,7 @@ function newHeldLock(connection, lease, guard, revision) {
 async function readLockQueueHead(connection, name, options) {
   requireLockName(name);
   rejectUnknownOptions(options);
-  const request = {
-    ...keyRangeOfLockQueue(name),
-    sort_target: "CREATE",
-    sort_order: "ASCEND",
-    limit: 1
-  };
-  const response = await connection.read(RPCS.range, request, connection.newTimeBudget(options));
-  return [response.kvs[0], responseRevision(response)];
+  return readQueueHead(connection, name, connection.newTimeBudget(options));
 }
 function electionLeaderOf(first) {
   return first && { value: first.value.toString(), fencingToken: Number(first.create_revision) };
@@ -2172,9 +2287,6 @@ function requireLockName(name) {
 }
 function contenderKey(name, lease) {
   return `${name}/${lease.id.toString(16)}`;
-}
-function keyRangeOfLockQueue(name) {
-  return parseRangeArgument({ prefix: `${name}/` });
 }
 function singleCallBudget(connection, { deadline, signal }) {
   return { deadline: Math.min(deadline, connection.newTimeBudget().deadline), signal };
@@ -2489,41 +2601,6 @@ async function* pastChanges(connection, options, codec) {
     }
     ({ cursor } = page);
   } while (cursor !== "");
-}
-
-// src/sdk/reading/pages.ts
-var FIRST_PAGE_KEY_LIMIT = 32;
-var MAX_PAGE_KEYS = 2048;
-var MAX_PAGE_GROWTH_FACTOR = 4;
-var MAX_PAGE_BYTES = 2 * 1024 * 1024;
-var MIN_PAGE_BYTES = 64 * 1024;
-var FRACTION_OF_TIME_LEFT_PER_PAGE = 1 / 4;
-async function readPage(connection, request, options) {
-  const { currentEndpoint } = connection;
-  const budget = connection.newTimeBudget(options);
-  const wantedMs = timeLeftMs(budget) * FRACTION_OF_TIME_LEFT_PER_PAGE;
-  const startMs = performance.now();
-  const response = await connection.read(RPCS.range, request, budget).catch((error) => {
-    const isConnected = currentEndpoint !== null && currentEndpoint === connection.currentEndpoint;
-    if (hasCode(error, "unavailable") && isConnected && request.limit > 1)
-      return null;
-    throw error;
-  });
-  if (response === null)
-    return readPage(connection, { ...request, limit: 1 }, options);
-  const { kvs, more } = response;
-  const revision = request.revision || responseRevision(response);
-  if (!more)
-    return { kvs, revision, nextPageRequest: null };
-  const { key } = requireDefined(kvs.at(-1), "a page has keys");
-  const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
-  const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
-  return { kvs, revision, nextPageRequest: { ...request, ...rest, revision, limit } };
-}
-function nextPageKeyLimit(kvs, timeFactor) {
-  const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
-  const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));
-  return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_PAGE_GROWTH_FACTOR, wantedBytes / bytes)));
 }
 
 // src/sdk/reading/lists.ts

@@ -218,3 +218,56 @@ test("a long name of bytes 0xff does not stop a server", async () => {
   const name = Buffer.alloc(1_400_000, 0xff);
   expect(await failure(client.call("Election/Leader", { name }))).toContain("election: no leader");
 });
+
+/** Puts keys under a name that are not in its queue: data without and with a lease, and the key of a nested lock. */
+async function putOtherKeys(name: string): Promise<void> {
+  const lease = await grant();
+  await client.call("KV/Put", { key: bytes(`${name}/db-password`), value: bytes("secret") });
+  await client.call("KV/Put", { key: bytes(keyOf(name, lease)), value: bytes("without its lease") });
+  for (const value of ["a", "b"])
+    await client.call("KV/Put", { key: bytes(`${name}/1`), value: bytes(value), lease });
+  await lock(`${name}/nested`, lease);
+}
+
+onlyRaftKv.test("W12: data and nested names neither lead an election nor delay a candidate", async () => {
+  const name = bytes("billing");
+  const observed = client.observe("billing");
+  await putOtherKeys("billing");
+  expect(await failure(client.call("Election/Leader", { name }))).toContain("2 election: no leader");
+  const leader = await campaign("billing", await grant(), "first");
+  const next = campaign("billing", await grant(), "second");
+  await queueHas("billing", 6);
+  expect((await client.call("Election/Leader", { name })).kv.value).toEqual(bytes("first"));
+  await client.call("Election/Proclaim", { leader: { ...leader, lease: "0" }, value: bytes("still first") });
+  await client.call("Election/Resign", { leader });
+  await next;
+  for (const value of ["first", "still first", "second"])
+    expect((await observed.next()).kv.value).toEqual(bytes(value));
+  observed.cancel();
+});
+
+test("W12: a leader whose key moves to another lease stays the leader", async () => {
+  const lease = "7587883592093419524";
+  await client.call("Lease/LeaseGrant", { ID: lease, TTL: 60 });
+  const leader = await campaign("resumed", lease, "a");
+  await client.call("Election/Proclaim", { leader: { ...leader, lease: await grant() }, value: bytes("b") });
+  expect((await client.call("Election/Leader", { name: bytes("resumed") })).kv.value).toEqual(bytes("b"));
+});
+
+onlyRaftKv.test("W12: a client whose key has lost its lease joins the end of the queue", async () => {
+  const lease = await grant();
+  const key = await lock("stripped", lease);
+  await client.call("KV/Put", { key: bytes(key) });
+  const holder = await lock("stripped", await grant());
+  const again = lock("stripped", lease);
+  await waitFor("the key is the newest", async () => {
+    const { kvs } = await client.call("KV/Range", {
+      ...prefix("stripped/"),
+      sort_target: "CREATE",
+      sort_order: "ASCEND",
+    });
+    return kvs.map((kv) => String(kv.key)).join() === [holder, key].join();
+  });
+  await client.call("Lock/Unlock", { key: bytes(holder) });
+  expect(await again).toBe(key);
+});

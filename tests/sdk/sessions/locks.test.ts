@@ -23,14 +23,14 @@ test("a waiter that loses its lease queues again, also across an outage, until i
   using servers = new ScriptedServers();
   const kv = newClient(servers.connect({ addresses: ["a"], timeoutMs: 200 }));
   const abort = new AbortController();
-  servers.store.put("l/holder");
+  servers.store.put("l/ff", undefined, 0xffn);
   const waiting = kv.lock("l", { ttl: 6, signal: abort.signal });
   await servers.pass(100);
   servers.store.revoke(1n);
   servers.a.refuse("LeaseGrant", WITHOUT_LEADER, 10);
   expect([await servers.codeOf(waiting, 3000), [...servers.store.keys.keys()]]).toEqual([
     "pending",
-    ["l/holder", "l/2"],
+    ["l/ff", "l/2"],
   ]);
   abort.abort();
   expect([await servers.codeOf(waiting, 10), servers.store.leases.size]).toEqual(["aborted", 0]);
@@ -86,12 +86,12 @@ test("an observer is told each leader once, outlasts an outage, and ends with it
   const kv = newClient(servers.connect({ addresses: ["a"], timeoutMs: 100 }));
   const observed = Array.fromAsync(kv.observe("e"));
   await servers.pass(100);
-  servers.store.put("e/1");
+  servers.store.put("e/1", undefined, 1n);
   servers.store.delete("e/1");
   await servers.pass(100);
   expect(servers.callsOf("Range")).toHaveLength(4);
   servers.a.refuse("Range", WITHOUT_LEADER, 6);
-  servers.store.put("e/2", Buffer.from("x"));
+  servers.store.put("e/2", Buffer.from("x"), 2n);
   await servers.pass(1000);
   servers.store.delete("e/2");
   await servers.pass(100);

@@ -5,7 +5,7 @@ import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
-import type { KeyVersionWithValue, Revision } from "../../../engine/kv/key-version.ts";
+import { NO_LEASE, type KeyVersionWithValue, type Revision } from "../../../engine/kv/key-version.ts";
 import { encodeKeyValueField } from "../../../engine/kv/txn/result-codec.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
@@ -19,11 +19,11 @@ import { toGrpcErrorIfDamagedValue } from "../damaged-value.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
-  findKeyWithLowestScore,
   joinLockQueueAndWaitUntilFirst,
   reportAcceptanceToFrontend,
   serveCancellableUnaryCall,
 } from "./queue.ts";
+import { findQueueKey, isInQueue } from "./queue-reads.ts";
 import { buildTxnToLeaveLockQueue, commitLockQueueTransaction, hasTxnSucceeded } from "./queue-writes.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
@@ -54,7 +54,14 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
         relation: "equal",
         operand: revision,
       } as const;
-      const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
+      // A request without a lease keeps the key's lease. Otherwise the key would leave the queue.
+      const put = {
+        kind: "put",
+        key,
+        value,
+        lease: lease === NO_LEASE ? null : lease,
+        wantsFormer: false,
+      } as const;
       const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
       const response = await commitLockQueueTransaction(context, call, transaction);
       if (!hasTxnSucceeded(response)) throw electionError("verdict", "not leader");
@@ -216,9 +223,13 @@ class ElectionObserver implements WatchReceiver {
     const { store } = changes;
     const pace = new WorkBudget(store.maxKeysPerStep);
     let told = 0;
-    for (const { key, modRevision } of changes) {
+    for (const change of changes) {
       if (this.#isClosed) return;
-      if (modRevision > told && (this.#leader === null || key === this.#leader.key)) {
+      const { key, modRevision } = change;
+      if (
+        modRevision > told &&
+        (this.#leader === null ? isInQueue(this.#range, change) : key === this.#leader.key)
+      ) {
         told = modRevision;
         yield* this.#sendElectionLeaderIfChanged(store, modRevision);
         if (pace.chargeAndCheckExhausted(pace.keysPerStep / 4)) yield;
@@ -246,13 +257,13 @@ interface ElectionLeader {
   readonly encodedKvField: Buffer;
 }
 
-/** Returns the election's leader, which is the oldest key in the range, or null if the range is empty. */
+/** Returns the election's leader, which is the oldest queue key in the range, or null if there is none. */
 function electionLeaderAtRevision(
   store: StoreReader,
   range: KeyRange,
   revision: Revision,
 ): Steps<ElectionLeader | null> {
-  return findKeyWithLowestScore(store, range, revision, (createRevision) => createRevision, toElectionLeader);
+  return findQueueKey(store, range, revision, (createRevision) => createRevision, toElectionLeader);
 }
 
 function toElectionLeader(version: KeyVersionWithValue): ElectionLeader {

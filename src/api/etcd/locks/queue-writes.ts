@@ -4,7 +4,7 @@
  * All calls with one lease share one key. A call that fails removes the key, so that it blocks nobody. But it must not
  * remove a key that another call has reported as holding the lock:
  *
- * - Any call may delete the key while an older key exists, because nobody holds the lock with it yet.
+ * - Any call may delete the key while an older key is in the queue, because nobody holds the lock with it yet.
  * - Only the call that created the key may delete it when it is first. Any other call claims the key before it reports
  *   the lock. That deletion and that claim carry the same retry ids, so only the earlier one takes effect (rule C1).
  *
@@ -16,17 +16,17 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { singleKeyRange } from "../../../engine/kv/key-range.ts";
-import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-version.ts";
 import { LOCK_CLAIM_SESSION_ID } from "../../../engine/kv/log-rules.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
 import { unconditionalTxn, type TxnOperation } from "../../../engine/kv/txn/transaction.ts";
-import { keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR, etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { EtcdContext } from "../context.ts";
 import { revisionInResponseHeader } from "../header.ts";
 import { errorForWriteOutcome, type StoreCaller } from "../store-access.ts";
+import { findPresentQueueKey } from "./queue-reads.ts";
 
 const EMPTY_TXN: TxnOperation = unconditionalTxn([]);
 
@@ -65,14 +65,20 @@ export async function enqueueKey(
   }
 }
 
-/** Returns the transaction that creates the client's queue key, or updates its value. It succeeds if the key is new. */
+/**
+ * Returns the transaction that creates the client's queue key, or updates its value. It succeeds if the key is new. A key
+ * without a lease has lost its place, so it is deleted, and the caller joins again.
+ */
 function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
   const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
   const range = singleKeyRange(key);
   const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;
   const isOther = { range, field: "value", relation: "notEqual", operand: value } as const;
   const change = { kind: "transaction", compare: [isOther], success: [put], failure: [] } as const;
-  return { kind: "transaction", compare: [isNew], success: [put], failure: [change] };
+  const hasLease = { range, field: "lease", relation: "notEqual", operand: NO_LEASE } as const;
+  const remove = { kind: "delete", range, wantsFormer: false } as const;
+  const reuse = { kind: "transaction", compare: [hasLease], success: [change], failure: [remove] } as const;
+  return { kind: "transaction", compare: [isNew], success: [put], failure: [reuse] };
 }
 
 /** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
@@ -93,16 +99,22 @@ export async function removeKeyOfFailedCall(
   { name, key, createRevision, isCreatedByThisCall }: QueuedKey,
 ): Promise<void> {
   const leave = buildTxnToLeaveLockQueue(key, createRevision);
-  const range = keyRangeOfLockOrElection(name);
-  const noKeyIsOlder = {
-    range,
-    field: "createRevision",
-    relation: "greater",
-    operand: createRevision - 1,
-  } as const;
-  const leaveUnlessFirst = { ...EMPTY_TXN, compare: [noKeyIsOlder], failure: [leave] };
-  const isFirst = hasTxnSucceeded(await commitLockQueueTransaction(context, caller, leaveUnlessFirst));
-  if (isFirst && isCreatedByThisCall) await commitOncePerKey(context, caller, createRevision, leave);
+  // The transaction cannot tell queue keys from other keys. So it compares one older queue key, the one that changes least.
+  for (let after = 0; ;) {
+    const older = await findPresentQueueKey(context, name, (created) =>
+      created > after && created < createRevision ? created : Infinity,
+    );
+    if (older === null) break;
+    const range = singleKeyRange(older.key);
+    const compare = [
+      { range, field: "createRevision", relation: "equal", operand: older.createRevision },
+      { range, field: "lease", relation: "notEqual", operand: NO_LEASE },
+    ] as const;
+    const leaveBehindOlder = { ...EMPTY_TXN, compare, success: [leave] };
+    if (hasTxnSucceeded(await commitLockQueueTransaction(context, caller, leaveBehindOlder))) return;
+    after = older.createRevision;
+  }
+  if (isCreatedByThisCall) await commitOncePerKey(context, caller, createRevision, leave);
 }
 
 /** Keeps the call that created the key from deleting it later. It may have done so already, so read the key again. */

@@ -1,6 +1,6 @@
 /**
  * Wait queues for locks and elections. Each client has a key under "<name>/", attached to its lease. The key with the
- * lowest create revision holds the lock or the leadership.
+ * lowest create revision holds the lock or the leadership. Other keys under the name do not count (queue-reads.ts).
  *
  * Example: keys were created at revisions 5, 8 and 9. Key 5 holds the lock, 8 watches 5, and 9 watches 8. Deleting key
  * 5 wakes only the client of key 8.
@@ -9,16 +9,8 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { singleKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
-import {
-  NO_LEASE,
-  type LeaseId,
-  type KeyVersionWithValue,
-  type Revision,
-} from "../../../engine/kv/key-version.ts";
-import { retryAfterRepair } from "../../../engine/kv/damaged-values.ts";
-import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
-import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
+import { singleKeyRange } from "../../../engine/kv/key-range.ts";
+import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-version.ts";
 import type { WatchSubscriber } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
@@ -27,14 +19,14 @@ import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
 import { checkHasLeaderIfRequired, rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
-import { runStepsOnQueue } from "../long-range.ts";
 import type { EtcdContext } from "../context.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import type { MethodDeclaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
-import { lockOrElectionKeyForLease, keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
+import { lockOrElectionKeyForLease } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
+import { findPresentQueueKey } from "./queue-reads.ts";
 import { claimKey, type Enqueued, enqueueKey, removeKeyOfFailedCall } from "./queue-writes.ts";
 import { KEY_REMOVED_ERROR, waitForSignOfLife, type WaitingCall } from "./rejoining.ts";
 
@@ -170,7 +162,7 @@ async function waitUntilFirst(
   const { signal } = waiting;
   const caller = callerForLockQueueWrites(waiting);
   const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: authorizer.authorOf(caller) };
-  const presentRevision = (): Revision | undefined => machine.store.get(key)?.createRevision;
+  const presentRevision = (): Revision | undefined => leasedCreateRevision(context, key);
   // Catch up before each look at the queue: a lagging member may not have applied the expiry of the client's lease.
   const catchUp = (): Promise<unknown> =>
     access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS_REQUIRED);
@@ -183,15 +175,13 @@ async function waitUntilFirst(
   try {
     for (let hasClaimedKey = false; presentRevision() === createRevision; await catchUp()) {
       signal.throwIfAborted();
-      const before = await runStepsOnQueue(
-        context.queue,
-        null,
-        findPreviousKeyInLockQueue(machine.store, keyRangeOfLockOrElection(name), createRevision),
+      const before = await findPresentQueueKey(context, name, (created) =>
+        created < createRevision ? -created : Infinity,
       );
       // The queue may have changed while it was read.
       if (signal.aborted || presentRevision() !== createRevision) continue;
       if (before !== null) {
-        if (machine.store.get(before.key)?.createRevision === before.createRevision)
+        if (machine.store.get(before.key)?.modRevision === before.modRevision)
           await waitForKeyChange(context, signal, [key, before.key]);
         continue;
       }
@@ -226,44 +216,10 @@ export function reportAcceptanceToFrontend(call: ServerCall): void {
   if (isFromFrontend(call)) call.sendHeaders();
 }
 
-/** Returns the key in the range with the highest create revision below `before`, or null if there is none. */
-function findPreviousKeyInLockQueue(
-  store: StoreReader,
-  range: KeyRange,
-  before: Revision,
-): Steps<Pick<LockQueueEntry, "key" | "createRevision"> | null> {
-  const rank = (createRevision: Revision): number => (createRevision < before ? -createRevision : Infinity);
-  return findKeyWithLowestScore(store, range, store.revision, rank, ({ key, createRevision }) => ({
-    key,
-    createRevision,
-  }));
-}
-
-/**
- * Finds the key in the range with the lowest `rankOf`, and returns `read(version)` for it. Skips keys ranked Infinity,
- * and returns null if no key remains.
- *
- * The generator pins `revision` only at its first `next()`. Start it before a compaction can discard that revision.
- */
-export function* findKeyWithLowestScore<R>(
-  store: StoreReader,
-  range: KeyRange,
-  revision: Revision,
-  rankOf: (createRevision: Revision) => number,
-  read: (version: KeyVersionWithValue) => R,
-): Steps<R | null> {
-  const unpin = store.pin(revision);
-  try {
-    let [first, lowest] = [0, Infinity];
-    yield* store.visitKeysAt(range, revision, false, new WorkBudget(store.maxKeysPerStep), (id) => {
-      const rank = rankOf(store.numericField(id, "createRevision"));
-      if (rank < lowest) [first, lowest] = [id, rank];
-      return true;
-    });
-    return lowest === Infinity ? null : yield* retryAfterRepair(() => read(store.versionWithValue(first)));
-  } finally {
-    unpin();
-  }
+/** Returns the key's create revision. Returns undefined if the key is gone, or if a write has removed its lease. */
+function leasedCreateRevision({ machine }: EtcdContext, key: ByteString): Revision | undefined {
+  const version = machine.store.get(key);
+  return version?.lease === NO_LEASE ? undefined : version?.createRevision;
 }
 
 /** Resolves when one of the keys changes, or the client gives up. */

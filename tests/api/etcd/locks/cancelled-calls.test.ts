@@ -89,6 +89,15 @@ test("a holder keeps the lock when its repeated call is cancelled", async () => 
   expect(member.hasKey(1n)).toBe(true);
 });
 
+test("W12: an older key that is not in the queue does not let a cancelled call take the lock from its holder", async () => {
+  const member = newMember();
+  const operation = { kind: "put", key: "lock/data", value: "", lease: 2n, wantsFormer: false } as const;
+  await member.access.write(null, { kind: "operation", operation });
+  expect(await member.lock(1n)).toBe("lock/1");
+  expect(await member.lock(1n, AbortSignal.abort(CANCELLED))).toBe("context canceled");
+  expect(member.hasKey(1n)).toBe(true);
+});
+
 test("a retry keeps the lock when it overtakes the cleanup of the call before it", async () => {
   const member = newMember();
   await member.lock(1n);

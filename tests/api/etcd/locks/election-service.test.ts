@@ -4,16 +4,23 @@ import { electionService } from "../../../../src/api/etcd/locks/election-service
 import { ResponseHeaderEncoder } from "../../../../src/api/etcd/header.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
+import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { put } from "../../../engine/kv/command-arbitrary.ts";
 import { applyAll } from "../../../engine/kv/machines.ts";
 import { closeAll, startServer } from "../../../net/grpc/serving.ts";
 import { EtcdApi, failure } from "../../../conformance/any-etcd/etcd-api.ts";
 import { EVERY_RIGHT } from "../../every-right.ts";
 
 afterEach(closeAll);
+
+const NO_IDS = { request: null, routed: null };
+
+function proclaim(value: string): Command {
+  const operation = { kind: "put", key: "e/1", value, lease: 1n, wantsFormer: false } as const;
+  return { kind: "operation", operation, ...NO_IDS };
+}
 
 test("G6: an observer whose next leader has a damaged value gets a status", async () => {
   const machine = new KvStateMachine();
@@ -28,7 +35,7 @@ test("G6: an observer whose next leader has a damaged value gets a status", asyn
   const { port } = await startServer(Object.fromEntries(electionService(context as unknown as EtcdContext)));
   const client = new EtcdApi(`127.0.0.1:${port}`);
   using _ = { [Symbol.dispose]: () => client.close() };
-  applyAll(machine, [put("e/1", "first")]);
+  applyAll(machine, [{ kind: "grantLease", lease: 1n, ttlSeconds: 10, ...NO_IDS }, proclaim("first")]);
   context.watchHub.onEntriesApplied();
   const leaders = client.observe("e");
   await leaders.next();
@@ -37,7 +44,7 @@ test("G6: an observer whose next leader has a damaged value gets a status", asyn
       throw new RaftKvError("corruption", "a value is damaged");
     };
   }
-  applyAll(machine, [put("e/1", "second")]);
+  applyAll(machine, [proclaim("second")]);
   context.watchHub.onEntriesApplied();
   expect(await failure(leaders.next())).toStartWith('14 the value of key "e/1" at revision');
 });

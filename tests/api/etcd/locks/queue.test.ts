@@ -1,7 +1,6 @@
 import { expect, test } from "bun:test";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
-import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
@@ -24,7 +23,8 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
       return Buffer.alloc(0);
     },
   };
-  const put = { kind: "put", key: "lock/1", value: "", lease: NO_LEASE, wantsFormer: false } as const;
+  const put = { kind: "put", key: "lock/1", value: "", lease: 1n, wantsFormer: false } as const;
+  apply({ kind: "grantLease", lease: 1n, ttlSeconds: 10 });
   apply({ kind: "operation", operation: put });
   apply({ kind: "grantLease", lease: 2n, ttlSeconds: 10 });
   const waiting = {
