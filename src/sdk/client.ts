@@ -18,7 +18,8 @@ import { KeptAliveRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
 import { UpdateQueues } from "./update-queues.ts";
 import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
-import { BYTES_CODEC, TEXT_CODEC, jsonCodec } from "./values.ts";
+import { BYTES_CODEC, TEXT_CODEC } from "./values.ts";
+import { jsonCodec } from "./json/codec.ts";
 import { warn } from "./warning.ts";
 
 export function newClient(connection: FailoverConnection): Client {

@@ -93,12 +93,18 @@ async function update<Value, Input>(
     const old = await readKeysAtOneRevision(connection, keys, budget);
     const { values, encoded } = await runWithinBudget(connection, budget, async () => {
       const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
-      const changed = await change(entries.map((entry) => entry?.value));
+      const seen = entries.map((entry) => entry?.value);
+      const encodeChanged = codec.beginChange?.(
+        old.map((kv) => kv?.value),
+        seen,
+      );
+      const changed = await change(seen);
       if (!Array.isArray(changed) || changed.length !== keys.length)
         throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
       return {
         values: changed,
-        encoded: await Promise.all(Array.from(changed, (each) => codec.encode(each))),
+        encoded: await (encodeChanged?.(changed) ??
+          Promise.all(Array.from(changed, (each) => codec.encode(each)))),
       };
     });
     const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
@@ -114,7 +120,7 @@ async function update<Value, Input>(
 }
 
 /** Reads the keys at one revision. */
-async function readKeysAtOneRevision(
+export async function readKeysAtOneRevision(
   connection: FailoverConnection,
   keys: readonly Buffer[],
   budget: TimeBudget,

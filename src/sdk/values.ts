@@ -1,14 +1,22 @@
-/** The codecs that convert stored values to and from text, bytes and JSON. */
+/** The codecs that convert stored values to and from text and bytes. json/ has the codec for JSON. */
 import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { describeError } from "../base/errors.ts";
-import { parseBytesArgument, builtInTypeOf } from "./arguments.ts";
+import { parseBytesArgument } from "./arguments.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
-import type { Bytes, Change, Entry, InvalidOptions, Schema } from "./types.ts";
+import type { Bytes, Change, Entry, InvalidOptions } from "./types.ts";
 
 export interface Codec<Value, Input> {
   encode(value: Input): Buffer | Promise<Buffer>;
   decode(bytes: Buffer): Value | Promise<Value>;
+  /**
+   * Set if decoding can lose a part of a value. Takes the stored values and their decoded forms. Returns a function that
+   * encodes changed values, and keeps what they have not changed. That function rejects with KvError "invalidValue".
+   */
+  beginChange?(
+    stored: readonly (Buffer | undefined)[],
+    seen: readonly (Value | undefined)[],
+  ): (changed: readonly Input[]) => Promise<readonly Buffer[]>;
 }
 
 const strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -23,52 +31,6 @@ export const TEXT_CODEC: Codec<string, Bytes> = {
   encode: BYTES_CODEC.encode,
   decode: (bytes) => strictUtf8Decoder.decode(bytes),
 };
-
-export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefined): Codec<Output, Input> {
-  const parse = async (json: string): Promise<Output> => {
-    const value = JSON.parse(json);
-    if (/\d{16}/.test(json)) requireExactIntegers(json);
-    if (schema === undefined) return value;
-    const result = await schema["~standard"].validate(value);
-    if (result.issues === undefined) return result.value;
-    const issues = result.issues.map(({ message, path = [] }) =>
-      [...path.map((step) => String(typeof step === "object" ? step.key : step)), message].join(": "),
-    );
-    throw new Error(issues.join("; "), { cause: result.issues });
-  };
-  return {
-    decode: (bytes) => parse(strictUtf8Decoder.decode(bytes)),
-    async encode(value) {
-      try {
-        const json = JSON.stringify(value, rejectLossyJson);
-        // Validate the value as readers will see it, after a round trip through JSON. A Date, for example, becomes a
-        // string.
-        await parse(json);
-        return Buffer.from(json);
-      } catch (cause) {
-        throw new KvError("invalidValue", `the value is not written: ${describeError(cause)}`, { cause });
-      }
-    },
-  };
-}
-
-/** Throws for a value that JSON.stringify would replace with null or {}. */
-function rejectLossyJson(this: Readonly<Record<string, unknown>>, key: string, value: unknown): unknown {
-  if (value === null && builtInTypeOf(this[key]) === "Date") throw new Error("JSON has no invalid Date");
-  if (Array.isArray(this) && ["undefined", "function", "symbol"].includes(typeof value))
-    throw new Error(`JSON has no ${typeof value} in an array`);
-  if (typeof value === "number" && !Number.isFinite(value)) throw new Error(`JSON has no ${value}`);
-  if (typeof value === "object" && !["Object", "Array", "Null"].includes(builtInTypeOf(value)))
-    throw new Error(`JSON has no ${builtInTypeOf(value)}`);
-  return value;
-}
-
-/** Throws if JSON.parse would round an integer, such as a 64-bit id. An update would otherwise write the rounded number back. */
-function requireExactIntegers(json: string): void {
-  for (const [token] of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.eE+-]*/g))
-    if (/^\d+$/.test(token) && String(Number(token)) !== token)
-      throw new Error(`a number cannot hold the integer ${token}`);
-}
 
 /** Converts a key to a unique string. In a key that is not UTF-8, each byte from 0x80 on becomes a lone surrogate. */
 export function keyToString(key: Buffer): string {

@@ -2430,48 +2430,6 @@ var TEXT_CODEC = {
   encode: BYTES_CODEC.encode,
   decode: (bytes) => strictUtf8Decoder2.decode(bytes)
 };
-function jsonCodec(schema) {
-  const parse = async (json) => {
-    const value = JSON.parse(json);
-    if (/\d{16}/.test(json))
-      requireExactIntegers(json);
-    if (schema === undefined)
-      return value;
-    const result = await schema["~standard"].validate(value);
-    if (result.issues === undefined)
-      return result.value;
-    const issues = result.issues.map(({ message, path = [] }) => [...path.map((step) => String(typeof step === "object" ? step.key : step)), message].join(": "));
-    throw new Error(issues.join("; "), { cause: result.issues });
-  };
-  return {
-    decode: (bytes) => parse(strictUtf8Decoder2.decode(bytes)),
-    async encode(value) {
-      try {
-        const json = JSON.stringify(value, rejectLossyJson);
-        await parse(json);
-        return Buffer.from(json);
-      } catch (cause) {
-        throw new KvError("invalidValue", `the value is not written: ${describeError(cause)}`, { cause });
-      }
-    }
-  };
-}
-function rejectLossyJson(key, value) {
-  if (value === null && builtInTypeOf(this[key]) === "Date")
-    throw new Error("JSON has no invalid Date");
-  if (Array.isArray(this) && ["undefined", "function", "symbol"].includes(typeof value))
-    throw new Error(`JSON has no ${typeof value} in an array`);
-  if (typeof value === "number" && !Number.isFinite(value))
-    throw new Error(`JSON has no ${value}`);
-  if (typeof value === "object" && !["Object", "Array", "Null"].includes(builtInTypeOf(value)))
-    throw new Error(`JSON has no ${builtInTypeOf(value)}`);
-  return value;
-}
-function requireExactIntegers(json) {
-  for (const [token] of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.eE+-]*/g))
-    if (/^\d+$/.test(token) && String(Number(token)) !== token)
-      throw new Error(`a number cannot hold the integer ${token}`);
-}
 function keyToString(key) {
   if (import_node_buffer.isUtf8(key))
     return key.toString();
@@ -2518,6 +2476,124 @@ function withToJson(entry) {
 }
 function entryToJson() {
   return { ...this, lease: this.lease?.toString() };
+}
+
+// src/sdk/update.ts
+var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
+var MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
+var MAX_VALUE_COMPARISONS_PER_TXN = 63;
+function createUpdateMethod(connection, codec, queues) {
+  const view = queues.allocateStoreViewId();
+  const queueUpdate = (given, change, options) => {
+    rejectUnknownOptions(options, "guard");
+    const keys = Array.from(given, parseKeyArgument);
+    const budget = connection.newTimeBudget(options);
+    const names = keys.map((key) => key.toString("latin1"));
+    if (keys.length === 0)
+      throw invalidArgument("an update needs at least one key");
+    if (new Set(names).size < names.length)
+      throw invalidArgument("the keys of an update must differ");
+    return queues.enqueueAndRun(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
+  };
+  return async (keys, change, options = {}) => {
+    if (typeof change !== "function")
+      throw invalidArgument("an update needs a function");
+    if (Array.isArray(keys))
+      return queueUpdate(keys, change, options);
+    const changeOne = change;
+    const { revision, values } = await queueUpdate([keys], async ([old]) => [await changeOne(old)], options);
+    return { revision, value: values[0] };
+  };
+}
+async function update({ connection, codec, keys, guard, budget }, change) {
+  for (let conflicts = 1;; conflicts++) {
+    const startMs = performance.now();
+    const old = await readKeysAtOneRevision(connection, keys, budget);
+    const { values, encoded } = await runWithinBudget(connection, budget, async () => {
+      const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
+      const seen = entries.map((entry) => entry?.value);
+      const encodeChanged = codec.beginChange?.(old.map((kv) => kv?.value), seen);
+      const changed = await change(seen);
+      if (!Array.isArray(changed) || changed.length !== keys.length)
+        throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
+      return {
+        values: changed,
+        encoded: await (encodeChanged?.(changed) ?? Promise.all(Array.from(changed, (each) => codec.encode(each))))
+      };
+    });
+    const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
+    if (response.succeeded)
+      return { revision: responseRevision(response), values };
+    await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
+    if (timeLeftMs(budget) < 2 * (performance.now() - startMs)) {
+      const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
+      throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
+    }
+  }
+}
+async function readKeysAtOneRevision(connection, keys, budget) {
+  if (keys.length === 1)
+    return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
+  const success = keys.map((key) => ({ request_range: { key } }));
+  const { responses } = await sendGuardedTxn(connection, { success }, undefined, budget);
+  return responses.map((each) => each.response_range?.kvs[0]);
+}
+function compareAndSwapTxn(keys, old, values) {
+  const compare = keys.map((key, at) => ({
+    key,
+    target: "MOD",
+    mod_revision: old[at]?.mod_revision ?? 0
+  }));
+  const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
+  if (bytes <= MAX_VALUE_BYTES_TO_COMPARE_IN_TXN && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
+    for (const kv of old)
+      if (kv !== undefined)
+        compare.push({ key: kv.key, target: "VALUE", value: kv.value });
+  }
+  const success = keys.map((key, at) => ({
+    request_put: { key, value: values[at], ignore_lease: old[at] !== undefined }
+  }));
+  return { compare, success };
+}
+async function runWithinBudget(connection, budget, work) {
+  const stop = linkedAbortController(budget.signal, connection.closed);
+  try {
+    const result = await raceAgainstDeadline(work(), { ...budget, signal: stop.signal });
+    if (result !== undefined)
+      return result;
+    if (stop.signal.aborted)
+      throw abortError(stop.signal);
+    throw new KvError("unavailable", "timed out: the function of the update has not returned");
+  } finally {
+    stop.abort();
+  }
+}
+
+// src/sdk/json/conditional-puts.ts
+async function keepUnseenParts(connection, codec, request, budget) {
+  if (codec.beginChange === undefined)
+    return request;
+  const { compare = [], success = [] } = request;
+  const conditions = compare.filter((each) => each.result === "EQUAL" && Number(each.mod_revision ?? each.version) > 0);
+  const conditionsOn = (key) => conditions.filter((each) => each.key !== undefined && Buffer.compare(each.key, key) === 0);
+  const puts = success.flatMap(({ request_put: put }) => put ? [put] : []);
+  const keys = puts.map(({ key }) => Buffer.from(key ?? [])).filter((key) => conditionsOn(key).length > 0);
+  if (keys.length === 0)
+    return request;
+  const found = await readKeysAtOneRevision(connection, keys, budget);
+  if (found.some((kv) => kv === undefined || !conditionsOn(kv.key).every((each) => holds(each, kv))))
+    return request;
+  const stored = puts.map(({ key }) => found.find((kv) => kv?.key.equals(key ?? Buffer.of()))?.value);
+  const decoded = await Promise.allSettled(stored.map((bytes) => bytes && codec.decode(bytes)));
+  const encodeChanged = codec.beginChange(decoded.map(({ status }, at) => status === "fulfilled" ? stored[at] : undefined), decoded.map((each) => each.status === "fulfilled" ? each.value : undefined));
+  const values = await encodeChanged(puts.map(({ value }) => JSON.parse(String(value))));
+  return {
+    ...request,
+    success: success.map((each) => each.request_put ? { request_put: { ...each.request_put, value: values[puts.indexOf(each.request_put)] } } : each)
+  };
+}
+function holds({ mod_revision, version }, kv) {
+  return Number(mod_revision ?? version) === Number(mod_revision === undefined ? kv.version : kv.mod_revision);
 }
 
 // src/sdk/reading/changes.ts
@@ -3084,95 +3160,6 @@ async function callAndWarnOnError(callback) {
   }
 }
 
-// src/sdk/update.ts
-var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
-var MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
-var MAX_VALUE_COMPARISONS_PER_TXN = 63;
-function createUpdateMethod(connection, codec, queues) {
-  const view = queues.allocateStoreViewId();
-  const queueUpdate = (given, change, options) => {
-    rejectUnknownOptions(options, "guard");
-    const keys = Array.from(given, parseKeyArgument);
-    const budget = connection.newTimeBudget(options);
-    const names = keys.map((key) => key.toString("latin1"));
-    if (keys.length === 0)
-      throw invalidArgument("an update needs at least one key");
-    if (new Set(names).size < names.length)
-      throw invalidArgument("the keys of an update must differ");
-    return queues.enqueueAndRun(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
-  };
-  return async (keys, change, options = {}) => {
-    if (typeof change !== "function")
-      throw invalidArgument("an update needs a function");
-    if (Array.isArray(keys))
-      return queueUpdate(keys, change, options);
-    const changeOne = change;
-    const { revision, values } = await queueUpdate([keys], async ([old]) => [await changeOne(old)], options);
-    return { revision, value: values[0] };
-  };
-}
-async function update({ connection, codec, keys, guard, budget }, change) {
-  for (let conflicts = 1;; conflicts++) {
-    const startMs = performance.now();
-    const old = await readKeysAtOneRevision(connection, keys, budget);
-    const { values, encoded } = await runWithinBudget(connection, budget, async () => {
-      const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
-      const changed = await change(entries.map((entry) => entry?.value));
-      if (!Array.isArray(changed) || changed.length !== keys.length)
-        throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
-      return {
-        values: changed,
-        encoded: await Promise.all(Array.from(changed, (each) => codec.encode(each)))
-      };
-    });
-    const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
-    if (response.succeeded)
-      return { revision: responseRevision(response), values };
-    await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
-    if (timeLeftMs(budget) < 2 * (performance.now() - startMs)) {
-      const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
-      throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
-    }
-  }
-}
-async function readKeysAtOneRevision(connection, keys, budget) {
-  if (keys.length === 1)
-    return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
-  const success = keys.map((key) => ({ request_range: { key } }));
-  const { responses } = await sendGuardedTxn(connection, { success }, undefined, budget);
-  return responses.map((each) => each.response_range?.kvs[0]);
-}
-function compareAndSwapTxn(keys, old, values) {
-  const compare = keys.map((key, at) => ({
-    key,
-    target: "MOD",
-    mod_revision: old[at]?.mod_revision ?? 0
-  }));
-  const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
-  if (bytes <= MAX_VALUE_BYTES_TO_COMPARE_IN_TXN && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
-    for (const kv of old)
-      if (kv !== undefined)
-        compare.push({ key: kv.key, target: "VALUE", value: kv.value });
-  }
-  const success = keys.map((key, at) => ({
-    request_put: { key, value: values[at], ignore_lease: old[at] !== undefined }
-  }));
-  return { compare, success };
-}
-async function runWithinBudget(connection, budget, work) {
-  const stop = linkedAbortController(budget.signal, connection.closed);
-  try {
-    const result = await raceAgainstDeadline(work(), { ...budget, signal: stop.signal });
-    if (result !== undefined)
-      return result;
-    if (stop.signal.aborted)
-      throw abortError(stop.signal);
-    throw new KvError("unavailable", "timed out: the function of the update has not returned");
-  } finally {
-    stop.abort();
-  }
-}
-
 // src/sdk/store.ts
 function newStore(connection, codec, resources, updateQueues) {
   const store = {
@@ -3210,7 +3197,8 @@ function newStore(connection, codec, resources, updateQueues) {
     async transaction(transaction, options = {}) {
       rejectUnknownOptions(options, "guard");
       const budget = connection.newTimeBudget(options);
-      const response = await sendGuardedTxn(connection, await transactionRequest(transaction, codec), options.guard, budget);
+      const request = await transactionRequest(transaction, codec);
+      const response = await sendGuardedTxn(connection, await keepUnseenParts(connection, codec, request, budget), options.guard, budget);
       const kvs = response.responses.map((each) => each.response_range?.kvs[0]);
       const entries = await Promise.all(kvs.map((kv) => kv && decodeKeyValue(kv, codec))).catch((error) => error);
       return {
@@ -3287,6 +3275,326 @@ class UpdateQueues {
     }
     return { earlier, leave: () => resolveLeft?.() };
   }
+}
+
+// src/sdk/json/codec.ts
+var import_node_util = require("node:util");
+
+// src/sdk/json/tree.ts
+var JSON_TOKEN_PATTERN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+var NO_CHILDREN = new Map;
+function parseJsonTree(json) {
+  const tagged = json.replaceAll(JSON_TOKEN_PATTERN, (token) => token.startsWith('"') ? `"s${token.slice(1)}` : `"n${token}"`);
+  return nodeOf(JSON.parse(tagged));
+}
+function nodeOf(tagged) {
+  if (Array.isArray(tagged))
+    return containerOf("array", new Map(tagged.map((each, at) => [String(at), nodeOf(each)])));
+  if (typeof tagged === "object" && tagged !== null)
+    return containerOf("object", new Map(Object.entries(tagged).map(([name, each]) => [name.slice(1), nodeOf(each)])));
+  if (typeof tagged !== "string")
+    return leafOf(String(tagged));
+  return leafOf(tagged.startsWith("n") ? tagged.slice(1) : JSON.stringify(tagged.slice(1)));
+}
+function leafOf(text) {
+  return { kind: "leaf", text, children: NO_CHILDREN };
+}
+function containerOf(kind, children) {
+  const parts = Array.from(children, ([name, { text }]) => kind === "array" ? text : `${JSON.stringify(name)}:${text}`);
+  return { kind, text: kind === "array" ? `[${parts.join()}]` : `{${parts.join()}}`, children };
+}
+function isRounded({ text }) {
+  return /^-?\d/.test(text) && significantDigits(text) !== significantDigits(String(Number(text)));
+}
+function significantDigits(number) {
+  return /[1-9](?:\d*[1-9])?/.exec(number.replaceAll(/[eE].*|[-.]/g, ""))?.[0] ?? "";
+}
+
+// src/sdk/json/origin.ts
+function childOrigin(origin, name) {
+  const stored = origin.stored.children.get(name);
+  if (stored === undefined || origin.stored.kind === "array" && !hasSameShape(origin))
+    return;
+  return { stored, seen: origin.seen?.children.get(name) };
+}
+function hasSameShape({ stored, seen }) {
+  return stored.kind === seen?.kind && (stored.kind !== "array" || stored.children.size === seen.children.size);
+}
+function hidesContent(origin) {
+  const { stored, seen } = origin;
+  if (stored.text === seen?.text)
+    return false;
+  if (!hasSameShape(origin))
+    return true;
+  if (stored.kind === "leaf")
+    return isRounded(stored) || JSON.stringify(JSON.parse(stored.text)) !== seen?.text;
+  return [...stored.children].some(([name, child]) => hidesContent({ stored: child, seen: seen?.children.get(name) }));
+}
+
+// src/sdk/json/elements.ts
+function untraceableError(field) {
+  return new Error(`${field === "" ? "the stored value" : `the field ${JSON.stringify(field)}`} has content that the function cannot see, ` + "and it is unclear where that belongs now: change objects in place in `update`, or use a schema that keeps all fields");
+}
+function matchElements(array, elements, field) {
+  const origins = elements.map(({ origin }) => origin);
+  const known = new Set(origins.map((origin) => origin?.stored));
+  const written = new Map;
+  for (const [at, { node, origin }] of elements.entries())
+    if (origin === undefined)
+      written.set(at, node);
+  const stored = new Map;
+  for (const [at, origin] of storedElements(array, field).entries())
+    if (!known.has(origin.stored))
+      stored.set(at, origin);
+  const accept = (pairs) => {
+    for (const [writtenAt, storedAt] of pairs) {
+      origins[writtenAt] = stored.get(storedAt);
+      written.delete(writtenAt);
+      stored.delete(storedAt);
+    }
+  };
+  accept(pairEqualValues(stored, written, field));
+  accept(pairChangedCopies(stored, written));
+  const hasLoss = [...stored.values()].some((each) => each.stored.kind !== "leaf" && hidesContent(each));
+  if (hasLoss && written.size > 0)
+    throw untraceableError(field);
+  return origins;
+}
+function storedElements(array, field) {
+  const { stored, seen } = array;
+  if (hasSameShape(array))
+    return [...stored.children.keys()].flatMap((at) => childOrigin(array, at) ?? []);
+  const elements = [...stored.children.values()];
+  if (seen?.kind === "array" || elements.some(({ kind }) => kind !== "leaf"))
+    throw untraceableError(field);
+  return elements.map((each) => ({ stored: each, seen: each }));
+}
+function pairEqualValues(stored, written, field) {
+  const pairs = new Map;
+  const candidates = groupBy(stored, ({ seen }) => seen?.text);
+  for (const [text, indexes] of groupBy(written, (node) => node.text)) {
+    const equal = candidates.get(text) ?? [];
+    const origins = equal.flatMap((at) => stored.get(at) ?? []);
+    const differ = origins.some((each) => each.stored.text !== origins[0]?.stored.text);
+    if (indexes.length < equal.length && differ && origins.some(hidesContent))
+      throw untraceableError(field);
+    for (const [n, at] of indexes.entries())
+      if (equal[n] !== undefined)
+        pairs.set(at, equal[n]);
+  }
+  return pairs;
+}
+function pairChangedCopies(stored, written) {
+  const [sample] = stored.values();
+  const [first, ...others] = Array.from(sample?.seen?.children.keys() ?? [], (name) => pairByField(stored, written, name)).filter((pairs) => pairs.size === Math.min(stored.size, written.size));
+  const agrees = (pairs) => [...pairs].every(([at, storedAt]) => first?.get(at) === storedAt);
+  return first !== undefined && others.every(agrees) ? first : new Map;
+}
+function pairByField(stored, written, name) {
+  const pairs = new Map;
+  const candidates = groupBy(stored, ({ seen }) => seen?.children.get(name)?.text);
+  for (const [text, [at, second]] of groupBy(written, ({ children }) => children.get(name)?.text)) {
+    const [storedAt, rival] = candidates.get(text) ?? [];
+    if (at === undefined || storedAt === undefined || second !== undefined || rival !== undefined)
+      continue;
+    if (stored.size > 1 || at === storedAt)
+      pairs.set(at, storedAt);
+  }
+  return pairs;
+}
+function groupBy(elements, textOf) {
+  const groups = new Map;
+  for (const [at, element] of elements) {
+    const text = textOf(element);
+    if (text === undefined)
+      continue;
+    const group = groups.get(text) ?? [];
+    groups.set(text, group);
+    group.push(at);
+  }
+  return groups;
+}
+
+// src/sdk/json/merge.ts
+function recordOrigins(origins, value, origin) {
+  if (typeof value !== "object" || value === null)
+    return;
+  origins.set(value, origin);
+  for (const name of origin.seen?.children.keys() ?? []) {
+    const child = childOrigin(origin, name);
+    if (child !== undefined)
+      recordOrigins(origins, Reflect.get(value, name), child);
+  }
+}
+
+class JsonMerge {
+  #origins;
+  #writesDefaults;
+  #used = new Map;
+  #newMarks = new Set;
+  constructor(origins, writesDefaults) {
+    this.#origins = origins;
+    this.#writesDefaults = writesDefaults;
+  }
+  run(roots, values) {
+    const merged = values.map((written, at) => this.#merge(written, roots[at], "").text);
+    for (const root of roots)
+      if (root !== undefined)
+        this.#refuseIfCopied(root, "");
+    return merged;
+  }
+  #merge(written, atPlace, name) {
+    const { node } = written;
+    const traced = this.#origins.get(written.value) ?? atPlace;
+    if (traced !== undefined && this.#isUnchanged(node, traced)) {
+      this.#used.set(traced.stored, "unchanged");
+      return traced.stored;
+    }
+    if (node.kind === "leaf") {
+      this.#newMarks.add(node.text).add(fieldMark(name, node));
+      return node;
+    }
+    const origin = traced?.stored.kind === node.kind ? traced : undefined;
+    if (origin !== undefined)
+      this.#used.set(origin.stored, "changed");
+    return node.kind === "array" ? this.#mergeArray(written, origin, name) : this.#mergeObject(written, origin);
+  }
+  #isUnchanged({ kind, text }, { stored, seen }) {
+    if (kind !== "leaf" && this.#writesDefaults)
+      return false;
+    return text === (seen?.text ?? JSON.stringify(JSON.parse(stored.text)));
+  }
+  #mergeObject({ value, node }, origin) {
+    const fields = new Map;
+    for (const [name, child] of node.children) {
+      const atPlace = origin && childOrigin(origin, name);
+      const isDefault = atPlace === undefined && origin?.seen?.children.get(name)?.text === child.text;
+      if (isDefault && !this.#writesDefaults)
+        continue;
+      fields.set(name, this.#merge({ value: Object(value)[name], node: child }, atPlace, name));
+    }
+    for (const [name, child] of origin?.stored.children ?? [])
+      if (!node.children.has(name) && origin?.seen?.children.has(name) !== true)
+        fields.set(name, child);
+    return containerOf("object", fields);
+  }
+  #mergeArray({ value, node }, origin, name) {
+    const elements = Array.from(node.children, ([at, child]) => ({ value: Object(value)[at], node: child }));
+    const known = elements.map((each) => ({ node: each.node, origin: this.#origins.get(each.value) }));
+    const origins = origin === undefined ? [] : matchElements(origin, known, name);
+    const merged = elements.map((each, at) => [String(at), this.#merge(each, origins[at], "")]);
+    return containerOf("array", new Map(merged));
+  }
+  #refuseIfCopied(origin, name) {
+    const { stored, seen } = origin;
+    const use = this.#used.get(stored);
+    if (use === "unchanged" || seen === undefined)
+      return;
+    if (use === undefined && isRounded(stored) && this.#newMarks.has(seen.text))
+      throw new Error(`a number cannot hold ${stored.text}, which the function has moved: use \`update\` on the text`);
+    if (use === undefined && this.#hasNewLookalike(seen) && hidesContent(origin))
+      throw untraceableError(name);
+    for (const childName of stored.children.keys()) {
+      const child = childOrigin(origin, childName);
+      if (child !== undefined)
+        this.#refuseIfCopied(child, stored.kind === "array" ? name : childName);
+    }
+  }
+  #hasNewLookalike({ kind, children }) {
+    return kind === "object" && [...children].some(([name, child]) => this.#newMarks.has(fieldMark(name, child)));
+  }
+}
+function fieldMark(name, { text }) {
+  return `${JSON.stringify(name)}:${text}`;
+}
+
+// src/sdk/json/codec.ts
+function jsonCodec(schema) {
+  const parse = async (json) => {
+    const value = JSON.parse(json);
+    if (/\d{16}/.test(json))
+      requireExactIntegers(json);
+    if (schema === undefined)
+      return value;
+    const result = await schema["~standard"].validate(value);
+    if (result.issues === undefined)
+      return result.value;
+    const issues = result.issues.map(({ message, path = [] }) => [...path.map((step) => String(typeof step === "object" ? step.key : step)), message].join(": "));
+    throw new Error(issues.join("; "), { cause: result.issues });
+  };
+  return {
+    decode: async (bytes) => parse(await TEXT_CODEC.decode(bytes)),
+    encode: (value) => stringify(value, parse).then((json) => Buffer.from(json), refuseToWrite),
+    beginChange(stored, seen) {
+      const merge = prepareMerge(stored.map((bytes) => bytes?.toString()), seen, parse);
+      return (changed) => merge(changed).then((all) => all.map((json) => Buffer.from(json)), refuseToWrite);
+    }
+  };
+}
+function refuseToWrite(cause) {
+  throw new KvError("invalidValue", `the value is not written: ${describeError(cause)}`, { cause });
+}
+async function stringify(value, parse) {
+  const json = JSON.stringify(value, rejectLossyJson);
+  await parse(json);
+  return json;
+}
+function prepareMerge(stored, seen, parse) {
+  const stringifyAll = (changed) => Promise.all(Array.from(changed, (value) => stringify(value, parse)));
+  const seenJson = seen.map(describeOutput);
+  if (stored.every((json, at) => json === undefined || json === seenJson[at]))
+    return stringifyAll;
+  const origins = new Map;
+  const roots = stored.map((json, at) => {
+    if (json === undefined)
+      return;
+    const root = { stored: parseJsonTree(json), seen: parseJsonTree(seenJson[at] ?? "null") };
+    recordOrigins(origins, seen[at], root);
+    return root;
+  });
+  return async (changed) => {
+    const wanted = await stringifyAll(changed);
+    const written = wanted.map((json, at) => ({ value: changed[at], node: parseJsonTree(json) }));
+    for (const writesDefaults of [false, true]) {
+      const merged = new JsonMerge(origins, writesDefaults).run(roots, written);
+      const checks = wanted.map((json, at) => readsTheSame(merged[at] ?? json, json, parse));
+      if ((await Promise.all(checks)).every(Boolean))
+        return merged;
+    }
+    throw new Error("the fields that the function cannot see would change how the schema reads the new value: use `put` to replace them");
+  };
+}
+async function readsTheSame(merged, wanted, parse) {
+  if (merged === wanted)
+    return true;
+  const read = async (json) => JSON.parse(describeOutput(await parse(json)));
+  return Promise.all([read(merged), read(wanted)]).then(([a, b]) => import_node_util.isDeepStrictEqual(a, b), () => false);
+}
+function describeOutput(output) {
+  const json = JSON.stringify(output, (_, value) => {
+    if (typeof value === "bigint")
+      return String(value);
+    if (value instanceof Map)
+      return Object.fromEntries(value);
+    return value instanceof Set ? [...value] : value;
+  });
+  return json ?? "null";
+}
+function rejectLossyJson(key, value) {
+  if (value === null && builtInTypeOf(this[key]) === "Date")
+    throw new Error("JSON has no invalid Date");
+  if (Array.isArray(this) && ["undefined", "function", "symbol"].includes(typeof value))
+    throw new Error(`JSON has no ${typeof value} in an array`);
+  if (typeof value === "number" && !Number.isFinite(value))
+    throw new Error(`JSON has no ${value}`);
+  if (typeof value === "object" && !["Object", "Array", "Null"].includes(builtInTypeOf(value)))
+    throw new Error(`JSON has no ${builtInTypeOf(value)}`);
+  return value;
+}
+function requireExactIntegers(json) {
+  for (const [token] of json.matchAll(JSON_TOKEN_PATTERN))
+    if (/^-?[1-9]\d*$/.test(token) && String(Number(token)) !== token)
+      throw new Error(`a number cannot hold the integer ${token}`);
 }
 
 // src/sdk/client.ts

@@ -242,7 +242,10 @@ interface Store<Value, Input = Value> {
         readonly revision: number;
         readonly deleted: number;
     }>;
-    /** Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. */
+    /**
+     * Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. In JSON,
+     * what `change` leaves alone or cannot see stays as it is stored, or the update rejects with "invalidValue".
+     */
     update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: WriteOptions): Promise<{
         readonly revision: number;
         readonly value: Input;
