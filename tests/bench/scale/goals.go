@@ -236,7 +236,7 @@ func restoreTime(program, directory string) []goal {
 	a.Kill()
 	t.end()
 	own := timeRestore(revision, func() *trial {
-		return launch(directory, program, 1, "--restore", a.archive)
+		return launch(directory, program, 1, "--restore", a.archive, "--bump-revision=0")
 	})
 
 	t = launch(directory, filepath.Join(*tools, "etcd"), 1)
