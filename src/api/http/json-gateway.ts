@@ -26,6 +26,7 @@ import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
 import { jsonRequestTimeoutMs } from "./json-deadline.ts";
 import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponseConverter } from "./json-response.ts";
+import { LongLineMemory } from "./long-line.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
 import { metadataOfJsonRequest } from "./json-metadata.ts";
@@ -64,11 +65,9 @@ const MAX_UNCHUNKED_BYTES = 512 * 1024;
  */
 const CHUNK_BYTES = 32 * 1024;
 
-/**
- * In a streamed response, a JSON line up to this size is never split across HTTP chunks, because some clients parse
- * each chunk separately.
- */
-const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
+/** The text around each response of a stream. */
+const LINE_START = '{"result":';
+const LINE_END = "}\n";
 
 /**
  * Spreads JSON decoding and encoding over event loop turns. Converting many large requests in one turn could delay
@@ -155,11 +154,21 @@ async function callGrpcMethod(
     serve,
     jsonConversionQueue.get().clock,
   );
+  const isStream = requestStream === true || responseStream === true;
+  const { beginChunk } = request;
+  const longLine =
+    isStream && beginChunk ? new LongLineMemory(request, jsonConversionQueue.get().clock) : null;
   const responses = new JsonResponseConverter(type, form, {
     startCall: (handler) => client.call(`/${name}`, { timeoutMs, metadata }, handler),
     adjustBufferedBytes: request.chargeMemory,
     onDelayedByRateLimit: onDelayed,
     runOnScheduler: (work) => runOnScheduler(request, work),
+    ...(longLine && {
+      measuring: {
+        reserve: (bytes) => longLine.reserve(bytes),
+        onMeasured: (bytes) => beginChunk?.(LINE_START.length + bytes + LINE_END.length),
+      },
+    }),
   });
   const close = (): void => {
     request.responseEvents.off("close", close);
@@ -173,8 +182,7 @@ async function callGrpcMethod(
   // their own timeout. `nc` half-closes right after its request, and still expects the response.
   const mayRunLong = timeoutMs !== Infinity || METHODS.get(`/${name}`)?.mayBlockIndefinitely === true;
   if (mayRunLong) request.onHangUp?.(close);
-  const isStream = requestStream === true || responseStream === true;
-  const body = new JsonResponseBody(responses, isStream, request.chargeMemory, close);
+  const body = new JsonResponseBody(responses, isStream, longLine, request.chargeMemory, close);
   let first: Buffer | null;
   try {
     first = await body.readFirstChunk();
@@ -213,6 +221,7 @@ class JsonResponseBody {
   readonly cancel: () => void;
   readonly #converter: JsonResponseConverter;
   readonly #isStreamingRpc: boolean;
+  readonly #longLine: LongLineMemory | null;
   readonly #adjustBufferedBytes: (bytes: number) => void;
   #firstChunk: Buffer | null = null;
   /** Whether a response message has been sent only in part. */
@@ -226,11 +235,13 @@ class JsonResponseBody {
   constructor(
     responses: JsonResponseConverter,
     isStream: boolean,
+    longLine: LongLineMemory | null,
     hold: (bytes: number) => void,
     cancel: () => void,
   ) {
     this.#converter = responses;
     this.#isStreamingRpc = isStream;
+    this.#longLine = longLine;
     this.#adjustBufferedBytes = hold;
     this.cancel = cancel;
   }
@@ -259,10 +270,15 @@ class JsonResponseBody {
     }
   }
 
+  get #maxChunkLength(): number {
+    if (this.#isMidMessage) return CHUNK_BYTES;
+    // A line of a stream is built whole, unless it is large. Its parts then form one HTTP chunk (long-line.ts).
+    if (this.#isStreamingRpc) return this.#converter.isLargeMessage ? CHUNK_BYTES : Infinity;
+    return MAX_UNCHUNKED_BYTES;
+  }
+
   async #readNextChunk(): Promise<Buffer | null> {
     const responses = this.#converter;
-    const maxWhole = this.#isStreamingRpc ? MAX_UNSPLIT_LINE_BYTES : MAX_UNCHUNKED_BYTES;
-    const maxLength = this.#isMidMessage ? CHUNK_BYTES : maxWhole;
     const parts: string[] = [];
     let length = 0;
     try {
@@ -275,7 +291,7 @@ class JsonResponseBody {
         this.#adjustBufferedBytes(chunk.length);
         length += chunk.length;
         parts.push(chunk);
-      } while (responses.isMidMessage && length < maxLength);
+      } while (responses.isMidMessage && length < this.#maxChunkLength);
     } catch (error) {
       this.cancel();
       throw error;
@@ -284,8 +300,10 @@ class JsonResponseBody {
     }
     const wasCut = this.#isMidMessage;
     this.#isMidMessage = responses.isMidMessage;
-    if (this.#isStreamingRpc && !wasCut) parts.unshift('{"result":');
-    if (this.#isStreamingRpc && !this.#isMidMessage) parts.push("}\n");
+    if (this.#isMidMessage) this.#longLine?.awaitReader();
+    else this.#longLine?.release();
+    if (this.#isStreamingRpc && !wasCut) parts.unshift(LINE_START);
+    if (this.#isStreamingRpc && !this.#isMidMessage) parts.push(LINE_END);
     // Write the parts straight into the buffer, because joining them first would copy them twice.
     const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + Buffer.byteLength(part), 0));
     parts.reduce((at, part) => at + bytes.write(part, at), 0);

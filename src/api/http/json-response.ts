@@ -9,7 +9,7 @@ import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
 import { hasDelayedByRateLimitHeader } from "../limits/delay-notice.ts";
 import { LENGTH_PREFIX_BYTES } from "../../net/grpc/message.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { ResponseBytes } from "./response-bytes.ts";
 
 /**
  * The JSON style of a response. "etcd" writes 64-bit integers as strings and omits default values. "raft", for RaftKV's
@@ -27,6 +27,9 @@ const NATIVE_API_JSON_OPTIONS: protobuf.IConversionOptions = {
 /** The bytes converted per step. It is a multiple of 3, so that base64 chunks can be concatenated. */
 const BYTES_PER_STEP = 48 * 1024;
 
+/** The JSON of a larger response is never built whole. */
+const LARGE_MESSAGE_BYTES = 2 * 1024 * 1024;
+
 /** The maximum size of a field's tag plus its varint value or length. */
 const MAX_FIELD_HEADER_BYTES = 15;
 const LENGTH_DELIMITED = 2;
@@ -39,23 +42,32 @@ export interface JsonConverterOptions {
   readonly onDelayedByRateLimit?: () => void;
   /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
   readonly runOnScheduler: <R>(work: () => R) => Promise<R>;
+  /** Set if the length of a large response's JSON must be known in advance. Such a response is held in memory whole. */
+  readonly measuring?: {
+    /** Resolves when a response of this size may be held. Its rejection ends the call. */
+    readonly reserve: (protobufBytes: number) => Promise<void>;
+    /** Called before the response's first JSON chunk. */
+    readonly onMeasured: (jsonBytes: number) => void;
+  };
 }
 
 export class JsonResponseConverter implements ResponseHandler {
   readonly call: ClientCall;
   /** Whether the last JSON chunk ended in the middle of a response. */
   isMidMessage = false;
+  /** Whether the response of the last JSON chunk is too large to build its JSON whole. */
+  isLargeMessage = false;
   readonly #dialect: JsonDialect;
   readonly #options: JsonConverterOptions;
   readonly #jsonChunks: AsyncGenerator<string, void>;
-  #receivedBuffers: Buffer[] = [];
-  #bufferedBytes = 0;
+  readonly #received: ResponseBytes;
   #callOutcome: CallEnd | null = null;
   #wakeReader = (): void => {};
 
   constructor(type: protobuf.Type, form: JsonDialect, parts: JsonConverterOptions) {
     this.#dialect = form;
     this.#options = parts;
+    this.#received = new ResponseBytes(parts.adjustBufferedBytes, () => this.#waitForMoreBytes());
     this.#jsonChunks = this.#streamResponses(type);
     this.call = parts.startCall(this);
   }
@@ -71,9 +83,7 @@ export class JsonResponseConverter implements ResponseHandler {
   }
 
   onRawBytes(bytes: Buffer): void {
-    this.#receivedBuffers.push(bytes);
-    this.#bufferedBytes += bytes.length;
-    this.#options.adjustBufferedBytes(bytes.length);
+    this.#received.push(bytes);
     this.#wakeReader();
   }
 
@@ -87,12 +97,13 @@ export class JsonResponseConverter implements ResponseHandler {
   onDrained(): void {}
 
   async *#streamResponses(type: protobuf.Type): AsyncGenerator<string, void> {
-    while (await this.#waitForBytes(1)) {
-      const byteLength = (await this.#takeBytes(LENGTH_PREFIX_BYTES)).readUInt32BE(1);
+    const source = this.#received;
+    while (await source.waitFor(1)) {
+      const byteLength = (await source.take(LENGTH_PREFIX_BYTES)).readUInt32BE(1);
       // A response of RaftKV's own API (the "raft" dialect) is always converted whole. Its JSON includes default
       // values, so converting in parts would repeat every field in each part.
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
-        const bytes = await this.#takeBytes(byteLength);
+        const bytes = await source.take(byteLength);
         yield await this.#encodeOnScheduler(bytes, () =>
           this.#dialect === "raft"
             ? JSON.stringify(type.toObject(type.decode(bytes), NATIVE_API_JSON_OPTIONS))
@@ -100,32 +111,49 @@ export class JsonResponseConverter implements ResponseHandler {
         );
         continue;
       }
+      this.isLargeMessage = byteLength > LARGE_MESSAGE_BYTES;
+      if (this.isLargeMessage) await this.#measureIfRequired(type, byteLength);
       this.isMidMessage = true;
       yield "{";
-      yield* this.#streamFieldsAsJson(type, byteLength);
+      yield* this.#streamFieldsAsJson(source, type, byteLength);
       this.isMidMessage = false;
       yield "}";
     }
   }
 
+  async #measureIfRequired(type: protobuf.Type, byteLength: number): Promise<void> {
+    const { measuring } = this.#options;
+    if (measuring === undefined) return;
+    await measuring.reserve(byteLength);
+    await this.#received.waitFor(byteLength);
+    let jsonBytes = "{}".length;
+    for await (const chunk of this.#streamFieldsAsJson(this.#received.fork(), type, byteLength))
+      jsonBytes += Buffer.byteLength(chunk);
+    measuring.onMeasured(jsonBytes);
+  }
+
   /** Yields the JSON members of a message, without the enclosing braces. */
-  async *#streamFieldsAsJson(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
+  async *#streamFieldsAsJson(
+    source: ResponseBytes,
+    type: protobuf.Type,
+    byteLength: number,
+  ): AsyncGenerator<string, void> {
     const names = new FieldNameWriter();
     for (let rest = byteLength; rest > 0;) {
-      const ahead = await this.#peekBytes(Math.min(rest, BYTES_PER_STEP + MAX_FIELD_HEADER_BYTES));
+      const ahead = await source.peek(Math.min(rest, BYTES_PER_STEP + MAX_FIELD_HEADER_BYTES));
       const { tag, start, end } = fieldBoundsAt(ahead, 0);
       const field = type.fieldsById[tag >>> 3];
       const inner = field?.resolvedType instanceof protobuf.Type ? field.resolvedType : null;
       if (end > BYTES_PER_STEP && field !== undefined && (inner !== null || field.type === "bytes")) {
-        await this.#takeBytes(start);
+        await source.take(start);
         yield `${names.beginFieldOrContinueList(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
         yield* inner === null
-          ? this.#streamBase64(end - start)
-          : this.#streamFieldsAsJson(inner, end - start);
+          ? this.#streamBase64(source, end - start)
+          : this.#streamFieldsAsJson(source, inner, end - start);
         yield inner === null ? '"' : "}";
         rest -= end;
       } else {
-        const bytes = await this.#takeBytes(Math.max(end, endOfCompleteFields(ahead)));
+        const bytes = await source.take(Math.max(end, endOfCompleteFields(ahead)));
         yield await this.#encodeOnScheduler(bytes, () => fieldsToJson(type, new MessageCursor(bytes), names));
         rest -= bytes.length;
       }
@@ -133,12 +161,12 @@ export class JsonResponseConverter implements ResponseHandler {
     yield names.closingBracketIfInList();
   }
 
-  async *#streamBase64(byteLength: number): AsyncGenerator<string, void> {
+  async *#streamBase64(source: ResponseBytes, byteLength: number): AsyncGenerator<string, void> {
     for (let rest = byteLength; rest > 0;) {
-      await this.#waitForBytes(1);
+      await source.waitFor(1);
       // Stay within the first buffered chunk, to avoid a copy.
-      const partBytes = Math.max(3, this.#receivedBuffers[0]?.length ?? 0);
-      const bytes = await this.#takeBytes(Math.min(rest, BYTES_PER_STEP, partBytes - (partBytes % 3)));
+      const partBytes = Math.max(3, source.contiguousBytes);
+      const bytes = await source.take(Math.min(rest, BYTES_PER_STEP, partBytes - (partBytes % 3)));
       rest -= bytes.length;
       yield await this.#encodeOnScheduler(bytes, () => bytes.toString("base64"));
     }
@@ -149,46 +177,13 @@ export class JsonResponseConverter implements ResponseHandler {
     return this.#options.runOnScheduler(work).finally(() => this.#options.adjustBufferedBytes(-length));
   }
 
-  /**
-   * Resolves to true when `byteLength` bytes are buffered. If the call ends before that, resolves to false, or rejects
-   * with the call's error.
-   */
-  async #waitForBytes(byteLength: number): Promise<boolean> {
-    while (this.#bufferedBytes < byteLength) {
-      if (this.#callOutcome?.error) throw this.#callOutcome.error;
-      if (this.#callOutcome !== null) return false;
-      this.call.replenishWindow();
-      await new Promise<void>((resolve) => (this.#wakeReader = resolve));
-    }
+  /** Resolves to true when bytes may have arrived. If the call has ended, resolves to false, or rejects with its error. */
+  async #waitForMoreBytes(): Promise<boolean> {
+    if (this.#callOutcome?.error) throw this.#callOutcome.error;
+    if (this.#callOutcome !== null) return false;
+    this.call.replenishWindow();
+    await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     return true;
-  }
-
-  async #peekBytes(byteLength: number): Promise<Buffer> {
-    if (!(await this.#waitForBytes(byteLength)))
-      throw new GrpcError(STATUS.internal, "the answer ended within a message");
-    const [first] = this.#receivedBuffers;
-    if (first !== undefined && first.length >= byteLength) return first.subarray(0, byteLength);
-    // Copy only the requested bytes, not everything that is buffered.
-    const joined = Buffer.concat(this.#receivedBuffers, byteLength);
-    this.#discardBytes(byteLength);
-    this.#receivedBuffers.unshift(joined);
-    return joined;
-  }
-
-  #discardBytes(byteLength: number): void {
-    for (let left = byteLength; left > 0;) {
-      const first = this.#receivedBuffers.shift() as Buffer;
-      if (first.length > left) this.#receivedBuffers.unshift(first.subarray(left));
-      left -= first.length;
-    }
-  }
-
-  async #takeBytes(byteLength: number): Promise<Buffer> {
-    const bytes = await this.#peekBytes(byteLength);
-    this.#discardBytes(byteLength);
-    this.#bufferedBytes -= byteLength;
-    this.#options.adjustBufferedBytes(-byteLength);
-    return bytes;
   }
 }
 

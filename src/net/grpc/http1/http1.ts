@@ -7,16 +7,11 @@ import {
   RequestReader,
   type Http1RequestHead,
 } from "./http1-request.ts";
+import { ChunkEncoder } from "./chunk-encoder.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import { waitForEventLoopTurn } from "../server/turn-queue.ts";
-
-/**
- * A response chunk up to this size is copied into one buffer with its chunked-encoding framing. For a larger chunk,
- * three separate writes are cheaper than the copy.
- */
-const MAX_CHUNK_BYTES_FOR_SINGLE_WRITE = 64 * 1024;
 
 /** A request that is not gRPC. */
 export interface HttpRequest {
@@ -36,6 +31,11 @@ export interface HttpRequest {
    * handler decide whether to cancel its work. HTTP/2 requests do not have it.
    */
   readonly onHangUp?: (listener: () => void) => void;
+  /**
+   * Makes the next `bytes` of a streamed body one HTTP chunk, although they come in parts. Otherwise each part is a chunk.
+   * Only HTTP/1.1 has chunks.
+   */
+  readonly beginChunk?: (bytes: number) => void;
   /** Charges `bytes` to this request's memory account, or releases them if negative. */
   readonly chargeMemory: (bytes: number) => void;
 }
@@ -75,6 +75,7 @@ class InFlightRequest extends EventEmitter {
   chargedMemoryBytes = 0;
   /** Whether the response is being streamed. */
   isStreamingResponse = false;
+  readonly chunks = new ChunkEncoder();
 }
 
 /** Serves the requests of one HTTP/1 connection, one at a time. */
@@ -253,6 +254,7 @@ export class Http1Connection {
       connection: this.#socket,
       responseEvents: exchange,
       onHangUp,
+      ...(!head.isHttp10 && { beginChunk: (bytes: number) => exchange.chunks.begin(bytes) }),
       chargeMemory: hold,
     };
     const response = await handleRequest(request);
@@ -304,14 +306,14 @@ export class Http1Connection {
     if (head.isHttp10) response.headers.delete("transfer-encoding");
     this.#write(encodeResponseHead(response, [connection]));
     const isComplete = await streamResponseBody(response, exchange, (chunk) =>
-      head.isHttp10 ? this.#write(chunk) : this.#writeChunk(chunk),
+      head.isHttp10 ? this.#write(chunk) : this.#writeAll(exchange.chunks.encode(chunk)),
     );
     exchange.isStreamingResponse = false;
     // The client must be able to tell a complete body from a failed one. In HTTP/1.1, only a complete body gets the
     // terminating chunk. HTTP/1.0 has no chunks, so a failure is signalled by resetting the connection. The reset may
     // discard bytes that the client has not read yet.
     if (!isComplete && head.isHttp10) this.#socket.destroy();
-    else if (isComplete && !head.isHttp10) this.#writeChunk(Buffer.alloc(0));
+    else if (isComplete && !head.isHttp10) this.#writeAll(exchange.chunks.encode(Buffer.alloc(0)));
     return keepsAlive && isComplete;
   }
 
@@ -353,9 +355,7 @@ export class Http1Connection {
     this.#chargePipelinedBytes(-this.#pipelinedBytes);
   }
 
-  #writeChunk(chunk: Uint8Array): boolean {
-    const parts = [Buffer.from(`${chunk.length.toString(16)}\r\n`), chunk, Buffer.from("\r\n")];
-    if (chunk.length <= MAX_CHUNK_BYTES_FOR_SINGLE_WRITE) return this.#write(Buffer.concat(parts));
+  #writeAll(parts: readonly Uint8Array[]): boolean {
     return !parts.map((part) => this.#write(part)).includes(false);
   }
 
