@@ -10,6 +10,7 @@ import type { ServerIdentity } from "../engine/storage/identity.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { probeAll } from "../net/probe.ts";
 import type { Engine } from "./engine.ts";
+import { recoveryOrderTagOf } from "./lifecycle/model/order.ts";
 import type { MemberComponents } from "./options.ts";
 import { otherMembersOf } from "./peer-watch.ts";
 
@@ -25,7 +26,7 @@ interface SavedPeerAddresses {
   /** Maps each member's host name to its last known IP address, so that this member can start while DNS is down. */
   readonly ips: Readonly<Record<string, string>>;
   /**
-   * Maps a member's address to the TERM of a recovery order that it has printed before an election cancelled it. With
+   * Maps the TAG of a recovery order to its TERM, if a member has printed the order before an election cancelled it. With
    * that, this member can ignore the order even while its survivor is down. Filled only with --auto-join and no platform.
    */
   readonly cancelledOrderTerms: Readonly<Record<string, number>>;
@@ -120,7 +121,8 @@ export function maintainPeerAddressFile(
       const lastLogTerm = statuses[at]?.lastLogTerm ?? 0;
       const printedOrderTerm = statuses[at]?.vitals?.printedOrderTerm ?? Infinity;
       lastLogTerms.set(member.id, lastLogTerm);
-      if (printedOrderTerm < lastLogTerm) cancelledOrderTerms[member.address] = printedOrderTerm;
+      const tag = recoveryOrderTagOf(statuses[at]?.processId ?? "");
+      if (printedOrderTerm < lastLogTerm) cancelledOrderTerms[tag] = printedOrderTerm;
     }
     return {
       peers: others.map((member) => addresses.addressToDial(member)),

@@ -294,6 +294,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     return replicaStateFromStatus({
       id,
       clusterId: this.#ownFiles.clusterId,
+      processId: this.#memberComponents.processId,
       role,
       term: currentTerm,
       ...(leaderId !== null && { leaderId }),

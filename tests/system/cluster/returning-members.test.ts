@@ -55,6 +55,13 @@ async function expectNewerKey(cluster: Deployment, ids: readonly number[]): Prom
   }
 }
 
+async function waitUntilCancelled(cluster: Deployment, n: number): Promise<void> {
+  const hint = `${cluster.dataDirectory(n)}/server_${n}/peer-hint`;
+  await waitFor(`m${n} has seen the survivor in a later term`, async () =>
+    (await Bun.file(hint).text()).includes('"cancelledOrderTerms":{"'),
+  );
+}
+
 async function expectHeld(cluster: Deployment, ids: readonly number[]): Promise<void> {
   for (const n of ids) expect(await logged(cluster, n, HELD_OR_SERVING)).toStartWith("names");
 }
@@ -171,9 +178,7 @@ longTest.each(["restarted", "paused"])(
     if (how === "paused") for (const n of [1, 2]) cluster.resume(n);
     else launch(cluster, [1, 2]);
     await writeNewerKey(cluster, [0, 1, 2]);
-    await waitFor("m1 has seen m0 in a later term", async () =>
-      (await Bun.file(`${cluster.dataDirectory(1)}/server_1/peer-hint`).text()).includes("127.0.0.10"),
-    );
+    await waitUntilCancelled(cluster, 1);
     await cluster.kill([0, 1]);
     launch(cluster, [1], order);
     await expectNewerKey(cluster, [1, 2]);
@@ -241,6 +246,32 @@ longTest("B9: members do not cancel the order of a survivor that has come from a
   await cluster.kill([0]);
   launch(cluster, [1, 2], order);
   await expectHeld(cluster, [1, 2]);
+});
+
+longTest("B9: a survivor from a snapshot does not print a cancelled order again", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  await cluster.kill([1, 2]);
+  await takeSnapshots(cluster, [0]);
+  const cancelled = await printedOrder(cluster, 0);
+  launch(cluster, [1, 2]);
+  await writeNewerKey(cluster, [0, 1, 2]);
+  for (const n of [1, 2]) await waitUntilCancelled(cluster, n);
+  await cluster.kill(FOUNDERS);
+  // The members also refuse the order for good.
+  launch(cluster, [1, 2], cancelled);
+  await expectNewerKey(cluster, [1, 2]);
+  await cluster.kill([1, 2]);
+
+  await mount(cluster, [0]);
+  launch(cluster, [0]);
+  const order = await printedOrder(cluster, 0);
+  await cluster.kill([0]);
+  launch(cluster, [1, 2], order);
+  await expectHeld(cluster, [1, 2]);
+  expect(order).not.toEqual(cancelled);
+  launch(cluster, [0], order);
+  await expectNewerKey(cluster, FOUNDERS);
 });
 
 longTest("B13: a member that has lost its disk in a move rejoins at its new address", async () => {

@@ -142,7 +142,7 @@ async function recoverIdentity(
  * --force-new-cluster could not use them. Rejects with RaftKvError for failures other than damage.
  */
 export async function readReplicaStateFromFiles(
-  { fs, stateDirectory }: StateLocation,
+  { fs, stateDirectory, processId }: StateLocation & { readonly processId: string },
   { id, condition, startupPhase }: OwnFilesState,
 ): Promise<ReplicaState | "unreadable"> {
   const stopped = await readStoppedServerFiles(fs, stateDirectory, id, true).catch(raftKvErrorOrRethrow);
@@ -155,6 +155,7 @@ export async function readReplicaStateFromFiles(
   const replica = replicaStateFromStatus({
     id,
     clusterId: identity.clusterId,
+    processId,
     role: "follower",
     term: hardState.currentTerm,
     lastLogIndex: lastPosition.index,

@@ -243,7 +243,9 @@ type ReportedStatus = Pick<
   ServerStatus,
   "id" | "clusterId" | "role" | "term" | "lastLogIndex" | "abstains" | "configurationIndex"
 > &
-  Partial<Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals">> &
+  Partial<
+    Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals" | "processId">
+  > &
   Pick<ReplicaState, "commitIndex" | "archives"> & {
     readonly members: Configuration;
   };
@@ -261,6 +263,7 @@ export function replicaStateFromStatus(status: ReportedStatus): ReplicaState {
     configurationIndex,
     unstarted: unstarted.map((member) => member.id),
     refusedOrder: status.vitals?.refusedOrder ?? "",
+    processId: status.processId,
     commitIndex: status.commitIndex,
     archives: status.archives,
     isBlank: abstains && (status.lastLogIndex === 0 || findMemberById(members, id) === null),

@@ -335,10 +335,9 @@ function hasSurvivorCancelledRecovery(
   )
     return true;
   const survivor = members.find(({ name }) => name === order.survivorName);
-  // The survivor has printed an order with this TERM, and was seen after the election that cancelled it. A later term in
-  // this member's log would not show that, because the survivor may have missed the term. This check cannot tell the
-  // order from the same text that the survivor prints again after a rollback of its disk (docs/recovery.md).
-  if (cancelledOrderTerms[survivor?.address ?? ""] === order.lastValidTerm) return true;
+  // The survivor has printed an order with this TAG and TERM, and was seen after the election that cancelled it. A later
+  // term in this member's log would not show that, because the survivor may have missed the term.
+  if (order.tag !== undefined && cancelledOrderTerms[order.tag] === order.lastValidTerm) return true;
   // The survivor has cancelled if its log has a term after `lastValidTerm`, or if it has invalidated the order. Having
   // a leader is not enough: the survivor could lose that leader, and still carry out the order.
   if (survivor?.kind === "holder" && survivor.forceState === null)

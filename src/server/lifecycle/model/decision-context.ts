@@ -82,7 +82,15 @@ export function buildDecisionContext(
   };
   const clusterId = view?.clusterRecord?.clusterId ?? inferOwnClusterId(base, parsed);
   const refused = view?.clusterRecord?.refused ?? local.refusedOrder;
-  const whyInvalid = given === "" ? "" : whyRecoveryOrderIsInvalid(parsed, clusterId, refused);
+  // A survivor from a snapshot does not know what this member has refused, and may carry out an order with an old TERM.
+  // So a member that an order names as lost is released only by its refusal of that very order.
+  const ownName = memberNameInRecoveryOrders(intent, survey.desiredMembers, intent.self.address);
+  const isHeld =
+    intent.platform === null &&
+    parsed?.kind === "force" &&
+    parsed.lostMemberNames.includes(ownName) &&
+    refused !== given;
+  const whyInvalid = given === "" ? "" : whyRecoveryOrderIsInvalid(parsed, clusterId, isHeld ? "" : refused);
   const order = whyInvalid === "" ? parsed : null;
   const members = withoutGivenUpFiles(base, order, collectAllKnownMembers(base, clusterId, order));
   const self = requireDefined(

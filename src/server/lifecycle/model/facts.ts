@@ -41,7 +41,7 @@ export interface OwnFilesState extends OwnMembershipRecord {
    * outdated.
    */
   readonly savedMemberAddresses: readonly string[];
-  /** By a peer's address, the TERM of an order that it has printed, and that an election has cancelled (peer-hint.ts). */
+  /** By its TAG, the TERM of an order that a peer has printed, and that an election has cancelled (peer-hint.ts). */
   readonly cancelledOrderTerms: Readonly<Record<string, number>>;
   readonly formerClusters: readonly string[];
   /**
@@ -161,6 +161,8 @@ export interface ReplicaState extends SurvivorRankCriteria {
   readonly needsForce: boolean;
   /** The member's progress in forcing a new cluster; null if it is not doing so. */
   readonly forceState: "asking" | "decided" | "refused" | null;
+  /** The random id of the member's process, from which the TAG of a recovery order comes. */
+  readonly processId?: string | undefined;
   /** Set if the member has stopped because its history differs from that of the others. */
   readonly isForked?: boolean;
   /** Set while the member waits because this recovery order names it as lost. */

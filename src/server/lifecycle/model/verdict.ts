@@ -3,7 +3,7 @@ import { type Configuration, votersOf } from "../../../engine/raft/configuration
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLogLessUpToDate, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import { type OwnFilesState, type ReplicaState, type PeerState, peersWithData } from "./facts.ts";
-import { type RecoveryOrder, minTermForNextRecoveryOrder } from "./order.ts";
+import { type RecoveryOrder, minTermForNextRecoveryOrder, recoveryOrderTagOf } from "./order.ts";
 import { type DecisionContext, INVALIDATED_RECOVERY_ORDER_REASON } from "./decision-context.ts";
 import type { RecoveryAdvice, SurveyedMember, Remedy } from "./step.ts";
 
@@ -142,6 +142,10 @@ function chooseRemedyForLostQuorum(context: DecisionContext): Remedy | null {
     lostMemberNames: members
       .filter((member) => member !== survivor && isLost(member))
       .map(({ name }) => name),
+    // A platform's record has the cancelled orders, so no TERM is printed again there.
+    ...(intent.platform === null &&
+      survivor.kind === "holder" &&
+      survivor.processId !== undefined && { tag: recoveryOrderTagOf(survivor.processId) }),
   });
   const replicasBestFirst = eligibleSurvivorsBestFirst(members);
   if (isOutvoted(context))

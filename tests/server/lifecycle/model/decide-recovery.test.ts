@@ -23,6 +23,7 @@ import { found, holder, leader, peerName, voters } from "./examples.ts";
 
 const REPAIRING = files({ startupPhase: "repairing" });
 const SURVIVES_ALONE = order("a@2:force:m0:m1+m2");
+const TAGGED = all(log(), order("a@2:force:m1:m0+m2+@p1"));
 const FORKED = all(log(), files({ condition: "forked" }));
 const HELD = { heldByOrder: "a@2:force:m0:m1+m2" };
 const MOVED = { members: voters(0, 1, 2).map(({ id }) => ({ id, address: `old${id}:1`, voter: true })) };
@@ -270,17 +271,28 @@ table("B9: orders", AUTOMATIC, [
   [
     "released by an election that it has seen",
     "refuseOrder",
-    [NAMED_AS_LOST, SILENCE, files({ cancelledOrderTerms: { "m1:1": 2 } })],
+    [TAGGED, SILENCE, files({ cancelledOrderTerms: { p1: 2 } })],
   ],
+  [
+    "not released by the same TERM from another process of the survivor",
+    "wait namedAsLost -> await m1",
+    [
+      TAGGED,
+      SILENCE,
+      EARLY,
+      files({ cancelledOrderTerms: { p0: 2 }, refusedOrder: "a@2:force:m1:m0+m2+@p0" }),
+    ],
+  ],
+  ["released by its own refusal", "serve", [TAGGED, LED, files({ refusedOrder: "a@2:force:m1:m0+m2+@p1" })]],
   [
     "not released by an election without the survivor",
     "wait namedAsLost -> await m1",
-    [NAMED_AS_LOST, log(LATER), SILENCE, EARLY, files({ cancelledOrderTerms: { "m2:1": 2 } })],
+    [TAGGED, log(LATER), SILENCE, EARLY, files({ cancelledOrderTerms: { p2: 2 } })],
   ],
   [
     "not released by a later order of a survivor that has gone back to a copy",
     "wait namedAsLost -> await m1",
-    [NAMED_AS_LOST, SILENCE, EARLY, files({ cancelledOrderTerms: { "m1:1": 3 } })],
+    [TAGGED, SILENCE, EARLY, files({ cancelledOrderTerms: { p1: 3 } })],
   ],
   ["released by a refusal", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, { refusedOrder: "a@2:empty" }))]],
   [

@@ -37,7 +37,7 @@ import { PLATFORM, addressOf, automatic, bootstrapOf, peerName } from "../model/
 import { leaderIdOf, lists, mayVote, termOf } from "./raft.ts";
 import { isManual } from "./scenarios.ts";
 import { TupleMap, memoized, numberOf, perSearch, shared } from "./sharing.ts";
-import { type Files, type Machine, type World, idsOf, machineOf, reaches } from "./world.ts";
+import { type Files, type Machine, type World, idsOf, machineOf, reaches, processIdOf } from "./world.ts";
 
 export const LONG_MS = 60_000;
 /** States have no clocks. At each step, a member may have waited for any of these times. */
@@ -113,8 +113,9 @@ function appearanceOf(machine: Machine): Appearance {
   return appearance;
 }
 
-function presenceOf({ process, disk: { files, refusedOrder } }: Machine): PeerState {
-  if (process.kind === "serving" && files) return { ...holderOf(files, process.leaderId), refusedOrder };
+function presenceOf({ id, process, disk: { files, refusedOrder } }: Machine): PeerState {
+  if (process.kind === "serving" && files)
+    return { ...holderOf(files, process.leaderId), refusedOrder, processId: processIdOf(id) };
   return "answer" in process ? process.answer : SILENT;
 }
 
@@ -217,7 +218,9 @@ const localOf = memoized(
       cancelledOrderTerms,
       formerClusters: files.formerClusters,
       yieldsToClaims: false,
-      logSummary: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
+      logSummary: hasReadLog
+        ? { ...holderOf(files, leaderIdOf(own)), processId: processIdOf(own.id) }
+        : "unread",
       startupPhase: own.process.kind === "serving" ? "serving" : phase,
     };
   },

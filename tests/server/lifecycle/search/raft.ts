@@ -1,6 +1,5 @@
 /** Raft, reduced to "a majority commits". An election is an event. Replication and the loss of a leader take no time. */
 import { MIN_VOTERS_FOR_REJOIN } from "../../../../src/health/advice.ts";
-import { addressOf } from "../model/examples.ts";
 import { memoized, shared } from "./sharing.ts";
 import {
   type Entry,
@@ -20,6 +19,7 @@ import {
   withFiles,
   withMachine,
   withView,
+  processIdOf,
 } from "./world.ts";
 
 /** A leader that loses its majority appends so many entries in vain. Its log is then longer than that of the next leader. */
@@ -186,7 +186,10 @@ function withCancelledOrders(world: World, { mark, log }: Files): World {
     const term = process.kind === "serving" ? (process.printedOrderTerm ?? Infinity) : Infinity;
     return atEach(before, term < termOf(log) ? ids.filter((id) => id !== printer) : [], (next, id) =>
       withDisk(next, id, {
-        cancelledOrderTerms: { ...machineOf(next, id).disk.cancelledOrderTerms, [addressOf(printer)]: term },
+        cancelledOrderTerms: {
+          ...machineOf(next, id).disk.cancelledOrderTerms,
+          [processIdOf(printer)]: term,
+        },
       }),
     );
   });

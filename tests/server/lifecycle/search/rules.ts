@@ -1,6 +1,5 @@
 /** The rules of model/decide.ts, judged by what is true in the state. recovery.ts has the rest of rule 7. */
 import { parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
-import { addressOf } from "../model/examples.ts";
 import { type Decision, LONG_MS, answerOf, callersOf } from "./observer.ts";
 import { idNamed, printedOrder } from "./operator.ts";
 import { hasWritesOf, isMajority, isRetiredBy, leaderIdOf, leadersOf, mayVote } from "./raft.ts";
@@ -173,5 +172,5 @@ function isAbleToServe(world: World, machine: Machine): boolean {
 function isHeldByOrder(world: World, machine: Machine): boolean {
   const { order } = parsedOrder(givenOrder(world, machine));
   if (order?.kind !== "force" || !isNamedAsLost(world, machine)) return false;
-  return machine.disk.cancelledOrderTerms[addressOf(idNamed(order.survivorName))] !== order.lastValidTerm;
+  return machine.disk.cancelledOrderTerms[order.tag ?? ""] !== order.lastValidTerm;
 }

@@ -226,3 +226,8 @@ export function atEach(
   for (const id of ids) next = change(next, id);
   return next;
 }
+
+/** Returns the id of a machine's process. A real one changes at each start, but here no order precedes a rollback. */
+export function processIdOf(id: number): string {
+  return `p${id}`;
+}
