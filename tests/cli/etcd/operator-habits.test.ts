@@ -97,7 +97,8 @@ needs("network namespaces", HAS_NAMESPACES).longTest(
     "$0" etcd >/dev/null 2>&1 & member=$!
     until "$0" put k member >/dev/null 2>&1; do sleep 0.1; done
     "$0" get k; echo
-    (cd own; exec "$0" --start 1 >/dev/null 2>&1) & frontend=$!
+    (cd own; exec "$0" --start 1 >../announcement 2>&1) & frontend=$!
+    until grep -qs "Ctrl-C stops" announcement; do sleep 0.1; done
     until "$0" put k frontend --address 127.0.0.1:8001 >/dev/null 2>&1; do sleep 0.1; done
     "$0" get k; echo
     RAFTKV_ADDRESS=127.0.0.1:8001 "$0" get k; echo
@@ -109,6 +110,8 @@ needs("network namespaces", HAS_NAMESPACES).longTest(
       cwd: directory.path,
     });
     expect(stdout.split(/\n+/)).toEqual(["member", "member", "frontend", ""]);
+    // The commands that the frontend suggests must not go to ETCDCTL_ENDPOINTS.
+    expect(await Bun.file(`${directory.path}/announcement`).text()).toContain("--address 127.0.0.1:8001");
     expect(stderr).toMatch(/^using .*\nusing .*\n.*127.0.0.1:2379, but raft_state .*127.0.0.1:8001.*\n$/);
   },
 );

@@ -284,8 +284,9 @@ function startupBanner(
   const script = shellEscape(process.argv[1] ?? "src/main.ts");
   const program = Bun.isStandaloneExecutable ? executable : `bun ${script}`;
   const { clientPortFiles } = config.tls;
+  const hasClusterVariables = Boolean(process.env["RAFTKV_ADDRESS"] || process.env["ETCDCTL_ENDPOINTS"]);
   const options = [
-    ...(address === DEFAULT_ADDRESS ? [] : ["--address", address]),
+    ...(address === DEFAULT_ADDRESS && !hasClusterVariables ? [] : ["--address", address]),
     ...(clientPortFiles === null ? [] : ["--tls", shellEscape(dirname(clientPortFiles.ca))]),
     ...(config.tls.allowsWeakCertificates ? ["--allow-weak-certificates"] : []),
   ];
