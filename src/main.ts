@@ -7,7 +7,7 @@ import { untilAborted } from "./base/clock.ts";
 import { ownArguments } from "./base/process/self-command.ts";
 import { dispatch } from "./cli/dispatch.ts";
 import { failureResult, type InterruptibleJob, type LongRunningService } from "./cli/shared/result.ts";
-import { isHangupIgnored } from "./base/process/hangup.ts";
+import { isHangupIgnored } from "./cli/shared/process/hangup.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
 import {

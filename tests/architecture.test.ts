@@ -90,8 +90,6 @@ const EDGES: Readonly<Record<string, string>> = {
   "release/sbom.ts": "draws the serial number of a document",
   "base/process/memory-gauge.ts": "the memory of a real process",
   "base/process/umask.ts": "the modes of real files",
-  "base/process/hangup.ts": "the signals of a real process",
-  "base/process/process-name.ts": "the name of a real process",
   "backup/": "progress",
   "frontend/": "real processes, deadlines and names of calls",
   "sim/campaign/": "progress and speed of a campaign, worker processes",

@@ -6,7 +6,7 @@ import { readFileSync } from "node:fs";
 import { basename } from "node:path";
 import { MEMBER_BUN_TUNING, SMALL_ADDRESS_SPACE_TUNING } from "../base/config/runtime-settings.ts";
 import { reexecUnlessBunTuned } from "./shared/execute-again.ts";
-import { setProcessName } from "../base/process/process-name.ts";
+import { setProcessName } from "./shared/process/process-name.ts";
 
 const isInvokedViaEtcdLink = basename(process.argv0) === "etcd";
 const isEtcdCommand = isInvokedViaEtcdLink || process.argv[2] === "etcd";

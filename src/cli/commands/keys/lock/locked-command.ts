@@ -4,7 +4,7 @@ import { describeError, RaftKvError } from "../../../../base/errors.ts";
 import { subscribeToAbort } from "../../../../client-core/budget.ts";
 import { hasCode } from "../../../../client-core/errors.ts";
 import type { HeldLock } from "../../../../sdk/locks.ts";
-import { isHangupIgnored } from "../../../../base/process/hangup.ts";
+import { isHangupIgnored } from "../../../shared/process/hangup.ts";
 import { CommandProcesses } from "./command-processes.ts";
 import { adoptOrphans } from "./orphans.ts";
 import { SignalRelay } from "./signal-relay.ts";

@@ -5,7 +5,7 @@
  * Bun does not tell who sent a signal. So a `cat` runs in the group as a witness: if the signal has killed it, the
  * signal went to the whole group.
  */
-import { isHangupIgnored } from "../../../../base/process/hangup.ts";
+import { isHangupIgnored } from "../../../shared/process/hangup.ts";
 import { listProcesses } from "./process-table.ts";
 
 const STOP_SIGNALS: readonly NodeJS.Signals[] = ["SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT"];

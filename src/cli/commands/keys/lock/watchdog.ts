@@ -5,7 +5,7 @@
 import { RaftKvError } from "../../../../base/errors.ts";
 import { selfCommand } from "../../../../base/process/self-command.ts";
 import { defineCommand } from "../../../shared/command.ts";
-import { setProcessName } from "../../../../base/process/process-name.ts";
+import { setProcessName } from "../../../shared/process/process-name.ts";
 import { silentResult } from "../../../shared/result.ts";
 import { CommandProcesses } from "./command-processes.ts";
 
