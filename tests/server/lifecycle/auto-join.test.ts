@@ -302,7 +302,7 @@ story(
     it.statefulSet.replaceVolume(it.pod(0), new Volume());
     await it.awaitDesiredSize();
     const list = await it.site.callEtcdApi(it.pod(0), etcdRequest("Cluster/MemberList"));
-    const last = it.site.isFromExpectedCluster(list) ? list.repeatedMessageField(2).at(-1) : undefined;
+    const last = typeof list === "string" ? undefined : list.repeatedMessageField(2).at(-1);
     const id = requireDefined(last, "the members are listed").bigIntegerField(1);
     await it.site.callEtcdApi(it.pod(0), etcdRequest("Cluster/MemberRemove", [1, id]));
     await it.logs("To add it again");
