@@ -150,8 +150,9 @@ for (const extra of [[], ["--auto-join"]]) {
     expect(await run(0, "events")).not.toContain("restored");
     for (let starts = 0; starts < 2; starts++) {
       const member = await members.start(1, { flags: ["--restore=backup", ...extra] });
+      const { header } = await members.call(1, "kv/range", { key: btoa("key") });
       expect((await run(1, "events")).match(/restored a backup.*/g)).toEqual([
-        "restored a backup, and began at revision 2",
+        `restored a backup, and began at revision ${header.revision}`,
       ]);
       await member.stop("SIGTERM");
     }
