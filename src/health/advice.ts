@@ -60,7 +60,11 @@ export function unreachableMemberText(situation: AdviceContext, member: MemberSt
   if (otherServer) {
     const ifLost =
       replacement === null ? "" : ` If its own files are lost, move those away, and ${replacement}`;
-    return `is not at ${address}: ${otherServer} answers there. If the address and its record in DNS are right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
+    const mayBeReplaced = !supervised && countVotersAboveQuorum(members) < 0;
+    const ifReplaced = mayBeReplaced
+      ? "If that cluster has replaced this one, as after a restore or a force, stop the old members, and restart the frontends. Otherwise, if"
+      : "If";
+    return `is not at ${address}: ${otherServer} answers there. ${ifReplaced} the address and its record in DNS are right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
   }
   if (isUnstarted)
     return `was added at ${address}, and has never started.${hasDnsTlsOrAddressFault(member) ? connectFailureSentence(member) : ""} Start it with "--initial-cluster-state existing", or run ${raftkvCommandText(connectionFlags, "member", "remove", id)}. It has no data to lose.`;

@@ -103,3 +103,11 @@ test("a lost majority is put in doubt while a voter still has a leader", () => {
   Object.assign(all[1]?.server ?? {}, { leaderId: undefined });
   expect(textOf(all)).not.toContain("force nothing");
 });
+
+const withStranger = (all: readonly MemberStatus[]): string =>
+  textOf(all.with(2, { ...all[2], otherServer: "server 0 of cluster new" } as MemberStatus));
+
+test("another cluster at a member's address may be the successor only if this one has lost its majority", () => {
+  expect(withStranger(members(FOLLOWER, null, null))).toContain("restart the frontends");
+  expect(withStranger(members(NEW, NEW, null))).not.toContain("restart");
+});
