@@ -12,11 +12,15 @@ import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts
 /** The pause before a cluster without a leader is asked again. */
 const LEADER_POLL_INTERVAL_MS = 200;
 
-/**
- * How long to wait for a leader before taking the snapshot without one. This is longer than an election with etcd's
- * default timeouts.
- */
-const LEADER_WAIT_MS = 3000;
+const NO_LEADER_MESSAGE =
+  'the cluster has no leader, so nothing was saved: see "raftkv check". In an emergency, ' +
+  '"raftkv snapshot save FILE --consistency local" saves what one member has, which may be old';
+
+export interface LeaderWait {
+  readonly waitMs: number;
+  /** Whether a member's snapshot is taken if no leader appears. */
+  readonly acceptsLocal: boolean;
+}
 
 /** A snapshot that a server has created for this client to download. */
 export interface DownloadableSnapshot extends Disposable {
@@ -34,48 +38,44 @@ export interface DownloadableSnapshot extends Disposable {
 
 /**
  * Requests a snapshot. Through a frontend, the snapshot comes from the leader. A client that is connected directly to a
- * member gets that member's snapshot instead, even if the member is a follower.
- *
- * `timeoutMs` limits each call, and the wait for a leader. If `needsLeader` is false, and no leader appears, a member's
- * snapshot is taken anyway. Rejects with RaftKvError.
+ * member gets that member's snapshot instead, even if the member is a follower. A follower first catches up with the
+ * leader. `timeoutMs` limits each call. Rejects with RaftKvError.
  */
 export async function takeLeaderSnapshot(
   frontend: FrontendClient,
   timeoutMs: number,
-  needsLeader: boolean = true,
+  { waitMs, acceptsLocal }: LeaderWait = { waitMs: timeoutMs, acceptsLocal: false },
 ): Promise<DownloadableSnapshot> {
-  const leaderlessMs = needsLeader ? Infinity : performance.now() + Math.min(LEADER_WAIT_MS, timeoutMs / 2);
-  const deadlineMs = performance.now() + timeoutMs;
+  const deadlineMs = performance.now() + waitMs;
   for (;;) {
     const cluster = await frontend.call("Status", {});
-    const leaderId = leaderOf(cluster);
-    const leader = cluster.members.find(({ id }) => id === leaderId);
-    const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
-    const server = withoutLeader ? chooseSnapshotMemberIfNoLeader(cluster) : leader;
-    // If the client is connected to a member, download from that member, because the leader's port may be closed to
-    // clients.
-    const anyServer = cluster.memberId !== undefined;
-    const source = server !== undefined && anyServer ? { ...server, address: frontend.address } : server;
-    const snapshot =
-      source === undefined
-        ? null
-        : await requestSnapshotFromServer(frontend.dialer, source, { anyServer, withoutLeader }, timeoutMs);
-    if (snapshot !== null) return snapshot;
-    if (performance.now() > deadlineMs) {
-      throw new RaftKvError("unavailable", 'the cluster has no leader: see "raftkv status"');
+    const isLate = performance.now() > deadlineMs;
+    const withoutLeader = isLate && acceptsLocal && leaderOf(cluster) === null;
+    const source = chooseSource(cluster, withoutLeader);
+    if (source !== undefined) {
+      // A member's own address may be closed to clients.
+      const address = cluster.memberId === undefined ? source.address : frontend.address;
+      const id = withoutLeader ? source.id : (leaderOf(cluster) ?? source.server?.leaderId ?? source.id);
+      const request = { anyServer: cluster.memberId !== undefined || id !== source.id, withoutLeader };
+      const snapshot = await requestSnapshotFromServer(frontend.dialer, { id, address }, request, timeoutMs);
+      if (snapshot !== null) return snapshot;
     }
+    if (isLate && (!acceptsLocal || performance.now() > deadlineMs + timeoutMs || source === undefined))
+      throw new RaftKvError("unavailable", NO_LEADER_MESSAGE);
     await Bun.sleep(LEADER_POLL_INTERVAL_MS);
   }
 }
 
 /**
- * Chooses the server that takes the snapshot when there is no leader. A client of a member uses that member. A client
- * of a frontend uses the member with the highest applied index.
+ * Chooses the server that takes the snapshot. A client of a member uses that member. A client of a frontend uses the
+ * leader, or else the member with the highest applied index. Unless `withoutLeader` is set, the server must have a leader.
  */
-function chooseSnapshotMemberIfNoLeader({ members, memberId }: ClusterStatus): MemberStatus | undefined {
-  if (memberId !== undefined) return members.find(({ id }) => id === memberId);
-  return members
-    .filter((member) => appliedIndexOf(member) > 0)
+function chooseSource(cluster: ClusterStatus, withoutLeader: boolean): MemberStatus | undefined {
+  const leaderId = leaderOf(cluster);
+  const chosenId = cluster.memberId ?? leaderId;
+  return cluster.members
+    .filter((member) => (chosenId === null ? appliedIndexOf(member) > 0 : member.id === chosenId))
+    .filter(({ server }) => withoutLeader || leaderId !== null || server?.leaderId !== undefined)
     .toSorted((a, b) => appliedIndexOf(b) - appliedIndexOf(a))[0];
 }
 

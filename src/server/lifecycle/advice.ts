@@ -310,6 +310,7 @@ function adviceToForceNewClusterOrRestore(
       "snapshot",
       "save",
       "-",
+      "--consistency=local",
     );
     const volumes = replicas.map(({ name }) => `pvc/data-${name} pod/${name}`).join(" ");
     return {

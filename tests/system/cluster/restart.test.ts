@@ -44,8 +44,7 @@ longTest(
       expect(await deployment.getOn(0, "a")).toBe("1");
       // This does not make up for the crash.
       await restart("SIGTERM");
-      // A backup is the exception: this member may be all that is left.
-      const snapshot = client.snapshot();
+      const snapshot = failure(client.snapshot());
       const calls = [
         ...LOCAL_CALLS.map(([name, request]) => client.call(name, request)),
         client.watch().create("a"),
@@ -53,7 +52,7 @@ longTest(
       for (const error of await Promise.all(calls.map(failure))) {
         expect(error).toBe("14 this member has not caught up since its start: there is no leader");
       }
-      expect((await snapshot).includes("consistent_index")).toBe(true);
+      expect(await snapshot).toContain("has had no leader since it started");
       const probes = ["/livez", "/health?serializable=true", "/metrics", "/readyz", "/health"];
       expect(await Promise.all(probes.map(statusOf))).toEqual([200, 200, 200, 503, 503]);
 

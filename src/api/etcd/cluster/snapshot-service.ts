@@ -1,7 +1,7 @@
 /**
  * Streams a snapshot in etcd's format directly from the store, without a temporary file. If the cluster has a leader,
  * the snapshot contains every write that was acknowledged before the call. Otherwise it contains what this member has
- * applied.
+ * applied. As in etcd, a member sends none until it has had a leader, because it may have been down for long.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
@@ -51,12 +51,19 @@ const SNAPSHOT_ABORTED_ERROR = new GrpcError(
   "the snapshot was given up: this member needs the space of the compacted revisions that it has. Save another one",
 );
 
+const NEVER_LED_ERROR = new GrpcError(
+  STATUS.unavailable,
+  'this member has had no leader since it started, so its data may be old. In an emergency, run "raftkv snapshot save --consistency local"',
+);
+
 export interface SnapshotContext extends Pick<
   EtcdContext,
   "audit" | "machine" | "authorizer" | "queue" | "clock" | "hasLeader"
 > {
   readonly node: Pick<Node, "awaitLinearizableRead" | "status" | "termAt" | "maintenance" | "logFeed">;
   readonly clusterId: string;
+  /** Returns whether this process has ever known a leader. */
+  readonly hasHadLeader: () => boolean;
   readonly log: Pick<Logger, "warn">;
 }
 
@@ -93,6 +100,7 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
   checkHasLeaderIfRequired(context, call);
   const isCurrent = await tryCatchUpWithLeader(context, stream);
   authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+  if (!isCurrent && !context.hasHadLeader()) throw NEVER_LED_ERROR;
   if (context.node.logFeed.isStandbyAwaitingFirstCopy)
     throw new GrpcError(STATUS.failedPrecondition, STANDBY_NOT_LOADED_ERROR_TEXT);
   let progressMs = clock.nowMs();

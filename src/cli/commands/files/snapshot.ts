@@ -19,7 +19,7 @@ import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreClusterFiles } from "./restore.ts";
 import { REMOTE_RESTORE_OPTIONS, createRemoteRestoreService } from "./restore-to.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { integerReader } from "../../../base/config/value-reader.ts";
+import { integerReader, oneOf } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { countLiveKeys, openSnapshotKeyReader } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -31,15 +31,25 @@ import { successResult, UsageError } from "../../shared/result.ts";
 import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
 import { directoryPathReader, filePathReader } from "../../shared/values.ts";
 
+const LEADER_WAIT_MS = 10_000;
+/** This is longer than an election with etcd's default timeouts. */
+const LEADER_WAIT_BEFORE_LOCAL_MS = 3000;
+
 export const snapshotSaveCommand = defineClientCommand({
   name: "snapshot save",
   summary: "Save all data of the cluster to a file",
   details:
     "The file has every write that was acknowledged before the command started, and what the servers need to recognise " +
     "retries of those writes. The cluster keeps serving. The file appears, or replaces an older one, when it is complete.\n\n" +
-    "Without a leader, the file has what one server has applied, and a warning says so.",
+    "If the cluster has no leader for 10 s, or for a given --timeout, the command fails and changes no file.",
   arguments: { file: argument(filePathReader, 'The file to write. "-" writes to stdout') },
   options: {
+    consistency: option(
+      "LEVEL",
+      oneOf(["linearizable", "local"]),
+      "local: if there is no leader, save what one server has applied, which may be old",
+      "linearizable",
+    ),
     "data-dir": option(
       "DIRECTORY",
       filePathReader,
@@ -79,7 +89,10 @@ export const snapshotSaveCommand = defineClientCommand({
       if (archive !== null) return saveArchivedState(new OsFileSystem(), archive, file, signal);
       if (directory !== null) return saveSnapshotFromDataDir(new OsFileSystem(), directory, file, signal);
       using frontend = new FrontendClient(address, timeout, dialer);
-      using snapshot = await takeLeaderSnapshot(frontend, timeout, false);
+      const acceptsLocal = values.consistency === "local";
+      const patienceMs = "timeout" in values.given ? timeout : LEADER_WAIT_MS;
+      const waitMs = acceptsLocal ? Math.min(LEADER_WAIT_BEFORE_LOCAL_MS, timeout / 2) : patienceMs;
+      using snapshot = await takeLeaderSnapshot(frontend, timeout, { waitMs, acceptsLocal });
       const { position, totalBytes, checksum } = snapshot.info;
       const fileWarnings = await writeBackup(
         new OsFileSystem(),

@@ -51,25 +51,25 @@ longTest("a save waits for a leader, and asks the next one when the leader has j
   expect([exitCode, taken]).toEqual([0, 2]);
 });
 
-longTest(
-  "without a leader, a save takes what a server has applied and says so, and an export fails",
-  async () => {
-    await using directory = await temporaryDirectory();
-    const file = join(directory.path, "backup");
-    const TakeSnapshot = async ({ withoutLeader = false }) =>
-      withoutLeader ? snapshotReply(BYTES) : { code: "NOT_LEADER" as const };
-    await using leaderless = await fakeCluster({ ...leaderWith(BYTES), TakeSnapshot }, () => false);
-    const args = [file, "--timeout", "2", "--address", leaderless.address];
-    const [{ exitCode, output }, failure] = await Promise.all([
-      runCommand(["snapshot", "save", ...args]),
-      failureLine(["export", ...args]),
-    ]);
-    expect([exitCode, output.json]).toMatchObject([0, { index: 5, leaderId: null, serverId: 1 }]);
-    expect(output.stderr).toContain("no leader, so the file has what server 1 has applied");
-    expect(Buffer.compare(await Bun.file(file).bytes(), BYTES)).toBe(0);
-    expect(failure).toContain("the cluster has no leader");
-  },
-);
+longTest("without a leader, only a save with --consistency local replaces the file", async () => {
+  await using directory = await temporaryDirectory();
+  const file = join(directory.path, "backup");
+  const TakeSnapshot = async ({ withoutLeader = false }) =>
+    withoutLeader ? snapshotReply(BYTES) : { code: "NOT_LEADER" as const };
+  await using leaderless = await fakeCluster({ ...leaderWith(BYTES), TakeSnapshot }, () => false);
+  const args = [file, "--timeout", "2", "--address", leaderless.address];
+  await Bun.write(file, "newer");
+  for (const failure of await Promise.all([
+    failureLine(["snapshot", "save", ...args]),
+    failureLine(["export", ...args]),
+  ]))
+    expect(failure).toMatch(/has no leader.*--consistency local/);
+  expect([await readdir(directory.path), await Bun.file(file).text()]).toEqual([["backup"], "newer"]);
+  const { exitCode, output } = await runCommand(["snapshot", "save", ...args, "--consistency", "local"]);
+  expect([exitCode, output.json]).toMatchObject([0, { index: 5, leaderId: null, serverId: 1 }]);
+  expect(output.stderr).toContain("no leader, so the file has what server 1 has applied");
+  expect(Buffer.compare(await Bun.file(file).bytes(), BYTES)).toBe(0);
+});
 
 test("S5: a damaged or incomplete snapshot is not kept, and the old file stays", async () => {
   await using directory = await temporaryDirectory();
