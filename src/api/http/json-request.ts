@@ -1,6 +1,6 @@
 /**
- * Converts JSON requests to protobuf (https://protobuf.dev/programming-guides/json/). As in etcd, unknown fields and
- * enum names are ignored.
+ * Converts JSON requests to protobuf (https://protobuf.dev/programming-guides/json/). As in etcd, unknown fields are
+ * ignored. An unknown enum name is refused: ignoring it would, for example, make a transaction compare the wrong thing.
  *
  * protobufjs's `fromObject` is not used, because it accepts malformed values: it converts "zz" to 0, and "false" to
  * true.
@@ -97,11 +97,12 @@ function writeValue(field: protobuf.Field, json: Json, path: string): void {
     throw invalidArgumentError(`${path} must be a single value`);
   if (resolvedType instanceof protobuf.Enum) {
     if (json.kind === "number") return writeInteger(field, parseIntegerField("int32", json, path));
-    if (json.kind !== "string")
-      throw invalidArgumentError(`${path} must be one of ${Object.keys(resolvedType.values).join(", ")}`);
-    const value = resolvedType.values[json.text];
-    if (typeof value === "number") writeInteger(field, BigInt(value));
-    return;
+    const { values } = resolvedType;
+    const name = json.kind === "string" ? json.text.toUpperCase() : null;
+    const value = Object.entries(values).find(([each]) => each.toUpperCase() === name)?.[1];
+    if (value === undefined)
+      throw invalidArgumentError(`${path} must be one of ${Object.keys(values).join(", ")}`);
+    return writeInteger(field, BigInt(value));
   }
   switch (type) {
     case "bytes":
