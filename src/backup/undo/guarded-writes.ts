@@ -58,10 +58,10 @@ export async function writeIfUnmodified(
  * Reads the current state of each key in `steps`, and maps it through `judge`. Only the results are kept, because the
  * values may be very large.
  */
-export async function readAndMapCurrentKeys<T>(
+export async function readAndMapCurrentKeys<Step extends Pick<UndoWrite, "key">, T>(
   etcd: Pick<EtcdClient, "call">,
-  steps: readonly UndoWrite[],
-  judge: (step: UndoWrite, present: StoredKeyValue | null) => T,
+  steps: readonly Step[],
+  judge: (step: Step, present: StoredKeyValue | null) => T,
 ): Promise<readonly T[]> {
   try {
     const success = steps.map(({ key }) => ({ request_range: { key: keyToBuffer(key) } }));

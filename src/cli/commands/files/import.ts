@@ -1,3 +1,4 @@
+import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { importLines } from "../../../backup/import.ts";
 import { checkImport, openImportInput, type CheckedImport } from "../../../backup/import-check.ts";
@@ -22,7 +23,7 @@ export const importCommand = defineClientCommand({
     `The file can also be the output of 'etcdctl get --prefix "" -w json' or of "consul kv export". Their base64 is decoded. ` +
     "Flags of Consul are dropped, with a warning.\n\n" +
     `A key with a "ttl" gets a new lease. A key with a lease but no TTL, as etcdctl and "raftkv list --json" print it, is ` +
-    "skipped and listed, because it would never expire.",
+    "skipped and listed, because it would never expire. So is the key of a lock that is held or awaited now.",
   arguments: { file: argument(filePathReader, 'The file to read. "-" reads stdin') },
   defaultTimeoutSeconds: 30,
   examples: ["import data.jsonl"],
@@ -35,7 +36,7 @@ export const importCommand = defineClientCommand({
     let checked: CheckedImport;
     try {
       progress.show("checking the file");
-      checked = await checkImport(input);
+      checked = await checkImport(input, etcd);
       await importLines(checked, { etcd, frontend }, timeout, (imported) => {
         lines = imported;
         progress.show(`${imported.toLocaleString("en")} keys imported`);
@@ -48,15 +49,21 @@ export const importCommand = defineClientCommand({
     }
     const seconds = (performance.now() - startMs) / 1000;
     const text = `imported ${lines.toLocaleString("en")} ${lines === 1 ? "key" : "keys"} in ${seconds.toFixed(1)} s`;
-    const { warnings, leasedKeys } = checked;
-    const notes = warnings.map((warning) => `warning: ${warning}`);
-    if (leasedKeys.size > 0) {
-      const count = `${leasedKeys.size.toLocaleString("en")} ${leasedKeys.size === 1 ? "key" : "keys"}`;
-      notes.push(`skipped ${count} with a lease but no TTL ("raftkv export" writes the TTL):`);
-      for (const key of leasedKeys) notes.push(`  ${keyToText(keyToBuffer(key))}`);
-    }
+    const { warnings, leasedKeys, lockKeys } = checked;
+    const notes = [
+      ...warnings.map((warning) => `warning: ${warning}`),
+      ...skippedKeyLines(leasedKeys, 'with a lease but no TTL ("raftkv export" writes the TTL)'),
+      ...skippedKeyLines(lockKeys, "of locks or elections that are in use"),
+    ];
     const stderr = notes.join("\n") || null;
-    const json = { ok: true, file, lines, seconds, warnings, skipped: Array.from(leasedKeys, bytesToJson) };
+    const skipped = Array.from(leasedKeys.union(lockKeys), bytesToJson);
+    const json = { ok: true, file, lines, seconds, warnings, skipped };
     return successResult(text, json, stderr);
   },
 });
+
+function skippedKeyLines(keys: ReadonlySet<ByteString>, which: string): readonly string[] {
+  if (keys.size === 0) return [];
+  const heading = `skipped ${keys.size.toLocaleString("en")} ${keys.size === 1 ? "key" : "keys"} ${which}:`;
+  return [heading, ...Array.from(keys, (key) => `  ${keyToText(keyToBuffer(key))}`)];
+}

@@ -81,6 +81,26 @@ longTest("import makes no leased key permanent, whichever command has printed it
   }
 });
 
+longTest(
+  "import leaves the key of a held lock with its holder, and restores other keys with a TTL",
+  async () => {
+    await using site = await startSite();
+    const { cluster, kv, run } = site;
+    const lease = 0x694d7f0c2a1b3e04n;
+    const [held, session] = [`job/${lease.toString(16)}`, "session/694d7f0c2a1b3e05"];
+    await cluster.call(0, "lease/grant", { ID: String(lease), TTL: 600 });
+    await cluster.call(0, "lock/lock", { name: btoa("job"), lease: String(lease) });
+    await kv.put(session, "old", { lease });
+    const { stdout } = await run("export -");
+    await kv.put(session, "new", { lease });
+
+    expect((await run("import -", stdout)).stderr).toBe(
+      `skipped 1 key of locks or elections that are in use:\n  ${held}\n`,
+    );
+    expect([(await kv.get(held))?.lease, (await kv.get(session))?.value]).toEqual([lease, "old"]);
+  },
+);
+
 longTest("a user exports a prefix that it may read, and no other", async () => {
   await using site = await startSite();
   const { cluster, kv, run } = site;
