@@ -58,7 +58,7 @@ test("W9: a cancelled Campaign does not overwrite the value of a later one with 
     const direct = new SimEtcdApi(follower);
     const name = bytes("election");
     const { ID: lease } = await direct.call("Lease/LeaseGrant", { TTL: 100 });
-    await direct.call("KV/Put", { key: bytes("election/holder") });
+    const { leader: holder } = await direct.call("Election/Campaign", { name });
     const cancelled = new SimEtcdApi(frontend).start("Election/Campaign", {
       name,
       lease,
@@ -71,7 +71,7 @@ test("W9: a cancelled Campaign does not overwrite the value of a later one with 
     );
     await site.sleep(4000);
     cancelled.cancel();
-    await direct.call("KV/DeleteRange", { key: bytes("election/holder") });
+    await direct.call("Election/Resign", { leader: holder });
     await direct.call("Election/Campaign", { name, lease, value: bytes("new") });
     site.network.unreachableHostsBySender.clear();
     await site.sleep(10_000);

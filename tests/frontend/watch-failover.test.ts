@@ -102,25 +102,27 @@ describe("with an expired token", () => {
   test("an observer of an election goes on", () =>
     withCluster(async (site) => {
       const client = new SimEtcdApi(await startFrontend(site), { token: await logIn(site) });
-      await administer(site, "KV/Put", [1, "election/1"], [2, "before"]);
+      await administer(site, "Lease/LeaseGrant", [1, 3600], [2, 1]);
+      await administer(site, "KV/Put", [1, "election/1"], [2, "before"], [3, 1]);
       const observer = client.start("Election/Observe", { name: bytes("election") });
       expect((await observer.next()).kv.value.toString()).toBe("before");
       await site.sleep(TOKEN_LIFETIME_MS);
       await killLeader(site);
-      await administer(site, "KV/Put", [1, "election/1"], [2, "after"]);
+      await administer(site, "KV/Put", [1, "election/1"], [2, "after"], [3, 1]);
       expect((await observer.next()).kv.value.toString()).toBe("after");
     }));
 
   test("a waiter for a lock, and an observer of an election without a leader, go on", () =>
     withCluster(async (site) => {
       const client = new SimEtcdApi(await startFrontend(site), { token: await logIn(site) });
-      await administer(site, "KV/Put", [1, "lock/1"]);
+      await administer(site, "Lease/LeaseGrant", [1, 3600], [2, 1]);
+      await administer(site, "KV/Put", [1, "lock/1"], [3, 1]);
       const waiter = client.start("Lock/Lock", { name: bytes("lock") });
       const observer = client.start("Election/Observe", { name: bytes("election") });
       await site.sleep(TOKEN_LIFETIME_MS + 1000);
       await killLeader(site);
       await administer(site, "KV/DeleteRange", [1, "lock/1"]);
-      await administer(site, "KV/Put", [1, "election/1"], [2, "first"]);
+      await administer(site, "KV/Put", [1, "election/1"], [2, "first"], [3, 1]);
       expect((await waiter.next()).key.toString()).toStartWith("lock/");
       expect((await observer.next()).kv.value.toString()).toBe("first");
     }));

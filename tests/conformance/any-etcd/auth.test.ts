@@ -442,8 +442,8 @@ describe("while authentication is enabled", () => {
       await watch.create("dan/a");
       const observation = client.stream<Response>("Election/Observe", metadata);
       observation.send({ name: bytes("dan/b") });
-      await client.call("KV/Put", { key: bytes("dan/b/1") }, root);
-      expect((await observation.next()).kv.key.toString()).toBe("dan/b/1");
+      const { leader } = await client.call("Election/Campaign", { name: bytes("dan/b") }, root);
+      expect((await observation.next()).kv.key).toEqual(leader.key);
       await manage("RoleAdd", { name: "another" });
       await manage("UserRevokeRole", reader);
       await client.call("KV/Put", { key: bytes("dan/a") }, root);

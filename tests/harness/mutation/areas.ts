@@ -50,13 +50,13 @@ const AREAS: Readonly<Record<string, Area>> = {
   sessions: {
     sources: [
       "src/client-core/{call,connection,endpoint,failure,login,classify,replacement,silence,write-ids}.ts",
-      "src/sdk/{client,client-resources,lease,locks,registration,update-queues}.ts",
+      "src/sdk/{client,client-resources,lease,lock-queue,locks,registration,update-queues}.ts",
       "src/engine/kv/retries/*.ts",
     ],
     tests: [
       "client-core/*",
       "sdk/sessions/*",
-      "sdk/{client,faults,users}",
+      "sdk/{client,faults,lock-queue,users}",
       "engine/kv/retries/*",
       "engine/kv/state/kv-state-loader",
     ],
