@@ -29,7 +29,7 @@ longTest(
     await cluster.kill(0);
     await put("b");
     await waitFor("the watch continues", () => watch.output.includes("b"));
-    expect(watch.output).toBe("2  put     k  a\n4  put     k  b\n");
+    expect(watch.output).toBe("2\tput\tk\ta\n4\tput\tk\tb\n");
     expect(await lonely.child.exited).toBe(1);
     expect(await lonely.child.stderr.text()).toMatch(/continue with --from [34]\n/);
     await lock.child.stdin.end();
@@ -48,7 +48,7 @@ longTest(
     expect(await start("put", "k", "v", "--address", address).child.exited).toBe(0);
     await cluster.kill(1);
     using watch = start("watch", "k", "--from", "1", "--address", address);
-    await waitFor("the change is printed", () => watch.output === "2  put     k  v\n");
+    await waitFor("the change is printed", () => watch.output === "2\tput\tk\tv\n");
   },
   120_000,
 );
