@@ -20,6 +20,8 @@ import {
 import { wallTimeWithoutDriftMs } from "../world/os/host-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
+/** An emptied source cannot write its way up to a standby that has copied the jump of a restore. */
+const MAX_REVISIONS_TO_WRITE = 1_000_000;
 const PROTO_FIELDS_SELECTING_ALL_KEYS: readonly Field[] = [
   [1, "\0"],
   [2, "\0"],
@@ -87,7 +89,10 @@ export class StandbyWorkload {
     const put = (): Promise<boolean> =>
       this.#writeToSource(etcdRequest("KV/Put", [1, "hot1"], [2, `value${(this.#lastUniqueSuffix += 1)}`]));
     return this.#source.requireEventually(`the source has revision ${revision}`, async () => {
-      while (await put()) if (this.#lastAcknowledgedRevision >= revision) return true;
+      while (await put()) {
+        const missing = revision - this.#lastAcknowledgedRevision;
+        if (missing <= 0 || missing > MAX_REVISIONS_TO_WRITE) return true;
+      }
       return false;
     });
   }
