@@ -3280,6 +3280,27 @@ class UpdateQueues {
 // src/sdk/json/codec.ts
 var import_node_util = require("node:util");
 
+// src/sdk/json/origin.ts
+function childOrigin(origin, name) {
+  const stored = origin.stored.children.get(name);
+  if (stored === undefined || origin.stored.kind === "array" && !hasSameShape(origin))
+    return;
+  return { stored, seen: origin.seen?.children.get(name) };
+}
+function hasSameShape({ stored, seen }) {
+  return stored.kind === seen?.kind && (stored.kind !== "array" || stored.children.size === seen.children.size);
+}
+function hidesContent(origin) {
+  const { stored, seen } = origin;
+  if (stored.text === seen?.text)
+    return false;
+  if (!hasSameShape(origin))
+    return true;
+  if (stored.kind === "leaf")
+    return JSON.stringify(JSON.parse(stored.text)) !== seen?.text;
+  return [...stored.children].some(([name, child]) => hidesContent({ stored: child, seen: seen?.children.get(name) }));
+}
+
 // src/sdk/json/tree.ts
 var JSON_TOKEN_PATTERN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 var NO_CHILDREN = new Map;
@@ -3306,29 +3327,11 @@ function containerOf(kind, children) {
 function isRounded({ text }) {
   return /^-?\d/.test(text) && significantDigits(text) !== significantDigits(String(Number(text)));
 }
+function hasRoundedNumber(node) {
+  return isRounded(node) || [...node.children.values()].some(hasRoundedNumber);
+}
 function significantDigits(number) {
   return /[1-9](?:\d*[1-9])?/.exec(number.replaceAll(/[eE].*|[-.]/g, ""))?.[0] ?? "";
-}
-
-// src/sdk/json/origin.ts
-function childOrigin(origin, name) {
-  const stored = origin.stored.children.get(name);
-  if (stored === undefined || origin.stored.kind === "array" && !hasSameShape(origin))
-    return;
-  return { stored, seen: origin.seen?.children.get(name) };
-}
-function hasSameShape({ stored, seen }) {
-  return stored.kind === seen?.kind && (stored.kind !== "array" || stored.children.size === seen.children.size);
-}
-function hidesContent(origin) {
-  const { stored, seen } = origin;
-  if (stored.text === seen?.text)
-    return false;
-  if (!hasSameShape(origin))
-    return true;
-  if (stored.kind === "leaf")
-    return isRounded(stored) || JSON.stringify(JSON.parse(stored.text)) !== seen?.text;
-  return [...stored.children].some(([name, child]) => hidesContent({ stored: child, seen: seen?.children.get(name) }));
 }
 
 // src/sdk/json/elements.ts
@@ -3342,10 +3345,8 @@ function matchElements(array, elements, field) {
   for (const [at, { node, origin }] of elements.entries())
     if (origin === undefined)
       written.set(at, node);
-  const stored = new Map;
-  for (const [at, origin] of storedElements(array, field).entries())
-    if (!known.has(origin.stored))
-      stored.set(at, origin);
+  const all = new Map(storedElements(array, field).entries());
+  const stored = new Map([...all].filter(([, origin]) => !known.has(origin.stored)));
   const accept = (pairs) => {
     for (const [writtenAt, storedAt] of pairs) {
       origins[writtenAt] = stored.get(storedAt);
@@ -3354,7 +3355,7 @@ function matchElements(array, elements, field) {
     }
   };
   accept(pairEqualValues(stored, written, field));
-  accept(pairChangedCopies(stored, written));
+  accept(pairChangedCopies(all, stored, written));
   const hasLoss = [...stored.values()].some((each) => each.stored.kind !== "leaf" && hidesContent(each));
   if (hasLoss && written.size > 0)
     throw untraceableError(field);
@@ -3376,7 +3377,8 @@ function pairEqualValues(stored, written, field) {
     const equal = candidates.get(text) ?? [];
     const origins = equal.flatMap((at) => stored.get(at) ?? []);
     const differ = origins.some((each) => each.stored.text !== origins[0]?.stored.text);
-    if (indexes.length < equal.length && differ && origins.some(hidesContent))
+    const hides = origins.some((each) => hidesContent(each) || hasRoundedNumber(each.stored));
+    if (indexes.length < equal.length && differ && hides)
       throw untraceableError(field);
     for (const [n, at] of indexes.entries())
       if (equal[n] !== undefined)
@@ -3384,20 +3386,21 @@ function pairEqualValues(stored, written, field) {
   }
   return pairs;
 }
-function pairChangedCopies(stored, written) {
+function pairChangedCopies(all, stored, written) {
   const [sample] = stored.values();
-  const [first, ...others] = Array.from(sample?.seen?.children.keys() ?? [], (name) => pairByField(stored, written, name)).filter((pairs) => pairs.size === Math.min(stored.size, written.size));
+  const names = [...sample?.seen?.children.keys() ?? []];
+  const [first, ...others] = (names.includes("id") ? ["id"] : names).map((name) => pairByField(all, stored, written, name)).filter((pairs) => pairs.size === Math.min(stored.size, written.size));
   const agrees = (pairs) => [...pairs].every(([at, storedAt]) => first?.get(at) === storedAt);
   return first !== undefined && others.every(agrees) ? first : new Map;
 }
-function pairByField(stored, written, name) {
+function pairByField(all, stored, written, name) {
   const pairs = new Map;
-  const candidates = groupBy(stored, ({ seen }) => seen?.children.get(name)?.text);
+  const candidates = groupBy(all, ({ seen }) => seen?.children.get(name)?.text);
   for (const [text, [at, second]] of groupBy(written, ({ children }) => children.get(name)?.text)) {
     const [storedAt, rival] = candidates.get(text) ?? [];
     if (at === undefined || storedAt === undefined || second !== undefined || rival !== undefined)
       continue;
-    if (stored.size > 1 || at === storedAt)
+    if (stored.has(storedAt) && (stored.size > 1 || at === storedAt))
       pairs.set(at, storedAt);
   }
   return pairs;

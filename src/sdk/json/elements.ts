@@ -4,10 +4,10 @@
  *
  * 1. It is the same object.
  * 2. It has the same value.
- * 3. It is a changed copy, and has kept a field that tells the elements apart, such as an id.
+ * 3. It is a changed copy, and has kept its `id`, or without one, a field that tells it from all other elements.
  */
 import { childOrigin, hasSameShape, hidesContent, type Origin } from "./origin.ts";
-import type { JsonNode } from "./tree.ts";
+import { hasRoundedNumber, type JsonNode } from "./tree.ts";
 
 export interface WrittenElement {
   readonly node: JsonNode;
@@ -37,9 +37,8 @@ export function matchElements(
   const known = new Set(origins.map((origin) => origin?.stored));
   const written = new Map<number, JsonNode>();
   for (const [at, { node, origin }] of elements.entries()) if (origin === undefined) written.set(at, node);
-  const stored = new Map<number, Origin>();
-  for (const [at, origin] of storedElements(array, field).entries())
-    if (!known.has(origin.stored)) stored.set(at, origin);
+  const all = new Map(storedElements(array, field).entries());
+  const stored = new Map([...all].filter(([, origin]) => !known.has(origin.stored)));
   const accept = (pairs: Pairs): void => {
     for (const [writtenAt, storedAt] of pairs) {
       origins[writtenAt] = stored.get(storedAt);
@@ -48,7 +47,7 @@ export function matchElements(
     }
   };
   accept(pairEqualValues(stored, written, field));
-  accept(pairChangedCopies(stored, written));
+  accept(pairChangedCopies(all, stored, written));
   const hasLoss = [...stored.values()].some((each) => each.stored.kind !== "leaf" && hidesContent(each));
   if (hasLoss && written.size > 0) throw untraceableError(field);
   return origins;
@@ -71,30 +70,40 @@ function pairEqualValues(stored: Indexed<Origin>, written: Indexed<JsonNode>, fi
     const origins = equal.flatMap((at) => stored.get(at) ?? []);
     // Some of several elements that look alike are gone, and it matters which.
     const differ = origins.some((each) => each.stored.text !== origins[0]?.stored.text);
-    if (indexes.length < equal.length && differ && origins.some(hidesContent)) throw untraceableError(field);
+    const hides = origins.some((each) => hidesContent(each) || hasRoundedNumber(each.stored));
+    if (indexes.length < equal.length && differ && hides) throw untraceableError(field);
     for (const [n, at] of indexes.entries()) if (equal[n] !== undefined) pairs.set(at, equal[n]);
   }
   return pairs;
 }
 
-/** Pairs elements by each field that pairs as many as possible. Returns no pairs if two such fields disagree. */
-function pairChangedCopies(stored: Indexed<Origin>, written: Indexed<JsonNode>): Pairs {
+/**
+ * Pairs the `stored` elements, which are those of `all` that are not traced yet, by each field that pairs as many as
+ * possible. Returns no pairs if two such fields disagree.
+ */
+function pairChangedCopies(all: Indexed<Origin>, stored: Indexed<Origin>, written: Indexed<JsonNode>): Pairs {
   const [sample] = stored.values();
-  const [first, ...others] = Array.from(sample?.seen?.children.keys() ?? [], (name) =>
-    pairByField(stored, written, name),
-  ).filter((pairs) => pairs.size === Math.min(stored.size, written.size));
+  const names = [...(sample?.seen?.children.keys() ?? [])];
+  const [first, ...others] = (names.includes("id") ? ["id"] : names)
+    .map((name) => pairByField(all, stored, written, name))
+    .filter((pairs) => pairs.size === Math.min(stored.size, written.size));
   const agrees = (pairs: Pairs): boolean => [...pairs].every(([at, storedAt]) => first?.get(at) === storedAt);
   return first !== undefined && others.every(agrees) ? first : new Map();
 }
 
-function pairByField(stored: Indexed<Origin>, written: Indexed<JsonNode>, name: string): Pairs {
+function pairByField(
+  all: Indexed<Origin>,
+  stored: Indexed<Origin>,
+  written: Indexed<JsonNode>,
+  name: string,
+): Pairs {
   const pairs = new Map<number, number>();
-  const candidates = groupBy(stored, ({ seen }) => seen?.children.get(name)?.text);
+  const candidates = groupBy(all, ({ seen }) => seen?.children.get(name)?.text);
   for (const [text, [at, second]] of groupBy(written, ({ children }) => children.get(name)?.text)) {
     const [storedAt, rival] = candidates.get(text) ?? [];
     if (at === undefined || storedAt === undefined || second !== undefined || rival !== undefined) continue;
-    // Any field tells a single element apart, so that element must also have kept its place.
-    if (stored.size > 1 || at === storedAt) pairs.set(at, storedAt);
+    // A single match can be chance, so that element must also have kept its place.
+    if (stored.has(storedAt) && (stored.size > 1 || at === storedAt)) pairs.set(at, storedAt);
   }
   return pairs;
 }

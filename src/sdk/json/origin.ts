@@ -1,5 +1,5 @@
 /** Relates a part of the stored JSON to what the function of an update has seen of it. */
-import { isRounded, type JsonNode } from "./tree.ts";
+import type { JsonNode } from "./tree.ts";
 
 export interface Origin {
   readonly stored: JsonNode;
@@ -21,13 +21,12 @@ export function hasSameShape({ stored, seen }: Origin): boolean {
   );
 }
 
-/** Returns whether writing back what the function has seen would lose or change something that is stored. */
+/** Returns whether the schema has stripped or changed something that is stored. The rounding of numbers does not count. */
 export function hidesContent(origin: Origin): boolean {
   const { stored, seen } = origin;
   if (stored.text === seen?.text) return false;
   if (!hasSameShape(origin)) return true;
-  if (stored.kind === "leaf")
-    return isRounded(stored) || JSON.stringify(JSON.parse(stored.text)) !== seen?.text;
+  if (stored.kind === "leaf") return JSON.stringify(JSON.parse(stored.text)) !== seen?.text;
   return [...stored.children].some(([name, child]) =>
     hidesContent({ stored: child, seen: seen?.children.get(name) }),
   );

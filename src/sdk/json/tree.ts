@@ -51,6 +51,10 @@ export function isRounded({ text }: JsonNode): boolean {
   return /^-?\d/.test(text) && significantDigits(text) !== significantDigits(String(Number(text)));
 }
 
+export function hasRoundedNumber(node: JsonNode): boolean {
+  return isRounded(node) || [...node.children.values()].some(hasRoundedNumber);
+}
+
 function significantDigits(number: string): string {
   return /[1-9](?:\d*[1-9])?/.exec(number.replaceAll(/[eE].*|[-.]/g, ""))?.[0] ?? "";
 }

@@ -34,6 +34,7 @@ const FINE = "1.000000000000000001";
 const n = z.number();
 const COUNTER = z.object({ n });
 const ITEMS = z.array(z.object({ id: z.string(), n }));
+const NAMED = z.array(z.object({ by: z.string(), n }));
 const A = '{"id":"a","n":1,"by":"ann"}';
 const B = '{"id":"b","n":2,"by":"bob"}';
 
@@ -94,6 +95,30 @@ test.each<[string, Schema<unknown, unknown> | undefined, string, Change, string]
     ({ aB }) => ({ a_b: aB + 1 }),
     '{"a_b":2,"x":2}',
   ],
+  [
+    "swaps values between copies with an id",
+    ITEMS,
+    `[${A},${B}]`,
+    ([a, b]) => [
+      { ...a, n: b.n },
+      { ...b, n: a.n },
+    ],
+    `[${A.replace("1", "2")},${B.replace("2", "1")}]`,
+  ],
+  [
+    "changes one copy without an id",
+    NAMED,
+    `[${A},${B}]`,
+    ([a, b]) => [a, raise(b)],
+    `[${A},{"by":"bob","n":3,"id":"b"}]`,
+  ],
+  [
+    "drops an element with a long decimal, and appends another",
+    undefined,
+    `[{"unit":"s","n":${FINE}},{"unit":"s","n":2.0}]`,
+    (old) => [...old.slice(1), { unit: "s", n: 3 }],
+    '[{"unit":"s","n":2.0},{"unit":"s","n":3}]',
+  ],
   ["replaces elements that hide nothing", z.array(COUNTER), '[{"n": 1.0}]', () => [{ n: 2 }], '[{"n":2}]'],
 ])("a function that %s has that effect, and no other", async (_, schema, stored, change, merged) => {
   expect(await update(schema, stored, change)).toBe(merged);
@@ -101,11 +126,20 @@ test.each<[string, Schema<unknown, unknown> | undefined, string, Change, string]
 
 test.each<[string, Schema<unknown, unknown> | undefined, string, Change]>([
   ["moves a rounded number", undefined, `{"a":${FINE}}`, ({ a }) => ({ b: a })],
+  ["moves a copy with a rounded number", undefined, `[{"a":${FINE}},0]`, ([{ a }]) => [0, { b: a }]],
+  ["drops one of two numbers that look alike", undefined, `[{"a":${FINE}},{"a":1}]`, () => [{ a: 1 }]],
+  ["replaces an element by one with another id", ITEMS, `[${A},${B}]`, ([a]) => [a, { id: "c", n: 2 }]],
+  [
+    "replaces an element by one that shares only a common value",
+    NAMED,
+    `[${A},${B.replace("2", "1")}]`,
+    ([a]) => [a, { by: "cy", n: 1 }],
+  ],
   ["copies an element beyond recognition", z.array(COUNTER), '[{"n":1,"x":2}]', (old) => old.map(raise)],
   ["drops one of two that look alike", z.array(COUNTER), '[{"n":1,"x":1},{"n":1,"x":2}]', () => [{ n: 1 }]],
   [
     "swaps values between copies",
-    ITEMS,
+    NAMED,
     `[${A},${B}]`,
     ([a, b]) => [
       { ...a, n: b.n },
