@@ -164,12 +164,19 @@ export async function resolvePastPoint(
           : `the archive begins after ${asked}: the oldest that it has is ${nearest}`,
       );
     case "ambiguous":
-    case "unknown":
+    case "unknown": {
+      // The revision to which a restore has jumped has no time, and the user cannot guess its number.
+      const oldest = await past.lookUpRevisionTime({ revision: 1 });
+      const example =
+        oldest.outcome === "compacted" ? `, such as ${oldest.revision}, the oldest that can be read` : "";
       throw preconditionError(
         `the revision of ${asked} is unknown: ` +
-          (moment.revision === 0 ? "no revision has a time yet" : `the oldest with a time is ${nearest}`) +
-          `. Give a revision instead${isCluster ? `; ${USE_ARCHIVE_HINT}` : ""}`,
+          (moment.revision === 0
+            ? "no readable revision has a time"
+            : `the oldest with a time is ${nearest}`) +
+          `. Give a revision instead${example}${isCluster ? `; ${USE_ARCHIVE_HINT}` : ""}`,
       );
+    }
     default:
       return unreachable(moment.outcome);
   }

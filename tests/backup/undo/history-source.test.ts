@@ -29,6 +29,15 @@ test("a history since a time is known to be compacted, also if the oldest revisi
   expect(await startRevisionForChanges(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
 });
 
+test("a time between a restore and its first write is refused with the restored revision", async () => {
+  const compacted: RevisionTimeLookupResult = { outcome: "compacted", revision: 1008, timeMs: 0 };
+  for (const ofTime of [UNKNOWN, { outcome: "unknown", revision: 0, timeMs: 0 } as const]) {
+    await expect(resolvePastPoint(pastWith(compacted, ofTime), SINCE)).rejects.toThrow(
+      "Give a revision instead, such as 1008, the oldest that can be read",
+    );
+  }
+});
+
 test("seconds since 1970 that were taken for a revision are refused with their form", async () => {
   const past = pastWith({ outcome: "future", revision: 11, timeMs: 0 }, UNKNOWN);
   const find = (revision: number) =>
