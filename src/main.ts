@@ -57,8 +57,12 @@ async function main(): Promise<void> {
 /** Runs the job, and returns its exit code. A termination signal asks the job to stop early. */
 async function runJob(job: InterruptibleJob, asJson: boolean): Promise<number> {
   const signal = createAbortSignalForTermination();
-  const { output, exitCode } = await job.run(signal).catch(failureResult);
+  const { output, exitCode, endsBySigint } = await job.run(signal).catch(failureResult);
   await print(output, asJson);
+  if (endsBySigint === true) {
+    process.removeAllListeners("SIGINT");
+    process.kill(process.pid, "SIGINT");
+  }
   return signal.aborted && job.keepsExitCodeAfterSignal !== true ? Number(signal.reason) : exitCode;
 }
 

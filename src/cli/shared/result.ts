@@ -25,6 +25,8 @@ export interface FinishedCommand {
    */
   readonly exitCode: number;
   readonly output: Output;
+  /** If set on a job's result, the process ends by SIGINT. After Ctrl-C, a shell stops its script only in that case. */
+  readonly endsBySigint?: boolean;
 }
 
 /** A long-running command that Ctrl-C can interrupt. It returns a result even when interrupted. */

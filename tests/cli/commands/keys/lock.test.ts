@@ -37,6 +37,11 @@ function lockArgs(name: string, ...flags: readonly string[]): readonly string[] 
   return ["lock", name, ...flags, "--address", cluster.frontendAddress, "--"];
 }
 
+async function queueLength(name: string): Promise<number> {
+  const { stdout } = await raftkv(["list", `${name}/`, "--address", cluster.frontendAddress]);
+  return stdout.split("\n").length - 1;
+}
+
 /** Runs a script under a lock, as a job with its own process group. Resolves when the script has printed "started". */
 async function startJob(lock: readonly string[], script: string, wrapper: readonly string[] = []) {
   const job = Bun.spawn([...wrapper, EXECUTABLE, ...lock, "bash", "-c", `ulimit -c 0; ${script}`], {
@@ -62,6 +67,29 @@ longTest.each<[string, NodeJS.Signals, 1 | -1]>([
   expect(running().length).toBe(5);
   process.kill(sign * job.pid, signal);
   expect([await job.exited, running()]).toEqual([3, []]);
+});
+
+longTest("Ctrl-C ends a script that runs the lock, unless the command handles it", async () => {
+  const caller = ["bash", "-c", '"$@"; echo "the caller goes on after $?"', "bash"];
+  const plain = await startJob(lockArgs("script"), "echo started; read", caller);
+  process.kill(-plain.job.pid, "SIGINT");
+  expect(await plain.job.exited).toBe(130);
+  expect(await queueLength("script")).toBe(0);
+
+  const handling = await startJob(lockArgs("script"), "trap 'exit 130' INT; echo started; read", caller);
+  process.kill(-handling.job.pid, "SIGINT");
+  await handling.untilPrinted("the caller goes on after 130");
+});
+
+longTest("Ctrl-C ends a script that waits for the lock", async () => {
+  const holder = await startJob(lockArgs("queue"), "echo started; read");
+  const script = ["bash", "-c", '"$@"; true', "bash", EXECUTABLE, ...lockArgs("queue"), "true"];
+  const waiter = Bun.spawn(script, { detached: true });
+  await waitFor("the second job waits", async () => (await queueLength("queue")) === 2);
+  process.kill(-waiter.pid, "SIGINT");
+  expect([await waiter.exited, await queueLength("queue")]).toEqual([130, 1]);
+  await holder.job.stdin.end();
+  await holder.job.exited;
 });
 
 longTest.each<[string, 1 | -1]>([

@@ -11,6 +11,8 @@ import { ttlSecondsReader, utf8TextReader } from "../../../shared/values.ts";
 import { inheritedDescriptors, isLockKeyGone, runUnderLock } from "./locked-command.ts";
 import { Watchdog } from "./watchdog.ts";
 
+const SIGINT_EXIT_CODE = 130;
+
 /** The descriptors are listed before the command opens its connection. */
 export const lockCommand: CliCommand = {
   ...defineLockCommand([]),
@@ -57,13 +59,13 @@ function defineLockCommand(descriptors: readonly number[]): CliCommand {
         await using lock = await waitForLock({ connection, name, value: "", newLease }, signal).catch(
           (error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)),
         );
-        const exitCode =
+        const { exitCode, endsBySigint } =
           lock === null || signal.aborted
-            ? Number(signal.reason)
+            ? { exitCode: Number(signal.reason), endsBySigint: signal.reason === SIGINT_EXIT_CODE }
             : await runUnderLock(lock, { words: rest, descriptors }, watchdog);
         lock?.lease.abortIfRenewalOverdue();
         if (lock === null || !lock.signal.aborted) {
-          return silentResult(exitCode);
+          return { ...silentResult(exitCode), endsBySigint };
         }
         throw new RaftKvError(
           "unavailable",

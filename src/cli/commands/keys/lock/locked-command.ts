@@ -20,6 +20,12 @@ export interface UserCommand {
   readonly descriptors: readonly number[];
 }
 
+export interface CommandExit {
+  readonly exitCode: number;
+  /** Whether SIGINT has killed the command. */
+  readonly endsBySigint: boolean;
+}
+
 /**
  * Returns the descriptors above stderr that this process has inherited. Bun marks them close-on-exec like its own, so
  * call this before any file or connection is opened. Until then, Bun has only event queues, which have no file type.
@@ -43,13 +49,13 @@ export function isLockKeyGone({ signal }: HeldLock): boolean {
   return hasCode(signal.reason.cause, "lockLost", "clusterChanged");
 }
 
-/** Resolves to the command's exit code. If the lock is lost, the command and its descendants are killed. */
+/** Resolves to how the command has ended. If the lock is lost, the command and its descendants are killed. */
 export async function runUnderLock(
   lock: HeldLock,
   command: UserCommand,
   watchdog: Watchdog,
-): Promise<number> {
-  if (lock.signal.aborted) return 1;
+): Promise<CommandExit> {
+  if (lock.signal.aborted) return { exitCode: 1, endsBySigint: false };
   // The name is unique, so that a command under two locks has both variables.
   const markerVariable = `RAFTKV_LOCK_HELD_${crypto.randomUUID().replaceAll("-", "")}`;
   const reportWith = (listRoots: () => readonly number[]): void =>
@@ -81,7 +87,7 @@ export async function runUnderLock(
   clearTimeout(timer);
   lock.lease.abortIfRenewalOverdue();
   if (lock.signal.aborted) processes.kill();
-  return exitCode;
+  return { exitCode, endsBySigint: child.signalCode === "SIGINT" };
 }
 
 async function endLeftovers(processes: CommandProcesses, lock: HeldLock): Promise<void> {
