@@ -75,6 +75,8 @@ export function createUserAuthView(
 const ANONYMOUS_USER_NAME = "";
 
 export class Authorizer {
+  /** Returns a promise to wait for while this member lacks the secrets that verify tokens, and otherwise null. */
+  fetchMissingTokenSecrets: () => Promise<void> | null = () => null;
   readonly #authGuard: AuthGuard;
   readonly #node: Pick<Node, "status" | "awaitLinearizableRead" | "lastAuthChangeIndex">;
   readonly #stateMachine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
@@ -228,7 +230,14 @@ export class Authorizer {
    * fails, and permissions may then be stale.
    */
   async waitForLatestPermissions(call: RemoteOrInternalCall): Promise<void> {
-    if (this.isAuthEnabled || tokenOf(call) !== null) await this.#node.awaitLinearizableRead();
+    if (!this.isAuthEnabled && tokenOf(call) === null) return;
+    if ((await this.#node.awaitLinearizableRead()).kind === "ready") await this.untilTokenCanBeChecked(call);
+  }
+
+  /** Returns null if the call's token, if any, can be checked now. Otherwise returns a promise after which to ask again. */
+  untilTokenCanBeChecked(call: RemoteOrInternalCall): Promise<void> | null {
+    const fetching = this.fetchMissingTokenSecrets();
+    return fetching === null || tokenOf(call) === null ? null : fetching;
   }
 
   /** Calls `listener` after each change of permissions. Returns a function that unsubscribes. */

@@ -1,6 +1,6 @@
 /**
- * Issues and verifies login tokens. A token contains the user name and the revision at which the password was set. The
- * signing key is replicated, so every member can verify every token. Tokens therefore survive restarts, failovers and role
+ * Issues and verifies login tokens. A token contains the user name and the revision at which the password was set. All
+ * members have the signing keys (token-secrets.ts), so each can verify every token. Tokens therefore survive restarts, failovers and role
  * changes, but a password change invalidates them. If JWT keys are configured (jwt.ts), a token is a JWT with etcd's
  * claims.
  *
@@ -58,6 +58,8 @@ interface TokenClaims {
 
 export interface TokenOptions {
   readonly jwt?: JwtSignerAndVerifier;
+  /** Returns the keys that verify tokens. The first signs new ones. By default, `tokenKey` itself is the only one. */
+  readonly signingKeysOf?: (tokenKey: string) => readonly string[];
 }
 
 export class Tokens {
@@ -65,11 +67,11 @@ export class Tokens {
   readonly #nowMs: () => number;
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
-  /** The cache of tokens that were verified against `#cachedSigningKey`. */
+  /** The cache of tokens that were verified while `#cachedTokenKey` was current. */
   readonly #verifiedTokens = new Map<string, TokenClaims>();
   /** The cache size that triggers the next eviction. */
   #cacheSizeAtNextEviction = TOKEN_CACHE_SIZE;
-  #cachedSigningKey: string | null = null;
+  #cachedTokenKey: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
   constructor(machine: AuthAndStore, nowMs: () => number, lifetimeMs: number, options: TokenOptions = {}) {
@@ -86,15 +88,17 @@ export class Tokens {
   issue(user: ByteString, passwordRevision: number): string {
     const issuedMs = Math.round(this.#nowMs());
     const expiresMs = Math.round(issuedMs + this.#lifetimeMs);
-    const key = this.#authAndStore.auth.tokenKey ?? "";
+    const tokenKey = this.#authAndStore.auth.tokenKey ?? "";
     const { jwt } = this.#options;
     const login: StoreRevisionAndTimeAtLogin = [this.#authAndStore.store?.revision ?? 0, issuedMs];
     if (jwt !== undefined)
       return signedJwt(
         jwt,
         { user, authRevision: passwordRevision, expiresMs, issuedMs, loginRevisionAndTime: login },
-        key,
+        tokenKey,
       );
+    const [key] = this.#signingKeysOf(tokenKey);
+    if (key === undefined) throw etcdError("no leader");
     const claim = encodeMessage([
       [1, user],
       [2, passwordRevision],
@@ -113,9 +117,9 @@ export class Tokens {
     const { tokenKey, users } = this.#authAndStore.auth;
     const hasNoKey = tokenKey === DUMMY_TOKEN_SIGNING_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
-    if (tokenKey !== this.#cachedSigningKey) {
+    if (tokenKey !== this.#cachedTokenKey) {
       this.#verifiedTokens.clear();
-      this.#cachedSigningKey = tokenKey;
+      this.#cachedTokenKey = tokenKey;
     }
     const claim = this.#verifiedTokens.get(token) ?? this.#verifyAndCache(token, tokenKey);
     const nowMs = this.#nowMs();
@@ -149,15 +153,23 @@ export class Tokens {
     if (claim?.extensionMs === undefined || claim.isRejectedForClockSkew || claim.expiresMs <= this.#nowMs())
       return null;
     const usedMs = Math.floor(claim.issuedMs ?? 0);
-    return `${this.#lifetimeMs}.${usedMs}.${signatureOf(`${token}.${usedMs}`, this.#cachedSigningKey ?? "")}`;
+    const [key] = this.#signingKeysOf(this.#cachedTokenKey ?? "");
+    return key === undefined
+      ? null
+      : `${this.#lifetimeMs}.${usedMs}.${signatureOf(`${token}.${usedMs}`, key)}`;
   }
 
-  #renewByProof(claim: TokenClaims, token: string, proof: string, key: string): void {
+  #signingKeysOf(tokenKey: string): readonly string[] {
+    return this.#options.signingKeysOf?.(tokenKey) ?? [tokenKey];
+  }
+
+  #renewByProof(claim: TokenClaims, token: string, proof: string, tokenKey: string): void {
+    const keys = this.#signingKeysOf(tokenKey);
     const [, usedMs = "", signature = ""] = proof.split(".");
     const nowMs = this.#nowMs();
     const isCurrent =
       Number(usedMs) + this.#lifetimeMs > nowMs && Number(usedMs) <= nowMs + MAX_CLOCK_SKEW_MS;
-    if (isCurrent && this.#options.jwt === undefined && hasSignature(`${token}.${usedMs}`, signature, key))
+    if (isCurrent && this.#options.jwt === undefined && hasSignature(`${token}.${usedMs}`, signature, keys))
       this.#renew(claim, Number(usedMs));
   }
 
@@ -168,9 +180,12 @@ export class Tokens {
     claim.expiresMs = expiresMs;
   }
 
-  #verifyAndCache(token: string, key: string): TokenClaims | null {
+  #verifyAndCache(token: string, tokenKey: string): TokenClaims | null {
     const { jwt } = this.#options;
-    const claim = jwt === undefined ? verifyNativeToken(token, key) : verifyJwt(jwt, token, key);
+    const claim =
+      jwt === undefined
+        ? verifyNativeToken(token, this.#signingKeysOf(tokenKey))
+        : verifyJwt(jwt, token, tokenKey);
     if (claim === null) return null;
     if (this.#verifiedTokens.size >= this.#cacheSizeAtNextEviction) this.#evictTokens();
     this.#verifiedTokens.set(token, claim);
@@ -218,9 +233,9 @@ function parseLoginClaim(revision: unknown, timeMs: number | null): StoreRevisio
   return typeof revision === "number" && timeMs !== null ? [revision, timeMs] : null;
 }
 
-function verifyNativeToken(token: string, key: string): TokenClaims | null {
+function verifyNativeToken(token: string, keys: readonly string[]): TokenClaims | null {
   const [content = "", signature = "", ...more] = token.split(".");
-  if (more.length > 0 || !hasSignature(content, signature, key)) return null;
+  if (more.length > 0 || !hasSignature(content, signature, keys)) return null;
   return decodeTokenClaims(Buffer.from(content, "base64url"));
 }
 
@@ -286,10 +301,12 @@ export function tokenLifetimeMsOfProof(proof: string): number {
   return Number.parseInt(proof, 10);
 }
 
-function hasSignature(content: string, signature: string, key: string): boolean {
-  const expected = Buffer.from(signatureOf(content, key));
+function hasSignature(content: string, signature: string, keys: readonly string[]): boolean {
   const given = Buffer.from(signature);
-  return given.length === expected.length && timingSafeEqual(given, expected);
+  return keys.some((key) => {
+    const expected = Buffer.from(signatureOf(content, key));
+    return given.length === expected.length && timingSafeEqual(given, expected);
+  });
 }
 
 function signatureOf(content: string, key: string): string {

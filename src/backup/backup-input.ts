@@ -24,7 +24,7 @@ export async function spoolToTemporaryFile(
 ): Promise<InputFile> {
   const path = `${directory}/raftkv-snapshot-${randomUUID().slice(0, 8)}.tmp`;
   const remove = (): Promise<void> => rm(path, { force: true });
-  // Only the owner may read the file, because a snapshot contains the key that signs tokens.
+  // Only the owner may read the file, because a snapshot contains all values, and the hashes of passwords.
   await using file = await open(path, "ax", 0o600);
   try {
     for await (const chunk of chunks) await file.appendFile(chunk);

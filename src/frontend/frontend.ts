@@ -30,7 +30,7 @@ import { CallMetrics } from "../api/metrics/call-metrics.ts";
 import { httpService, type WebPageHandler } from "../api/http/http-service.ts";
 import { createUserAuthView } from "../auth/rights.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
-import { loadLatestUsers } from "../engine/storage/users-file.ts";
+import { loadLatestUsers, loadSigningKeys } from "../engine/storage/users-file.ts";
 import { BackupAgentProcess } from "./supervisor/agent-process.ts";
 import { Supervisor, type SupervisorTimings, type SupervisorOptions } from "./supervisor/supervisor.ts";
 import { CurrentCluster } from "../leader-proxy/current-cluster.ts";
@@ -247,7 +247,13 @@ async function startFrontendServices(
   // A request to start servers may arrive while none is running. Its permissions are therefore checked against the
   // users that the servers have saved on disk.
   const users = { auth: new AuthState() };
-  const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
+  let signingKeys: readonly string[] = [];
+  const loadUsers = async (): Promise<void> => {
+    const auth = await loadLatestUsers(fs, config.stateDirectory);
+    signingKeys = await loadSigningKeys(fs, config.stateDirectory, auth.tokenKey ?? "");
+    users.auth = auth;
+  };
+  const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs, { signingKeysOf: () => signingKeys });
   const authority = createUserAuthView(users, (token) =>
     tokens.userForToken(token, false, renewals.proofFor(token)),
   );
@@ -259,11 +265,11 @@ async function startFrontendServices(
     onRefused: throttledConnectionLogger(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
-    users.auth = await loadLatestUsers(fs, config.stateDirectory);
+    await loadUsers();
     guard.authorize(call);
   };
   const savedRightsOf = async (call: CallContext): Promise<CallerRights> => {
-    users.auth = await loadLatestUsers(fs, config.stateDirectory);
+    await loadUsers();
     return callerRights(call, guard, users.auth);
   };
   const rpcServer = new RpcServer({

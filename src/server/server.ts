@@ -219,6 +219,7 @@ export async function startServer(
   };
   recorder.start(engine.machine);
   engine.start();
+  services.tokenSecretExchange.start(stopping.signal);
   services.etcd.start();
   services.seriesRecorder.start();
   // Read the memory limit again with each measurement of the disk, because a container can be resized while it runs.

@@ -40,12 +40,15 @@ import { TimeSeriesRecorder } from "../api/series/series-recorder.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts";
 import { sourceClusterFieldAfterTakeover } from "../api/native/standby-service.ts";
+import { TokenSecrets } from "../auth/token-secrets.ts";
+import { TokenSecretExchange } from "./membership/token-secret-exchange.ts";
 import { tokenOf } from "../auth/identity.ts";
 
 export interface ApiComponents {
   readonly authGuard: AuthGuard;
   readonly users: LatestAuthStateTracker;
   readonly authorizer: Authorizer;
+  readonly tokenSecretExchange: TokenSecretExchange;
   readonly members: Members;
   readonly finishedCallPublisher: FinishedCallPublisher;
   /** The peer port's call queue. Long-running client calls from all ports are scheduled on it too. */
@@ -65,7 +68,7 @@ export interface ApiComponents {
 /** The components for authentication and authorization. */
 interface AuthComponents extends Pick<
   ApiComponents,
-  "authGuard" | "users" | "authorizer" | "requiresClusterSecret"
+  "authGuard" | "users" | "authorizer" | "tokenSecretExchange" | "requiresClusterSecret"
 > {
   readonly tokens: Tokens;
 }
@@ -75,7 +78,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   const { clock, nowEpochMs, randomInt, generateSecureRandomString } = system;
   const { node, machine } = engine;
   const access = buildAuthComponents(server, files, engine);
-  const { authGuard, users, authorizer, tokens, requiresClusterSecret } = access;
+  const { authGuard, users, authorizer, tokens, tokenSecretExchange, requiresClusterSecret } = access;
   const members = new Members(node, machine, addresses, options.publishedAttributes, files.identity, {
     urls: authenticator.dialer.urls,
     isTls: options.peerListenOptions.tls !== null,
@@ -155,6 +158,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     authGuard,
     users,
     authorizer,
+    tokenSecretExchange,
     members,
     finishedCallPublisher: finished,
     callQueue,
@@ -205,20 +209,29 @@ function createMetricSeriesRecorder(
 
 function buildAuthComponents(
   { options, log, authenticator, system }: MemberComponents,
-  { fs, identity, savedAuthState, storage }: MemberFiles,
-  { node, machine, addAppliedListener }: Engine,
+  { fs, identity, savedAuthState, savedTokenSecrets, storage }: MemberFiles,
+  engine: Engine,
 ): AuthComponents {
+  const { node, machine, addAppliedListener } = engine;
   const { config, stateDirectory } = options;
-  const users = new LatestAuthStateTracker(
+  const secrets = new TokenSecrets(savedTokenSecrets);
+  const users: LatestAuthStateTracker = new LatestAuthStateTracker(
     machine,
     savedAuthState,
     () => system.generateSecureRandomString(),
     (auth) =>
-      saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
+      saveUsers(
+        fs,
+        stateDirectory,
+        identity,
+        auth,
+        exchange.usesReplicatedKey ? null : secrets.of(auth.tokenKey),
+      ).catch((error: unknown) =>
         log.error("users and roles were not saved: after StartRaft they may be old", { error }),
       ),
   );
   addAppliedListener(() => users.saveIfChanged());
+  const exchange = new TokenSecretExchange(engine, system, users, secrets);
   const path = usersPath(stateDirectory, identity.serverId);
   const usersFile = repairableUsersFile(fs, path, () => users.rewriteUsersFile());
   storage.fileScrubber?.addFileRepairableFromMemory({
@@ -226,12 +239,10 @@ function buildAuthComponents(
     // While the users are unknown, memory has nothing to repair the file with.
     isDamaged: async () => !users.areUnknown && (await usersFile.isDamaged()),
   });
-  const tokens = new Tokens(
-    users,
-    system.nowEpochMs,
-    options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
-    options.tokens,
-  );
+  const tokens = new Tokens(users, system.nowEpochMs, options.tokens.lifetimeMs ?? config.tokenLifetimeMs, {
+    ...options.tokens,
+    signingKeysOf: (tokenKey) => exchange.signingKeysOf(tokenKey),
+  });
   authenticator.recordTokenUse = (call) => tokens.proofOfRenewal(tokenOf(call) ?? "");
   const authority = createUserAuthView(users, tokens.userForToken.bind(tokens));
 
@@ -246,8 +257,16 @@ function buildAuthComponents(
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const authorizer = new Authorizer(guard, node, machine, users);
+  authorizer.fetchMissingTokenSecrets = () => exchange.fetchIfMissing();
   if (!rules.mustPeersAuthenticate) warnOfUnauthenticatedPeers(log, authorizer, users);
-  return { authGuard: guard, users, tokens, authorizer, requiresClusterSecret: needsSecret };
+  return {
+    authGuard: guard,
+    users,
+    tokens,
+    authorizer,
+    tokenSecretExchange: exchange,
+    requiresClusterSecret: needsSecret,
+  };
 }
 
 /** Builds the dependencies of the handlers for RaftKV's own API (raft.proto). */

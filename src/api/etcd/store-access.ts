@@ -108,6 +108,11 @@ export class StoreAccess {
     return attempt.then((readiness) => {
       const { kind } = readiness;
       if (kind === "ready") {
+        const fetching = this.#authorizer.untilTokenCanBeChecked(call);
+        if (fetching !== null) {
+          if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
+          return fetching.then(() => this.runLinearizableRead(call, needs, read, deadlineMs));
+        }
         call.record.raftWaitEndedAtMs = this.#clock.nowMs();
         this.#authorizer.check(call, needs);
         return read();
@@ -125,7 +130,8 @@ export class StoreAccess {
 
   /** Resolves when a serializable (possibly stale) read may be served. Rejects if the caller lacks a permission. */
   async prepareSerializableRead(call: StoreCaller, needs: GetRequiredPermissions): Promise<void> {
-    if (this.#authorizer.isMemberCatchingUp) return this.prepareLinearizableRead(call, needs);
+    if (this.#authorizer.isMemberCatchingUp || this.#authorizer.untilTokenCanBeChecked(call) !== null)
+      return this.prepareLinearizableRead(call, needs);
     if (!this.#node.hasCaughtUpAfterRestart) await this.waitForRestartCatchUp(call);
     call.record.raftWaitEndedAtMs = this.#clock.nowMs();
     call.record.raftWaitBeganAtMs ||= call.record.raftWaitEndedAtMs;

@@ -61,6 +61,9 @@ export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
 /** The first version in which a cluster can be a standby (standby/). */
 export const MIN_VERSION_FOR_STANDBY = 4;
 
+/** The first version in which tokens are signed with secrets that no backup holds (auth/token-secrets.ts). */
+export const MIN_VERSION_FOR_TOKEN_SECRETS = 5;
+
 /** The highest cluster version that this program understands. */
 export const MAX_SUPPORTED_CLUSTER_VERSION = 5;
 

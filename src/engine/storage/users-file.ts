@@ -6,11 +6,13 @@
  *   - While no server runs, the frontend uses them to check who may start servers.
  *   - A restarted server uses them while it does not know which entries of its log are committed.
  *
+ * They also hold the secrets that sign tokens (auth/token-secrets.ts), which must reach no backup.
+ *
  * A file is one text record, with the sections of auth-sections.ts:
  *
- *   <crc> {"clusterId":"…","users":[["auth",[9,"<key>"]],["users",["root","<hash>",2]],…]}
+ *   <crc> {"clusterId":"…","users":[["auth",[9,"<key>"]],["users",["root","<hash>",2]],…],"tokenSecrets":["…"]}
  */
-import { RaftKvError } from "../../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import { authSectionItems, AuthLoader, type AuthSectionName } from "../kv/auth/auth-sections.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
 import type { FileRepairableFromMemory } from "./file-scrubber.ts";
@@ -26,12 +28,18 @@ type ClusterAndServerId = Pick<ServerIdentity, "clusterId" | "serverId">;
 interface UsersFileJson {
   readonly clusterId: string;
   readonly users: readonly (readonly [AuthSectionName, readonly unknown[]])[];
+  /** Null or absent if the replicated key signs tokens, as it does below cluster version 5. */
+  readonly tokenSecrets?: readonly string[] | null;
 }
 
 interface SavedUsers {
   readonly clusterId: string;
   readonly auth: AuthState;
+  readonly tokenSecrets: readonly string[] | null;
 }
+
+/** The secrets that sign tokens, by the `AuthState.tokenKey` to which they belong. */
+export type SavedTokenSecrets = ReadonlyMap<string, readonly string[]>;
 
 const USERS_FILE_PATTERN = /^users_(?:0|[1-9][0-9]{0,8})\.jsonl$/;
 
@@ -41,9 +49,10 @@ export async function saveUsers(
   stateDir: string,
   { clusterId, serverId }: ClusterAndServerId,
   auth: AuthState,
+  tokenSecrets: readonly string[] | null = [],
 ): Promise<void> {
   const users = authSectionItems(auth).map(([section, items]) => [section, items.flat()] as const);
-  const content: UsersFileJson = { clusterId, users };
+  const content: UsersFileJson = { clusterId, users, tokenSecrets };
   await replaceFile(fs, usersPath(stateDir, serverId), encodeTextRecord(JSON.stringify(content)));
 }
 
@@ -72,12 +81,51 @@ export async function loadLatestUsers(
   clusterId: string | null = null,
 ): Promise<AuthState> {
   let latest = new AuthState();
-  for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-    const saved = USERS_FILE_PATTERN.test(name) ? await readUsersFile(fs, `${stateDir}/${name}`) : null;
+  for (const path of await usersPathsIn(fs, stateDir)) {
+    const saved = await readUsersFile(fs, path);
     if (saved === null || (clusterId !== null && saved.clusterId !== clusterId)) continue;
     if (saved.auth.revision > latest.revision) latest = saved.auth;
   }
   return latest;
+}
+
+/**
+ * Returns the secrets in all readable users files of the directory. Those of other clusters count too, because tokens
+ * outlast StartRaft.
+ */
+export async function loadTokenSecrets(fs: FileSystem, stateDir: string): Promise<SavedTokenSecrets> {
+  return secretsIn(await readIntactUsersFiles(fs, stateDir));
+}
+
+/** Returns the keys with which the servers in the directory sign tokens, for a process that cannot ask them. */
+export async function loadSigningKeys(
+  fs: FileSystem,
+  stateDir: string,
+  tokenKey: string,
+): Promise<readonly string[]> {
+  const files = (await readIntactUsersFiles(fs, stateDir)).filter(({ auth }) => auth.tokenKey === tokenKey);
+  const usesReplicatedKey = files.some(({ tokenSecrets }) => tokenSecrets === null);
+  return secretsIn(files).get(tokenKey) ?? (usesReplicatedKey ? [tokenKey] : []);
+}
+
+function secretsIn(files: readonly SavedUsers[]): SavedTokenSecrets {
+  const secrets = new Map<string, readonly string[]>();
+  for (const { auth, tokenSecrets } of files) {
+    if (auth.tokenKey === null || !tokenSecrets?.length) continue;
+    secrets.set(auth.tokenKey, [...new Set([...(secrets.get(auth.tokenKey) ?? []), ...tokenSecrets])]);
+  }
+  return secrets;
+}
+
+async function readIntactUsersFiles(fs: FileSystem, stateDir: string): Promise<readonly SavedUsers[]> {
+  const paths = await usersPathsIn(fs, stateDir);
+  const files = await Promise.all(paths.map((path) => readUsersFile(fs, path).catch(nullIfRaftKvError)));
+  return files.filter((file) => file !== null);
+}
+
+async function usersPathsIn(fs: FileSystem, stateDir: string): Promise<readonly string[]> {
+  const names = (await fs.listDirectory(stateDir)) ?? [];
+  return names.filter((name) => USERS_FILE_PATTERN.test(name)).map((name) => `${stateDir}/${name}`);
 }
 
 /** Lets the scrubber check and repair a users file. `save` rewrites the file, and must not reject. */
@@ -109,8 +157,8 @@ function decode(bytes: Buffer): SavedUsers | null {
   const json = decodeTextRecord(bytes, 0, bytes.length - 1);
   if (json === null) return null;
   // The checksum matches, so RaftKV wrote the record, and its shape needs no validation.
-  const { clusterId, users } = JSON.parse(json) as UsersFileJson;
+  const { clusterId, users, tokenSecrets = null } = JSON.parse(json) as UsersFileJson;
   const loader = new AuthLoader();
   for (const [section, values] of users) loader.add(section, values);
-  return { clusterId, auth: loader.finish() ?? new AuthState() };
+  return { clusterId, auth: loader.finish() ?? new AuthState(), tokenSecrets };
 }

@@ -161,6 +161,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
         etcdError("authentication failed, invalid user ID or password"),
       );
     }
+    await context.authorizer.fetchMissingTokenSecrets();
     const token = context.tokens.issue(user, passwordRevision);
     return headerEncoder.encodeResponse(machine.revision, "AuthenticateResponse", { token });
   };

@@ -24,7 +24,7 @@ import { ArchiveKeyring } from "../../../backup/objects/encryption.ts";
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 
 const UNENCRYPTED_WARNING =
-  "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
+  "the archive is not encrypted, and holds secrets: every value, and the hashes of passwords. Encrypt it with --archive-key";
 
 const agentTlsReader: ValueReader<AgentTls> = {
   expected: "JSON",

@@ -8,7 +8,7 @@ import type { KeyRange } from "../key-range.ts";
 import { ACCESS_TYPES, type Access } from "./permission.ts";
 
 export type AuthChange =
-  /** Enables authentication. `tokenKey` is random text, chosen by the leader, that signs tokens. */
+  /** Enables authentication. `tokenKey` is random text, chosen by the proposer (see `AuthState.tokenKey`). */
   | { readonly kind: "enable"; readonly tokenKey: string }
   | { readonly kind: "disable" }
   /** A user whose `passwordHash` is null can log in only with a certificate. */

@@ -30,7 +30,10 @@ export type AuthRefusal =
 interface AuthContent {
   /** The auth revision. It starts at 1 and grows with each change. */
   readonly revision: number;
-  /** The key that signs the users' tokens, or null while authentication is disabled. */
+  /**
+   * Null while authentication is disabled. A new value ends all tokens. Below cluster version 5, it signs them. From then
+   * on it only selects the secrets that do (auth/token-secrets.ts), because backups contain it.
+   */
   readonly tokenKey: string | null;
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;

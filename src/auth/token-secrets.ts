@@ -1,0 +1,33 @@
+/**
+ * The secrets that sign tokens (rule B14). Backups are copies of the replicated state and of the log, so the secrets are
+ * in neither. Members get them from the leader (server/membership/token-secret-exchange.ts), and keep them in their
+ * users files.
+ *
+ * Secrets belong to one value of the replicated `AuthState.tokenKey`. That value changes when authentication is enabled
+ * and when a cluster is restored or forced, which ends all tokens.
+ */
+import type { SavedTokenSecrets } from "../engine/storage/users-file.ts";
+
+export class TokenSecrets {
+  #secretsByTokenKey: SavedTokenSecrets;
+
+  constructor(saved: SavedTokenSecrets = new Map()) {
+    this.#secretsByTokenKey = saved;
+  }
+
+  /**
+   * Returns the secrets that verify tokens. The first signs new ones. There are several only if a leader had to draw
+   * one before it learned of an earlier one.
+   */
+  of(tokenKey: string | null): readonly string[] {
+    return this.#secretsByTokenKey.get(tokenKey ?? "") ?? [];
+  }
+
+  /** Replaces all secrets, and returns whether they have changed. Duplicates are dropped. */
+  replace(tokenKey: string, secrets: readonly string[]): boolean {
+    const distinct = [...new Set(secrets)];
+    if (distinct.join() === this.of(tokenKey).join()) return false;
+    this.#secretsByTokenKey = new Map([[tokenKey, distinct]]);
+    return true;
+  }
+}

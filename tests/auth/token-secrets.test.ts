@@ -1,0 +1,132 @@
+/** No backup holds the key that signs tokens, and yet all members accept each token (B14). */
+import { expect, test } from "bun:test";
+import { createHmac } from "node:crypto";
+import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
+import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
+import { loadLatestUsers, loadSigningKeys, saveUsers } from "../../src/engine/storage/users-file.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
+import { longTest } from "../long-test.ts";
+
+const ROOT = { name: "root", password: "password" };
+const LOGIN = "--user=root:password";
+const fs = new OsFileSystem();
+
+async function enableAuthentication(cluster: Deployment): Promise<void> {
+  await cluster.call(0, "auth/user/add", ROOT);
+  await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
+  await cluster.call(0, "auth/enable");
+}
+
+async function logIn(cluster: Deployment, n: number): Promise<string> {
+  return ((await cluster.call(n, "auth/authenticate", ROOT)) as { readonly token?: string }).token ?? "";
+}
+
+function signedWith(key: string, token: string): string {
+  const [claim = ""] = token.split(".");
+  return `${claim}.${createHmac("sha256", key).update(claim).digest("base64url")}`;
+}
+
+/** Resolves to "accepted", or to the error of a read. */
+async function use(cluster: Deployment, n: number, token: string): Promise<string> {
+  const request = { method: "POST", headers: { authorization: token }, body: '{"key":"aw=="}' };
+  const response = await fetch(`${cluster.clientUrl(n)}/v3/kv/range`, request);
+  return response.ok ? "accepted" : response.text();
+}
+
+/** Resolves to the key in the replicated state, with which release 0.7 signs tokens. */
+async function replicatedKeyOf(cluster: Deployment): Promise<string> {
+  return (await loadLatestUsers(fs, cluster.dataDirectory(0))).tokenKey ?? "";
+}
+
+longTest(
+  "B14: no snapshot and no archive holds the key that signs tokens, also after a restore",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    const at = (name: string): string => join(cluster.directory, name);
+    const address = ["--address", cluster.clientAddress(0), LOGIN];
+    const archived = (kind: string): readonly Buffer[] =>
+      readdirSync(at("archive"), { recursive: true, encoding: "utf8" })
+        .filter((path) => new RegExp(`/${kind}/.*\\.v\\d$`).test(path))
+        .map((path) => Bun.zstdDecompressSync(readFileSync(at(`archive/${path}`))));
+    await cluster.start(0);
+    await cluster.call(0, "kv/put", { key: "aw==" });
+    await cluster.call(0, "auth/user/add", ROOT);
+    await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
+    cluster.spawn("agent", [EXECUTABLE, "backup", "run", "archive", "--secret=m0.etcd/secret", ...address]);
+    await waitFor("the archive has a base", () => archived("base").length > 0);
+    await cluster.call(0, "auth/enable");
+    const token = await logIn(cluster, 0);
+    const replicatedKey = await replicatedKeyOf(cluster);
+    await cluster.run("put", "k", "v", ...address);
+    await waitFor("the archive has AuthEnable", () =>
+      archived("log").some((log) => log.includes(replicatedKey)),
+    );
+    await cluster.process("agent").stop("SIGKILL");
+    expect((await cluster.run("snapshot", "save", "own.backup", ...address)).code).toBe(0);
+    const request = { method: "POST", headers: { authorization: token }, body: "{}" };
+    const stream = await (await fetch(`${cluster.clientUrl(0)}/v3/maintenance/snapshot`, request)).text();
+    const blobs = Array.from(stream.matchAll(/"blob":"([^"]*)"/g), ([, blob = ""]) =>
+      Buffer.from(blob, "base64"),
+    );
+    const snapshots = [readFileSync(at("own.backup")), Buffer.concat(blobs)];
+    expect(snapshots.map((bytes) => bytes.includes(replicatedKey))).toEqual([true, true]);
+
+    const [key = ""] = await loadSigningKeys(fs, cluster.dataDirectory(0), replicatedKey);
+    expect(signedWith(key, token)).toBe(token);
+    for (const bytes of [...snapshots, ...archived("base"), ...archived("log")])
+      expect(bytes.includes(key)).toBe(false);
+    expect(await use(cluster, 0, signedWith(replicatedKey, token))).toContain("invalid auth token");
+
+    await cluster.stop([0]);
+    rmSync(cluster.dataDirectory(0), { recursive: true });
+    await cluster.start(0, { flags: ["--restore=own.backup"] });
+    const later = await logIn(cluster, 0);
+    expect(await use(cluster, 0, later)).toBe("accepted");
+    for (const known of [key, replicatedKey, await replicatedKeyOf(cluster)])
+      expect(await use(cluster, 0, signedWith(known, later))).toContain("invalid auth token");
+  },
+);
+
+longTest(
+  "B14: a token is valid at all members, after all have crashed, and at one that lost its disk",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    const peers = [0, 1, 2];
+    const useEverywhere = (token: string) => Promise.all(peers.map((n) => use(cluster, n, token)));
+    const accepted = peers.map(() => "accepted");
+    await cluster.bootstrap(peers);
+    await enableAuthentication(cluster);
+    const token = await logIn(cluster, 1);
+    expect(await useEverywhere(token)).toEqual(accepted);
+    await cluster.kill(peers);
+    await cluster.bootstrap(peers);
+    expect(await useEverywhere(token)).toEqual(accepted);
+    await cluster.kill([2]);
+    rmSync(cluster.dataDirectory(2), { recursive: true });
+    await cluster.start(2, { peers, flags: ["--auto-rejoin"] });
+    expect(await useEverywhere(token)).toEqual(accepted);
+  },
+);
+
+test("a frontend takes the replicated key only from servers that still sign with it", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const root = { passwordHash: null, passwordRevision: 2, roles: ["root"] };
+  const auth = new AuthState({
+    revision: 3,
+    tokenKey: "k",
+    users: new Map([["root", root]]),
+    roles: new Map(),
+  });
+  const keysAfterSaving = async (serverId: number, secrets?: readonly string[] | null) => {
+    await saveUsers(fs, cluster.directory, { clusterId: "c", serverId }, auth, secrets);
+    return loadSigningKeys(fs, cluster.directory, "k");
+  };
+  expect(await keysAfterSaving(0)).toEqual([]);
+  expect(await keysAfterSaving(0, null)).toEqual(["k"]);
+  expect(await keysAfterSaving(1, ["secret"])).toEqual(["secret"]);
+  expect(await loadSigningKeys(fs, cluster.directory, "another")).toEqual([]);
+});
