@@ -370,6 +370,7 @@ export interface PeerCheck {
   readonly users: string;
   readonly authEnabled: boolean;
   readonly formerClusters: readonly string[];
+  readonly sharesProof?: boolean;
 }
 
 export interface AddMemberArgs {

@@ -116,7 +116,8 @@ export type SecretProverAndVerifier = Pick<ClusterSecret, "proofFor" | "verifyPr
 };
 
 interface ConfiguredSecret {
-  readonly text: string;
+  /** Null if the secret is in the file. */
+  readonly text: string | null;
   /** This member's advertised addresses, as "host:port". */
   readonly advertisedAddresses: readonly string[];
 }
@@ -142,9 +143,9 @@ export class ClusterSecret {
     this.#path = path;
   }
 
-  /** Whether the operator configured the secret. A generated secret works only between processes on the same machine. */
+  /** Whether the operator gave the secret itself. A file that the operator names may hold a generated one. */
   get isGiven(): boolean {
-    return this.#configuredSecret !== null;
+    return typeof this.#configuredSecret?.text === "string";
   }
 
   /**
@@ -157,7 +158,7 @@ export class ClusterSecret {
       return this.#cachedProofOfSecret.proof;
     const { host, port } = splitAddress(localhostToIpv4(address));
     const key = this.#readSecret();
-    const isValidForHost = this.isGiven || isLoopback(host) || isSocketPath(host);
+    const isValidForHost = this.#configuredSecret !== null || isLoopback(host) || isSocketPath(host);
     const proof = key !== null && isValidForHost ? computeHmacProof(key, host, port, timeMs) : null;
     this.#cachedProofOfSecret = { address, timeMs, proof };
     return proof;

@@ -1,3 +1,4 @@
+import type { X509Certificate } from "node:crypto";
 import { requireDefined } from "../base/assert.ts";
 import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -162,12 +163,15 @@ export class AuthGuard {
 
 /**
  * Returns a guard for a client port. On that port, no certificate grants peer privileges. Peers are recognised by the
- * extended key usage serverAuth, but many client certificates have it too.
+ * extended key usage serverAuth, but many client certificates have it too. Only the holder of `exception` keeps them.
  */
-export function withoutPeerPrivileges(guard: AuthGuard): Pick<AuthGuard, "authorizeUnlessDeferred"> {
+export function withoutPeerPrivileges(
+  guard: AuthGuard,
+  exception: () => X509Certificate | null = () => null,
+): Pick<AuthGuard, "authorizeUnlessDeferred"> {
   return {
     authorizeUnlessDeferred(call, path) {
-      guard.authenticator.treatAsClient(call.connection);
+      guard.authenticator.treatAsClient(call.connection, exception);
       guard.authorizeUnlessDeferred(call, path);
     },
   };

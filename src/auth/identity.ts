@@ -75,6 +75,11 @@ export function isUntrustedClient(call: CallWithCallerInfo): boolean {
   return call.header(ACT_AS_HEADER) === UNTRUSTED_CLIENT_HEADER_VALUE;
 }
 
+/** Returns whether a call has the metadata that only cluster processes send. That proves nothing. */
+export function claimsToBeClusterProcess(call: CallWithCallerInfo): boolean {
+  return call.header(ACT_AS_HEADER) !== null || call.header(CLIENT_ADDRESS_HEADER) !== null;
+}
+
 /** The extended key usage of certificates for servers. */
 const SERVER_AUTH_EKU_OID = "1.3.6.1.5.5.7.3.1";
 
@@ -85,7 +90,7 @@ interface ConnectionAuthInfo {
   /** Whether the caller's certificate would identify a peer, but counts only as a user's because this is a client port. */
   hasPeerCertOnClientPort?: boolean;
   /** The common name of the client certificate, or null if there is none. */
-  readonly user: ByteString | null;
+  user: ByteString | null;
   /** Caches the last valid proof of the cluster secret, because checking one takes 8 µs. */
   verifiedClusterSecretProof: string | null;
   /** The client's IP address. */
@@ -180,6 +185,16 @@ export class Authenticator {
   /** Returns whether the call proves that it comes from a process of the cluster. */
   isFromServer(call: CallWithCallerInfo): boolean {
     return this.#claimedIdentity(call)?.kind === "server";
+  }
+
+  /** Returns whether the connection comes from a process of the cluster, even if the call is made for a client. */
+  isFromClusterProcess(call: CallWithCallerInfo): boolean {
+    return this.#isTrustedProxy(call, this.#connectionCredentials(call.connection));
+  }
+
+  /** Returns whether a process of the cluster makes the call for a client that is not such a process. */
+  isRelayedForClient(call: CallWithCallerInfo): boolean {
+    return claimsToBeClusterProcess(call) && !this.isFromServer(call);
   }
 
   /** Returns the credentials with which to forward a client's call. An unauthenticated client is forwarded as anonymous. */
@@ -296,11 +311,17 @@ export class Authenticator {
     return true;
   }
 
-  /** Treats the connection's certificate as a user certificate, even if it is also valid for servers. */
-  treatAsClient(connection: ByteStream): void {
+  /** Treats the connection's certificate as a user certificate, even if it is also valid for servers, unless it is `exception`. */
+  treatAsClient(connection: ByteStream, exception: () => X509Certificate | null = () => null): void {
     const client = this.#connectionCredentials(connection);
-    client.hasPeerCertOnClientPort ??= client.isFromServer;
-    client.isFromServer = false;
+    if (client.hasPeerCertOnClientPort !== undefined) return;
+    client.hasPeerCertOnClientPort = client.isFromServer;
+    client.isFromServer &&= connection.certificate?.fingerprint256 === exception()?.fingerprint256;
+  }
+
+  /** Keeps the connection's certificate from logging in a user. A member's certificate keeps its rights. */
+  ignoreUserCertificate(connection: ByteStream): void {
+    this.#connectionCredentials(connection).user = null;
   }
 
   /** Treats the connection as coming from a cluster process, whatever its certificate. */

@@ -280,7 +280,8 @@ async function startFrontendServices(
     memoryBudget: processMemoryBudget.get(),
     onClientRefused: throttledConnectionLogger(log, "connection refused"),
     onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
-    guard: config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca ? guard : withoutPeerPrivileges(guard),
+    // Commands on the frontend's machine use the certificate with which it calls the members, and are a server like it.
+    guard: withoutPeerPrivileges(guard, () => authenticator.dialer.tls?.credentials.certificate ?? null),
   });
   const service = frontEndService({
     handleTimelineRpc: journalService(current, null).Timeline,

@@ -96,7 +96,7 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   readonly bcryptCost: number;
   /** If set, a new cluster creates the user "root" with this password, and enables authentication (membership/root-user.ts). */
   readonly rootPassword: ByteString | null;
-  /** --require-auth: the client ports refuse calls whenever authentication is disabled. */
+  /** --require-auth: clients are refused whenever authentication is disabled. */
   readonly refusesClientsWhileAuthDisabled: boolean;
   /** Whether a new cluster refuses clients until it is a standby. */
   readonly waitsToBecomeStandby: boolean;
@@ -177,14 +177,9 @@ export interface PeerListenOptions {
   readonly additionalPorts?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
 }
 
-/** A port for clients or metrics. It does not serve peer RPCs. */
+/** A port for clients or metrics. It does not serve peer RPCs, and each certificate names a user there. */
 export interface ClientPort extends Pick<PeerListenOptions, "hosts" | "port"> {
   readonly tls: ServerTls | null;
   /** What the port serves. "http" includes the JSON API, and "metrics" includes the health checks. */
   readonly serves: "all" | "grpc" | "http" | "metrics";
-  /**
-   * Whether a client with a member's certificate has all rights at this port. Otherwise that certificate identifies an
-   * ordinary user.
-   */
-  readonly grantsPeerRightsToMemberCerts: boolean;
 }

@@ -1,14 +1,18 @@
-/** The access control of a member's ports. It is the same whether the member serves, is being created, or waits for a rebuild. */
+/**
+ * The access control of a member's ports, whether it serves, is being created, or waits for a rebuild. A serving member
+ * adds peer-port-guard.ts.
+ */
 import {
   withoutPeerPrivileges,
   guardAllowingOnlyJsonGateway,
   type AuthGuard,
   type AuthGuardOptions,
 } from "../auth/guard.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import { requiresClientCertificates, acceptsOnlyTls, type PortTlsSettings } from "../net/tls.ts";
 
 export interface PortPolicy {
-  /** Whether other machines can connect without TLS, in which case remote peers cannot be authenticated. */
+  /** Whether other machines can connect without TLS, in which case only a given secret authenticates remote peers. */
   readonly allowsRemotePlaintext: boolean;
   /**
    * Whether any client may manage the cluster while authentication is disabled. If false, a cluster with TLS allows
@@ -21,17 +25,19 @@ export interface PortPolicy {
 export function portAccessRules(
   ports: PortTlsSettings,
   { allowsRemotePlaintext, allowsAnonymousAdmin }: PortPolicy,
+  { secretProverAndVerifier: secret }: Authenticator,
 ): Required<Pick<AuthGuardOptions, "isEncrypted" | "mustPeersAuthenticate">> {
   return {
     isEncrypted: !allowsAnonymousAdmin && acceptsOnlyTls(ports),
-    mustPeersAuthenticate: requiresClientCertificates(ports) || !allowsRemotePlaintext,
+    mustPeersAuthenticate:
+      requiresClientCertificates(ports) || !allowsRemotePlaintext || secret.isGiven === true,
   };
 }
 
 export function clientPortGuard(
   guard: AuthGuard,
-  port: { readonly serves: string; readonly grantsPeerRightsToMemberCerts: boolean },
+  port: { readonly serves: string },
 ): Pick<AuthGuard, "authorizeUnlessDeferred"> {
-  const checks = port.grantsPeerRightsToMemberCerts ? guard : withoutPeerPrivileges(guard);
+  const checks = withoutPeerPrivileges(guard);
   return port.serves === "http" ? guardAllowingOnlyJsonGateway(checks) : checks;
 }

@@ -9,6 +9,7 @@ import type { MemberFiles } from "./files.ts";
 import type { ApiComponents } from "./services.ts";
 import type { MemberComponents, ClientPort } from "./options.ts";
 import type { ListeningPort, ListeningPorts } from "./open-ports.ts";
+import { peerPortGuard } from "./peer-port-guard.ts";
 import { clientPortGuard } from "./port-guard.ts";
 import { RPC } from "../net/methods.ts";
 import { assert } from "../base/assert.ts";
@@ -81,13 +82,15 @@ export class MemberRpcServers {
       ]);
       return server;
     };
-    this.peerServer = add({ ...peerListenOptions, serves: "all", guard: authGuard }, "peer", 0);
+    const addPeerPort = (at: Pick<ClientPort, "hosts" | "port" | "tls">, position: number): RpcServer =>
+      add({ ...at, serves: "all", guard: peerPortGuard(process, services, at.tls) }, "peer", position);
+    this.peerServer = addPeerPort(peerListenOptions, 0);
     assert(
       this.peerServer.pathsWithoutHandler().length === 0,
       `no handler serves ${this.peerServer.pathsWithoutHandler().join(", ")}`,
     );
     for (const [position, at] of (peerListenOptions.additionalPorts ?? []).entries())
-      add({ ...at, serves: "all", guard: authGuard }, "peer", 1 + position);
+      addPeerPort(at, 1 + position);
     for (const [position, at] of clientPorts.entries())
       add({ ...at, guard: clientPortGuard(authGuard, at) }, "client", position);
   }

@@ -320,9 +320,11 @@ export function createMemberComponents(
   });
   const log = journalledLogger(plainLog, journal);
   const secretPath = resolve(options.clusterSecretPath ?? clusterSecretPath(stateDirectory));
+  const { intent } = options;
+  const isSecretNamed = options.clusterSecretPath !== null && intent.kind === "manual";
   const authenticator = new Authenticator(
     { ...options, clusterSecretPath: secretPath },
-    system.secretFileOperations.open(secretPath),
+    system.secretFileOperations.open(secretPath, isSecretNamed ? intent.ownAddresses : undefined),
   );
   const ended = Promise.withResolvers<void>();
   return {

@@ -42,7 +42,8 @@ import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts
 import { sourceClusterFieldAfterTakeover } from "../api/native/standby-service.ts";
 import { TokenSecrets } from "../auth/token-secrets.ts";
 import { TokenSecretExchange } from "./membership/token-secret-exchange.ts";
-import { tokenOf } from "../auth/identity.ts";
+import { UnprovenMembers } from "./membership/unproven-members.ts";
+import { isPeerCertificate, tokenOf, type CallWithCallerInfo } from "../auth/identity.ts";
 
 export interface ApiComponents {
   readonly authGuard: AuthGuard;
@@ -50,6 +51,7 @@ export interface ApiComponents {
   readonly authorizer: Authorizer;
   readonly tokenSecretExchange: TokenSecretExchange;
   readonly members: Members;
+  readonly unprovenMembers: UnprovenMembers;
   readonly finishedCallPublisher: FinishedCallPublisher;
   /** The peer port's call queue. Long-running client calls from all ports are scheduled on it too. */
   readonly callQueue: FairScheduler;
@@ -101,7 +103,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
         authenticator,
         configuration,
         addresses,
-        requiresClusterSecret && options.clusterSecretPath === null,
+        !options.allowsRemotePlaintext && options.clusterSecretPath === null,
       );
   };
   const etcd = new EtcdServices({
@@ -139,7 +141,9 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     loadAccounting: accounting,
     timeSeriesRecorder: series,
     callerNeedsPeerUrls: (call) =>
-      options.intent.kind === "automatic" && call.connection.localPort === options.peerListenOptions.port,
+      call.connection.localPort === options.peerListenOptions.port &&
+      (options.intent.kind === "automatic" ||
+        (Boolean(call.connection.certificate) && authenticator.isFromServer(call))),
   });
   const rates = startRateLimiting(
     server,
@@ -148,7 +152,9 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     authorizer,
     etcd.limitViolationTracker,
   );
+  const unprovenMembers = new UnprovenMembers(server, node);
   const stop = (): void => {
+    unprovenMembers.stop();
     rates.stop();
     etcd.stop();
     accounting?.stop();
@@ -160,6 +166,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     authorizer,
     tokenSecretExchange,
     members,
+    unprovenMembers,
     finishedCallPublisher: finished,
     callQueue,
     keyValueHandlers: keyValueService(context),
@@ -246,9 +253,8 @@ function buildAuthComponents(
   authenticator.recordTokenUse = (call) => tokens.proofOfRenewal(tokenOf(call) ?? "");
   const authority = createUserAuthView(users, tokens.userForToken.bind(tokens));
 
-  const needsSecret =
-    !requiresClientCertificates(options.peerListenOptions) && !options.allowsRemotePlaintext;
-  const rules = portAccessRules(options.peerListenOptions, options);
+  const rules = portAccessRules(options.peerListenOptions, options, authenticator);
+  const needsSecret = rules.mustPeersAuthenticate && !requiresClientCertificates(options.peerListenOptions);
   const guard = new AuthGuard({
     ...rules,
     authenticator,
@@ -332,8 +338,20 @@ function nativeApiContext(
       users: authenticator.isFromServer(call) ? encodeAuthState(users.newestLocalAuthState) : "",
       authEnabled: isAuthEnabledAsFarAsKnown(users),
       formerClusters: identity.formerClusters ?? [],
+      sharesProof: sharesProofWithCaller(server, call),
     }),
   };
+}
+
+/** Returns whether this member recognises the caller as a member, and the caller would recognise this one. */
+function sharesProofWithCaller(
+  { options, authenticator }: MemberComponents,
+  call: CallWithCallerInfo,
+): boolean {
+  const { certificate } = call.connection;
+  if (!authenticator.isFromServer(call)) return false;
+  if (!certificate) return options.peerAddressOverrides.length === 0;
+  return options.ownCertificate === null || isPeerCertificate(options.ownCertificate, certificate);
 }
 
 /** Throws RaftKvError while the users are unknown, because a peer would believe either answer. */
@@ -354,7 +372,7 @@ function warnOfUnauthenticatedPeers(
   const warn = (): void => {
     if (!users.auth.isEnabled) return;
     log.warn(
-      "insecure: any program that reaches the port of this server can pose as a server: use certificates between the servers",
+      "insecure: unless all servers have the same secret, any program that reaches this port can pose as a server: use certificates between the servers",
     );
     forget();
   };

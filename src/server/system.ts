@@ -62,7 +62,8 @@ export interface OperatingSystem {
   readonly memoryLimitBytes: () => number;
   /** Access to the file that holds the cluster secret (auth/cluster-secret.ts). */
   readonly secretFileOperations: {
-    readonly open: (path: string) => SecretProverAndVerifier;
+    /** With the member's advertised addresses, the secret also works between machines. */
+    readonly open: (path: string, advertisedAddresses?: readonly string[]) => SecretProverAndVerifier;
     readonly create: (path: string) => void;
     readonly copy: (source: string, path: string) => void;
   };
@@ -109,7 +110,8 @@ export const REAL_OPERATING_SYSTEM: OperatingSystem = {
     return cachedMemoryLimit.bytes;
   },
   secretFileOperations: {
-    open: (path) => new ClusterSecret(path),
+    open: (path, advertisedAddresses) =>
+      new ClusterSecret(path, advertisedAddresses && { text: null, advertisedAddresses }),
     create: createClusterSecret,
     copy: copyClusterSecret,
   },

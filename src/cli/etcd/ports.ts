@@ -44,9 +44,6 @@ interface PeerTls {
 export async function buildPeerPortOptions(flags: EtcdFlags, directory: string): Promise<PeerOptions> {
   const urls = flags["listen-peer-urls"];
   checkUnauthenticatedExposure(flags, "peer-", urls);
-  if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
-    log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
-  }
   // With several peer ports, one is the main port, and the rest go into `further`. Choose the advertised port as the
   // main one, because peers already call it while this member is bootstrapping or joining.
   const [advertised = urls[0]] = flags["initial-advertise-peer-urls"] ?? [];
@@ -157,7 +154,6 @@ export async function buildClientPorts(flags: EtcdFlags, directory: string): Pro
       port: same[0]?.port ?? 0,
       tls: tls !== null && same.some(hasTls) ? { ...tls, allowsPlain: !same.every(hasTls) } : null,
       serves,
-      grantsPeerRightsToMemberCerts: false,
     }));
   return [
     ...portsOf(clients, http.length === 0 ? "all" : "grpc"),

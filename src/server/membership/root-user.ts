@@ -20,7 +20,8 @@ const PASSWORD_IGNORED_MESSAGE =
   'the password of root has no effect on a cluster with data, so clients need no login: see "raftkv auth enable --help"';
 const AUTH_REQUIRED_MESSAGE =
   "with --require-auth, clients are refused while authentication is disabled. For a cluster with data, " +
-  'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
+  'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, ' +
+  "with a member's certificate or --secret, as commands in a pod of the chart do";
 
 /**
  * Implements --require-auth: refuses clients whenever authentication is disabled. Call this before the ports open.

@@ -77,7 +77,9 @@ longTest("B11: with --require-auth, data is served only while clients must log i
   await expect(cluster.call(0, "kv/range", KEY)).rejects.toThrow("no leader");
   await Bun.write(`${cluster.directory}/password`, PASSWORD);
   for (const command of ["user add root --new-password-file=password", "user grant root root", "auth enable"])
-    expect(await cluster.run(...command.split(" "), "--address", cluster.peerUrl(0))).toMatchObject({
+    expect(
+      await cluster.run(...command.split(" "), "--secret=m0.etcd/secret", "--address", cluster.peerUrl(0)),
+    ).toMatchObject({
       code: 0,
     });
   await expect(cluster.call(0, "kv/range", KEY)).rejects.toThrow("user name is empty");

@@ -323,17 +323,8 @@ function clientPortOptions(
   const isEverywhere = listen.host === "0.0.0.0" || listen.host === "::";
   const host = (isEverywhere ? parseHostAndPort(peerAddress)?.host : null) ?? listen.host;
   const address = advertised ?? formatAddress({ host, port: listen.port });
-  const grantsPeerRightsToMemberCerts = config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca;
   return {
-    clientPorts: [
-      {
-        hosts,
-        port: listen.port,
-        tls,
-        serves: "all",
-        grantsPeerRightsToMemberCerts,
-      },
-    ],
+    clientPorts: [{ hosts, port: listen.port, tls, serves: "all" }],
     publishedAttributes: { clientUrls: [`${tls === null ? "http" : "https"}://${address}`] },
   };
 }

@@ -97,6 +97,11 @@ export class TlsCredentials implements CertificateChainPolicy {
     return this.#trustedCaCertificates;
   }
 
+  /** This process's certificate, or null if it has none. */
+  get certificate(): X509Certificate | null {
+    return certificatesIn(this.#pemTexts[1])[0] ?? null;
+  }
+
   get intermediates(): CertificateList {
     this.#intermediates ??= certificatesIn(this.#pemTexts[1]).slice(1);
     return this.#intermediates;

@@ -255,8 +255,8 @@ class ServerConvertingFromEtcd {
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
-        // If the cluster requires neither logins nor client certificates, any caller may fetch the user list. That exposes
-        // nothing new, because the same caller could later download a whole snapshot from this port.
+        // If the cluster requires neither logins nor client certificates, any caller may fetch the user list, because the
+        // members may have no way to prove who they are.
         const mayKnow =
           this.#setupContext.authenticator.isFromServer(call) ||
           !(auth.isEnabled || requiresClientCertificates(this.#setupContext));

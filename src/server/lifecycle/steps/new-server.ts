@@ -127,7 +127,11 @@ export async function serveRpcsDuringStartup(
     ...methodPathsWhere(({ service }) => service !== "FrontEnd" && service !== "KeyValueStore"),
   ];
   const guard = new AuthGuard({
-    ...portAccessRules(newServer, options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false }),
+    ...portAccessRules(
+      newServer,
+      options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false },
+      authenticator,
+    ),
     authenticator,
     getAuthState: () => newServer.userAuthView ?? AUTH_DISABLED_VIEW,
     // This member does not know the users, and would deny even root. The member at which the client retries decides.
@@ -136,14 +140,14 @@ export async function serveRpcsDuringStartup(
     ),
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
-  const newRpcServer = (open: ListeningPort, at: ClientPort): RpcServer => {
+  const newRpcServer = (open: ListeningPort, at: ClientPort, isPeerPort: boolean): RpcServer => {
     const server: RpcServer = open.newServer({
       tls: at.tls,
       ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),
       http: startupHttpHandler(newServer, at, () => server),
       onClientRefused: throttledConnectionLogger(log, "connection refused"),
       onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
-      guard: clientPortGuard(guard, at),
+      guard: isPeerPort ? guard : clientPortGuard(guard, at),
     });
     if (at.serves !== "metrics") {
       server.addMethods(retriedPaths.map((path) => [path, throwNoLeaderError]));
@@ -156,13 +160,7 @@ export async function serveRpcsDuringStartup(
   };
   for (const [position, { hosts, port, tls }] of [newServer, ...additionalPorts].entries()) {
     const open = ports.getOrCreatePort("peer", position);
-    const server = newRpcServer(open, {
-      hosts,
-      port,
-      tls,
-      serves: "all",
-      grantsPeerRightsToMemberCerts: true,
-    });
+    const server = newRpcServer(open, { hosts, port, tls, serves: "all" }, true);
     server.addService("KeyValueStore", {
       ...refusals("KeyValueStore"),
       Claim: async () => ({}),
@@ -174,7 +172,7 @@ export async function serveRpcsDuringStartup(
   }
   for (const [position, at] of (options?.clientPorts ?? []).entries()) {
     const open = ports.getOrCreatePort("client", position);
-    await open.serve(newRpcServer(open, at), at, "waiting");
+    await open.serve(newRpcServer(open, at, false), at, "waiting");
   }
 }
 

@@ -28,7 +28,6 @@ longTest(
         port: each,
         tls: null,
         serves: each === client ? ("all" as const) : ("metrics" as const),
-        grantsPeerRightsToMemberCerts: false,
       };
     });
     const server: Partial<MemberSetupContext> = {
