@@ -533,6 +533,7 @@ export interface Vitals {
   readonly hadRetiredFiles?: boolean;
   readonly claimedBy?: string;
   readonly claimedAt?: string;
+  readonly hasUnusedRootPassword?: boolean;
   readonly hasEtcdFlags?: boolean;
   readonly hasPeerTls?: boolean;
   readonly revision?: number;

@@ -26,7 +26,7 @@ const DATA_LOSS_NOTES: Readonly<Record<string, string>> = {
 };
 
 type IncidentWarning = readonly [
-  kind: "crashing" | "restoreUndone" | "otherCluster" | "writesLost" | "writesSetAside",
+  kind: "crashing" | "restoreUndone" | "passwordUnused" | "otherCluster" | "writesLost" | "writesSetAside",
   text: string,
 ];
 
@@ -37,6 +37,7 @@ export function incidentWarnings(
 ): readonly IncidentWarning[] {
   const {
     ignoresRestore,
+    hasUnusedRootPassword,
     claimedBy,
     claimedAt = "",
     hasRival,
@@ -55,6 +56,13 @@ export function incidentWarnings(
       "was started with --restore or with files from etcdutl, but has rejoined the running cluster, so nothing was restored. " +
         `To restore, run ${raftkvCommandText(flags, "snapshot", "save", "before-restore.backup")}, stop all members, move their files away, and only then ` +
         "restore the backup at each. That loses the writes since the backup. To keep the present data, restart it without --restore.",
+    ]);
+  if (hasUnusedRootPassword)
+    warnings.push([
+      "passwordUnused",
+      "has a password for root that is unused: authentication is disabled, and only a new cluster enables it by itself. " +
+        `Create root and the users that your clients need, and run ${raftkvCommandText(flags, "auth", "enable")}. ` +
+        "To leave the cluster open, restart it without the password.",
     ]);
   for (const path of lostEnds?.split("\n") ?? [])
     warnings.push([

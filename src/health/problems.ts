@@ -51,6 +51,7 @@ const PROBLEM_KINDS = {
   writesLost: { severity: "warning", title: "Data missing" },
   writesSetAside: { severity: "warning", title: "Writes set aside" },
   otherCluster: { severity: "warning", title: "Two clusters" },
+  passwordUnused: { severity: "warning", title: "No login needed" },
   restoreUndone: { severity: "warning", title: "Not restored" },
   otherHistory: { severity: "warning", title: "Disks rolled back" },
   keysDiffer: { severity: "warning", title: "Members differ" },

@@ -94,8 +94,11 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   readonly tokens: TokenOptions & { readonly lifetimeMs?: number };
   /** The bcrypt cost of new password hashes, from 4 to 31. */
   readonly bcryptCost: number;
-  /** If set, a new cluster creates the user "root" with this password, and enables authentication (membership/root-user.ts). */
-  readonly rootPassword: ByteString | null;
+  /**
+   * If set, a new cluster gives the user "root" this password, and enables authentication (membership/root-user.ts). An
+   * Error says why the password is unusable. A new cluster then serves no client.
+   */
+  readonly rootPassword: ByteString | Error | null;
   /** --require-auth: clients are refused whenever authentication is disabled. */
   readonly refusesClientsWhileAuthDisabled: boolean;
   /** Whether a new cluster refuses clients until it is a standby. */

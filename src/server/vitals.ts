@@ -7,14 +7,16 @@ import { QUOTA_KINDS, RATE_LIMIT_KINDS } from "../engine/kv/limits.ts";
 import { sharedConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/wire.ts";
 import type { Engine } from "./engine.ts";
+import { isRootPasswordUnused } from "./membership/root-user.ts";
 import type { MemberComponents } from "./options.ts";
 
 /** Returns the member's resource use and limits; null until its memory and disk have been measured. */
 export function collectVitals(
-  { options, metrics, fsyncMonitor, certificateMonitor, system, incidents }: MemberComponents,
+  server: MemberComponents,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
   tally: LimitViolationTracker,
 ): Vitals | null {
+  const { options, metrics, fsyncMonitor, certificateMonitor, system, incidents } = server;
   const { resources } = capacity;
   if (resources === null) return null;
   const { quotaBytes } = options.config.space;
@@ -36,6 +38,7 @@ export function collectVitals(
     hasRefusingQuota: tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS),
     hasDelayingRate: tally.wasAnyLimitRecentlyEnforced(RATE_LIMIT_KINDS),
     ...incidents.vitals,
+    ...(isRootPasswordUnused(server, machine) && { hasUnusedRootPassword: true }),
     hasEtcdFlags: options.hasEtcdFlags,
     hasPeerTls: options.peerListenOptions.tls !== null,
     revision: machine.store.revision,

@@ -93,9 +93,7 @@ export const NON_ETCD_FLAGS = {
     filePathReader,
     "Not in etcd: enable authentication in a new cluster, with this password for root, if not in ETCD_ROOT_PASSWORD",
   ),
-  "require-auth": booleanFlag(
-    "Not in etcd: refuse calls at the client ports while authentication is disabled",
-  ),
+  "require-auth": booleanFlag("Not in etcd: refuse clients while authentication is disabled"),
   "await-standby": booleanFlag(
     'Not in etcd: refuse clients of a new cluster until "raftkv follow run" has connected to a peer port',
   ),

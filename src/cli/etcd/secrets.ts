@@ -21,13 +21,13 @@ import { hasCa } from "./tls-flags.ts";
 
 /**
  * Resolves to the root user's initial password, or null if none is set. If the password is invalid and the member has
- * no data yet, rejects with UsageError. A member that has data only warns about an invalid password, because only a new
- * cluster uses it.
+ * no data yet, rejects with UsageError. A member that has data resolves to that error instead, because only a new cluster
+ * uses the password.
  */
 export async function readInitialRootPassword(
   flags: EtcdFlags,
   environment: EnvVariables,
-): Promise<ByteString | null> {
+): Promise<ByteString | Error | null> {
   // If Bitnami's entry script started this process, leave the root user to that script. The script would fail if
   // authentication were already enabled.
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
@@ -41,7 +41,7 @@ export async function readInitialRootPassword(
   } catch (error) {
     if (!(await directoryHasMemberData(dataDirectoryOf(flags)))) throw error;
     warnFlagsHaveNoEffect(["root-password"], describeError(error));
-    return null;
+    return new Error(describeError(error));
   }
 }
 

@@ -214,7 +214,9 @@ function ownMember({ paths, identity: { serverId }, configurationsNewestFirst }:
 
 function stateForNewCluster(old: KvState, id: MemberId, clusterId: string): KvState {
   // Keep the attributes of the lost members, so that their ids count as used and are not given to new members.
+  // Without client URLs, the cluster counts as new, so that a password for root takes effect (membership/root-user.ts).
   const members = new Map(old.clusterInfo.members);
+  for (const [each, attributes] of members) members.set(each, { ...attributes, clientUrls: [] });
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
   // The new cluster starts from a checkpoint at the next log index, in a new term. It has no entry at that index, but
   // the former cluster may have one. Add a no-op of term 0 to the lineage there, so that the two clusters' lineages
