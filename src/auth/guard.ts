@@ -163,15 +163,15 @@ export class AuthGuard {
 
 /**
  * Returns a guard for a client port. On that port, no certificate grants peer privileges. Peers are recognised by the
- * extended key usage serverAuth, but many client certificates have it too. Only the holder of `exception` keeps them.
+ * extended key usage serverAuth, but many client certificates have it too. Only the `exceptions` keep them.
  */
 export function withoutPeerPrivileges(
   guard: AuthGuard,
-  exception: () => X509Certificate | null = () => null,
+  exceptions: () => readonly X509Certificate[] = () => [],
 ): Pick<AuthGuard, "authorizeUnlessDeferred"> {
   return {
     authorizeUnlessDeferred(call, path) {
-      guard.authenticator.treatAsClient(call.connection, exception);
+      guard.authenticator.treatAsClient(call.connection, exceptions);
       guard.authorizeUnlessDeferred(call, path);
     },
   };

@@ -311,12 +311,12 @@ export class Authenticator {
     return true;
   }
 
-  /** Treats the connection's certificate as a user certificate, even if it is also valid for servers, unless it is `exception`. */
-  treatAsClient(connection: ByteStream, exception: () => X509Certificate | null = () => null): void {
+  /** Treats the connection's certificate as a user certificate, even if it is also valid for servers, unless `exceptions` has it. */
+  treatAsClient(connection: ByteStream, exceptions: () => readonly X509Certificate[] = () => []): void {
     const client = this.#connectionCredentials(connection);
     if (client.hasPeerCertOnClientPort !== undefined) return;
     client.hasPeerCertOnClientPort = client.isFromServer;
-    client.isFromServer &&= connection.certificate?.fingerprint256 === exception()?.fingerprint256;
+    client.isFromServer &&= exceptions().some(({ raw }) => connection.certificate?.raw.equals(raw));
   }
 
   /** Keeps the connection's certificate from logging in a user. A member's certificate keeps its rights. */

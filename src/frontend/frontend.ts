@@ -2,6 +2,7 @@
  * The frontend process. It routes clients' calls to the servers of a cluster, and either supervises servers on this
  * machine or is pointed at servers that run elsewhere. In the second case it has no files.
  */
+import type { X509Certificate } from "node:crypto";
 import type { Authenticator } from "../auth/identity.ts";
 import { selfCommand } from "../base/process/self-command.ts";
 import { deadlineIn } from "../base/deadline.ts";
@@ -272,6 +273,13 @@ async function startFrontendServices(
     await loadUsers();
     return callerRights(call, guard, users.auth);
   };
+  // Commands on the frontend's machine use its certificate, and are a server like it if the members would accept that.
+  const ownServerCertificates = (): readonly X509Certificate[] => {
+    const hasOneCa = config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca;
+    return [authenticator.dialer.tls, hasOneCa ? tls : null].flatMap(
+      (own) => own?.credentials.certificate ?? [],
+    );
+  };
   const rpcServer = new RpcServer({
     http,
     tls,
@@ -280,8 +288,7 @@ async function startFrontendServices(
     memoryBudget: processMemoryBudget.get(),
     onClientRefused: throttledConnectionLogger(log, "connection refused"),
     onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
-    // Commands on the frontend's machine use the certificate with which it calls the members, and are a server like it.
-    guard: withoutPeerPrivileges(guard, () => authenticator.dialer.tls?.credentials.certificate ?? null),
+    guard: withoutPeerPrivileges(guard, ownServerCertificates),
   });
   const service = frontEndService({
     handleTimelineRpc: journalService(current, null).Timeline,

@@ -147,8 +147,7 @@ longTest("B15: at a client port or a frontend, a certificate with both usages is
   await using cluster = await Deployment.create({ tls: true });
   await writeCertificates(cluster);
   const clientPort = `127.0.0.1:${cluster.basePort + 5}`;
-  // The secret is out of the commands' sight, so that only their certificates count.
-  await cluster.start(0, { peers: [0], flags: [`--listen-client=${clientPort}`], dataDirectory: "state" });
+  await cluster.start(0, { peers: [0], flags: [`--listen-client=${clientPort}`] });
   await cluster.leader(1);
   for (const command of [
     "put k v",

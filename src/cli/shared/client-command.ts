@@ -186,9 +186,6 @@ export function createCommandDialer(
   const authenticator = new Authenticator({ dialer, clusterSecretPath: usesSecret ? secret : null });
   if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert))))
     return authenticator.privilegedDialer;
-  // With a client certificate, act as the user that the certificate names. The cluster secret is then used only if
-  // --secret is given.
-  if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
   return dialer.withCredentials((address) =>
     authenticator.secretProverAndVerifier.proofFor(address) === null
       ? []

@@ -56,7 +56,8 @@ export async function resolveConnectionTarget(
     variable === null
       ? (dialAddressesReader.read(flag ?? endpoints) ?? [await localFrontendAddress()])
       : readAddressVariable("RAFTKV_ADDRESS", variable);
-  const usesSecret = "secret" in given || !(await namesAnotherCluster(variables));
+  // With a certificate, a command acts as its holder.
+  const usesSecret = "secret" in given || (!tlsFiles?.cert && !(await namesAnotherCluster(variables)));
   return { addresses, tlsFiles, loginOptions, usesSecret };
 }
 
