@@ -49,6 +49,11 @@ const SERVER_CALLER_IDENTITY: CallerIdentity = { kind: "server" };
 const ACT_AS_HEADER = "raftkv-as";
 const CLUSTER_SECRET_PROOF_HEADER = "raftkv-proof";
 export const CLIENT_ADDRESS_HEADER = "raftkv-from";
+/**
+ * Marks a call of a command that was given a certificate, and has merely found the secret in its working directory. At a
+ * client port that checks certificates, the command then acts as the certificate's user.
+ */
+export const PREFERS_CERTIFICATE_HEADER = "raftkv-prefers-certificate";
 const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
 /**
  * A frontend says with this header that a call continues so many watches or waiting calls, which another member has
@@ -287,7 +292,8 @@ export class Authenticator {
     const client = this.#connectionCredentials(call.connection);
     if (who === null)
       return client.isFromServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
-    if (!client.isFromServer && !this.#hasValidClusterSecretProof(call, client)) {
+    const ignoresSecret = client.hasPeerCertOnClientPort && call.header(PREFERS_CERTIFICATE_HEADER) !== null;
+    if (!client.isFromServer && (ignoresSecret || !this.#hasValidClusterSecretProof(call, client))) {
       // A CLI command that uses a server certificate always sends `raftkv-as: server`. A client port does not grant
       // that claim (see `withoutPeerPrivileges`). Instead of refusing the command, treat it as the user that the
       // certificate names.

@@ -1,4 +1,4 @@
-import { AuthState } from "../engine/kv/auth/auth-state.ts";
+import { AuthState, retiredTokenKey } from "../engine/kv/auth/auth-state.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 
 /** Returns an auth state in which clients must log in, and no login succeeds. `tokenKey` must be secret. */
@@ -57,7 +57,7 @@ export class LatestAuthStateTracker {
    */
   get newestLocalAuthState(): AuthState {
     const { auth } = this.#stateMachine;
-    return auth.revision < this.#savedAuth.revision ? this.#savedAuth : auth;
+    return isNewer(this.#savedAuth, auth) ? this.#savedAuth : auth;
   }
 
   get store(): AuthAndStore["store"] {
@@ -79,7 +79,7 @@ export class LatestAuthStateTracker {
   /** Saves the users if the entries just applied have changed them. */
   saveIfChanged(): void {
     const { auth } = this.#stateMachine;
-    if (auth.revision <= this.#savedAuth.revision) return;
+    if (!isNewer(auth, this.#savedAuth)) return;
     this.#savedAuth = auth;
     void this.rewriteUsersFile();
   }
@@ -103,6 +103,12 @@ export class LatestAuthStateTracker {
   whenSaved(): Promise<void> {
     return this.#pendingSave;
   }
+}
+
+function isNewer(auth: AuthState, other: AuthState): boolean {
+  if (auth.revision !== other.revision) return auth.revision > other.revision;
+  const { tokenKey } = other;
+  return tokenKey !== null && tokenKey !== auth.tokenKey && retiredTokenKey(tokenKey) === auth.tokenKey;
 }
 
 type AuthAndStore = Pick<StateReader, "auth"> & Partial<Pick<StateReader, "store">>;

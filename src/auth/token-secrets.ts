@@ -16,8 +16,8 @@ export class TokenSecrets {
   }
 
   /**
-   * Returns the secrets that verify tokens. The first signs new ones. There are several only if a leader had to draw
-   * one before it learned of an earlier one.
+   * Returns the secrets that verify tokens. The first signs new ones. There are several after an upgrade, or if a
+   * leader had to draw one before it learned of an earlier one.
    */
   of(tokenKey: string | null): readonly string[] {
     return this.#secretsByTokenKey.get(tokenKey ?? "") ?? [];

@@ -7,11 +7,16 @@
  * As in etcd, each use restarts the lifetime of a token, unless it is a JWT. Only the member that sees the use knows of
  * it. That member can sign a proof of the renewal, with which the token stays valid at the others.
  */
-import { createHmac, hash, timingSafeEqual } from "node:crypto";
+import { createHmac, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
-import { DUMMY_TOKEN_SIGNING_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
+import {
+  DUMMY_TOKEN_SIGNING_KEY,
+  RETIRED_TOKEN_KEY_PREFIX,
+  retiredTokenKey,
+  type AuthState,
+} from "../engine/kv/auth/auth-state.ts";
 import { DamagedValueError } from "../engine/kv/damaged-values.ts";
 import type { StoreReader } from "../engine/kv/store/store-reader.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -290,10 +295,11 @@ function verifyJwt(jwt: JwtSignerAndVerifier, token: string, key: string): Token
 
 /**
  * Derives the JWT's `cluster` claim from the replicated token key. A restore changes that key, so earlier JWTs become
- * invalid even if the operator's JWT keys stay the same.
+ * invalid even if the operator's JWT keys stay the same. Retiring the key does not change the claim.
  */
 function deriveJwtClusterClaim(key: string): string {
-  return hash("sha256", `cluster ${key}`, "base64url").slice(0, 16);
+  const retired = key.startsWith(RETIRED_TOKEN_KEY_PREFIX) ? key : retiredTokenKey(key);
+  return retired.slice(RETIRED_TOKEN_KEY_PREFIX.length).slice(0, 16);
 }
 
 /** Returns how long the member that has signed a proof of renewal keeps an unused token valid. */

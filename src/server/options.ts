@@ -24,7 +24,7 @@ import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
 import { REAL_OPERATING_SYSTEM, type OperatingSystem } from "./system.ts";
 import type { ListeningPorts } from "./open-ports.ts";
-import type { PortPolicy } from "./port-guard.ts";
+import type { PortPolicy } from "./access/port-guard.ts";
 import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
 import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
 import type { ClientActionAuditor } from "../api/journal/audit.ts";

@@ -34,7 +34,7 @@ import { listPeerDialFailures } from "./peer-watch.ts";
 import { collectVitals } from "./vitals.ts";
 import { addressesToWhichMembersMayMove } from "./membership/moved-member.ts";
 import { reasonToRefuseNewMember } from "./membership/resizer.ts";
-import { portAccessRules } from "./port-guard.ts";
+import { portAccessRules } from "./access/port-guard.ts";
 import { createClaimRpcHandler } from "./lifecycle/facts/callers.ts";
 import { TimeSeriesRecorder } from "../api/series/series-recorder.ts";
 import { methodPathsWhere } from "../net/methods.ts";
@@ -238,7 +238,9 @@ function buildAuthComponents(
       ),
   );
   addAppliedListener(() => users.saveIfChanged());
-  const exchange = new TokenSecretExchange(engine, system, users, secrets);
+  // The former key of a converted cluster follows from its password hashes, which every backup has.
+  const keepsFormerKey = !identity.longIds?.keptCluster;
+  const exchange = new TokenSecretExchange(engine, system, users, secrets, keepsFormerKey);
   const path = usersPath(stateDirectory, identity.serverId);
   const usersFile = repairableUsersFile(fs, path, () => users.rewriteUsersFile());
   storage.fileScrubber?.addFileRepairableFromMemory({

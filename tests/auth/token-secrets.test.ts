@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { loadLatestUsers, loadSigningKeys, saveUsers } from "../../src/engine/storage/users-file.ts";
-import { EXECUTABLE } from "../harness/programs.ts";
+import { earlierRelease, EXECUTABLE } from "../harness/programs.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
@@ -130,3 +130,29 @@ test("a frontend takes the replicated key only from servers that still sign with
   expect(await keysAfterSaving(1, ["secret"])).toEqual(["secret"]);
   expect(await loadSigningKeys(fs, cluster.directory, "another")).toEqual([]);
 });
+
+longTest(
+  "B14: an upgrade ends no token, and takes the old key out of new backups until it is replaced",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    const address = ["--address", cluster.clientAddress(0), "--secret=m0.etcd/secret"];
+    await cluster.start(0, { program: earlierRelease("fe22a866") });
+    await enableAuthentication(cluster);
+    const token = await logIn(cluster, 0);
+    const oldKey = await replicatedKeyOf(cluster);
+    expect(signedWith(oldKey, token)).toBe(token);
+    await cluster.stop([0]);
+    await cluster.start(0);
+    await waitFor("the version rises", async () => ((await cluster.status(0)).clusterVersion ?? 0) >= 5);
+    const later = await logIn(cluster, 0);
+    expect(signedWith(oldKey, later)).not.toBe(later);
+    expect((await cluster.run("snapshot", "save", "backup", ...address)).code).toBe(0);
+    expect(readFileSync(join(cluster.directory, "backup")).includes(oldKey)).toBe(false);
+    await cluster.kill([0]);
+    await cluster.start(0);
+    for (const each of [token, later]) expect(await use(cluster, 0, each)).toBe("accepted");
+    for (const step of ["disable", "enable"])
+      expect((await cluster.run("auth", step, ...address)).code).toBe(0);
+    expect(await use(cluster, 0, token)).toContain("invalid auth token");
+  },
+);

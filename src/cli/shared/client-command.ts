@@ -7,7 +7,7 @@ import { FrontendClient } from "../../cli-client/frontend-client.ts";
 import { CONFIG_INI_SCHEMA } from "../../base/config/settings.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
-import { isPeerCertificate, Authenticator } from "../../auth/identity.ts";
+import { isPeerCertificate, Authenticator, PREFERS_CERTIFICATE_HEADER } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { loadClientTls } from "../../net/tls.ts";
 import { chooseAddress } from "./connection/chosen-address.ts";
@@ -184,8 +184,17 @@ export function createCommandDialer(
   const dialer = createTlsDialer(files, allowsWeak);
   const cert = files?.cert ?? null;
   const authenticator = new Authenticator({ dialer, clusterSecretPath: usesSecret ? secret : null });
-  if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert))))
-    return authenticator.privilegedDialer;
+  if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert)))) {
+    const { privilegedDialer } = authenticator;
+    if (secret !== DEFAULT_SECRET_PATH) return privilegedDialer;
+    return dialer.withCredentials((at) => [
+      ...privilegedDialer.credentials(at),
+      [PREFERS_CERTIFICATE_HEADER, "1"],
+    ]);
+  }
+  // With a client certificate, act as the user that the certificate names. The cluster secret is then used only if
+  // --secret is given.
+  if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
   return dialer.withCredentials((address) =>
     authenticator.secretProverAndVerifier.proofFor(address) === null
       ? []

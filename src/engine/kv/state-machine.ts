@@ -3,12 +3,18 @@ import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { applyStoreCommand, compactionRefusal, type StoreCommandOutcome } from "./commands/change.ts";
-import { initialClusterInfo, withClusterInfoChange, type ClusterInfo } from "./cluster-info.ts";
+import {
+  initialClusterInfo,
+  withClusterInfoChange,
+  type ClusterInfo,
+  type ClusterInfoChange,
+} from "./cluster-info.ts";
 import {
   MIN_VERSION_FOR_STAMPS,
   MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
   MIN_VERSION_FOR_LINEAGE,
   MIN_VERSION_FOR_CLIENT_SESSIONS,
+  MIN_VERSION_FOR_TOKEN_SECRETS,
 } from "./cluster-version.ts";
 import type { Command, CommandRefusal, KeyValueToPut, RetryIds } from "./commands/command.ts";
 import { authorOfCommand } from "./history/author.ts";
@@ -357,8 +363,7 @@ export class KvStateMachine {
       case "auth":
         return this.#changeAuth(command.change);
       case "clusterInfo":
-        this.#clusterInfo = withClusterInfoChange(this.#clusterInfo, command.change);
-        return this.#commitStoreWrites("");
+        return this.#changeClusterInfo(command.change);
       case "standby":
         this.#entryInProgress = { command, steps: this.#applyStandbyCommand(command.step) };
         return null;
@@ -397,6 +402,14 @@ export class KvStateMachine {
     this.#auth = after.auth;
     this.#clusterInfo = withClusterInfoChange(this.#clusterInfo, { kind: "standby", standby: after.standby });
     return { kind: "done", result: Buffer.alloc(0) };
+  }
+
+  #changeClusterInfo(change: ClusterInfoChange): ApplyResult {
+    const hadTokenSecrets = this.#clusterInfo.version >= MIN_VERSION_FOR_TOKEN_SECRETS;
+    this.#clusterInfo = withClusterInfoChange(this.#clusterInfo, change);
+    if (!hadTokenSecrets && this.#clusterInfo.version >= MIN_VERSION_FOR_TOKEN_SECRETS)
+      this.#auth = this.#auth.withRetiredTokenKey();
+    return this.#commitStoreWrites("");
   }
 
   #changeAuth(authChange: AuthChange): ApplyResult {

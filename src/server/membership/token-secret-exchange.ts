@@ -3,10 +3,14 @@
  *
  * Once in each term, a member sends its secrets to the leader, and gets the leader's. The leader draws a secret if
  * neither has one. A secret is lost only with all members that have it, and clients then log in again.
+ *
+ * When a cluster is upgraded, its former key becomes one of the secrets, so that its clients stay logged in. That key
+ * verifies tokens until the operator replaces it, but signs none.
  */
 import type { LatestAuthStateTracker } from "../../auth/known-users.ts";
 import type { TokenSecrets } from "../../auth/token-secrets.ts";
 import { raceTimer } from "../../base/clock.ts";
+import { RETIRED_TOKEN_KEY_PREFIX, retiredTokenKey } from "../../engine/kv/auth/auth-state.ts";
 import { MIN_VERSION_FOR_TOKEN_SECRETS } from "../../engine/kv/cluster-version.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Engine } from "../engine.ts";
@@ -27,14 +31,31 @@ export class TokenSecretExchange {
   #lastExchange: { readonly term: number; readonly tokenKey: string } | null = null;
   #pendingExchange: Promise<void> | null = null;
   #isRunning = false;
+  /** The last replicated key that has signed tokens, if they must stay valid. */
+  #formerKey: string | null = null;
 
-  constructor(engine: Engine, system: OperatingSystem, users: LatestAuthStateTracker, secrets: TokenSecrets) {
+  constructor(
+    engine: Engine,
+    system: OperatingSystem,
+    users: LatestAuthStateTracker,
+    secrets: TokenSecrets,
+    keepsFormerKey: boolean,
+  ) {
     this.#engine = engine;
     this.#system = system;
     this.#users = users;
     this.#secrets = secrets;
     engine.routing.forwardHandler.registerHandler(TOPIC, (body) => this.#answerAsLeader(body));
-    engine.addAppliedListener(() => void this.#exchangeIfDue());
+    const noteKey = (): void => {
+      const { tokenKey } = users.newestLocalAuthState;
+      if (keepsFormerKey && tokenKey?.startsWith(RETIRED_TOKEN_KEY_PREFIX) === false)
+        this.#formerKey = tokenKey;
+    };
+    noteKey();
+    engine.addAppliedListener(() => {
+      noteKey();
+      void this.#exchangeIfDue();
+    });
   }
 
   start(stop: AbortSignal): void {
@@ -45,9 +66,11 @@ export class TokenSecretExchange {
 
   /** Whether the replicated key still signs tokens, because the cluster may have members that know no other. */
   get usesReplicatedKey(): boolean {
+    const { tokenKey } = this.#users.auth;
     return (
       this.#engine.machine.clusterInfo.version < MIN_VERSION_FOR_TOKEN_SECRETS &&
-      this.#secrets.of(this.#users.auth.tokenKey).length === 0
+      !tokenKey?.startsWith(RETIRED_TOKEN_KEY_PREFIX) &&
+      this.#secrets.of(tokenKey).length === 0
     );
   }
 
@@ -81,7 +104,10 @@ export class TokenSecretExchange {
     const { clock } = this.#system;
     // An applied listener runs within a turn of the node, which must end before the node is called again.
     await Promise.resolve();
-    const request = Buffer.from([tokenKey, ...this.#secrets.of(tokenKey)].join(" "), "latin1");
+    const request = Buffer.from(
+      [tokenKey, ...this.#secrets.of(tokenKey), ...this.#formerKeyOf(tokenKey)].join(" "),
+      "latin1",
+    );
     const answer = await this.#engine.routing.leaderOnlyRequestRouting.askLeader(TOPIC, request, {
       deadlineMs: clock.nowMs() + EXCHANGE_TIMEOUT_MS,
       changesState: false,
@@ -100,9 +126,14 @@ export class TokenSecretExchange {
     // This also refuses a call that was admitted without credentials, just before authentication was enabled.
     if (tokenKey !== this.#engine.machine.auth.tokenKey)
       throw new GrpcError(STATUS.failedPrecondition, "the member has other users than the leader");
-    const known = [...this.#secrets.of(tokenKey), ...received];
-    this.#store(tokenKey, known.length > 0 ? known : [this.#system.generateSecureRandomString()]);
+    const known = [...this.#secrets.of(tokenKey), ...received, ...this.#formerKeyOf(tokenKey)];
+    const canSign = known[0] !== undefined && retiredTokenKey(known[0]) !== tokenKey;
+    this.#store(tokenKey, canSign ? known : [this.#system.generateSecureRandomString(), ...known]);
     return Buffer.from(this.#secrets.of(tokenKey).join(" "), "latin1");
+  }
+
+  #formerKeyOf(tokenKey: string): readonly string[] {
+    return this.#formerKey !== null && retiredTokenKey(this.#formerKey) === tokenKey ? [this.#formerKey] : [];
   }
 
   #store(tokenKey: string, secrets: readonly string[]): void {

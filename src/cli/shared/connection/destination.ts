@@ -56,8 +56,7 @@ export async function resolveConnectionTarget(
     variable === null
       ? (dialAddressesReader.read(flag ?? endpoints) ?? [await localFrontendAddress()])
       : readAddressVariable("RAFTKV_ADDRESS", variable);
-  // With a certificate, a command acts as its holder.
-  const usesSecret = "secret" in given || (!tlsFiles?.cert && !(await namesAnotherCluster(variables)));
+  const usesSecret = "secret" in given || !(await namesAnotherCluster(variables));
   return { addresses, tlsFiles, loginOptions, usesSecret };
 }
 

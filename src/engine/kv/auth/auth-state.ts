@@ -1,3 +1,4 @@
+import { hash } from "node:crypto";
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
@@ -52,6 +53,13 @@ interface EffectivePermissions {
  */
 export const DUMMY_TOKEN_SIGNING_KEY = "none";
 
+export const RETIRED_TOKEN_KEY_PREFIX = "retired:";
+
+/** Returns what replaces a token key when the cluster reaches version 5, so that later backups do not reveal that key. */
+export function retiredTokenKey(tokenKey: string): string {
+  return RETIRED_TOKEN_KEY_PREFIX + hash("sha256", `cluster ${tokenKey}`, "base64url");
+}
+
 const INITIAL_AUTH_CONTENT: AuthContent = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
 
 /** Users, roles, and whether authentication is enabled. The state is immutable, so a snapshot needs no copy. */
@@ -88,6 +96,13 @@ export class AuthState implements AuthContent {
   permits(user: ByteString, access: "read" | "write", range: KeyRange): boolean {
     const rights = this.#permissionsOf(user);
     return rights.isRoot || rights[access].covers(range);
+  }
+
+  /** Returns the state with `retiredTokenKey`. Users and roles do not change, so the revision stays. */
+  withRetiredTokenKey(): AuthState {
+    const { revision, tokenKey, users, roles } = this;
+    if (tokenKey === null || tokenKey === DUMMY_TOKEN_SIGNING_KEY) return this;
+    return new AuthState({ revision, tokenKey: retiredTokenKey(tokenKey), users, roles });
   }
 
   /** Returns the state after a change, or why the change is refused. */

@@ -23,7 +23,7 @@ import { ListeningPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
 import type { IncidentTracker } from "../../recording/incidents.ts";
 import type { OperatingSystem } from "../../system.ts";
-import { clientPortGuard, portAccessRules, type PortPolicy } from "../../port-guard.ts";
+import { clientPortGuard, portAccessRules, type PortPolicy } from "../../access/port-guard.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import { type ServerPaths, serverPaths } from "../../../engine/storage/server-files.ts";

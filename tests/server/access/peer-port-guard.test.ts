@@ -2,14 +2,14 @@
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { createCa } from "../../src/cli/shared/certificates.ts";
-import { ANONYMOUS_PLAINTEXT_DIALER, type Dialer } from "../../src/net/dialer.ts";
-import { RevocationList } from "../../src/net/grpc/tls/tls-admission.ts";
-import type { ServerTls } from "../../src/net/grpc/tls/tls-port.ts";
-import { callMemberOnce } from "../../src/net/probe.ts";
-import { loadServerTls } from "../../src/net/tls.ts";
-import { admissionAtClientPorts } from "../../src/server/client-port-rules.ts";
-import { Deployment } from "../harness/deployment.ts";
+import { createCa } from "../../../src/cli/shared/certificates.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER, type Dialer } from "../../../src/net/dialer.ts";
+import { RevocationList } from "../../../src/net/grpc/tls/tls-admission.ts";
+import type { ServerTls } from "../../../src/net/grpc/tls/tls-port.ts";
+import { callMemberOnce } from "../../../src/net/probe.ts";
+import { loadServerTls } from "../../../src/net/tls.ts";
+import { admissionAtClientPorts } from "../../../src/server/access/client-port-rules.ts";
+import { Deployment } from "../../harness/deployment.ts";
 import {
   dialerWith,
   issue,
@@ -17,12 +17,12 @@ import {
   SERVER_HOSTS,
   writeCertificate,
   type Issued,
-} from "../harness/issued-certificates.ts";
-import type { LaunchOptions } from "../harness/layout.ts";
-import { whyUnavailable } from "../harness/network-namespaces.ts";
-import { waitFor } from "../harness/waiting.ts";
-import { longTest } from "../long-test.ts";
-import { needs } from "../needs.ts";
+} from "../../harness/issued-certificates.ts";
+import type { LaunchOptions } from "../../harness/layout.ts";
+import { whyUnavailable } from "../../harness/network-namespaces.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
+import { needs } from "../../needs.ts";
 
 const WRONG_PORT = "the client port would refuse this caller";
 const ONLY_FOR_MEMBERS = "only for servers";

@@ -7,9 +7,9 @@ import {
   guardAllowingOnlyJsonGateway,
   type AuthGuard,
   type AuthGuardOptions,
-} from "../auth/guard.ts";
-import type { Authenticator } from "../auth/identity.ts";
-import { requiresClientCertificates, acceptsOnlyTls, type PortTlsSettings } from "../net/tls.ts";
+} from "../../auth/guard.ts";
+import type { Authenticator } from "../../auth/identity.ts";
+import { requiresClientCertificates, acceptsOnlyTls, type PortTlsSettings } from "../../net/tls.ts";
 
 export interface PortPolicy {
   /** Whether other machines can connect without TLS, in which case only a given secret authenticates remote peers. */

@@ -1,11 +1,11 @@
 /** Tells whether a member's client ports would accept a caller that has connected to its peer port. */
 import type { X509Certificate } from "node:crypto";
-import { isLoopback } from "../base/loopback.ts";
-import { isSocketPath, type ByteStream } from "../net/grpc/tcp-socket.ts";
-import { reasonToRejectCertificateNames } from "../net/grpc/tls/tls-admission.ts";
-import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
-import { requiresClientCertificates } from "../net/tls.ts";
-import type { ClientPort } from "./options.ts";
+import { isLoopback } from "../../base/loopback.ts";
+import { isSocketPath, type ByteStream } from "../../net/grpc/tcp-socket.ts";
+import { reasonToRejectCertificateNames } from "../../net/grpc/tls/tls-admission.ts";
+import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
+import { requiresClientCertificates } from "../../net/tls.ts";
+import type { ClientPort } from "../options.ts";
 
 type Caller = Pick<ByteStream, "remoteAddress" | "localAddress" | "certificate">;
 

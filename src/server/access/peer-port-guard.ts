@@ -2,15 +2,15 @@
  * A peer port also serves the client API. This guard gives a caller that has not proved to be a member no more there
  * than the client ports would (rule B15).
  */
-import type { AuthGuard } from "../auth/guard.ts";
-import { claimsToBeClusterProcess, type CallWithCallerInfo } from "../auth/identity.ts";
-import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
-import { methodPathsWhere, RPC } from "../net/methods.ts";
+import type { AuthGuard } from "../../auth/guard.ts";
+import { claimsToBeClusterProcess, type CallWithCallerInfo } from "../../auth/identity.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
+import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
+import { methodPathsWhere, RPC } from "../../net/methods.ts";
 import { admissionAtClientPorts, type ClientAdmission } from "./client-port-rules.ts";
-import type { MemberComponents } from "./options.ts";
-import type { ApiComponents } from "./services.ts";
+import type { MemberComponents } from "../options.ts";
+import type { ApiComponents } from "../services.ts";
 
 /** The calls of clients, except for status calls. A login counts, because it tells whether a password is right. */
 const CLIENT_PATHS = methodPathsWhere(
