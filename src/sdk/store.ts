@@ -2,7 +2,6 @@ import { parseIntegerArgument, parseKeyArgument, leaseIdOf, rejectUnknownOptions
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
 import type { ClientResources } from "./client-resources.ts";
-import { keepUnseenParts } from "./json/conditional-puts.ts";
 import { requestLease } from "./lease.ts";
 import { history, watch } from "./reading/changes.ts";
 import { count, listEntries, listKeyNames } from "./reading/lists.ts";
@@ -71,10 +70,9 @@ export function newStore<Value, Input>(
     async transaction(transaction, options = {}) {
       rejectUnknownOptions(options, "guard");
       const budget = connection.newTimeBudget(options);
-      const request = await transactionRequest(transaction, codec);
       const response = await sendGuardedTxn(
         connection,
-        await keepUnseenParts(connection, codec, request, budget),
+        await transactionRequest(transaction, codec),
         options.guard,
         budget,
       );

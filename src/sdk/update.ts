@@ -120,7 +120,7 @@ async function update<Value, Input>(
 }
 
 /** Reads the keys at one revision. */
-export async function readKeysAtOneRevision(
+async function readKeysAtOneRevision(
   connection: FailoverConnection,
   keys: readonly Buffer[],
   budget: TimeBudget,

@@ -45,7 +45,7 @@ test("values are text, bytes or checked JSON", async () => {
   expect(past.map(({ type }) => type)).toEqual(["put", "put", "put", "delete"]);
 });
 
-test("an update and a transaction on a revision keep what their program cannot see, and a put replaces it", async () => {
+test("an update keeps what its function cannot see, and a put replaces it, also at a given revision", async () => {
   const counters = kv.json(z.object({ n: z.number() }));
   const rest = '"amount":1.000000000000000001,"owner":"bob"';
   const stored = async () => (await kv.get("kept"))?.value;
@@ -54,24 +54,9 @@ test("an update and a transaction on a revision keep what their program cannot s
   const { revision } = await counters.update(["kept", "kept/new"], () => [{ n: 3 }, { n: 0 }]);
   expect(await stored()).toBe(`{"n":3,${rest}}`);
 
-  const putAt = async (modRevision: number, n: number) => {
-    const success = [
-      { put: "kept/new", value: { n } },
-      { put: "kept", value: { n } },
-    ];
-    return (await counters.transaction({ compare: [{ key: "kept", modRevision }], success })).succeeded;
-  };
-  expect([await putAt(revision, 4), await putAt(revision, 5), await stored()]).toEqual([
-    true,
-    false,
-    `{"n":4,${rest}}`,
-  ]);
-  await counters.transaction({ success: [{ put: "kept", value: { n: 6 } }] });
-  expect(await stored()).toBe('{"n":6}');
-  expect([await putAt((await kv.put("kept", "not JSON")).revision, 7), await stored()]).toEqual([
-    true,
-    '{"n":7}',
-  ]);
+  const compare = [{ key: "kept", modRevision: revision }];
+  await counters.transaction({ compare, success: [{ put: "kept", value: { n: 4 } }] });
+  expect(await stored()).toBe('{"n":4}');
 });
 
 test("mistakes and aborted calls write nothing", async () => {

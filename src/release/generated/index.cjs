@@ -2478,124 +2478,6 @@ function entryToJson() {
   return { ...this, lease: this.lease?.toString() };
 }
 
-// src/sdk/update.ts
-var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
-var MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
-var MAX_VALUE_COMPARISONS_PER_TXN = 63;
-function createUpdateMethod(connection, codec, queues) {
-  const view = queues.allocateStoreViewId();
-  const queueUpdate = (given, change, options) => {
-    rejectUnknownOptions(options, "guard");
-    const keys = Array.from(given, parseKeyArgument);
-    const budget = connection.newTimeBudget(options);
-    const names = keys.map((key) => key.toString("latin1"));
-    if (keys.length === 0)
-      throw invalidArgument("an update needs at least one key");
-    if (new Set(names).size < names.length)
-      throw invalidArgument("the keys of an update must differ");
-    return queues.enqueueAndRun(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
-  };
-  return async (keys, change, options = {}) => {
-    if (typeof change !== "function")
-      throw invalidArgument("an update needs a function");
-    if (Array.isArray(keys))
-      return queueUpdate(keys, change, options);
-    const changeOne = change;
-    const { revision, values } = await queueUpdate([keys], async ([old]) => [await changeOne(old)], options);
-    return { revision, value: values[0] };
-  };
-}
-async function update({ connection, codec, keys, guard, budget }, change) {
-  for (let conflicts = 1;; conflicts++) {
-    const startMs = performance.now();
-    const old = await readKeysAtOneRevision(connection, keys, budget);
-    const { values, encoded } = await runWithinBudget(connection, budget, async () => {
-      const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
-      const seen = entries.map((entry) => entry?.value);
-      const encodeChanged = codec.beginChange?.(old.map((kv) => kv?.value), seen);
-      const changed = await change(seen);
-      if (!Array.isArray(changed) || changed.length !== keys.length)
-        throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
-      return {
-        values: changed,
-        encoded: await (encodeChanged?.(changed) ?? Promise.all(Array.from(changed, (each) => codec.encode(each))))
-      };
-    });
-    const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
-    if (response.succeeded)
-      return { revision: responseRevision(response), values };
-    await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
-    if (timeLeftMs(budget) < 2 * (performance.now() - startMs)) {
-      const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
-      throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
-    }
-  }
-}
-async function readKeysAtOneRevision(connection, keys, budget) {
-  if (keys.length === 1)
-    return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
-  const success = keys.map((key) => ({ request_range: { key } }));
-  const { responses } = await sendGuardedTxn(connection, { success }, undefined, budget);
-  return responses.map((each) => each.response_range?.kvs[0]);
-}
-function compareAndSwapTxn(keys, old, values) {
-  const compare = keys.map((key, at) => ({
-    key,
-    target: "MOD",
-    mod_revision: old[at]?.mod_revision ?? 0
-  }));
-  const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
-  if (bytes <= MAX_VALUE_BYTES_TO_COMPARE_IN_TXN && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
-    for (const kv of old)
-      if (kv !== undefined)
-        compare.push({ key: kv.key, target: "VALUE", value: kv.value });
-  }
-  const success = keys.map((key, at) => ({
-    request_put: { key, value: values[at], ignore_lease: old[at] !== undefined }
-  }));
-  return { compare, success };
-}
-async function runWithinBudget(connection, budget, work) {
-  const stop = linkedAbortController(budget.signal, connection.closed);
-  try {
-    const result = await raceAgainstDeadline(work(), { ...budget, signal: stop.signal });
-    if (result !== undefined)
-      return result;
-    if (stop.signal.aborted)
-      throw abortError(stop.signal);
-    throw new KvError("unavailable", "timed out: the function of the update has not returned");
-  } finally {
-    stop.abort();
-  }
-}
-
-// src/sdk/json/conditional-puts.ts
-async function keepUnseenParts(connection, codec, request, budget) {
-  if (codec.beginChange === undefined)
-    return request;
-  const { compare = [], success = [] } = request;
-  const conditions = compare.filter((each) => each.result === "EQUAL" && Number(each.mod_revision ?? each.version) > 0);
-  const conditionsOn = (key) => conditions.filter((each) => each.key !== undefined && Buffer.compare(each.key, key) === 0);
-  const puts = success.flatMap(({ request_put: put }) => put ? [put] : []);
-  const keys = puts.map(({ key }) => Buffer.from(key ?? [])).filter((key) => conditionsOn(key).length > 0);
-  if (keys.length === 0)
-    return request;
-  const found = await readKeysAtOneRevision(connection, keys, budget);
-  if (found.some((kv) => kv === undefined || !conditionsOn(kv.key).every((each) => holds(each, kv))))
-    return request;
-  const stored = puts.map(({ key }) => found.find((kv) => kv?.key.equals(key ?? Buffer.of()))?.value);
-  const decoded = await Promise.allSettled(stored.map((bytes) => bytes && codec.decode(bytes)));
-  const encodeChanged = codec.beginChange(decoded.map(({ status }, at) => status === "fulfilled" ? stored[at] : undefined), decoded.map((each) => each.status === "fulfilled" ? each.value : undefined));
-  const values = await encodeChanged(puts.map(({ value }) => JSON.parse(String(value))));
-  return {
-    ...request,
-    success: success.map((each) => each.request_put ? { request_put: { ...each.request_put, value: values[puts.indexOf(each.request_put)] } } : each)
-  };
-}
-function holds({ mod_revision, version }, kv) {
-  return Number(mod_revision ?? version) === Number(mod_revision === undefined ? kv.version : kv.mod_revision);
-}
-
 // src/sdk/reading/changes.ts
 function watch(connection, options, codec, closing) {
   rejectUnknownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
@@ -3160,6 +3042,97 @@ async function callAndWarnOnError(callback) {
   }
 }
 
+// src/sdk/update.ts
+var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
+var MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
+var MAX_VALUE_COMPARISONS_PER_TXN = 63;
+function createUpdateMethod(connection, codec, queues) {
+  const view = queues.allocateStoreViewId();
+  const queueUpdate = (given, change, options) => {
+    rejectUnknownOptions(options, "guard");
+    const keys = Array.from(given, parseKeyArgument);
+    const budget = connection.newTimeBudget(options);
+    const names = keys.map((key) => key.toString("latin1"));
+    if (keys.length === 0)
+      throw invalidArgument("an update needs at least one key");
+    if (new Set(names).size < names.length)
+      throw invalidArgument("the keys of an update must differ");
+    return queues.enqueueAndRun(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
+  };
+  return async (keys, change, options = {}) => {
+    if (typeof change !== "function")
+      throw invalidArgument("an update needs a function");
+    if (Array.isArray(keys))
+      return queueUpdate(keys, change, options);
+    const changeOne = change;
+    const { revision, values } = await queueUpdate([keys], async ([old]) => [await changeOne(old)], options);
+    return { revision, value: values[0] };
+  };
+}
+async function update({ connection, codec, keys, guard, budget }, change) {
+  for (let conflicts = 1;; conflicts++) {
+    const startMs = performance.now();
+    const old = await readKeysAtOneRevision(connection, keys, budget);
+    const { values, encoded } = await runWithinBudget(connection, budget, async () => {
+      const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
+      const seen = entries.map((entry) => entry?.value);
+      const encodeChanged = codec.beginChange?.(old.map((kv) => kv?.value), seen);
+      const changed = await change(seen);
+      if (!Array.isArray(changed) || changed.length !== keys.length)
+        throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
+      return {
+        values: changed,
+        encoded: await (encodeChanged?.(changed) ?? Promise.all(Array.from(changed, (each) => codec.encode(each))))
+      };
+    });
+    const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
+    if (response.succeeded)
+      return { revision: responseRevision(response), values };
+    await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
+    if (timeLeftMs(budget) < 2 * (performance.now() - startMs)) {
+      const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
+      throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
+    }
+  }
+}
+async function readKeysAtOneRevision(connection, keys, budget) {
+  if (keys.length === 1)
+    return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
+  const success = keys.map((key) => ({ request_range: { key } }));
+  const { responses } = await sendGuardedTxn(connection, { success }, undefined, budget);
+  return responses.map((each) => each.response_range?.kvs[0]);
+}
+function compareAndSwapTxn(keys, old, values) {
+  const compare = keys.map((key, at) => ({
+    key,
+    target: "MOD",
+    mod_revision: old[at]?.mod_revision ?? 0
+  }));
+  const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
+  if (bytes <= MAX_VALUE_BYTES_TO_COMPARE_IN_TXN && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
+    for (const kv of old)
+      if (kv !== undefined)
+        compare.push({ key: kv.key, target: "VALUE", value: kv.value });
+  }
+  const success = keys.map((key, at) => ({
+    request_put: { key, value: values[at], ignore_lease: old[at] !== undefined }
+  }));
+  return { compare, success };
+}
+async function runWithinBudget(connection, budget, work) {
+  const stop = linkedAbortController(budget.signal, connection.closed);
+  try {
+    const result = await raceAgainstDeadline(work(), { ...budget, signal: stop.signal });
+    if (result !== undefined)
+      return result;
+    if (stop.signal.aborted)
+      throw abortError(stop.signal);
+    throw new KvError("unavailable", "timed out: the function of the update has not returned");
+  } finally {
+    stop.abort();
+  }
+}
+
 // src/sdk/store.ts
 function newStore(connection, codec, resources, updateQueues) {
   const store = {
@@ -3197,8 +3170,7 @@ function newStore(connection, codec, resources, updateQueues) {
     async transaction(transaction, options = {}) {
       rejectUnknownOptions(options, "guard");
       const budget = connection.newTimeBudget(options);
-      const request = await transactionRequest(transaction, codec);
-      const response = await sendGuardedTxn(connection, await keepUnseenParts(connection, codec, request, budget), options.guard, budget);
+      const response = await sendGuardedTxn(connection, await transactionRequest(transaction, codec), options.guard, budget);
       const kvs = response.responses.map((each) => each.response_range?.kvs[0]);
       const entries = await Promise.all(kvs.map((kv) => kv && decodeKeyValue(kv, codec))).catch((error) => error);
       return {
