@@ -111,7 +111,20 @@ export class Tokens {
       [4, issuedMs],
       [5, login[0]],
     ]).toString("base64url");
-    return `${claim}.${signatureOf(claim, key)}`;
+    const token = `${claim}.${signatureOf(claim, key)}`;
+    // A converted cluster drops the replicated key soon after its start. The cache then keeps the token valid here.
+    if (key === tokenKey) {
+      this.#clearCacheIfKeyWasReplaced(tokenKey);
+      if (!this.#verifiedTokens.has(token)) this.#verifyAndCache(token, tokenKey);
+    }
+    return token;
+  }
+
+  /** Retiring a key does not count as replacing it. */
+  #clearCacheIfKeyWasReplaced(tokenKey: string): void {
+    if (tokenKey === this.#cachedTokenKey) return;
+    if (tokenKey !== retiredTokenKey(this.#cachedTokenKey ?? "")) this.#verifiedTokens.clear();
+    this.#cachedTokenKey = tokenKey;
   }
 
   /**
@@ -122,10 +135,7 @@ export class Tokens {
     const { tokenKey, users } = this.#authAndStore.auth;
     const hasNoKey = tokenKey === DUMMY_TOKEN_SIGNING_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
-    if (tokenKey !== this.#cachedTokenKey) {
-      this.#verifiedTokens.clear();
-      this.#cachedTokenKey = tokenKey;
-    }
+    this.#clearCacheIfKeyWasReplaced(tokenKey);
     const claim = this.#verifiedTokens.get(token) ?? this.#verifyAndCache(token, tokenKey);
     const nowMs = this.#nowMs();
     const passwordRevision = claim === null ? undefined : users.get(claim.user)?.passwordRevision;
