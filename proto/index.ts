@@ -130,6 +130,7 @@ export interface Messages {
   readonly "raft.ReadStandbyArgs": raft.ReadStandbyArgs;
   readonly "raft.StepArgs": raft.StepArgs;
   readonly "raft.StandbyReply": raft.StandbyReply;
+  readonly "raft.StandbyCopy": raft.StandbyCopy;
   readonly "authpb.UserAddOptions": authpb.UserAddOptions;
   readonly "authpb.Permission": authpb.Permission;
   readonly "v3electionpb.CampaignRequest": v3electionpb.CampaignRequest;
@@ -245,6 +246,7 @@ export interface Services {
   readonly "raft.FrontEnd": {
     readonly StartRaft: { request: raft.IntegerArg; response: raft.Reply };
     readonly NewCluster: { request: raft.IntegerArg; response: raft.Reply };
+    readonly EraseCluster: { request: raft.IntegerArg; response: raft.Reply };
     readonly StartServer: { request: raft.IntegerArg; response: raft.Reply };
     readonly StopServer: { request: raft.StopServerArgs; response: raft.Reply };
     readonly Get: { request: raft.GetKey; response: raft.Reply };
@@ -328,6 +330,7 @@ export interface Services {
   readonly "raft.Standby": {
     readonly ReadStandby: { request: raft.ReadStandbyArgs; response: raft.StandbyReply };
     readonly TakeStep: { request: raft.StepArgs; response: raft.StandbyReply };
+    readonly KeepCopy: { request: raft.Empty; response: raft.StandbyCopy };
   };
   readonly "v3electionpb.Election": {
     readonly Campaign: { request: v3electionpb.CampaignRequest; response: v3electionpb.CampaignResponse };

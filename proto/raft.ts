@@ -1120,3 +1120,8 @@ export interface StandbyReply {
   readonly state: StandbyState | null;
   readonly leases: Buffer;
 }
+
+export interface StandbyCopy {
+  readonly serverId: number;
+  readonly path: string;
+}

@@ -45,6 +45,7 @@ export const RPC = {
     NewCluster: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/NewCluster"], {
       isOmittedFromLatencyMetrics: true,
     }),
+    EraseCluster: declareRpc("cluster", KEYLESS_SPEC, "own", [], { isOmittedFromLatencyMetrics: true }),
     StartServer: declareRpc("cluster", KEYLESS_SPEC, "own", ["raftkv/StartServer"], {
       isOmittedFromLatencyMetrics: true,
     }),
@@ -185,6 +186,10 @@ export const RPC = {
   }),
   Standby: declareService("raft.Standby", {
     ReadStandby: declareRpc("cluster", KEYLESS_SPEC, "read", [], { check: "linearizable" }),
+    KeepCopy: declareRpc("cluster", KEYLESS_SPEC, "read", [], {
+      check: "linearizable",
+      isOmittedFromLatencyMetrics: true,
+    }),
     TakeStep: declareRpc("cluster", KEYLESS_SPEC, "write", [], {
       check: "linearizable",
       isOmittedFromLatencyMetrics: true,

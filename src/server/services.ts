@@ -26,6 +26,7 @@ import { createUserAuthView, Authorizer } from "../auth/rights.ts";
 import { createReadFileRpcHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
+import { StandbyCopies } from "../standby/kept-copies.ts";
 import { encodeAuthState } from "./lifecycle/steps/first-users.ts";
 import type { MemberComponents } from "./options.ts";
 import { startRateLimiting, type RateLimitingService } from "./rate-limits.ts";
@@ -112,6 +113,14 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     audit: server.audit,
     streamActivityReporter: finished,
     members,
+    standbyCopies: new StandbyCopies({
+      ...engine,
+      ...files,
+      stateDirectory: options.stateDirectory,
+      clusterId: files.identity.clusterId,
+      clock,
+      log,
+    }),
     log,
     watchProgressIntervalMs: options.watchProgressIntervalMs,
     electionTimeoutMs: options.config.raft.electionTimeoutMinMs,

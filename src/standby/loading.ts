@@ -2,7 +2,9 @@
  * Brings a standby up to date from a snapshot of its source. If the source seems to have lost writes, the standby keeps
  * its data instead, because it may have their only copy.
  */
-import type { RaftKvError } from "../base/errors.ts";
+import { RaftKvError } from "../base/errors.ts";
+import { isUnimplemented } from "../client-core/classify.ts";
+import { typedRpc } from "../client-core/rpcs.ts";
 import { countKeysAtRevision, fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { StandbyWriter, type StandbySyncContext } from "./claim.ts";
 import { checkSnapshotDescendsFromStandby } from "./ancestry-check.ts";
@@ -16,6 +18,8 @@ import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { sourceMightBeFencedAndSkippingAuth, copyUsersFromSnapshot, fetchAuthStatusText } from "./users.ts";
+
+const KEEP_COPY_RPC = typedRpc("raft.Standby", "KeepCopy");
 
 const SNAPSHOT_LOAD_REASONS = {
   first: "the standby was empty",
@@ -88,6 +92,7 @@ export async function loadSourceSnapshot(
       writer,
       "the source does not continue the standby: it has lost writes, or is another cluster",
     );
+  if (reason !== "first") await keepCopyOfStandby(context, reason === "asked");
   dependencies.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,
   });
@@ -137,6 +142,32 @@ export async function loadSourceSnapshot(
   dependencies.source.budget.resetSnapshotBackoff();
   dependencies.source.budget.resetReconnectBackoff();
   dependencies.log.info("the snapshot is loaded", { revision, formerRevision });
+}
+
+/**
+ * Has a member of the standby save the data that a load will replace. The check of a snapshot's ancestry only samples
+ * keys, and cannot see a lost write that the source has overwritten since. Rejects with RaftKvError, unless `isOptional`.
+ */
+async function keepCopyOfStandby(
+  { dependencies, writer }: StandbySyncContext,
+  isOptional: boolean,
+): Promise<void> {
+  const { standby, state } = writer;
+  if (state.revision === 1 && (await countKeysAtRevision(standby, 0)) === 0) return;
+  try {
+    let copy = await standby.call(KEEP_COPY_RPC, {});
+    while (copy.path === "") copy = await standby.call(KEEP_COPY_RPC, {});
+    dependencies.log.warn("the standby's former data is saved", { member: copy.serverId, file: copy.path });
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    // A standby of release 0.7 cannot save a copy, and must go on following during an upgrade.
+    if (isOptional || isUnimplemented(error))
+      return dependencies.log.warn("the standby's former data is not saved", { error });
+    if (error.code === "unavailable") throw error;
+    throw standbyPreconditionError(
+      `the standby needs a snapshot of the source, but cannot save its own data first: ${error.message}. Correct that, or run "raftkv follow run --reload"`,
+    );
+  }
 }
 
 /**

@@ -38,7 +38,7 @@ import type { Routing } from "../../routing/routing.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
-import { standbyService } from "../native/standby-service.ts";
+import { standbyService, type StandbyCopyKeeper } from "../native/standby-service.ts";
 import { WaitingLockCalls } from "./locks/waiting-calls.ts";
 
 export interface EtcdServicesOptions {
@@ -46,6 +46,7 @@ export interface EtcdServicesOptions {
   readonly machine: StateReader;
   readonly capacity: StoreCapacity;
   readonly members: Members;
+  readonly standbyCopies: StandbyCopyKeeper;
   readonly log: Logger;
   /** How often idle watches get a progress notification. */
   readonly watchProgressIntervalMs: number | undefined;

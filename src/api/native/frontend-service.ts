@@ -25,6 +25,7 @@ const SERVER_START_TIMEOUT_MS = 30_000;
 /** Starts and stops the server processes of this machine. Every method may reject with RaftKvError. */
 export interface ServerProcessManager {
   startRaft(servers: number): Promise<void>;
+  eraseCluster(servers: number): Promise<void>;
   /** Resolves to the directory that the files of the previous cluster were moved to; null if there were none. */
   replaceWithNewCluster(servers: number): Promise<string | null>;
   /** Resolves to whether a process was started; false if the server was running. */
@@ -47,6 +48,7 @@ export function createProcessManagerThatRefuses(who: "frontend" | "member"): Ser
   );
   return {
     startRaft: refuseToStart,
+    eraseCluster: refuseToStart,
     replaceWithNewCluster: refuseToStart,
     startServer: refuseToStart,
     stopServer: refuse("stops no servers"),
@@ -98,6 +100,7 @@ export function frontEndService(
   };
   return {
     StartRaft: ({ arg }, call) => start(call, () => serverManager.startRaft(arg)),
+    EraseCluster: ({ arg }, call) => start(call, () => serverManager.eraseCluster(arg)),
     NewCluster: ({ arg }, call) =>
       start(call, async () => ({
         value: encodeWtf8((await serverManager.replaceWithNewCluster(arg)) ?? ""),

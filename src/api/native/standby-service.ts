@@ -21,7 +21,13 @@ import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 import type { AuthContext } from "../etcd/auth/auth-service.ts";
 import { runStepsOnQueue } from "../etcd/long-range.ts";
 
+export interface StandbyCopyKeeper {
+  /** Saves the standby's data in a file. Resolves to its path, or to null if it is not complete yet. */
+  keepCopy(): Promise<string | null>;
+}
+
 interface StandbyContext extends AuthContext {
+  readonly standbyCopies: StandbyCopyKeeper;
   readonly node: Pick<Node, "status">;
   readonly capacity: StoreCapacity;
   readonly clusterId: string;
@@ -36,6 +42,10 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
       ...reply(),
       ...(withLeases && { leases: await runStepsOnQueue(queue, call, encodeAllLeases(machine.store)) }),
     })),
+    serveUnary(context, RPC.Standby.KeepCopy, async () => {
+      if (!machine.clusterInfo.isStandby) throw new RaftKvError("failedPrecondition", "this is no standby");
+      return { path: (await context.standbyCopies.keepCopy()) ?? "", serverId: context.node.status().id };
+    }),
     serveUnary(context, RPC.Standby.TakeStep, async (request, call) => {
       if (request.clusterId !== clusterId)
         throw new RaftKvError("failedPrecondition", "this is another cluster");

@@ -89,6 +89,8 @@ import {
   ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
   isEventOrMetricsFile,
+  LOCK_NAME,
+  parseSetAsideNumber,
 } from "./server-files.ts";
 import { loadServerFiles, requireServerFilesExist } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
@@ -352,6 +354,17 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
   } finally {
     await lock.release();
   }
+}
+
+/** Returns whether `eraseServer` would keep the file with this name in a server's directory. */
+export function isUnknownInServerDirectory(name: string): boolean {
+  return !(
+    [...METADATA_FILES, FORMAT_1_RESERVE_FILE, LOCK_NAME].includes(name) ||
+    parseSetAsideNumber(name) !== null ||
+    isServerDataFile(name) ||
+    isDamageMarkerOrDamagedCopy(name) ||
+    isEventOrMetricsFile(name)
+  );
 }
 
 /** Writes a new server's snapshot durably. Resolves to its name and segment numbers, for the state file. */

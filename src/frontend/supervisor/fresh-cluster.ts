@@ -1,10 +1,10 @@
 /**
- * Implements StartRaft and NewCluster, which replace the cluster with a fresh one. Only the users and roles are kept.
+ * Implements StartRaft, NewCluster and EraseCluster, which replace the cluster with one that has only its users and roles.
  *
  *   1. Check that the new servers' ports are free, and write the new cluster.json to a temporary file.
  *   2. Kill every server.
  *   3. Rename the new cluster.json into place, with the state "starting".
- *   4. Erase the old servers' files; NewCluster sets them aside instead (replaced-cluster.ts). Create the new
+ *   4. Set the old servers' files aside (replaced-cluster.ts), or erase them. Create the new
  *      servers' files, start the servers, and wait until all serve and one is the leader.
  *   5. Write cluster.json with the state "started".
  *
@@ -28,17 +28,25 @@ import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
 import type { SupervisedProcess } from "./process-table.ts";
 import { moveAllServerFiles, prepareDirectoryForOldCluster } from "./replaced-cluster.ts";
-import { eraseServers } from "./stopped-servers.ts";
+import {
+  deleteOldestRecentClusters,
+  mayHaveHadKeys,
+  putUnknownFilesBack,
+  recentClusterPath,
+} from "./recent-clusters.ts";
+import { eraseServers, timestampedSetAsidePath } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
 
 const STATUS_TIMEOUT_MS = 500;
+
+/** Files that are "kept" stay until an operator deletes them. "recent" ones stay for a few clusters (recent-clusters.ts). */
+export type FateOfOldFiles = "kept" | "recent" | "erased";
 
 export interface ReplaceClusterOptions {
   /** The cluster being replaced, or null if there is none. */
   readonly oldCluster: Cluster | null;
   readonly newCluster: Cluster;
-  /** Whether the old files are moved aside instead of erased. */
-  readonly keepsOldFiles: boolean;
+  readonly oldFiles: FateOfOldFiles;
   readonly deadline: Deadline;
   /** Aborts the wait for the new cluster to start. The wait fails with the signal's reason. */
   readonly signal: AbortSignal;
@@ -55,7 +63,7 @@ export interface ReplaceClusterOptions {
  */
 export async function replaceCluster(
   local: LocalServers,
-  { oldCluster, newCluster, keepsOldFiles, deadline, signal, onClusterChanged }: ReplaceClusterOptions,
+  { oldCluster, newCluster, oldFiles, deadline, signal, onClusterChanged }: ReplaceClusterOptions,
 ): Promise<string | null> {
   const { fs, stateDirectory, logger } = local;
   const running = await local.processes.listRunningServers();
@@ -70,7 +78,8 @@ export async function replaceCluster(
     await local.processes.terminateAll(0);
     // The new cluster inherits the users. Read them after the servers have stopped, so that no change is missed.
     users = await loadLatestUsers(fs, stateDirectory);
-    if (keepsOldFiles) aside = await prepareDirectoryForOldCluster(fs, stateDirectory, new Date());
+    const path = await chooseDirectoryForOldCluster(local, oldFiles);
+    if (path !== null) aside = await prepareDirectoryForOldCluster(fs, stateDirectory, path);
     await commitRecord();
   } catch (error) {
     await restartStoppedServers(local, running);
@@ -88,6 +97,7 @@ export async function replaceCluster(
     if (aside !== null) {
       logger.warn("the previous cluster is set aside", { oldFiles: aside });
       await moveAllServerFiles(fs, stateDirectory, aside);
+      if (oldFiles === "recent") await tidyUpAfterStartRaft(local, aside);
     }
     await createCluster(local, newCluster, users, deadline, signal);
     onClusterChanged(newCluster);
@@ -100,6 +110,29 @@ export async function replaceCluster(
         ? "the old cluster was erased before: call StartRaft again"
         : `the old cluster was stopped before, and its files are kept in ${aside}`;
     throw new RaftKvError("noCluster", `${error.message}; ${fate}`, { cause: error });
+  }
+}
+
+/** Resolves to the directory for the stopped cluster's files; null if they are to be erased. */
+async function chooseDirectoryForOldCluster(
+  { fs, stateDirectory }: LocalServers,
+  oldFiles: FateOfOldFiles,
+): Promise<string | null> {
+  if (oldFiles === "kept") return timestampedSetAsidePath(`${stateDirectory}/cluster`, new Date());
+  if (oldFiles === "erased" || !(await mayHaveHadKeys(fs, stateDirectory))) return null;
+  return recentClusterPath(stateDirectory, new Date());
+}
+
+async function tidyUpAfterStartRaft(
+  { fs, stateDirectory, logger }: LocalServers,
+  aside: string,
+): Promise<void> {
+  await putUnknownFilesBack(fs, stateDirectory, aside);
+  try {
+    for (const path of await deleteOldestRecentClusters(fs, stateDirectory, aside))
+      logger.info("an earlier cluster is deleted", { oldFiles: path });
+  } catch (error) {
+    logger.warn("an earlier cluster was not deleted", { error });
   }
 }
 

@@ -2,6 +2,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem, FileLock } from "../../engine/storage/fs/file-system.ts";
 
+export function frontendLockPath(stateDirectory: string): string {
+  return `${stateDirectory}/frontend.lock`;
+}
+
 /**
  * `<state directory>/frontend.lock`, locked while a frontend supervises the servers of that directory. It keeps two
  * frontends from undoing each other's work. The file is empty.
@@ -31,7 +35,7 @@ export class FrontendLock {
   async take(): Promise<void> {
     await makeDirectoryDurably(this.#fs, this.#stateDirectory);
     await this.release();
-    this.#lock = await this.#fs.lock(`${this.#stateDirectory}/frontend.lock`);
+    this.#lock = await this.#fs.lock(frontendLockPath(this.#stateDirectory));
     if (this.#lock !== null) return;
     const what = `${this.#stateDirectory}: another frontend supervises the servers there`;
     throw new RaftKvError("failedPrecondition", `${what}; stop it, or change persistent_state_path`);

@@ -14,7 +14,7 @@ import { MAX_MEMBERS, findMemberById } from "../../engine/raft/configuration.ts"
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import { runPendingForceNewClusterSteps } from "./forced-cluster.ts";
-import { replaceCluster } from "./fresh-cluster.ts";
+import { replaceCluster, type FateOfOldFiles } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
 import { LaunchedServer } from "./launcher.ts";
 import { LocalServers, type LocalServersOptions } from "./local-servers.ts";
@@ -130,18 +130,23 @@ export class Supervisor {
 
   /**
    * Replaces any existing cluster with a new one of servers 0 to `servers - 1`. Resolves when all are serving and one
-   * is the leader. Rejects with the errors of `replaceCluster`.
+   * is the leader. Keeps the files of the last few clusters. Rejects with the errors of `replaceCluster`.
    */
   async startRaft(servers: number): Promise<void> {
-    await this.#replaceCluster(servers, false);
+    await this.#replaceCluster(servers, "recent");
   }
 
-  /** Works like `startRaft`, but moves the old files aside. Resolves to their new directory, or to null if there were none. */
+  /** Works like `startRaft`, but erases the old files. */
+  async eraseCluster(servers: number): Promise<void> {
+    await this.#replaceCluster(servers, "erased");
+  }
+
+  /** Works like `startRaft`, but never deletes the old files. Resolves to their new directory, or to null if there were none. */
   replaceWithNewCluster(servers: number): Promise<string | null> {
-    return this.#replaceCluster(servers, true);
+    return this.#replaceCluster(servers, "kept");
   }
 
-  #replaceCluster(servers: number, keepsFiles: boolean): Promise<string | null> {
+  #replaceCluster(servers: number, oldFiles: FateOfOldFiles): Promise<string | null> {
     const deadline = deadlineIn(this.#timings.startRaftRpcTimeoutMs);
     return this.#runExclusive(async () => {
       if (!Number.isSafeInteger(servers) || servers < 1 || servers > MAX_MEMBERS) {
@@ -157,7 +162,7 @@ export class Supervisor {
       return replaceCluster(this.#localServers, {
         oldCluster: this.#cluster,
         newCluster: next,
-        keepsOldFiles: keepsFiles,
+        oldFiles,
         deadline,
         signal: this.#stopController.signal,
         onClusterChanged: (cluster) => this.#setCluster(cluster),

@@ -48,7 +48,7 @@ describe("StartRaft", () => {
     }
   });
 
-  longTest("erases servers' files and nothing else", async () => {
+  longTest("takes servers' files away, and nothing else", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     const kept = ["notes.txt", "server_x.json", "server_01.json", "server_1.json.bak"];
@@ -67,7 +67,9 @@ describe("StartRaft", () => {
       "server_1.json",
       "server_1.log",
     ];
-    expect(await supervised.files()).toEqual([...kept, ...own, "server_3"].toSorted());
+    const aside = (await supervised.files()).find((name) => name.startsWith("cluster.recent-")) ?? "";
+    expect(await supervised.files()).toEqual([...kept, ...own, aside, "server_3"].toSorted());
+    expect(await readFile(join(supervised.stateDirectory, aside, "server_7.json"), "utf8")).toBe("old");
     expect(await readFile(join(supervised.stateDirectory, "server_3/mine.txt"), "utf8")).toBe("old");
   });
 

@@ -66,7 +66,11 @@ const CALLERS: readonly (readonly [caller: PrivilegeLevel, certificate: string, 
 /** Returns a request that alice's role permits, and that changes neither the members nor the leader. */
 function requestFor(path: string): Buffer {
   const key = `alice/${crypto.randomUUID()}`;
-  if (/Member|StartRaft|NewCluster|StopServer|ReplaceServer|MoveLeader|TransferLeadership/.test(path))
+  if (
+    /Member|StartRaft|NewCluster|EraseCluster|StopServer|ReplaceServer|MoveLeader|TransferLeadership/.test(
+      path,
+    )
+  )
     return messageOf(-1);
   if (/(?:User|Role)Get$/.test(path)) return messageOf("alice");
   if (/(?:Watch|PutMany)$/.test(path)) return messageOf(messageOf(key));

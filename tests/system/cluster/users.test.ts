@@ -59,7 +59,14 @@ afterLongTests(async () => {
 
 /** Returns how the frontend refuses each call that starts servers, if nobody has logged in. */
 async function anonymousRefusals(): Promise<readonly string[]> {
-  const methods = ["StartRaft", "NewCluster", "StartServer", "StopServer", "ReplaceServer"] as const;
+  const methods = [
+    "StartRaft",
+    "NewCluster",
+    "EraseCluster",
+    "StartServer",
+    "StopServer",
+    "ReplaceServer",
+  ] as const;
   return Promise.all(
     methods.map((method) =>
       cluster.frontend.call(method, { arg: 1 }, 60_000).then(
@@ -70,8 +77,8 @@ async function anonymousRefusals(): Promise<readonly string[]> {
   );
 }
 
-const REFUSED = ["StartRaft", "NewCluster", "StartServer", "StopServer", "ReplaceServer"].map((method) =>
-  expect.stringContaining(`${method} needs the user root`),
+const REFUSED = ["StartRaft", "NewCluster", "EraseCluster", "StartServer", "StopServer", "ReplaceServer"].map(
+  (method) => expect.stringContaining(`${method} needs the user root`),
 );
 
 /** Repeats a command that starts servers: on a busy machine, they may take longer than it waits. */

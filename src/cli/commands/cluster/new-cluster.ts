@@ -39,7 +39,11 @@ export const newClusterCommand = defineClientCommand({
     if (erase && setsAside) throw new UsageError("--set-aside and --erase exclude each other");
     let oldFiles: string | null = null;
     if (erase) {
-      await frontend.call("StartRaft", { arg: servers });
+      // At a frontend of release 0.7, StartRaft erases.
+      await frontend.call("EraseCluster", { arg: servers }).catch((error: unknown) => {
+        if (!isUnimplemented(error)) throw error;
+        return frontend.call("StartRaft", { arg: servers });
+      });
     } else {
       const present = await fetchExistingMembers(frontend, setsAside);
       if (present !== null && !setsAside) throw clusterExistsError(present);

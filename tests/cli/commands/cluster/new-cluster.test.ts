@@ -28,6 +28,11 @@ async function recordingFrontend(hasCluster: boolean, isOldRelease = false) {
       calls.push(`StartRaft ${arg}`);
       return {};
     },
+    async EraseCluster({ arg }) {
+      if (isOldRelease) throw new GrpcError(STATUS.unimplemented, "unknown method");
+      calls.push(`EraseCluster ${arg}`);
+      return {};
+    },
     async NewCluster({ arg }) {
       if (isOldRelease) throw new GrpcError(STATUS.unimplemented, "unknown method");
       calls.push(`NewCluster ${arg}`);
@@ -40,7 +45,7 @@ async function recordingFrontend(hasCluster: boolean, isOldRelease = false) {
 test.each([
   ["new-cluster 3", false, ["NewCluster 3"]],
   ["new-cluster 3", true, []],
-  ["new-cluster 3 --erase", true, ["StartRaft 3"]],
+  ["new-cluster 3 --erase", true, ["EraseCluster 3"]],
   ["new-cluster 3 --erase=false", true, []],
   ["new-cluster 3 --erase=no", true, []],
   ["new-cluster 3 --no-erase", true, []],
@@ -53,12 +58,14 @@ test.each([
   expect([frontend.calls, exitCode === 0]).toEqual([calls, calls.length > 0]);
 });
 
-test("a frontend of an earlier release gets StartRaft only if it has no cluster", async () => {
+test("a frontend of an earlier release gets StartRaft only if it has no cluster, or for --erase", async () => {
   await using empty = await recordingFrontend(false, true);
   await using full = await recordingFrontend(true, true);
   expect((await runCommand(empty.args("start 3 --yes"))).exitCode).toBe(0);
   expect(await failureLine(full.args("start 3 --yes"))).toContain("can only erase its cluster");
   expect([empty.calls, full.calls]).toEqual([["StartRaft 3"], []]);
+  expect((await runCommand(full.args("new-cluster 3 --erase"))).exitCode).toBe(0);
+  expect(full.calls).toEqual(["StartRaft 3"]);
 });
 
 test("at a terminal, start asks before it replaces a cluster", async () => {

@@ -1,0 +1,54 @@
+import { readdirSync, renameSync } from "node:fs";
+import { mkdir, readdir } from "node:fs/promises";
+import { join } from "node:path";
+import { expect, test } from "bun:test";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
+import { deleteOldestRecentClusters } from "../../../src/frontend/supervisor/recent-clusters.ts";
+import { temporaryDirectory } from "../../cli/temporary-directory.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { longTest } from "../../long-test.ts";
+
+const recent = (year: number): string => `cluster.recent-${year}-01-01T00-00-00.000Z`;
+
+test("only the oldest directories of StartRaft are deleted, whatever the clock says", async () => {
+  await using directory = await temporaryDirectory();
+  const [newest, used] = [recent(1999), recent(2000)];
+  const kept = [newest, used, recent(2003), recent(2004), `${recent(2001)}.mine`, "cluster.replaced-2000"];
+  for (const name of [...kept, recent(2001), recent(2002)]) {
+    await mkdir(join(directory.path, name, "server_0"), { recursive: true });
+    for (const file of ["cluster.json", "secret", "users_0.jsonl", "server_0.json", "server_0.log"])
+      await Bun.write(join(directory.path, name, file), "old");
+  }
+  await Bun.write(join(directory.path, used, "frontend.lock"), "");
+  await deleteOldestRecentClusters(new OsFileSystem(), directory.path, join(directory.path, newest));
+  expect((await readdir(directory.path)).toSorted()).toEqual(kept.toSorted());
+});
+
+longTest(
+  "StartRaft keeps a cluster with data, and neither empty clusters nor --erase push it out",
+  async () => {
+    await using cluster = await Deployment.create();
+    const state = join(cluster.directory, "raft_state");
+    const kept = (): readonly string[] => readdirSync(state).filter((name) => name.startsWith("cluster.re"));
+    await cluster.startFrontend();
+    await cluster.startRaft(1);
+    await cluster.put("k", "precious");
+    for (let count = 0; count < 5; count++) await cluster.startRaft(1);
+    expect(await cluster.get("k")).toBeNull();
+    await cluster.put("k", "unwanted");
+    expect(await cluster.run("new-cluster", "1", "--erase")).toMatchObject({ code: 0 });
+    const names = kept();
+    expect(names).toHaveLength(1);
+
+    await cluster.stopFrontend("SIGTERM");
+    renameSync(state, `${state}.unwanted`);
+    renameSync(join(`${state}.unwanted`, ...names), state);
+    await cluster.startFrontend("--start", "1");
+    expect(await cluster.get("k")).toBe("precious");
+    for (let count = 0; count < 4; count++) {
+      await cluster.put("k", String(count));
+      await cluster.startRaft(1);
+    }
+    expect(kept()).toHaveLength(3);
+  },
+);
