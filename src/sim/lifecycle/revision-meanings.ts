@@ -14,11 +14,6 @@ export class RevisionMeanings {
     this.#site = site;
   }
 
-  /** Forgets the clusters so far, because the operator begins a cluster without data. */
-  forget(): void {
-    this.#highestByCluster.clear();
-  }
-
   /**
    * Checks that the revision of an acknowledged put is above those of all former clusters. After a cluster's first put,
    * also checks that a client that knows a former cluster's revision gets an error.
@@ -27,6 +22,9 @@ export class RevisionMeanings {
     const cluster = etcdClusterIdOfResponse(answer);
     const { revision } = parseResponseHeader(answer);
     const highest = this.#highestByCluster.get(cluster);
+    // If the operator has given up all other writes, this cluster has begun without data, at revision 1.
+    if (highest === undefined && this.#site.ledgerOfWrites.acknowledgedWriteIds.length === 1)
+      this.#highestByCluster.clear();
     this.#highestByCluster.set(cluster, Math.max(revision, highest ?? 0));
     const clusters = [...this.#highestByCluster];
     const formerClusters = clusters.slice(

@@ -90,7 +90,6 @@ export async function loseAllVolumes(installation: StatefulSetInstallation): Pro
   if (installation.decideWhetherToInjectFault("orderOutdated", 0.3))
     await issueOutdatedRecoveryOrder(installation, statefulSet.pods);
   await loseVolumes(installation, statefulSet.pods, backup === null ? [] : kept);
-  if (backup === null) installation.clients.revisionMeanings.forget();
   await applySuggestedRecovery(installation, [first], (order) => {
     if (backup === null) return withRestoreReplacedByEmpty(order);
     const sender = {

@@ -18,7 +18,7 @@ export class StatefulSetClients {
    * once after an operator requests a recovery.
    */
   expectsNewCluster = true;
-  readonly revisionMeanings: RevisionMeanings;
+  readonly #revisionMeanings: RevisionMeanings;
   readonly #site: ClusterSite;
   readonly #outcomeCounts: OutcomeCounts;
   /** The ids of the clusters that have acknowledged a write, the current one last. */
@@ -28,7 +28,7 @@ export class StatefulSetClients {
   constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     this.#site = site;
     this.#outcomeCounts = outcomes;
-    this.revisionMeanings = new RevisionMeanings(site);
+    this.#revisionMeanings = new RevisionMeanings(site);
   }
 
   /** Writes to random pods until the simulation ends. */
@@ -58,7 +58,7 @@ export class StatefulSetClients {
       return `${pod.host} acknowledges a write in a cluster that ${which}`;
     });
     this.#site.ledgerOfWrites.acknowledgedWriteIds.push(write);
-    await this.revisionMeanings.checkPut(pod, answer);
+    await this.#revisionMeanings.checkPut(pod, answer);
     return true;
   }
 
