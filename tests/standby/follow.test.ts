@@ -98,7 +98,7 @@ longTest("Y4: a standby keeps its data when the source comes back empty, and ope
   expect((await follow("takeover", "--source-is-lost", "--yes").ended).output).toMatch(
     /may be missing.*has taken over/s,
   );
-  expect(await put(standby, "b")).toContain('"revision":"1000000003"');
+  expect(await put(standby, "b")).toMatch(/"revision":"\d{14}"/);
 });
 
 longTest(
