@@ -63,6 +63,9 @@ const CALLERS: readonly (readonly [caller: PrivilegeLevel, certificate: string, 
   ["server", "server", [["raftkv-as", "server"]]],
 ];
 
+/** The name of the last Campaign. Observe answers only if its election has a leader. */
+let electionWithLeader = "";
+
 /** Returns a request that alice's role permits, and that changes neither the members nor the leader. */
 function requestFor(path: string): Buffer {
   const key = `alice/${crypto.randomUUID()}`;
@@ -76,7 +79,8 @@ function requestFor(path: string): Buffer {
   if (/(?:Watch|PutMany)$/.test(path)) return messageOf(messageOf(key));
   if (/(?:Proclaim|Resign)$/.test(path)) return messageOf(messageOf(key, key));
   if (path === TXN) return messageOf(messageOf(0, 0, key));
-  if (path.endsWith("Observe")) return messageOf("alice");
+  if (path.endsWith("Campaign")) electionWithLeader = key;
+  if (path.endsWith("Observe")) return messageOf(electionWithLeader);
   return path.startsWith("/raft.") && PRIVILEGE_CLASS_BY_PATH.get(path) !== "keys"
     ? messageOf()
     : messageOf(key);
@@ -162,7 +166,8 @@ longTest(
   "an observer of an election learns nothing that was written after its role was revoked",
   async () => {
     const root = clients.client(0, "root");
-    await answerTo(root, PUT, messageOf("alice/e/1", "before"));
+    await answerTo(root, "/etcdserverpb.Lease/LeaseGrant", messageOf(600, 1));
+    await answerTo(root, PUT, messageOf("alice/e/1", "before", 1));
     const observer = begin(
       clients.client(follower, "alice"),
       "/v3electionpb.Election/Observe",
@@ -172,7 +177,7 @@ longTest(
     // The follower then applies both changes in one turn.
     cluster.pause(follower);
     await clients.auth("UserRevokeRole", "alice", "alice");
-    for (const value of ["after", "later"]) await answerTo(root, PUT, messageOf("alice/e/1", value));
+    for (const value of ["after", "later"]) await answerTo(root, PUT, messageOf("alice/e/1", value, 1));
     cluster.resume(follower);
     expect(await observer.next()).toContain("permission denied");
   },
