@@ -247,7 +247,7 @@ longTest("B9: with --auto-join, all members get the flags that `check` prints", 
         "--tls",
         "server",
       );
-      return /"(--replace-cluster \S+:force:m2:m0\+m1)"/.exec(stdout + stderr)?.[1] ?? null;
+      return /"(--replace-cluster \S+:force:m2:m0\+m1\+@\w+)"/.exec(stdout + stderr)?.[1] ?? null;
     });
   const advice = await adviceAt(2);
   expect(await adviceAt(0)).toBe(advice);
