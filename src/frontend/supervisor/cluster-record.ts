@@ -16,7 +16,7 @@
  * is no cluster, and the next StartRaft removes the leftover files.
  */
 import { parseJsonOrNull } from "../../base/json-bytes.ts";
-import { RaftKvError } from "../../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
@@ -79,6 +79,11 @@ export async function readClusterRecord(
   const where = issue === undefined ? "" : ` (${[...issue.path, issue.message].join(": ")})`;
   const advice = "restore it, or remove it to find the cluster by the servers' state files";
   throw new RaftKvError("corruption", `${path} is not a record of a cluster${where}: ${advice}`);
+}
+
+/** Resolves to whether the record says that the creation of a cluster has not finished. An unreadable record does not. */
+export async function isClusterStarting(fs: FileSystem, stateDirectory: string): Promise<boolean> {
+  return (await readClusterRecord(fs, stateDirectory).catch(nullIfRaftKvError))?.state === "starting";
 }
 
 /** Replaces the record. The new one is durable when this resolves. */

@@ -27,14 +27,19 @@ import { loadLatestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
 import type { SupervisedProcess } from "./process-table.ts";
-import { moveAllServerFiles, prepareDirectoryForOldCluster } from "./replaced-cluster.ts";
+import {
+  prepareDirectoryForOldCluster,
+  replacedClusterPath,
+  setOldClusterAside,
+  settleLeavingCluster,
+} from "./replaced-cluster.ts";
 import {
   deleteOldestRecentClusters,
   mayHaveHadKeys,
   putUnknownFilesBack,
   recentClusterPath,
 } from "./recent-clusters.ts";
-import { eraseServers, timestampedSetAsidePath } from "./stopped-servers.ts";
+import { eraseServers } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
 
 const STATUS_TIMEOUT_MS = 500;
@@ -78,8 +83,9 @@ export async function replaceCluster(
     await local.processes.terminateAll(0);
     // The new cluster inherits the users. Read them after the servers have stopped, so that no change is missed.
     users = await loadLatestUsers(fs, stateDirectory);
+    await settleLeavingCluster(local);
     const path = await chooseDirectoryForOldCluster(local, oldFiles);
-    if (path !== null) aside = await prepareDirectoryForOldCluster(fs, stateDirectory, path);
+    if (path !== null && (await prepareDirectoryForOldCluster(fs, stateDirectory))) aside = path;
     await commitRecord();
   } catch (error) {
     await restartStoppedServers(local, running);
@@ -95,8 +101,7 @@ export async function replaceCluster(
   }
   try {
     if (aside !== null) {
-      logger.warn("the previous cluster is set aside", { oldFiles: aside });
-      await moveAllServerFiles(fs, stateDirectory, aside);
+      await setOldClusterAside(local, aside);
       if (oldFiles === "recent") await tidyUpAfterStartRaft(local, aside);
     }
     await createCluster(local, newCluster, users, deadline, signal);
@@ -108,7 +113,7 @@ export async function replaceCluster(
     const fate =
       aside === null
         ? "the old cluster was erased before: call StartRaft again"
-        : `the old cluster was stopped before, and its files are kept in ${aside}`;
+        : `the old cluster was stopped before, and its files are kept in ${fs.exists(aside) ? aside : stateDirectory}`;
     throw new RaftKvError("noCluster", `${error.message}; ${fate}`, { cause: error });
   }
 }
@@ -118,7 +123,7 @@ async function chooseDirectoryForOldCluster(
   { fs, stateDirectory }: LocalServers,
   oldFiles: FateOfOldFiles,
 ): Promise<string | null> {
-  if (oldFiles === "kept") return timestampedSetAsidePath(`${stateDirectory}/cluster`, new Date());
+  if (oldFiles === "kept") return replacedClusterPath(stateDirectory, new Date());
   if (oldFiles === "erased" || !(await mayHaveHadKeys(fs, stateDirectory))) return null;
   return recentClusterPath(stateDirectory, new Date());
 }

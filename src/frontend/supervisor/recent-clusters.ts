@@ -8,19 +8,19 @@
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { moveFile, removeFile } from "../../engine/storage/fs/removal.ts";
+import { moveFile } from "../../engine/storage/fs/removal.ts";
 import { applyWholeLog, readStoppedServerFiles } from "../../engine/storage/recovery/stopped-server.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { isUnknownInServerDirectory } from "../../engine/storage/server-storage.ts";
 import { closeSegments } from "../../engine/storage/snapshot/checkpoint-loading.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
+import { isClusterStarting } from "./cluster-record.ts";
 import { frontendLockPath } from "./frontend-lock.ts";
-import { eraseServers, serversWithFiles } from "./stopped-servers.ts";
+import { deleteOldCluster } from "./replaced-cluster.ts";
+import { serversWithFiles } from "./stopped-servers.ts";
 
 const RECENT_CLUSTERS_TO_KEEP = 3;
 const RECENT_CLUSTER_PATTERN = /^cluster\.recent-\d{4}-\d\d-\d\dT[\d.-]+Z$/;
-/** The files that `prepareDirectoryForOldCluster` copies. */
-const COPIED_FILE_PATTERN = /^(?:cluster\.json|secret|users_\d+\.jsonl)$/;
 
 export function recentClusterPath(stateDirectory: string, now: Date): string {
   return `${stateDirectory}/cluster.recent-${now.toISOString().replaceAll(":", "-")}`;
@@ -36,7 +36,8 @@ export async function mayHaveHadKeys(fs: FileSystem, stateDirectory: string): Pr
 async function hasHadKeys(fs: FileSystem, stateDirectory: string, id: MemberId): Promise<boolean> {
   const { stateFile, directory } = serverPaths(stateDirectory, id);
   const state = await fs.readFile(stateFile);
-  if (state === null) return fs.exists(directory);
+  // The state file is created last, so only a cluster that has started can have lost it.
+  if (state === null) return fs.exists(directory) && !(await isClusterStarting(fs, stateDirectory));
   // Segments hold keys. Loading them could take longer than StartRaft may.
   if (decodeStateFile(stateFile, state).segments?.length) return true;
   const server = await readStoppedServerFiles(fs, stateDirectory, id);
@@ -79,11 +80,6 @@ export async function deleteOldestRecentClusters(
     .map((name) => `${stateDirectory}/${name}`)
     .filter((path) => path !== newest && !fs.exists(frontendLockPath(path)))
     .slice(0, 1 - RECENT_CLUSTERS_TO_KEEP);
-  for (const path of unwanted) {
-    await eraseServers(fs, path);
-    for (const name of (await fs.listDirectory(path)) ?? [])
-      if (COPIED_FILE_PATTERN.test(name)) await removeFile(fs, `${path}/${name}`, "requested");
-    await fs.removeDirectory(path);
-  }
+  for (const path of unwanted) await deleteOldCluster(fs, path);
   return unwanted;
 }

@@ -15,6 +15,7 @@ import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import { runPendingForceNewClusterSteps } from "./forced-cluster.ts";
 import { replaceCluster, type FateOfOldFiles } from "./fresh-cluster.ts";
+import { settleLeavingCluster } from "./replaced-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
 import { LaunchedServer } from "./launcher.ts";
 import { LocalServers, type LocalServersOptions } from "./local-servers.ts";
@@ -101,6 +102,7 @@ export class Supervisor {
       const record = await readClusterRecord(fs, stateDirectory);
       if (record?.state === "starting") {
         logger.warn("an earlier StartRaft did not finish: call it again", { ...record });
+        await settleLeavingCluster(this.#localServers);
         return null;
       }
 

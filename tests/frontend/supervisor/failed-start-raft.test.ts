@@ -1,5 +1,6 @@
 /** What is left of the old cluster when StartRaft fails. */
 import { expect } from "bun:test";
+import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { readClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
@@ -16,14 +17,16 @@ type Failure = "writeFile" | "rename" | "afterRename" | "removeFile";
 /** The machine's file system, in which one kind of operation can fail. */
 class FailingDisk extends OsFileSystem {
   failing: Failure | null = null;
+  /** Limits the failure to the paths that end with this. */
+  pathEnd = "";
 
   override async writeFile(path: string, data: Uint8Array): Promise<void> {
-    this.#check("writeFile");
+    this.#check("writeFile", path);
     return super.writeFile(path, data);
   }
 
   override async rename(from: string, to: string): Promise<void> {
-    this.#check("rename");
+    this.#check("rename", from);
     await super.rename(from, to);
     // Once: the disk recovers.
     if (this.failing !== "afterRename") return;
@@ -32,12 +35,13 @@ class FailingDisk extends OsFileSystem {
   }
 
   override async removeFile(path: string): Promise<void> {
-    this.#check("removeFile");
+    this.#check("removeFile", path);
     return super.removeFile(path);
   }
 
-  #check(operation: Failure): void {
-    if (this.failing === operation) throw new RaftKvError("diskFull", "no space left on the disk");
+  #check(operation: Failure, path: string): void {
+    if (this.failing === operation && path.endsWith(this.pathEnd))
+      throw new RaftKvError("diskFull", "no space left on the disk");
   }
 }
 
@@ -112,6 +116,52 @@ longTest(
     });
     expect(supervised.cluster).toBeNull();
     expect((await supervised.pids()).size).toBe(0);
+  },
+);
+
+/** Resolves to the directories of replaced clusters. */
+async function keptClusters(supervised: Supervised): Promise<readonly string[]> {
+  return (await supervised.files()).filter((name) => name.startsWith("cluster.re"));
+}
+
+/** Adds a server whose file is unreadable, so that the cluster may have keys. */
+async function addData({ stateDirectory }: Supervised): Promise<void> {
+  await Bun.write(join(stateDirectory, "server_7.json"), "data");
+}
+
+longTest("StartRaft that fails for lack of space leaves nothing that counts as a kept cluster", async () => {
+  await using supervised = await Supervised.create();
+  const disk = new FailingDisk();
+  const supervisor = await clusterOfTwo(supervised, disk);
+  await addData(supervised);
+  Object.assign(disk, { failing: "writeFile", pathEnd: "/cluster.json" });
+  await expect(supervisor.startRaft(1)).rejects.toMatchObject({ code: "diskFull" });
+  Object.assign(disk, { failing: "rename", pathEnd: "/server_0.json.tmp" });
+  await expect(supervisor.startRaft(1)).rejects.toMatchObject({ code: "noCluster" });
+  disk.failing = null;
+  await supervisor.startRaft(1);
+  expect(await keptClusters(supervised)).toHaveLength(1);
+});
+
+longTest.each(["the next call", "the next frontend"])(
+  "a cluster that was half set aside is made whole by %s",
+  async (who) => {
+    await using supervised = await Supervised.create();
+    const disk = new FailingDisk();
+    const supervisor = await clusterOfTwo(supervised, disk);
+    await addData(supervised);
+    const record = await readClusterRecord(disk, supervised.stateDirectory);
+    const files = (await supervised.files()).filter((name) => name !== "frontend.lock");
+    Object.assign(disk, { failing: "rename", pathEnd: "/server_1" });
+    await expect(supervisor.startRaft(1)).rejects.toMatchObject({ code: "noCluster" });
+    disk.failing = null;
+    if (who === "the next call") await supervisor.startRaft(1);
+    else expect(await (await supervised.supervisor()).adoptExistingCluster()).toBeNull();
+    const kept = await keptClusters(supervised);
+    expect(kept).toHaveLength(1);
+    const aside = join(supervised.stateDirectory, ...kept);
+    expect((await readdir(aside)).toSorted()).toEqual(files);
+    expect(await readClusterRecord(disk, aside)).toEqual(record);
   },
 );
 
