@@ -279,3 +279,13 @@ longTest("a member that waits for its cluster is not taken for an old release", 
   const command = [EXECUTABLE, "follow", "status", "--timeout=1", "--address", standby.peerUrl(0)];
   expect((await standby.spawn("status", command).ended).output).toContain("no leader");
 });
+
+longTest("a prefix can be exported from a standby, which still refuses a linearizable list", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { raftkv } = await following(stack);
+  expect(await raftkv("export", "-", "--prefix", "a").ended).toMatchObject({
+    code: 0,
+    output: expect.stringContaining('{"key":"a","value":"v"}'),
+  });
+  expect((await raftkv("list").ended).output).toContain("is a standby");
+});

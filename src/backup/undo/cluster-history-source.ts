@@ -1,6 +1,6 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { classifyError, isUnimplemented, isCompacted } from "../../client-core/classify.ts";
+import { classifyError, hasErrorName, isUnimplemented, isCompacted } from "../../client-core/classify.ts";
 import type { EtcdClient, EtcdKeyValue } from "../../cli-client/etcd-client.ts";
 import type { ChangeHistoryApi } from "../../cli-client/history.ts";
 import type {
@@ -80,7 +80,8 @@ export class ClusterHistorySource implements RevisionHistorySource {
   }
 
   async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKeyValue[]> {
-    const { range, keysOnly = false, serializable = false } = query;
+    const { range, keysOnly = false, acceptsStandby = false } = query;
+    let serializable = query.serializable ?? false;
     let [start, left, pageKeys] = [range.start, query.limit ?? Infinity, PAGE_GROWTH_FACTOR];
     // Read all pages at the same revision as the first page.
     let revision = query.revision ?? 0;
@@ -97,6 +98,12 @@ export class ClusterHistorySource implements RevisionHistorySource {
       try {
         response = await (limit === 1 ? this.#etcd : this.#responseSizeCappedClient).call("KV/Range", page);
       } catch (error) {
+        if (acceptsStandby && !serializable && hasErrorName(error, "standby")) {
+          // A standby serves only serializable reads, so first make the member catch up with its leader.
+          await this.#etcd.call("Cluster/MemberList", { linearizable: true });
+          serializable = true;
+          continue;
+        }
         if (!mayBeSizeLimitError(error) || limit === 1) throw withCompactionAdvice(error);
         pageKeys = Math.ceil(limit / PAGE_GROWTH_FACTOR);
         continue;

@@ -30,6 +30,8 @@ export interface KeysQuery {
   readonly keysOnly?: boolean;
   /** Whether a member may answer from its local state, which may be stale. */
   readonly serializable?: boolean;
+  /** Whether a standby may answer, although its source may have newer writes. */
+  readonly acceptsStandby?: boolean;
   /** If `revision` is null, the source reads at its newest revision, and reports that revision to this callback. */
   readonly onNewestRevisionResolved?: (revision: Revision) => void;
 }

@@ -52,7 +52,12 @@ export const exportCommand = defineClientCommand({
       if (revision !== null || prefix !== null) {
         let entries = 0;
         let exported = revision;
-        const query = { range, revision, onNewestRevisionResolved: (newest: number) => (exported = newest) };
+        const query = {
+          range,
+          revision,
+          acceptsStandby: true,
+          onNewestRevisionResolved: (newest: number) => (exported = newest),
+        };
         const lines = exportRevisionAsJsonLines(historySource, query, signal, () => (entries += 1));
         const warnings = await writeBackup(new OsFileSystem(), file, joinIntoTextChunks(lines));
         const text = `exported the state at revision ${exported}${isStdout(file) ? "" : ` to ${file}`}`;
