@@ -112,7 +112,7 @@ export class Tokens {
       [5, login[0]],
     ]).toString("base64url");
     const token = `${claim}.${signatureOf(claim, key)}`;
-    // A converted cluster drops the replicated key soon after its start. The cache then keeps the token valid here.
+    // A converted or forced cluster drops the replicated key soon after its start. The cache then keeps the token valid here.
     if (key === tokenKey) {
       this.#clearCacheIfKeyWasReplaced(tokenKey);
       if (!this.#verifiedTokens.has(token)) this.#verifyAndCache(token, tokenKey);

@@ -225,12 +225,14 @@ function createMetricSeriesRecorder(
 
 function buildAuthComponents(
   { options, log, authenticator, system }: MemberComponents,
-  { fs, identity, savedAuthState, savedTokenSecrets, storage }: MemberFiles,
+  { fs, identity, savedAuthState, savedTokenSecrets, earlierTokenKeys, storage }: MemberFiles,
   engine: Engine,
 ): AuthComponents {
   const { node, machine, addAppliedListener } = engine;
   const { config, stateDirectory } = options;
   const secrets = new TokenSecrets(savedTokenSecrets);
+  // The former key of a converted cluster follows from its password hashes, which every backup has.
+  const formerKeys = identity.longIds?.keptCluster ? [] : earlierTokenKeys;
   const users: LatestAuthStateTracker = new LatestAuthStateTracker(
     machine,
     savedAuthState,
@@ -241,15 +243,13 @@ function buildAuthComponents(
         stateDirectory,
         identity,
         auth,
-        exchange.usesReplicatedKey ? null : secrets.of(auth.tokenKey),
+        exchange.signsWithFormerKey(auth.tokenKey) ? null : secrets.of(auth.tokenKey),
       ).catch((error: unknown) =>
         log.error("users and roles were not saved: after StartRaft they may be old", { error }),
       ),
   );
   addAppliedListener(() => users.saveIfChanged());
-  // The former key of a converted cluster follows from its password hashes, which every backup has.
-  const keepsFormerKey = !identity.longIds?.keptCluster;
-  const exchange = new TokenSecretExchange(engine, system, users, secrets, keepsFormerKey);
+  const exchange = new TokenSecretExchange(engine, system, users, secrets, formerKeys);
   const path = usersPath(stateDirectory, identity.serverId);
   const usersFile = repairableUsersFile(fs, path, () => users.rewriteUsersFile());
   storage.fileScrubber?.addFileRepairableFromMemory({

@@ -1,11 +1,19 @@
 /** No backup holds the key that signs tokens, and yet all members accept each token (B14). */
 import { expect, test } from "bun:test";
 import { createHmac } from "node:crypto";
-import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
+import { AuthState, retiredTokenKey } from "../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
-import { loadLatestUsers, loadSigningKeys, saveUsers } from "../../src/engine/storage/users-file.ts";
+import { withDerivedTokenKey } from "../../src/engine/storage/recovery/restored-state.ts";
+import {
+  loadEarlierTokenKeys,
+  loadLatestUsers,
+  loadSigningKeys,
+  loadTokenSecrets,
+  saveUsers,
+} from "../../src/engine/storage/users-file.ts";
+import { runCommand } from "../cli/command-answer.ts";
 import { earlierRelease, EXECUTABLE } from "../harness/programs.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
@@ -156,3 +164,70 @@ longTest(
     expect(await use(cluster, 0, token)).toContain("invalid auth token");
   },
 );
+
+longTest("B14: the key that a force derives from the files of 0.7 verifies no token", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await cluster.start(0, { program: earlierRelease("fe22a866") });
+  await enableAuthentication(cluster);
+  await logIn(cluster, 0);
+  await cluster.stop([0]);
+  const inBackups = await loadLatestUsers(fs, cluster.dataDirectory(0));
+  await cluster.start(0, { flags: ["--force-new-cluster"] });
+  await waitFor("the version rises", async () => ((await cluster.status(0)).clusterVersion ?? 0) >= 5);
+  const derivedKey = withDerivedTokenKey(inBackups, (await cluster.status(0)).clusterId).tokenKey ?? "";
+  await waitFor(
+    "the key is retired",
+    async () => (await replicatedKeyOf(cluster)) === retiredTokenKey(derivedKey),
+  );
+  const token = await logIn(cluster, 0);
+  expect(await use(cluster, 0, token)).toBe("accepted");
+  expect(await use(cluster, 0, signedWith(derivedKey, token))).toContain("invalid auth token");
+});
+
+longTest("B14: the key that snapshot restore derives from a backup verifies no token", async () => {
+  await using source = await Deployment.create({ style: "etcd" });
+  await source.start(0);
+  await enableAuthentication(source);
+  await source.run("snapshot", "save", "backup", "--address", source.clientAddress(0), LOGIN);
+  const inBackup = await loadLatestUsers(fs, source.dataDirectory(0));
+  await using cluster = await Deployment.create();
+  const paths = [join(source.directory, "backup"), join(cluster.directory, "raft_state")];
+  expect((await runCommand(["snapshot", "restore", ...paths, "--servers=1"])).exitCode).toBe(0);
+  await cluster.startFrontend("--start=1");
+  const token = await waitFor("root logs in", () => logIn(cluster, 0));
+  await waitFor("the version is 5", async () => ((await cluster.status(0)).clusterVersion ?? 0) >= 5);
+  const derivedKey = withDerivedTokenKey(inBackup, (await cluster.status(0)).clusterId).tokenKey ?? "";
+  expect(await use(cluster, 0, token)).toBe("accepted");
+  expect(await use(cluster, 0, signedWith(derivedKey, token))).toContain("invalid auth token");
+});
+
+longTest("B14: the old key outlasts a change of users and a restart during an upgrade", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const peers = [0, 1];
+  await cluster.bootstrap(peers, { program: earlierRelease("fe22a866") });
+  await enableAuthentication(cluster);
+  const token = await logIn(cluster, 0);
+  const oldKey = await replicatedKeyOf(cluster);
+  await cluster.stop([0]);
+  await cluster.start(0, { peers });
+  const address = ["--address", cluster.clientAddress(0), LOGIN];
+  expect((await cluster.run("role", "add", "web", ...address)).code).toBe(0);
+  await cluster.stop(peers);
+  expect(await loadEarlierTokenKeys(fs, cluster.dataDirectory(0))).toEqual([oldKey]);
+  await cluster.bootstrap(peers);
+  await waitFor("the key is retired", async () => (await replicatedKeyOf(cluster)) !== oldKey);
+  for (const n of peers) expect(await use(cluster, n, token)).toBe("accepted");
+});
+
+longTest("B14: a cluster that StartRaft begins with the users of 0.7 saves its secret", async () => {
+  await using cluster = await Deployment.create();
+  const root = { passwordHash: null, passwordRevision: 2, roles: ["root"] };
+  const users = new Map([["root", root]]);
+  const auth = new AuthState({ revision: 3, tokenKey: "k", users, roles: new Map() });
+  const stateDir = join(cluster.directory, "raft_state");
+  mkdirSync(stateDir);
+  await saveUsers(fs, stateDir, { clusterId: "c", serverId: 0 }, auth, null);
+  await cluster.startFrontend("--start=1");
+  await waitFor("a secret is saved", async () => (await loadTokenSecrets(fs, stateDir)).has("k"));
+  expect(await loadSigningKeys(fs, stateDir, "k")).not.toContain("k");
+});

@@ -28,7 +28,7 @@ type ClusterAndServerId = Pick<ServerIdentity, "clusterId" | "serverId">;
 interface UsersFileJson {
   readonly clusterId: string;
   readonly users: readonly (readonly [AuthSectionName, readonly unknown[]])[];
-  /** Null or absent if the replicated key signs tokens, as it does below cluster version 5. */
+  /** Absent in the files of releases that sign tokens with the replicated key, and null while that key is still in use. */
   readonly tokenSecrets?: readonly string[] | null;
 }
 
@@ -97,15 +97,23 @@ export async function loadTokenSecrets(fs: FileSystem, stateDir: string): Promis
   return secretsIn(await readIntactUsersFiles(fs, stateDir));
 }
 
+/** Returns the replicated keys with which an earlier release has signed tokens in this directory. */
+export async function loadEarlierTokenKeys(fs: FileSystem, stateDir: string): Promise<readonly string[]> {
+  return earlierKeysIn(await readIntactUsersFiles(fs, stateDir));
+}
+
 /** Returns the keys with which the servers in the directory sign tokens, for a process that cannot ask them. */
 export async function loadSigningKeys(
   fs: FileSystem,
   stateDir: string,
   tokenKey: string,
 ): Promise<readonly string[]> {
-  const files = (await readIntactUsersFiles(fs, stateDir)).filter(({ auth }) => auth.tokenKey === tokenKey);
-  const usesReplicatedKey = files.some(({ tokenSecrets }) => tokenSecrets === null);
-  return secretsIn(files).get(tokenKey) ?? (usesReplicatedKey ? [tokenKey] : []);
+  const files = await readIntactUsersFiles(fs, stateDir);
+  return secretsIn(files).get(tokenKey) ?? (earlierKeysIn(files).includes(tokenKey) ? [tokenKey] : []);
+}
+
+function earlierKeysIn(files: readonly SavedUsers[]): readonly string[] {
+  return files.flatMap(({ auth, tokenSecrets }) => (tokenSecrets === null ? (auth.tokenKey ?? []) : []));
 }
 
 function secretsIn(files: readonly SavedUsers[]): SavedTokenSecrets {

@@ -4,8 +4,9 @@
  * Once in each term, a member sends its secrets to the leader, and gets the leader's. The leader draws a secret if
  * neither has one. A secret is lost only with all members that have it, and clients then log in again.
  *
- * When a cluster is upgraded, its former key becomes one of the secrets, so that its clients stay logged in. That key
- * verifies tokens until the operator replaces it, but signs none.
+ * A key with which an earlier release has signed tokens becomes one of the secrets, so that clients stay logged in through
+ * an upgrade. It verifies tokens until the operator replaces it, but signs none. No other replicated key is kept, because
+ * that of a restored, forced or converted cluster follows from a backup.
  */
 import type { LatestAuthStateTracker } from "../../auth/known-users.ts";
 import type { TokenSecrets } from "../../auth/token-secrets.ts";
@@ -28,34 +29,26 @@ export class TokenSecretExchange {
   readonly #system: OperatingSystem;
   readonly #users: LatestAuthStateTracker;
   readonly #secrets: TokenSecrets;
+  /** The replicated keys with which an earlier release has signed tokens that must stay valid. */
+  readonly #formerKeys: readonly string[];
   #lastExchange: { readonly term: number; readonly tokenKey: string } | null = null;
   #pendingExchange: Promise<void> | null = null;
   #isRunning = false;
-  /** The last replicated key that has signed tokens, if they must stay valid. */
-  #formerKey: string | null = null;
 
   constructor(
     engine: Engine,
     system: OperatingSystem,
     users: LatestAuthStateTracker,
     secrets: TokenSecrets,
-    keepsFormerKey: boolean,
+    formerKeys: readonly string[],
   ) {
     this.#engine = engine;
     this.#system = system;
     this.#users = users;
     this.#secrets = secrets;
+    this.#formerKeys = formerKeys;
     engine.routing.forwardHandler.registerHandler(TOPIC, (body) => this.#answerAsLeader(body));
-    const noteKey = (): void => {
-      const { tokenKey } = users.newestLocalAuthState;
-      if (keepsFormerKey && tokenKey?.startsWith(RETIRED_TOKEN_KEY_PREFIX) === false)
-        this.#formerKey = tokenKey;
-    };
-    noteKey();
-    engine.addAppliedListener(() => {
-      noteKey();
-      void this.#exchangeIfDue();
-    });
+    engine.addAppliedListener(() => void this.#exchangeIfDue());
   }
 
   start(stop: AbortSignal): void {
@@ -65,13 +58,18 @@ export class TokenSecretExchange {
   }
 
   /** Whether the replicated key still signs tokens, because the cluster may have members that know no other. */
-  get usesReplicatedKey(): boolean {
+  get #usesReplicatedKey(): boolean {
     const { tokenKey } = this.#users.auth;
     return (
       this.#engine.machine.clusterInfo.version < MIN_VERSION_FOR_TOKEN_SECRETS &&
       !tokenKey?.startsWith(RETIRED_TOKEN_KEY_PREFIX) &&
       this.#secrets.of(tokenKey).length === 0
     );
+  }
+
+  /** Returns whether `tokenKey` comes from an earlier release, and still signs tokens. */
+  signsWithFormerKey(tokenKey: string | null): boolean {
+    return this.#usesReplicatedKey && this.#formerKeys.includes(tokenKey ?? "");
   }
 
   /** Returns a promise for the end of an attempt to get the secrets, or null if this member has them. */
@@ -81,7 +79,7 @@ export class TokenSecretExchange {
   }
 
   signingKeysOf(tokenKey: string): readonly string[] {
-    return this.usesReplicatedKey ? [tokenKey] : this.#secrets.of(tokenKey);
+    return this.#usesReplicatedKey ? [tokenKey] : this.#secrets.of(tokenKey);
   }
 
   /** Returns a promise for the end of an attempt, or null if no exchange is due. A failed attempt is repeated. */
@@ -133,7 +131,7 @@ export class TokenSecretExchange {
   }
 
   #formerKeyOf(tokenKey: string): readonly string[] {
-    return this.#formerKey !== null && retiredTokenKey(this.#formerKey) === tokenKey ? [this.#formerKey] : [];
+    return this.#formerKeys.filter((key) => retiredTokenKey(key) === tokenKey);
   }
 
   #store(tokenKey: string, secrets: readonly string[]): void {

@@ -27,7 +27,7 @@ import { saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
 import { writeClusterRecord } from "../../../frontend/supervisor/cluster-record.ts";
 import { FrontendLock } from "../../../frontend/supervisor/frontend-lock.ts";
 import { eraseServers } from "../../../frontend/supervisor/stopped-servers.ts";
-import { NO_INHERITED_ETCD_IDS } from "../../../engine/storage/member-ids.ts";
+import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../../engine/storage/storage.ts";
 
 export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warnings"> {
   readonly clusterId: string;
@@ -97,7 +97,7 @@ async function writeNewClusterFiles(
 ): Promise<string> {
   const clusterId = randomUUID();
   const members = initialConfiguration([...Array(servers).keys()]);
-  const cluster = { clusterId, members, longIds: NO_INHERITED_ETCD_IDS };
+  const cluster = { clusterId, members, ...NEW_CLUSTER_IDENTITY_DEFAULTS };
   const beginning = restoredInitialState(backup, cluster);
   const { auth } = beginning.snapshot.state;
   try {

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
+import { NEWEST_FILE_FORMAT } from "../../../../src/engine/storage/raised-format.ts";
 import { restoreClusterFiles } from "../../../../src/cli/commands/files/restore.ts";
 import { readFlags } from "../../../../src/cli/etcd/flags.ts";
 import { revisionBumpFromFlags } from "../../../../src/cli/shared/revision-bump.ts";
@@ -67,7 +68,10 @@ test("B2: old watchers are told of a bump, also after a checkpoint and another r
 
 test("V3: a restored cluster begins with a checkpoint, with or without a bump", async () => {
   const old = machineAfter([put("a"), { kind: "compact", revision: 2, request: null, routed: null }]);
-  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([6, 6]);
+  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([
+    NEWEST_FILE_FORMAT,
+    NEWEST_FILE_FORMAT,
+  ]);
 });
 
 test("B3: a token of the old cluster is not valid in the restored one", async () => {
