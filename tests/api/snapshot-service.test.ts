@@ -30,6 +30,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     clusterId: "c",
     queue: new FairScheduler(),
     hasLeader: () => status.leaderId !== null,
+    hasHadLeader: () => true,
     node: {
       awaitLinearizableRead: async () => readiness,
       status: () => status,

@@ -156,7 +156,7 @@ longTest("Y4: a held standby stays held when a compaction has removed the eviden
 longTest(
   "Y4: a standby without keys keeps its users when an emptied source with the same id has got a key",
   () =>
-    after({ common: "" }, async (pair) => {
+    after({ common: "", chanceOfAuth: 0 }, async (pair) => {
       const rollBack = prepareRollback(pair);
       await addUser(pair.source, "kept");
       await pair.waitForStandbyCatchUp();

@@ -25,6 +25,8 @@ export interface History {
   readonly lost?: string;
   /** The standby does not get these. */
   readonly later?: string;
+  /** 0 for a source that begins without users. */
+  readonly chanceOfAuth?: number;
 }
 
 /** Returns puts of so many keys. */
@@ -32,12 +34,15 @@ export function puts(prefix: string, count: number): string {
   return Array.from({ length: count }, (_, at) => `${prefix}${at}=1`).join(" ");
 }
 
-export function after({ common, lost, later }: History, story: (pair: SourceAndStandby) => Promise<void>) {
+export function after(
+  { common, lost, later, chanceOfAuth }: History,
+  story: (pair: SourceAndStandby) => Promise<void>,
+) {
   return atSite(
     1,
     async (source) => {
       const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
-      await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
+      await Promise.all([source.bootstrap(chanceOfAuth), pair.standby.bootstrap()]);
       await change(pair, common);
       const rollBack = prepareRollback(pair);
       await change(pair, lost);

@@ -72,7 +72,7 @@ export class ClusterSite {
    * Creates the cluster in one of two ways: it bootstraps all members together, or it bootstraps one and adds the rest,
    * as kubeadm does.
    */
-  async bootstrap(): Promise<void> {
+  async bootstrap(chanceOfAuth: number = 0.4): Promise<void> {
     const { random } = this.environment;
     const [first] = this.machines;
     const initialMembers = random.chance(0.5) ? [first] : this.machines;
@@ -87,7 +87,7 @@ export class ClusterSite {
     }
     await this.learnClusterIdFrom(first);
     await this.addRemainingMembers(initialMembers);
-    if (random.chance(0.4)) await this.enableAuthentication();
+    if (random.chance(chanceOfAuth)) await this.enableAuthentication();
   }
 
   /** Waits until the machine serves, and from then on trusts only responses with its cluster id. */

@@ -100,6 +100,14 @@ async function readersAt(root: string, exportPath: string) {
   });
 }
 
+/** Leaves out the words of errors that differ by design: the newest format, and the flags that a force no longer needs. */
+function comparable(decisions: object): string {
+  return JSON.stringify(decisions).replaceAll(
+    /(?<=reads format )\d+| --bump-revision \d+ --mark-compacted/g,
+    "",
+  );
+}
+
 function keysOf(versions: readonly unknown[]): object {
   const pairs = versions as readonly ({ key?: string; value?: string } | null)[];
   return Object.fromEntries(pairs.flatMap((each) => (each?.key ? [[each.key, each.value]] : [])));
@@ -133,7 +141,7 @@ longTest(
     for (let seed = 0; seed < DIRECTORIES; seed++) {
       const directory = await damagedDirectory(seed);
       const [old, now] = [await readOld(directory), await readNow(directory)];
-      if (!Bun.deepEquals(now.decisions, old.decisions))
+      if (comparable(now.decisions) !== comparable(old.decisions))
         faults.push(`${seed}, ${directory.story}: decides otherwise`);
       for (const [use, found] of Object.entries(now.recovered))
         for (const fault of faultsOf(found, old.recovered[use] ?? null, directory))
