@@ -6,7 +6,7 @@ import { EtcdClient } from "../../cli-client/etcd-client.ts";
 import { FrontendClient } from "../../cli-client/frontend-client.ts";
 import { CONFIG_INI_SCHEMA } from "../../base/config/settings.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
-import { clusterSecretPath } from "../../auth/cluster-secret.ts";
+import { ClusterSecret, clusterSecretPath } from "../../auth/cluster-secret.ts";
 import { isPeerCertificate, Authenticator, PREFERS_CERTIFICATE_HEADER } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { loadClientTls } from "../../net/tls.ts";
@@ -76,7 +76,7 @@ export function connectionOptions(timeoutSeconds: number) {
     secret: option(
       "FILE",
       filePathReader,
-      "Act as root with the secret of the cluster. Only on the machine of a server",
+      "Act as root with the secret of the cluster. The default is used only for localhost",
       DEFAULT_SECRET_PATH,
     ),
     timeout: option("TIME", timeoutMsReader, "How long to wait for an answer", String(timeoutSeconds)),
@@ -183,10 +183,16 @@ export function createCommandDialer(
 ): Dialer {
   const dialer = createTlsDialer(files, allowsWeak);
   const cert = files?.cert ?? null;
-  const authenticator = new Authenticator({ dialer, clusterSecretPath: usesSecret ? secret : null });
+  const path = usesSecret ? secret : null;
+  // A secret that the command has merely found is only for localhost. One that the user names is for any address.
+  const isNamed = secret !== DEFAULT_SECRET_PATH;
+  const authenticator = new Authenticator(
+    { dialer, clusterSecretPath: path },
+    new ClusterSecret(path, isNamed ? { text: null, advertisedAddresses: [] } : null),
+  );
   if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert)))) {
     const { privilegedDialer } = authenticator;
-    if (secret !== DEFAULT_SECRET_PATH) return privilegedDialer;
+    if (isNamed) return privilegedDialer;
     return dialer.withCredentials((at) => [
       ...privilegedDialer.credentials(at),
       [PREFERS_CERTIFICATE_HEADER, "1"],
@@ -194,7 +200,7 @@ export function createCommandDialer(
   }
   // With a client certificate, act as the user that the certificate names. The cluster secret is then used only if
   // --secret is given.
-  if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
+  if (cert !== null && !isNamed) return dialer;
   return dialer.withCredentials((address) =>
     authenticator.secretProverAndVerifier.proofFor(address) === null
       ? []

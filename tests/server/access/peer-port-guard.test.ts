@@ -251,3 +251,13 @@ test("a certificate names a user at the peer port only if the client port trusts
   );
   expect(admissionWith(null)).toBe("anonymously");
 });
+
+withNamespaces.longTest("B15: --secret proves a member at a peer port that is not on localhost", async () => {
+  await using cluster = await Deployment.create({ style: "etcd", namespaces: 1 });
+  await cluster.network.serveNames();
+  cluster.launch(0, { flags: ["--require-auth"] });
+  await cluster.leader(1);
+  await Bun.write(join(cluster.directory, "wrong"), "s".repeat(32));
+  expect(await run(cluster, cluster.address(0), "put k v --secret=wrong")).toContain("with --require-auth");
+  expect(await run(cluster, cluster.address(0), "put k v --secret=m0.etcd/secret")).toBe("OK");
+});
