@@ -185,7 +185,7 @@ async function pollUntilAcceptedOrTimedOut(
     configuration.filter(({ voter }) => voter),
   );
   const latestEndMs = clock.nowMs() + MAX_WAIT_FOR_READING_VOTERS_MS;
-  const loggedReaders = new Set<string>();
+  const seenReaders = new Set<string>();
   // This position is kept across polls, because a voter that has stopped waiting is silent while it opens its files.
   let highestReported = LOG_ORIGIN;
   for (let endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
@@ -199,18 +199,18 @@ async function pollUntilAcceptedOrTimedOut(
     if (await tryAcceptCopiedFiles(server, candidate, poll)) return true;
     if (poll.hasLeader) return false;
 
+    for (const address of readers.filter((reader) => !seenReaders.has(reader))) {
+      seenReaders.add(address);
+      log.info("waiting for a voter that is still reading a copy of its files", { address });
+    }
     const isTimedOut = clock.nowMs() > endMs;
     if (isTimedOut)
       log.warn(POLL_TIMEOUT_WARNING, { unreachable: addressesOfOthers(server, poll.unreachableVoters) });
-    const stopsWaiting = isTimedOut || (poll.isMajorityUp && readers.length === 0);
+    // A voter that has just finished reading gives no notice, although it may not have answered this poll in full.
+    const stopsWaiting = isTimedOut || (poll.isMajorityUp && seenReaders.size === 0);
     if (stopsWaiting && mayStartWithoutAllAnswers(copy, highestReported))
       return tryAcceptCopiedFiles(server, candidate, { ...poll, highestLogPosition: highestReported });
     if (isTimedOut) return false;
-
-    for (const address of readers.filter((reader) => !loggedReaders.has(reader))) {
-      loggedReaders.add(address);
-      log.info("waiting for a voter that is still reading a copy of its files", { address });
-    }
   }
 }
 

@@ -158,6 +158,7 @@ interface CopyOptions {
   readonly members?: number;
   /** The numbers of the members that are stopped for their copy. */
   readonly stopped?: readonly number[];
+  readonly seed?: number;
 }
 
 /**
@@ -165,7 +166,7 @@ interface CopyOptions {
  * serve all writes.
  */
 function withBestCopyAtM0(
-  { members = 3, stopped = [] }: CopyOptions,
+  { members = 3, stopped = [], seed = 1 }: CopyOptions,
   startMembers: (site: ClusterSite, ...machines: [SimMachine, ...SimMachine[]]) => Promise<void> | void,
 ): Promise<void> {
   const story = async (site: ClusterSite): Promise<void> => {
@@ -190,13 +191,14 @@ function withBestCopyAtM0(
     expect(await site.pollUntil(() => clients.put(m1), 240_000)).toBe(true);
     expect(await clients.verifyAllWrites(m1)).toBe(true);
   };
-  return atSite(1, story, undefined, members);
+  return atSite(seed, story, undefined, members);
 }
 
 longTest.each<[string, CopyOptions]>([
   ["all are copies of running members", {}],
   ["it is a copy of a stopped member", { stopped: [0] }],
   ["another is a copy of a stopped member", { stopped: [2] }],
+  ["a poll meets it just as it pauses between two readings", { stopped: [2], seed: 3 }],
 ])("P20: copies wait for the most complete one while it is being read, if %s", (_, options) =>
   withBestCopyAtM0(options, (site, m0) => {
     slowDownReads(site, m0, 6000);
