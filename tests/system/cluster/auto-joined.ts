@@ -31,8 +31,12 @@ export async function membersAt(cluster: Deployment, n: number): Promise<readonl
 }
 
 /** Resolves when all members vote, and have the key. */
-export async function create(cluster: Deployment, ids: readonly number[]): Promise<void> {
-  launch(cluster, ids);
+export async function create(
+  cluster: Deployment,
+  ids: readonly number[],
+  options?: LaunchOptions,
+): Promise<void> {
+  launch(cluster, ids, [], options);
   await waitFor("a write", () => cluster.call(0, "kv/put", PAIR));
   await allVote(cluster, ids);
   await expectOneCluster(cluster, ids);

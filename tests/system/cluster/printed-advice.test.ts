@@ -123,7 +123,7 @@ longTest("B6: of two machines, the survivor is forced a second time as `check` a
 longTest("B9: a survivor of release 0.5 sees the better log of a member that is named as lost", async () => {
   const program = await earlierRelease("95f98a20");
   await using cluster = await Deployment.create({ style: "etcd" });
-  await create(cluster, FOUNDERS);
+  await create(cluster, FOUNDERS, { program });
   const clusterId = await logged(cluster, 0, /(?<=clusterId\W+)\w[\w-]+/);
   await cluster.stop([0]);
   await waitFor("a write without m0", () => cluster.call(1, "kv/put", PAIR));
