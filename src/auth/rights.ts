@@ -231,7 +231,12 @@ export class Authorizer {
    */
   async waitForLatestPermissions(call: RemoteOrInternalCall): Promise<void> {
     if (!this.isAuthEnabled && tokenOf(call) === null) return;
-    if ((await this.#node.awaitLinearizableRead()).kind === "ready") await this.untilTokenCanBeChecked(call);
+    // An attempt to fetch the secrets fails if the leader's users have changed since. So catch up again after each.
+    while ((await this.#node.awaitLinearizableRead()).kind === "ready") {
+      const fetching = this.untilTokenCanBeChecked(call);
+      if (fetching === null) return;
+      await fetching;
+    }
   }
 
   /** Returns null if the call's token, if any, can be checked now. Otherwise returns a promise after which to ask again. */

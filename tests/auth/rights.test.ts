@@ -140,6 +140,14 @@ test("a follower that has missed AuthEnable catches up before a watch with a tok
   expect(rights.isAuthEnabled).toBe(true);
 });
 
+test("B14: a watch with a token waits for the secrets, also if an attempt to fetch them fails", async () => {
+  const { rights } = serverAfter([], [], "follower");
+  let attemptsLeft = 3;
+  rights.fetchMissingTokenSecrets = () => (attemptsLeft === 0 ? null : Promise.resolve(void attemptsLeft--));
+  await rights.waitForLatestPermissions(ANN);
+  expect(attemptsLeft).toBe(0);
+});
+
 test("a caller that was checked loses its right with its role, and with a new password", () => {
   for (const loss of [REVOKED, { kind: "setPassword", user: "ann", passwordHash: "h" } as const]) {
     const { rights, refusals, change } = serverAfter([], [], "leader");
