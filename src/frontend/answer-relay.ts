@@ -1,5 +1,5 @@
 /**
- * Relays a member's response to a client within the client's memory budget (net/grpc/http2/memory-semaphore.ts).
+ * Relays a member's response to a client within the client's memory budget (net/grpc/gate.ts).
  * The response's first bytes give its size, which decides how it is relayed:
  *
  *   up to 4 MiB   The response is buffered, so the call can be retried if the member fails.
@@ -73,7 +73,7 @@ export async function relayAnswer(
         },
       );
     arriving.discard();
-    await call.memory.waitForResponseMemory(0);
+    await call.memory.whenInsideGate();
     usesDedicatedConnection = isLong;
   }
 }

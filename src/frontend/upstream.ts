@@ -1,7 +1,7 @@
 import type { GrpcCallOptions } from "../net/grpc/client/client-call.ts";
 import { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
-import type { MemoryReservation } from "../net/grpc/http2/memory-semaphore.ts";
+import type { Slot } from "../net/grpc/gate.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 
 /** A message of at least this size reserves memory first. Smaller ones are bounded by the stream's flow-control window. */
@@ -11,7 +11,7 @@ const MIN_BYTES_NEEDING_RESERVATION = 64 * 1024;
  * A member's response stream that is relayed to a client.
  *
  * With 1,000 watch streams, a single put of 1 MB could make the frontend buffer 1 GB. So a large message is received
- * only after space has been reserved in the client's memory budget. The space is released when the next message is
+ * only after the client's call has got a slot at the gate. The slot is released when the next message is
  * requested.
  */
 export class UpstreamStream extends ClientStream {
@@ -19,8 +19,8 @@ export class UpstreamStream extends ClientStream {
   onResponseHeaders?: () => void;
   readonly #downstream: ServerCall;
   /** The memory reservation for the message that is being received. */
-  #memoryForIncomingMessage: MemoryReservation | null = null;
-  readonly #reservationsByMessage = new Map<Buffer, MemoryReservation>();
+  #memoryForIncomingMessage: Slot | null = null;
+  readonly #reservationsByMessage = new Map<Buffer, Slot>();
 
   constructor(client: GrpcClient, path: string, options: GrpcCallOptions, downstream: ServerCall) {
     super(client, path, options);
@@ -37,7 +37,7 @@ export class UpstreamStream extends ClientStream {
 
   isReadyForMessage(byteLength: number): boolean {
     if (byteLength < MIN_BYTES_NEEDING_RESERVATION) return true;
-    this.#memoryForIncomingMessage ??= this.#downstream.memory.reserveForProxiedMessage(byteLength, () =>
+    this.#memoryForIncomingMessage ??= this.#downstream.memory.takeSlotForProxiedMessage(byteLength, () =>
       this.call.openWindowForMessage(),
     );
     return this.#memoryForIncomingMessage.isGranted || this.#memoryForIncomingMessage.isReleased;

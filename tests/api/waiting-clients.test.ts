@@ -57,7 +57,10 @@ test("I3: Status is answered while a client that does not read holds the memory 
   await using stack = new AsyncDisposableStack();
   stack.defer(() => server.close());
   stack.defer(() => client.close());
-  memoryBudget.openAccount(() => {}).responseMemory.reserve(memoryBudget.maxBytes, () => {});
+  const stream = { sentDataFrameCount: 0, unsentBytes: 0, isBlockedByPeer: false, abortUnread() {} };
+  const size = { keptBytes: memoryBudget.maxBytes, chunkBytes: 0 };
+  for (const isLarge of [false, true])
+    memoryBudget.openAccount(() => {}).gate.takeSlot(stream, size, () => {}, isLarge);
 
   const answer = await new Promise((resolve) => {
     const request = frameMessage(Buffer.alloc(0));
@@ -65,6 +68,5 @@ test("I3: Status is answered while a client that does not read holds the memory 
   });
 
   expect(answer).toBeInstanceOf(Buffer);
-  // An answer that waits gets its memory only once the reservation has timed out, and no longer counts.
-  expect(memoryBudget.responseMemory.reservedBytes).toBe(memoryBudget.maxBytes);
+  expect(memoryBudget.gate.grantedSlots.size).toBe(2);
 });

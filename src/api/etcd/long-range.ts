@@ -1,48 +1,28 @@
 /** Runs large reads in short steps, so that they do not block the event loop. */
 import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
+import type { Steps } from "../../engine/kv/steps.ts";
 import type { ExpiringRevisionPin } from "../../engine/watch/client-pin.ts";
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { toGrpcErrorIfDamagedValue, waitForValueRepair } from "./damaged-value.ts";
 
-/**
- * A multi-step read reserves at least this much of its connection's memory budget for responses. The budget allows four
- * such reads at once; further reads wait.
- */
-const MIN_READ_RESERVATION_BYTES = 1024 * 1024;
-
-/** The memory charged for each unsent key version: the size of a reference to it. */
-const BYTES_PER_UNSENT_KEY_VERSION = 8;
-
 const CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "context canceled");
 
-/**
- * Runs a generator to completion, sharing the event loop with other calls. If the generator yields a number, that is
- * how many key versions it currently holds. The memory for these key versions is charged to the call.
- */
-export async function runStepsWithMemoryBudget<R>(
+/** Runs a generator like `runStepsOnQueue`, but the first step also waits for its turn. So `pin` must already be held. */
+export async function runPinnedSteps<R>(
   queue: FairScheduler,
   call: ServerCall,
-  steps: Generator<number | DamagedValueError | void, R, void>,
+  steps: Steps<R>,
   pin: ExpiringRevisionPin | null = null,
 ): Promise<R> {
-  const next = (): IteratorResult<number | DamagedValueError | void, R> => runNextStep(call, steps, pin);
-  for (let kept = 0; ;) {
+  const next = (): IteratorResult<DamagedValueError | void, R> => runNextStep(call, steps, pin);
+  for (;;) {
     const step = queue.canRunNow ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
-    if (step.value instanceof DamagedValueError) {
+    if (step.value instanceof DamagedValueError)
       await waitForValueRepairOrAbortSteps(queue, call, steps, step.value);
-      continue;
-    }
-    if (step.value === undefined) call.record.timesYieldedToOtherCalls += 1;
-    const keeps = step.value ?? Math.max(1, kept);
-    call.chargeMemory((keeps - kept) * BYTES_PER_UNSENT_KEY_VERSION);
-    kept = keeps;
-    if (kept > 0)
-      await call.memory.waitForResponseMemory(
-        Math.max(MIN_READ_RESERVATION_BYTES, kept * BYTES_PER_UNSENT_KEY_VERSION),
-      );
+    else call.record.timesYieldedToOtherCalls += 1;
   }
 }
 
@@ -50,8 +30,7 @@ export async function runStepsWithMemoryBudget<R>(
  * Runs a generator to completion, sharing the event loop with other calls. The first step runs at once. Rejects with
  * GrpcError if `pin` expires or `call` ends.
  *
- * Unlike `runStepsWithMemoryBudget`, this reserves no response memory. That suits long-lived calls such as Lock, whose
- * reservations would hold up other calls.
+ * If the memory that the steps hold depends on the store, the call must first enter the gate (`CallMemory.enterGate`).
  */
 export async function runStepsOnQueue<R>(
   queue: FairScheduler,

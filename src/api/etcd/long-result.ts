@@ -4,7 +4,7 @@
  */
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
-import { retryAfterRepair, type DamagedValueError } from "../../engine/kv/damaged-values.ts";
+import { retryAfterRepair } from "../../engine/kv/damaged-values.ts";
 import {
   encodeResult,
   keyVersionListsIn,
@@ -14,7 +14,7 @@ import {
   writeResponseOp,
   writeKeyValueField,
 } from "../../engine/kv/txn/result-codec.ts";
-import type { WorkBudget } from "../../engine/kv/steps.ts";
+import type { Steps, WorkBudget } from "../../engine/kv/steps.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
 import { REQUEST_OP_FIELDS } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
@@ -47,14 +47,14 @@ const MAX_KEYS_WITHOUT_YIELD = 16;
 const KEYS_PER_STEP = 8192;
 
 /**
- * Builds a response that starts with `header`. Run this generator with `runStepsWithMemoryBudget`. The caller must keep
+ * Builds a response that starts with `header`. The caller must keep
  * the result's revision pinned until the last chunk has been sent.
  */
 export function* buildResponseInSteps(
   header: Buffer,
   result: OperationResult,
   pace: WorkBudget,
-): Generator<number | DamagedValueError | void, Buffer | ChunkedMessage, void> {
+): Steps<Buffer | ChunkedMessage> {
   const count = returnedKeyCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
   // A response without key-value pairs is about as small as its request, so encode it at once.
@@ -75,7 +75,7 @@ export function* buildResponseInSteps(
   const parts: Uint8Array[] = [];
   for (const chunk of chunks) {
     if (chunk === EMPTY_CHUNK_WHILE_REPAIRING) return yield* retryAfterRepair(encoded);
-    if (chunk === CHUNK_NOT_READY_YET) yield count;
+    if (chunk === CHUNK_NOT_READY_YET) yield;
     else parts.push(chunk);
   }
   return Buffer.concat(parts);
@@ -99,10 +99,7 @@ export function singleChunkMessage(bytes: Buffer): ChunkedMessage {
   return { byteLength: bytes.length, chunks: [bytes] };
 }
 
-function* resultToChunkedMessage(
-  result: OperationResult,
-  pace: WorkBudget,
-): Generator<number, ChunkedMessage, void> {
+function* resultToChunkedMessage(result: OperationResult, pace: WorkBudget): Steps<ChunkedMessage> {
   if (result.kind === "range") {
     const rest = encodeResult({ ...result, versions: result.versions.slice(0, 0) });
     return concatMessages([
@@ -175,7 +172,7 @@ function* versionsToChunkedMessage(
   field: number,
   versions: VersionList,
   pace: WorkBudget,
-): Generator<number, ChunkedMessage, void> {
+): Steps<ChunkedMessage> {
   const chunks: ChunkBounds[] = [];
   let byteLength = 0;
   while ((chunks.at(-1)?.endIndex ?? 0) < versions.length) {
@@ -183,8 +180,7 @@ function* versionsToChunkedMessage(
     const chunk = nextChunkBounds(versions, start);
     chunks.push(chunk);
     byteLength += chunk.bytes;
-    if (chunk.endIndex % KEYS_PER_STEP < chunk.endIndex - start && chunk.endIndex < versions.length)
-      yield versions.length;
+    if (chunk.endIndex % KEYS_PER_STEP < chunk.endIndex - start && chunk.endIndex < versions.length) yield;
   }
   const write: ItemEncoder = (out, at) =>
     writeKeyValueField(out, field, versions.keyVersionViewAt(at), versions.includedFields);

@@ -201,7 +201,7 @@ export async function getValue(
     call instanceof ServerCall &&
     !call.memory.reserveForProxiedResponse(bytes, request.arg.length)
   ) {
-    await call.memory.waitForResponseMemory(0);
+    await call.memory.whenInsideGate();
     if (call.isOver) return { key, error: "the call was cancelled", code: "UNAVAILABLE" };
   }
   const denial = catchPermissionDenial(() => authorizer.check(call, () => permissionsNeededToRead([key])));

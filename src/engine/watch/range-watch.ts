@@ -5,10 +5,15 @@ import { ChangeList } from "./change-list.ts";
 import type { ExpiringRevisionPin } from "./client-pin.ts";
 import type { WatchSubscriber, WatchHub } from "./watch-hub.ts";
 
+/** What a change adds to a batch besides its key and value: its other fields, and its place in the batch's lists. */
+export const CHANGE_OVERHEAD_BYTES = 64;
+
 /** The client of a watch. */
 export interface WatchReceiver {
   /** Whether the client keeps up with what was sent. */
   readonly isDrained: boolean;
+  /** Lowers the hub's limit for the next batch that is read from the history. */
+  readonly maxBatchBytes?: number;
   /** Schedules `action` for when `isDrained` is true. If the client disconnects, `action` is never called. */
   whenDrained(action: () => void): void;
   /** Sends the changes of one or more whole revisions. `revision` goes into the response header. */
@@ -25,6 +30,8 @@ export interface WatchReceiver {
  */
 export class RangeWatch implements WatchSubscriber {
   readonly range: KeyRange;
+  /** The number of changes in the last batch that was read from the history. */
+  lastBatchLength = 0;
   readonly #hub: WatchHub;
   readonly #receiver: WatchReceiver;
   /** The first revision that has not been fully sent to the client. */
@@ -45,6 +52,17 @@ export class RangeWatch implements WatchSubscriber {
     hub.metricCounts.watches += 1;
     this.#receiver = receiver;
     this.#nextRevision = startRevision === 0 ? hub.store.revision + 1 : startRevision;
+  }
+
+  /** Whether a batch from the history is partly read. Otherwise a watch that is behind holds only its revision. */
+  get isReadingBatch(): boolean {
+    return this.#historyReadInProgress !== null;
+  }
+
+  /** How many changes of all keys lie between the watch and the end of the history. */
+  get changesBehind(): number {
+    const { history } = this.#hub.store;
+    return history.end - history.firstChangeSince(this.#nextRevision);
   }
 
   start(): void {
@@ -143,6 +161,7 @@ export class RangeWatch implements WatchSubscriber {
     const { revision, history } = store;
     const pace = new WorkBudget(store.maxKeysPerStep);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
+    const maxBytes = Math.min(this.#hub.maxBatchBytes, this.#receiver.maxBatchBytes ?? Infinity);
     let [bytes, last, end] = [0, 0, revision];
     for (const change of store.findChangesInKeyRange(this.range, this.#nextRevision, pace)) {
       if (change === null) {
@@ -150,16 +169,18 @@ export class RangeWatch implements WatchSubscriber {
         continue;
       }
       const modRevision = history.revisionOf(change);
-      if (bytes > this.#hub.maxBatchBytes && modRevision !== last) {
+      if (bytes > maxBytes && modRevision !== last) {
         end = modRevision - 1;
         break;
       }
       last = modRevision;
       changes.add(change);
       const id = history.versionIdOf(change);
-      bytes += store.numericField(id, "keyLength") + store.numericField(id, "valueLength");
+      bytes +=
+        CHANGE_OVERHEAD_BYTES + store.numericField(id, "keyLength") + store.numericField(id, "valueLength");
     }
     this.#nextRevision = end + 1;
+    this.lastBatchLength = changes.length;
     if (changes.length > 0) this.#receiver.sendToClient(changes, revision);
     this.#pin?.advanceTo(end);
   }

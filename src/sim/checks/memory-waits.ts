@@ -11,7 +11,7 @@ const AMPLE_SHARES = sharesOfBudget(1024 ** 3);
 /** Simulated loads are light, and a call ends within 7 s even without a leader. So every queue is empty much more often. */
 const MAX_SECONDS_WITHOUT_EMPTY_QUEUE = 20;
 
-const SEMAPHORES = ["requestMemory", "handlerMemorySemaphore", "responseMemory"] as const;
+const SEMAPHORES = ["requestMemory", "handlerMemorySemaphore", "gate"] as const;
 
 /**
  * One chunk of a snapshot or a range has up to 256 KiB. A server rightly closes a connection that holds more than half of
@@ -29,7 +29,7 @@ export function giveMemoryShares(owner: HostProcess, { settings, fail }: SimEnvi
   if (tinyBudgetBytes === null) return void owner.localValues.set(memoryShares, AMPLE_SHARES);
   const { trafficBytes, cacheBytes } = sharesOfBudget(tinyBudgetBytes);
   owner.localValues.set(memoryShares, { ...AMPLE_SHARES, trafficBytes, cacheBytes });
-  const secondsWithWaiters = { requestMemory: 0, handlerMemorySemaphore: 0, responseMemory: 0 };
+  const secondsWithWaiters = { requestMemory: 0, handlerMemorySemaphore: 0, gate: 0 };
   const checkQueues = (): void => {
     const budget = owner.localValues.get(processMemoryBudget) as MemoryBudget | undefined;
     for (const name of SEMAPHORES) {

@@ -8,7 +8,7 @@ import { readRange } from "../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { encodeResult, encodeResultIfFits } from "../../../src/engine/kv/txn/result-codec.ts";
 import type { OperationResult, RangeResult } from "../../../src/engine/kv/txn/transaction.ts";
-import { runStepsWithMemoryBudget } from "../../../src/api/etcd/long-range.ts";
+import { runPinnedSteps } from "../../../src/api/etcd/long-range.ts";
 import { buildResponseInSteps } from "../../../src/api/etcd/long-result.ts";
 import { EVERY_KEY } from "../../engine/kv/command-arbitrary.ts";
 import { listOf, paceOf } from "../../engine/kv/stores.ts";
@@ -69,11 +69,9 @@ longTest.each([
   ],
 ] as const)("a result with %s is encoded completely, in small pieces", async (_, result) => {
   const call = {
-    chargeMemory() {},
     record: new CallRecord(),
-    memory: { async waitForResponseMemory() {} },
   } as unknown as ServerCall;
-  const response = await runStepsWithMemoryBudget(
+  const response = await runPinnedSteps(
     new FairScheduler(),
     call,
     buildResponseInSteps(HEADER, result, new WorkBudget(2048)),
@@ -132,13 +130,13 @@ test("I4: a range ends when its client gives up", async () => {
     store.writer.commitTransaction();
   }
   const call = {
-    isOver: false,
-    chargeMemory: () => (call.isOver = true),
+    get isOver() {
+      return this.record.timesYieldedToOtherCalls > 0;
+    },
     record: new CallRecord(),
-    memory: { async waitForResponseMemory() {} },
   };
   const steps = readRange(store, EVERY_KEY, store.revision, paceOf(store));
-  const reading = runStepsWithMemoryBudget(new FairScheduler(), call as unknown as ServerCall, steps);
+  const reading = runPinnedSteps(new FairScheduler(), call as unknown as ServerCall, steps);
   await expect(reading).rejects.toThrow("context canceled");
   expect(steps.next().done).toBe(true);
 });

@@ -2,7 +2,11 @@ import { fullGC, heapStats } from "bun:jsc";
 import { expect, mock, test } from "bun:test";
 import { prefixKeyRange, singleKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { RangeWatch, type WatchReceiver } from "../../../src/engine/watch/range-watch.ts";
+import {
+  CHANGE_OVERHEAD_BYTES,
+  RangeWatch,
+  type WatchReceiver,
+} from "../../../src/engine/watch/range-watch.ts";
 import { WatchHub, type WatchSubscriber } from "../../../src/engine/watch/watch-hub.ts";
 import { putMany } from "../kv/command-arbitrary.ts";
 import { applyAll, loaded, sectionsOf } from "../kv/machines.ts";
@@ -231,7 +235,7 @@ test("W3: a slow watch ends when its next change is compacted while it waits", (
 });
 
 test("W2: a part of the history ends with the revision that exceeds the limit", () => {
-  const fixture = new Fixture(4);
+  const fixture = new Fixture(CHANGE_OVERHEAD_BYTES + 4);
   fixture.value = "xx";
   fixture.put("a1");
   applyAll(fixture.machine, [putMany(["a2", "a3"].map((key) => [key, ""]))]);

@@ -21,8 +21,8 @@ export const storeMutants: readonly Mutant[] = [
     violates: "Watches",
     what: "A watch that catches up gets a part of a revision.",
     file: "src/engine/watch/range-watch.ts",
-    find: "bytes > this.#hub.maxBatchBytes && modRevision !== last",
-    replace: "bytes > this.#hub.maxBatchBytes",
+    find: "bytes > maxBytes && modRevision !== last",
+    replace: "bytes > maxBytes",
     focus: WATCHES,
   },
   {

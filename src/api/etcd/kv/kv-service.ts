@@ -1,6 +1,7 @@
 /** etcd's KV service. */
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
 import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
+import type { Steps } from "../../../engine/kv/steps.ts";
 import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { oldestRequestedRevision, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
 import { ZeroCopyPut } from "../../../engine/kv/commands/command-codec.ts";
@@ -25,7 +26,7 @@ import {
   checkClusterV1TransactionLimits,
   mustUseClusterV1RequestLimits,
 } from "../../legacy/first-version-limits.ts";
-import { runStepsOnQueue, runStepsWithMemoryBudget, failChunksOncePinExpires } from "../long-range.ts";
+import { runPinnedSteps, runStepsOnQueue, failChunksOncePinExpires } from "../long-range.ts";
 import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, returnedKeyCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import type { StoreCaller } from "../store-access.ts";
@@ -36,6 +37,7 @@ import {
   hasIgnoreValuePutOnDamagedValue,
 } from "./ordered-values.ts";
 import { createRangeStreamMethod } from "./range-stream.ts";
+import { BYTES_PER_RESULT_KEY, sizeOfRead, slotForRead, type ReadSize } from "./read-size.ts";
 import { revisionOfRetriedRead } from "./repeated-read.ts";
 import {
   checkOpCountAndDuplicateKeys,
@@ -119,11 +121,13 @@ function buildLargeWriteResponse(
   // Pin the oldest revision that the response needs: a transaction may have read at past revisions.
   const named = (): Revision =>
     content.kind === "operation" ? oldestRequestedRevision(content.operation) : Infinity;
-  const oldest = returnedKeyCount(long) > 0 ? Math.min(revision - 1, named()) : revision;
+  const keys = returnedKeyCount(long);
+  const oldest = keys > 0 ? Math.min(revision - 1, named()) : revision;
   return buildPinnedResponse(
     context,
     call,
     oldest,
+    { keys, sortBytes: 0 },
     buildResponseInSteps(
       context.headerEncoder.encodeHeaderField(revision),
       long,
@@ -156,17 +160,22 @@ function rethrowDataLossAsUnavailable(error: unknown): never {
   );
 }
 
-/** Builds a response, and pins `revision` against compaction until all its values have been read. */
+/** Builds a response inside the gate, and pins `revision` against compaction until all its values have been read. */
 async function buildPinnedResponse(
   { queue, machine, clock }: EtcdContext,
   call: ServerCall,
   revision: Revision,
-  steps: Generator<number | DamagedValueError | void, Buffer | ChunkedMessage, void>,
+  size: ReadSize,
+  steps: Steps<Buffer | ChunkedMessage>,
   isRepeatable = false,
 ): Promise<Buffer | ChunkedMessage> {
   const pin = new ExpiringRevisionPin(machine, clock, revision);
   try {
-    const response = await runStepsWithMemoryBudget(queue, call, steps, pin);
+    const slot = slotForRead(size);
+    if (slot !== null) await call.memory.enterGate(slot);
+    const response = await runPinnedSteps(queue, call, steps, pin);
+    if (slot !== null)
+      call.memory.keepInsideGate(Math.min(BYTES_PER_RESULT_KEY * size.keys, response.byteLength));
     if ("chunks" in response)
       return {
         ...failChunksOncePinExpires(response, pin),
@@ -196,7 +205,7 @@ function executeRead(
   if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
   const run = { store, readRevision: revision, workBudget: store.newWorkBudget() };
-  function* steps(): Generator<number | DamagedValueError | void, Buffer | ChunkedMessage, void> {
+  function* steps(): Steps<Buffer | ChunkedMessage> {
     const all: TxnOperation = operation.kind === "range" ? unconditionalTxn([operation]) : operation;
     const outcome = yield* runTransaction(
       { ...run, maxResultKeys: all === operation ? MAX_RESULT_KEYS : Infinity },
@@ -211,7 +220,7 @@ function executeRead(
     );
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRequestedRevision(operation)));
-  return buildPinnedResponse(context, call, oldest, steps(), true);
+  return buildPinnedResponse(context, call, oldest, sizeOfRead(store, operation, revision), steps(), true);
 }
 
 /** Returns the log command for a put. A put without options gets a compact form, which takes half the time to apply. */

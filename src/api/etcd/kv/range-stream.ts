@@ -7,7 +7,6 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { WorkBudget, Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader, VersionId } from "../../../engine/kv/store/store-reader.ts";
-import type { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import { VersionList } from "../../../engine/kv/store/version-list.ts";
 import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
 import { ExpiringRevisionPin } from "../../../engine/watch/client-pin.ts";
@@ -24,6 +23,7 @@ import {
   type RequiredPermission,
   permissionsNeededForOperation,
 } from "../../../engine/kv/auth/required-permissions.ts";
+import { BYTES_PER_RESULT_KEY, sizeOfRead, slotForRead } from "./read-size.ts";
 import { revisionOfRepeatedStream, STREAM_REVISION_HEADER } from "./repeated-read.ts";
 import { isFromFrontend } from "../locks/queue.ts";
 
@@ -78,10 +78,7 @@ async function sendChunks(
   const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
   let rest: KeyRange | null = range;
   let sent = 0;
-  function* sendChunk(
-    from: KeyRange,
-    maxKeys: number,
-  ): Generator<number | DamagedValueError | void, KeyRange | null, void> {
+  function* sendChunk(from: KeyRange, maxKeys: number): Steps<KeyRange | null> {
     const { ids, next } = yield* collectNextChunk(
       store,
       from,
@@ -103,9 +100,12 @@ async function sendChunks(
     return isLast ? null : next;
   }
   for (let maxKeys = FIRST_CHUNK_KEYS; rest !== null; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
+    const slot = slotForRead({ keys: maxKeys, sortBytes: 0 });
+    if (slot !== null) await call.memory.enterGate(slot);
     if (!queue.canRunNow) await queue.run(() => {}, call.connection);
     rest = await runStepsOnQueue(queue, call, sendChunk(rest, maxKeys), pin);
     await stream.waitUntilDrained();
+    call.memory.leaveGate();
   }
 }
 
@@ -121,11 +121,14 @@ async function sendRangeSortedByNonKeyField(
   header: Buffer,
 ): Promise<void> {
   const { store } = pin;
+  const slot = slotForRead(sizeOfRead(store, operation, operation.revision));
+  if (slot !== null) await stream.call.memory.enterGate(slot);
   const reading = readRange(store, operation, store.revision, store.newWorkBudget());
   const result = await runStepsOnQueue(queue, stream.call, reading, pin);
   const { versions } = result;
+  stream.call.memory.keepInsideGate(BYTES_PER_RESULT_KEY * versions.length);
   let end = 0;
-  function* sendChunk(maxKeys: number): Generator<number | DamagedValueError | void, boolean, void> {
+  function* sendChunk(maxKeys: number): Steps<boolean> {
     const start = end;
     for (let bytes = 0; end < Math.min(versions.length, start + maxKeys); end++) {
       const { key, valueLength } = versions.at(end);
@@ -157,7 +160,7 @@ function* sendChunkResponse(
   header: Buffer | null,
   pin: ExpiringRevisionPin,
   chunk: RangeResult,
-): Generator<number | DamagedValueError | void, void, void> {
+): Steps<void> {
   const response = yield* buildResponseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newWorkBudget());
   call.sendChunked(
     failChunksOncePinExpires(

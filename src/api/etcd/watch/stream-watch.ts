@@ -11,6 +11,7 @@ import {
   type ServerCall,
 } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import type { CatchUpQueue } from "./catch-up-queue.ts";
 import type { WatchResponseEncoder, FilteredEvents } from "./event-responses.ts";
 import type { StreamActivityReporter } from "../../load/finished-calls.ts";
 import { EMPTY_CHUNK_WHILE_REPAIRING, toGrpcErrorIfDamagedValue } from "../damaged-value.ts";
@@ -32,6 +33,7 @@ export interface ParentWatchStream {
   readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
+  readonly catchUpQueue: CatchUpQueue;
   readonly streamActivityReporter?: StreamActivityReporter | undefined;
   /** Called when a watch has ended because the changes that it needs next were compacted. */
   onWatchCompacted(watchId: WatchId, compactRevision: Revision): void;
@@ -101,8 +103,12 @@ export class WatchOnStream implements WatchReceiver {
     return this.#queuedEventBatchCount < MAX_QUEUED_EVENT_BATCHES;
   }
 
+  get maxBatchBytes(): number {
+    return this.#parentStream.catchUpQueue.maxBatchBytes;
+  }
+
   whenDrained(action: () => void): void {
-    this.#parentStream.outbox.add(action);
+    this.#parentStream.catchUpQueue.add(this.#watch, action);
   }
 
   onCaughtUp(): void {}

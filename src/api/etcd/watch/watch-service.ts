@@ -11,6 +11,7 @@ import type { Timer } from "../../../base/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED, type AuthorizedCaller, type Authorizer } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
+import { CatchUpQueue } from "./catch-up-queue.ts";
 import { WatchResponseEncoder } from "./event-responses.ts";
 import type { ResponseHeaderEncoder } from "../header.ts";
 import { rejectOnLeaderLoss, type LeaderRequirementContext } from "../leader-requirement.ts";
@@ -80,6 +81,7 @@ class WatchStream implements ParentWatchStream {
   readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
+  readonly catchUpQueue: CatchUpQueue;
   readonly streamActivityReporter: StreamActivityReporter | undefined;
   readonly #watchesForLoadReport: OpenWatchesOfStream;
   readonly deferredFailure = Promise.withResolvers<never>();
@@ -102,6 +104,7 @@ class WatchStream implements ParentWatchStream {
     this.responseEncoder = responses;
     this.call = stream.call;
     this.outbox = new WatchOutbox(stream, context.queue);
+    this.catchUpQueue = new CatchUpQueue(stream.call, (job) => this.outbox.add(job));
     this.#stream = stream;
     this.streamActivityReporter = context.streamActivityReporter;
     this.#watchesForLoadReport = { call: stream.call, watches: this.#watches };

@@ -141,7 +141,7 @@ export function* lazyRangeResult(
  * the result is sorted by key. It also can if the request has no sort order and no revision filter, because etcd then
  * applies the limit first and sorts only the keys within the limit.
  */
-function canStopScanAtLimit(operation: RangeOperation): boolean {
+export function canStopScanAtLimit(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasRevisionFilters(operation));
 }
 

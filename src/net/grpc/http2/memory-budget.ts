@@ -1,10 +1,11 @@
+import { Gate, GateClient } from "../gate.ts";
 import { MemorySemaphore, ClientMemoryQuota } from "./memory-semaphore.ts";
 import type { MemoryGauge } from "../../../base/process/memory-gauge.ts";
 
 const MEBIBYTE = 1024 * 1024;
 
 /**
- * A client that stops sending or reading in the middle of a message still holds its memory reservation. This timeout
+ * A client that stops sending in the middle of a request still holds its memory reservation. This timeout
  * limits how long other clients have to wait for that memory.
  */
 const GRANTED_RESERVATION_TIMEOUT_MS = 500;
@@ -32,7 +33,7 @@ const GUARANTEED_OPEN_STREAM_BYTES = 32 * 1024;
 
 /**
  * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
- * free: before a large request is received, before the handler runs, and before a large response is built.
+ * free: before a large request is received, before the handler runs, and at the gate for large work (../gate.ts).
  *
  * Headers, small messages and already built responses are counted without a reservation. Three steps bound them:
  *
@@ -53,7 +54,7 @@ export class MemoryBudget {
    * admitted before it. A low limit keeps that wait short.
    */
   readonly handlerMemorySemaphore: MemorySemaphore;
-  readonly responseMemory: MemorySemaphore;
+  readonly gate: Gate;
   /** Memory for decompressed requests. Flow control limits only their compressed size. */
   readonly decompressionMemory: MemorySemaphore;
   /** Memory for the large bodies of requests that are not gRPC, until they are answered. */
@@ -114,10 +115,11 @@ export class MemoryBudget {
       perClientBytes: decompressionBytes / 4,
       ...timeouts,
     });
-    this.responseMemory = new MemorySemaphore({
-      totalBytes: Math.max(minSharedBytes, maxBytes / 16),
+    this.gate = new Gate({
+      laneBytes: Math.max(minSharedBytes, maxBytes / 16),
       perClientBytes: Math.max(minSharedBytes / 2, maxBytes / 128),
-      ...timeouts,
+      parkedBytes: maxBytes / 2,
+      isProcessShort,
     });
   }
 
@@ -236,7 +238,7 @@ export class MemoryAccount {
   readonly budget: MemoryBudget;
   readonly requestMemory: ClientMemoryQuota;
   readonly handlerMemoryQuota: ClientMemoryQuota;
-  readonly responseMemory: ClientMemoryQuota;
+  readonly gate: GateClient;
   readonly decompressionMemory: ClientMemoryQuota;
   readonly httpBodyMemory: ClientMemoryQuota;
   /** Logs why requests of this connection are refused. */
@@ -268,15 +270,15 @@ export class MemoryAccount {
     this.requestMemory = new ClientMemoryQuota(budget.requestMemory, countWaiting);
     this.handlerMemoryQuota = new ClientMemoryQuota(budget.handlerMemorySemaphore, countWaiting);
     this.httpBodyMemory = new ClientMemoryQuota(budget.httpBodyMemory, countWaiting);
-    this.responseMemory = new ClientMemoryQuota(budget.responseMemory);
+    this.gate = new GateClient(budget.gate);
     this.decompressionMemory = new ClientMemoryQuota(budget.decompressionMemory, countWaiting);
   }
 
   markAsProxy(): void {
     if (this.#weight === PROXY_WEIGHT) return;
     this.#weight = PROXY_WEIGHT;
-    for (const quota of [this.requestMemory, this.handlerMemoryQuota, this.responseMemory])
-      quota.weight = PROXY_WEIGHT;
+    for (const quota of [this.requestMemory, this.handlerMemoryQuota]) quota.weight = PROXY_WEIGHT;
+    this.gate.markAsProxy(PROXY_WEIGHT);
   }
 
   /** What this connection may hold without a reservation. */

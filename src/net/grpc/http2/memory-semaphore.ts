@@ -194,12 +194,6 @@ export class ClientMemoryQuota {
 }
 
 export class MemoryReservation {
-  /**
-   * Returns whether the client has stopped reading the response for which this memory is reserved. Polled while other
-   * reservations wait. A stalled reservation is released to avoid a deadlock: the client may be waiting for another
-   * call that needs the memory.
-   */
-  hasClientStoppedReading: (() => boolean) | null = null;
   readonly #clientQuota: ClientMemoryQuota;
   #bytes: number;
   /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
@@ -287,14 +281,11 @@ export class MemoryReservation {
 
   /**
    * Keeps a slow client from blocking other clients for long. While any client waits, the semaphore calls this every
-   * `reservationTimeoutMs`.
-   * - If the client has stopped reading, this reservation is released.
-   * - If this reservation is still held at the second call, it no longer counts against `totalBytes`. It still counts
-   *   against `perClientBytes`.
+   * `reservationTimeoutMs`. A reservation that is still held at the second call no longer counts against `totalBytes`.
+   * It still counts against `perClientBytes`.
    */
   enforceSlowClientTimeout(): void {
-    if (this.hasClientStoppedReading?.() === true) this.release();
-    else if (this.#timesOutAtNextCheck) this.exemptFromTotalLimit();
+    if (this.#timesOutAtNextCheck) this.exemptFromTotalLimit();
     this.#timesOutAtNextCheck = true;
   }
 

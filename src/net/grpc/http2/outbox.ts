@@ -9,6 +9,7 @@ import type { Task, FairScheduler } from "../server/turn-queue.ts";
 import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME_TYPE, FRAME_HEADER_BYTES } from "./frame.ts";
 import { MIN_USEFUL_FRAME_BYTES } from "./flood-guard.ts";
 import { FrameWriter } from "./frame-writer.ts";
+import { MAX_SMALL_SLOT_BYTES } from "../gate.ts";
 import { HeaderEncoder, type CacheableHeaders } from "./hpack/header-encoder.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
@@ -23,11 +24,8 @@ const MAX_WRITE_BYTES = 256 * 1024;
 /** A connection may put this many bytes into one socket write. For more, it needs a time slice from `FairScheduler`. */
 const MAX_BYTES_BYPASSING_SCHEDULER = 16 * 1024;
 
-/** The memory reserved for a response chunk whose size is not known yet. */
-const CHUNK_RESERVATION_BYTES = 256 * 1024;
-
-/** The most that a message of known size reserves before it is built. One of its chunks may hold a whole large value. */
-const MAX_MESSAGE_RESERVATION_BYTES = 1024 * 1024;
+/** The largest slot that a message takes before it is built. One of its chunks may hold a whole large value. */
+const MAX_MESSAGE_SLOT_BYTES = 1024 * 1024;
 
 /** The bytes that one stream may send before the next stream's turn, so that large responses do not hold up small ones. */
 const STREAM_FAIR_SHARE_BYTES = 64 * 1024;
@@ -186,6 +184,17 @@ export class Outbox implements Task {
     this.sendReadyStreams();
   }
 
+  /** Schedules a stream for the end of this turn. */
+  scheduleStreamSoon(stream: Stream): void {
+    this.#enqueueStream(stream);
+    this.flushSoon();
+  }
+
+  /** Whether the connection's window or its socket is full. */
+  get isBlockedByPeer(): boolean {
+    return this.#sendWindowBytes <= 0 || this.#bytesAwaitingSocketDrain > 0;
+  }
+
   /**
    * Applies a connection-level WINDOW_UPDATE. The streams are rescheduled only if the window was empty, because
    * scanning them at every update would let a flood of updates stall the server.
@@ -336,25 +345,28 @@ export class Outbox implements Task {
    * Reserves memory and a time slice for the stream's next chunk. Returns false if the stream must wait, in which case
    * it is rescheduled later.
    */
-  #tryReserveMemoryAndTimeSlice(
-    stream: Stream,
-    { produceNextChunk, bytesInRemainingChunks, hasSentChunk }: OutgoingData,
-  ): boolean {
+  #tryReserveMemoryAndTimeSlice(stream: Stream, next: OutgoingData): boolean {
     // Only a message's first chunk waits for memory. A wait in mid-message could deadlock, as `#finishChunk` explains.
-    if (!hasSentChunk) {
-      const bytes =
-        produceNextChunk === null
-          ? CHUNK_RESERVATION_BYTES
-          : Math.min(MAX_MESSAGE_RESERVATION_BYTES, bytesInRemainingChunks);
-      const claim = stream.ensureOutboundMemory(bytes, () => {
-        this.#enqueueStream(stream);
-        this.flushSoon();
-      });
-      if (!claim.isGranted) return false;
-    }
+    if (!next.hasSentChunk && !this.#hasSlotForMessage(stream, next)) return false;
     if (this.#acquireTimeSlice()) return true;
     this.#enqueueStream(stream);
     return false;
+  }
+
+  /** Returns whether the stream may build the message. If not, it has asked the gate for a slot. */
+  #hasSlotForMessage(stream: Stream, { produceNextChunk, bytesInRemainingChunks }: OutgoingData): boolean {
+    if (stream.messageSlot !== null) return stream.messageSlot.isGranted;
+    const isSizeKnown = produceNextChunk !== null;
+    const chunkBytes = isSizeKnown
+      ? Math.min(MAX_MESSAGE_SLOT_BYTES, bytesInRemainingChunks)
+      : MAX_SMALL_SLOT_BYTES;
+    const work = stream.workSlot?.isGranted === true ? stream.workSlot : null;
+    if (work !== null && (work.isLarge || !isSizeKnown || chunkBytes <= work.bytes)) return true;
+    // The holders of small slots must not wait for further small slots, or they could all wait for each other.
+    const isLarge = work !== null || chunkBytes > MAX_SMALL_SLOT_BYTES;
+    const onGranted = (): void => this.scheduleStreamSoon(stream);
+    stream.messageSlot = this.#memory.gate.takeSlot(stream, { keptBytes: 0, chunkBytes }, onGranted, isLarge);
+    return stream.messageSlot.isGranted;
   }
 
   /** Sends about STREAM_FAIR_SHARE_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
@@ -395,7 +407,7 @@ export class Outbox implements Task {
       }
       next.bytesInRemainingChunks -= next.content.length;
       stream.chargeUnsentBytes(next.content.length);
-      stream.outboundMemoryReservation?.growTo(next.content.length);
+      (stream.messageSlot ?? stream.workSlot)?.coverChunk(next.content.length);
     }
     const { content, sentBytes } = next;
     const pacedBytes = this.pacer?.allowedFrameBytes(content.length - sentBytes) ?? windowBytes;
@@ -447,7 +459,7 @@ export class Outbox implements Task {
   }
 
   /**
-   * Advances past a sent chunk. The stream keeps its memory reservation until the message is complete, to avoid a
+   * Advances past a sent chunk. The stream keeps its slot until the message is complete, to avoid a
    * deadlock. Suppose that stream B took the memory of stream A in mid-message. A would wait for B to finish, but the
    * peer may not read B until it has the rest of A.
    */
@@ -460,7 +472,7 @@ export class Outbox implements Task {
       return;
     }
     stream.sendQueue.shift();
-    if (!stream.keepsOutboundMemoryUntilClose) stream.outboundMemoryReservation?.release();
+    stream.releaseMessageSlot();
     if (next.endsStream) this.#listener.onStreamEndSent(stream);
     else if (stream.sendQueue.length === 0) stream.listener?.onDrained();
   }

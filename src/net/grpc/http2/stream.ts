@@ -1,4 +1,6 @@
 import type { ByteChain } from "../../../base/byte-chain.ts";
+import { ERROR_CODE } from "./frame.ts";
+import type { Slot, SlotSize, SlotStream } from "../gate.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { CacheableHeaders } from "./hpack/header-encoder.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
@@ -78,6 +80,7 @@ export interface StreamOwner {
   };
   readonly outbox: {
     readonly canSendNow: boolean;
+    readonly isBlockedByPeer: boolean;
     sendHeaders(
       stream: Stream,
       fixed: CacheableHeaders,
@@ -86,6 +89,7 @@ export interface StreamOwner {
     ): void;
     trySendData(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean;
     scheduleStream(stream: Stream): void;
+    scheduleStreamSoon(stream: Stream): void;
     ping(onAnswer: () => void): void;
   };
   readonly memory: MemoryAccount;
@@ -96,8 +100,10 @@ export interface StreamOwner {
   onHandlerFinished(stream: Stream): void;
 }
 
+const UNREAD_REASON = "the client does not read an answer, and other calls wait for its memory";
+
 /** One HTTP/2 stream: the state shared between a connection and the call that it carries. */
-export class Stream {
+export class Stream implements SlotStream {
   readonly id: number;
   listener: StreamListener | null = null;
   /** How much the peer allows us to send. Below 0 if the peer made its window smaller. */
@@ -127,10 +133,10 @@ export class Stream {
   inboundMemoryReservation: MemoryReservation | null = null;
   /** Whether `inboundMemoryReservation` is held until `releaseInboundMemory`, rather than only until the message is complete. */
   keepsInboundMemoryAfterMessage = false;
-  /** The memory reserved for an outgoing message that is produced as it is sent. */
-  outboundMemoryReservation: MemoryReservation | null = null;
-  /** Whether `outboundMemoryReservation` is held until the stream closes, rather than only until the message is sent. */
-  keepsOutboundMemoryUntilClose = false;
+  /** The slot that the handler has taken for its work, which also covers the messages that the work sends. */
+  workSlot: Slot | null = null;
+  /** The slot of a message that is produced as it is sent, and that `workSlot` does not cover. */
+  messageSlot: Slot | null = null;
   trafficCounters: TrafficCounters | null = null;
   messageCounts: MessageCounts | null = null;
 
@@ -225,26 +231,39 @@ export class Stream {
     } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.reserveForMessage(this);
   }
 
-  /** Returns the stream's reservation for outgoing data, and makes one if there is none. */
-  ensureOutboundMemory(bytes: number, onGranted: () => void): MemoryReservation {
-    if (this.outboundMemoryReservation?.isReleased === false) return this.outboundMemoryReservation;
-    this.outboundMemoryReservation = this.reserveOutboundMemory(bytes, onGranted);
-    return this.outboundMemoryReservation;
+  get isBlockedByPeer(): boolean {
+    return this.sendQueue.length > 0 && (this.sendWindowBytes <= 0 || this.#owner.outbox.isBlockedByPeer);
   }
 
-  /**
-   * Reserves memory for an outgoing message. The reservation is released early if the peer stops reading this stream
-   * while other calls wait for memory.
-   */
-  reserveOutboundMemory(bytes: number, onGranted: () => void): MemoryReservation {
-    const claim = this.memory.responseMemory.reserve(bytes, onGranted);
-    let seenFrames = -1;
-    claim.hasClientStoppedReading = () => {
-      const hasMoved = seenFrames !== this.sentDataFrameCount;
-      seenFrames = this.sentDataFrameCount;
-      return !hasMoved && this.sendWindowBytes <= 0;
-    };
-    return claim;
+  abortUnread(): void {
+    if (this.isClosed) return;
+    this.memory.reportRefusal(UNREAD_REASON);
+    this.reset(ERROR_CODE.internal, UNREAD_REASON);
+  }
+
+  /** Asks for `workSlot`. `onGranted` is called only if the slot is not granted at once. */
+  takeWorkSlot(size: SlotSize, onGranted: () => void): Slot {
+    this.workSlot = this.memory.gate.takeSlot(this, size, () => {
+      // A message that waits for a slot of its own can use this one. Otherwise this slot would wait for the message.
+      if (this.messageSlot?.isGranted === false) {
+        this.releaseMessageSlot();
+        this.#owner.outbox.scheduleStreamSoon(this);
+      }
+      onGranted();
+    });
+    return this.workSlot;
+  }
+
+  releaseWorkSlot(): void {
+    const { workSlot } = this;
+    this.workSlot = null;
+    workSlot?.release();
+  }
+
+  releaseMessageSlot(): void {
+    const { messageSlot } = this;
+    this.messageSlot = null;
+    messageSlot?.release();
   }
 
   releaseInboundMemory(): void {
@@ -283,7 +302,8 @@ export class Stream {
     this.isClosed = true;
     this.sendQueue.length = 0;
     this.releaseInboundMemory();
-    this.outboundMemoryReservation?.release();
+    this.releaseMessageSlot();
+    this.releaseWorkSlot();
   }
 
   /**

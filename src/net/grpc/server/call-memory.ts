@@ -1,8 +1,9 @@
 /** Manages the reservations that one call holds in its server's MemoryBudget. */
+import type { Slot, SlotSize } from "../gate.ts";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import type { RequestDecompressor } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
-import { overloadedError, type GrpcError } from "../status.ts";
+import { GrpcError, overloadedError, STATUS } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
@@ -29,7 +30,9 @@ export class CallMemory {
   isVital = false;
   readonly #stream: Stream;
   #memoryReservedForHandler: MemoryReservation | null = null;
-  #onResponseMemoryGranted: (() => void) | null = null;
+  #onInsideGate: (() => void) | null = null;
+  /** Whether the call's slot stands for its unsent response. */
+  #isProxied = false;
   #hasCallEnded = false;
   #openStreamBytes = 0;
 
@@ -97,57 +100,80 @@ export class CallMemory {
     this.decompressor?.releaseMemory();
   }
 
+  /** How many bytes the client's flow-control window allows on this call. */
+  get sendWindowBytes(): number {
+    return this.#stream.sendWindowBytes;
+  }
+
   /**
-   * Reserves memory for building a large response, and holds the reservation until the response is sent. Resolves when
-   * the memory is granted or the call ends.
+   * Asks the gate for a slot, and returns whether it is granted at once. If not, use `whenInsideGate`. A call has one slot
+   * at a time. It keeps the slot until `leaveGate`, or until its last byte has left or it is cancelled.
    */
-  waitForResponseMemory(bytes: number): Promise<void> {
+  tryEnterGate(size: SlotSize): boolean {
+    if (this.#hasCallEnded) return false;
+    const stream = this.#stream;
+    stream.workSlot?.resize(size);
+    return (stream.workSlot ?? stream.takeWorkSlot(size, () => this.#onInsideGate?.())).isGranted;
+  }
+
+  /** Resolves when the slot that was asked for is granted, or the call has ended. */
+  whenInsideGate(): Promise<void> {
     return new Promise((resolve) => {
-      this.#onResponseMemoryGranted = resolve;
-      if (this.#hasCallEnded || this.#stream.ensureOutboundMemory(bytes, resolve).isGranted) resolve();
-      this.#stream.outboundMemoryReservation?.growTo(bytes);
+      if (this.#hasCallEnded || this.#stream.workSlot?.isGranted === true) resolve();
+      else this.#onInsideGate = resolve;
     });
+  }
+
+  /** Resolves when the call has a slot of this size. Rejects with GrpcError if the call ends first. */
+  async enterGate(size: SlotSize): Promise<void> {
+    if (!this.tryEnterGate(size)) await this.whenInsideGate();
+    if (this.#hasCallEnded) throw new GrpcError(STATUS.cancelled, "context canceled");
+  }
+
+  /** Reports what the work still holds while its answer is sent. */
+  keepInsideGate(keptBytes: number): void {
+    this.#stream.workSlot?.resizeKept(keptBytes);
+  }
+
+  leaveGate(): void {
+    this.#stream.releaseWorkSlot();
   }
 
   /**
    * Updates both memory reservations of a proxied call:
-   * - The response's reservation becomes `bytes`, and lasts until the call closes.
+   * - The call's slot at the gate becomes `bytes`, and lasts until the call closes.
    * - The handler's reservation becomes the call's overhead plus `keptBytes`, the data that the handler still holds,
    *   such as the request.
    *
    * The handler's reservation also stops counting against the limit that all clients share, so a slow reader does not
    * block other clients. It still counts against this client's own limit.
    *
-   * Returns false if the response's reservation is not granted yet. The caller must then use `waitForResponseMemory`.
+   * Returns false if the slot is not granted yet. The caller must then use `whenInsideGate`.
    */
   reserveForProxiedResponse(bytes: number, keptBytes: number): boolean {
     if (this.#hasCallEnded) return false;
-    const stream = this.#stream;
-    stream.keepsOutboundMemoryUntilClose = true;
-    const departure = (stream.outboundMemoryReservation ??= stream.memory.responseMemory.reserve(bytes, () =>
-      this.#onResponseMemoryGranted?.(),
-    ));
-    departure.resize(bytes);
+    this.#isProxied = true;
+    const isGranted = this.tryEnterGate({ keptBytes: bytes, chunkBytes: 0 });
     this.#memoryReservedForHandler?.exemptFromTotalLimit();
     this.#memoryReservedForHandler?.resize(CALL_OVERHEAD_BYTES + keptBytes);
-    return departure.isGranted;
+    return isGranted;
   }
 
-  /** Reserves memory for one message of a proxied stream. The caller must release it. */
-  reserveForProxiedMessage(bytes: number, onGranted: () => void): MemoryReservation {
-    return this.#stream.reserveOutboundMemory(bytes, onGranted);
+  /** Asks the gate for a slot for one message of a proxied stream. The caller must release it. */
+  takeSlotForProxiedMessage(bytes: number, onGranted: () => void): Slot {
+    return this.#stream.memory.gate.takeSlot(this.#stream, { keptBytes: bytes, chunkBytes: 0 }, onGranted);
   }
 
-  /** Wakes a pending `waitForResponseMemory` when the call has been answered or cancelled. */
+  /** Wakes a pending `whenInsideGate` when the call has been answered or cancelled. */
   onCallEnded(): void {
     if (this.#openStreamBytes > 0) this.releaseHeld(this.#openStreamBytes);
     this.#hasCallEnded = true;
-    this.#onResponseMemoryGranted?.();
+    this.#onInsideGate?.();
   }
 
   /** Releases a finished handler's memory, except for what is needed until the client has read the response. */
   onHandlerFinished(hasLongMessage: boolean, requestBytes: number): void {
-    const { unsentBytes, keepsOutboundMemoryUntilClose, isClosed } = this.#stream;
+    const { unsentBytes, isClosed } = this.#stream;
     if (hasLongMessage && !isClosed) {
       // The result is kept until it is encoded. Without the reservation, results could pile up faster than they are sent.
       this.#memoryReservedForHandler?.shrinkTo(
@@ -155,7 +181,7 @@ export class CallMemory {
       );
       return this.#memoryReservedForHandler?.startTimeout();
     }
-    if (unsentBytes === 0 || keepsOutboundMemoryUntilClose) return this.releaseHandlerMemory();
+    if (unsentBytes === 0 || this.#isProxied) return this.releaseHandlerMemory();
     // The unsent bytes count against this client's own limit, but not against the limit that all clients share. A
     // client that stops reading therefore blocks only its own new calls.
     this.#memoryReservedForHandler?.exemptFromTotalLimit();

@@ -1,0 +1,293 @@
+/**
+ * The one gate for work whose size depends on the store, and for answers that are built as they are sent.
+ *
+ * Work takes a slot before its first allocation, and keeps it until its bytes have left or its call has ended. A slot is
+ * always counted in one of three places:
+ *
+ *   small lane   Slots of at most one chunk. They never wait for large ones.
+ *   large lane   All other slots. Connections take turns in both lanes.
+ *   parked       Slots that have lasted while others wait. Parking frees the lane, so that a slow client holds up neither
+ *                other clients nor its own later calls, which it may want to read first.
+ *
+ * If no more slots can be parked and work keeps waiting, the calls whose clients do not read are ended.
+ */
+import { ClientMemoryQuota, MemorySemaphore, type MemoryReservation } from "./http2/memory-semaphore.ts";
+
+export const MAX_SMALL_SLOT_BYTES = 256 * 1024;
+
+/** While work waits, the slots are checked at this interval. */
+const CHECK_INTERVAL_MS = 100;
+
+/** A slot that holds up only its own connection is parked after this many checks. Its client may be about to read. */
+const CHECKS_BEFORE_PARKING_FOR_OWN_CALLS = 6;
+
+/** A call is ended only if its client has read nothing of it for this many checks, and other work has waited as long. */
+const PATIENCE_CHECKS = 30;
+
+export interface GateLimits {
+  /** The soft limit of the large lane. The small lane has half of it. */
+  readonly laneBytes: number;
+  /** The soft limit of one connection in each lane. */
+  readonly perClientBytes: number;
+  readonly parkedBytes: number;
+  readonly isProcessShort?: () => boolean;
+}
+
+export interface SlotSize {
+  /** What the work holds until it ends, such as a list of keys. */
+  readonly keptBytes: number;
+  /** The largest part of the answer that is encoded at a time. */
+  readonly chunkBytes: number;
+}
+
+/** The stream on which a slot's bytes leave. */
+export interface SlotStream {
+  readonly sentDataFrameCount: number;
+  readonly unsentBytes: number;
+  /** Whether data is queued that flow control or a full socket holds back. */
+  readonly isBlockedByPeer: boolean;
+  abortUnread(): void;
+}
+
+export class Gate {
+  readonly smallLane: MemorySemaphore;
+  readonly largeLane: MemorySemaphore;
+  /** Only the classes in this file change this field and the fields below. */
+  parkedBytes = 0;
+  /** The gate's measure of time, which passes only while work waits. */
+  checkCount = 0;
+  /** Both sets are in the order of arrival. */
+  readonly waitingSlots = new Set<Slot>();
+  readonly grantedSlots = new Set<Slot>();
+  readonly #maxParkedBytes: number;
+  #isCheckScheduled = false;
+
+  constructor({ laneBytes, perClientBytes, parkedBytes, isProcessShort = () => false }: GateLimits) {
+    this.smallLane = new MemorySemaphore({ totalBytes: laneBytes / 2, perClientBytes, isProcessShort });
+    this.largeLane = new MemorySemaphore({ totalBytes: laneBytes, perClientBytes, isProcessShort });
+    this.#maxParkedBytes = parkedBytes;
+  }
+
+  get waitingReservationCount(): number {
+    return this.waitingSlots.size;
+  }
+
+  scheduleCheck(): void {
+    if (this.#isCheckScheduled || this.waitingSlots.size === 0) return;
+    this.#isCheckScheduled = true;
+    setTimeout(() => {
+      if (this.waitingSlots.size > 0) this.#check();
+      this.#isCheckScheduled = false;
+      this.scheduleCheck();
+    }, CHECK_INTERVAL_MS).unref();
+  }
+
+  #check(): void {
+    this.checkCount += 1;
+    const slots = [...this.grantedSlots];
+    for (const slot of slots) slot.observeClient();
+    const isStarving = this.waitingSlots.values().some((slot) => slot.isStarving);
+    const unread = isStarving ? slots.filter((slot) => slot.isParked && slot.isUnread) : [];
+    unread.sort((one, other) => other.unreadChecks - one.unreadChecks);
+    for (const slot of slots) {
+      if (!slot.shouldPark) continue;
+      if (isStarving) this.#abortUnreadCallsFor(slot, unread);
+      if (slot.isGranted && this.#missingBytesToPark(slot) <= 0) slot.park();
+    }
+    // Nothing else wakes the waiters when a shortage of the whole process ends.
+    this.smallLane.grantWaitingReservations();
+    this.largeLane.grantWaitingReservations();
+  }
+
+  #missingBytesToPark(slot: Slot): number {
+    return this.parkedBytes + slot.heldBytes - this.#maxParkedBytes;
+  }
+
+  /** Ends as few calls as are needed to get `slot` out of its lane. `unread` are parked slots, the longest unread first. */
+  #abortUnreadCallsFor(slot: Slot, unread: Slot[]): void {
+    let missingBytes = this.#missingBytesToPark(slot);
+    let count = 0;
+    for (; missingBytes > 0 && count < unread.length; count++) missingBytes -= unread[count]?.heldBytes ?? 0;
+    if (missingBytes <= 0) for (const each of unread.splice(0, count)) each.abort();
+    else if (slot.isUnread) slot.abort();
+  }
+}
+
+/** One connection's access to the gate. */
+export class GateClient {
+  readonly gate: Gate;
+  /** The gate's `checkCount` when this client last read from a slot that had lasted. Only Slot changes it. */
+  lastReadAtCheck = -Infinity;
+  readonly #smallLane: ClientMemoryQuota;
+  readonly #largeLane: ClientMemoryQuota;
+
+  constructor(gate: Gate) {
+    this.gate = gate;
+    this.#smallLane = new ClientMemoryQuota(gate.smallLane);
+    this.#largeLane = new ClientMemoryQuota(gate.largeLane);
+  }
+
+  get isProxy(): boolean {
+    return this.#largeLane.weight > 1;
+  }
+
+  /** Gives a proxy as many turns as `weight` clients. */
+  markAsProxy(weight: number): void {
+    this.#smallLane.weight = weight;
+    this.#largeLane.weight = weight;
+  }
+
+  /** Asks for a slot. `onGranted` is called only if the slot is not granted at once. */
+  takeSlot(
+    stream: SlotStream,
+    size: SlotSize,
+    onGranted: () => void,
+    isLarge: boolean = size.keptBytes + size.chunkBytes > MAX_SMALL_SLOT_BYTES,
+  ): Slot {
+    return new Slot(this, isLarge ? this.#largeLane : this.#smallLane, stream, size, onGranted);
+  }
+}
+
+export class Slot {
+  readonly isLarge: boolean;
+  /** For how many checks in a row the client has read nothing although it could. */
+  unreadChecks = 0;
+  readonly #client: GateClient;
+  readonly #stream: SlotStream;
+  readonly #placeInLane: MemoryReservation;
+  #size: SlotSize;
+  #state: "waiting" | "inLane" | "parked" | "released" = "waiting";
+  /** The gate's `checkCount` when the slot was asked for, and later when it was granted. */
+  #sinceCheck: number;
+  #parkedBytes = 0;
+  #seenFrameCount = -1;
+
+  constructor(
+    client: GateClient,
+    lane: ClientMemoryQuota,
+    stream: SlotStream,
+    size: SlotSize,
+    onGranted: () => void,
+  ) {
+    const { gate } = client;
+    this.isLarge = lane.semaphore === gate.largeLane;
+    this.#client = client;
+    this.#stream = stream;
+    this.#size = size;
+    this.#sinceCheck = gate.checkCount;
+    this.#placeInLane = lane.reserve(this.bytes, () => {
+      gate.waitingSlots.delete(this);
+      this.#markGranted();
+      onGranted();
+    });
+    if (this.#placeInLane.isGranted) this.#markGranted();
+    else gate.waitingSlots.add(this);
+    gate.scheduleCheck();
+  }
+
+  get bytes(): number {
+    return this.#size.keptBytes + this.#size.chunkBytes;
+  }
+
+  get isGranted(): boolean {
+    return this.#state === "inLane" || this.#state === "parked";
+  }
+
+  get isParked(): boolean {
+    return this.#state === "parked";
+  }
+
+  get isReleased(): boolean {
+    return this.#state === "released";
+  }
+
+  /** Changes the size without waiting, when the work knows better what it holds. */
+  resize(size: SlotSize): void {
+    this.#size = size;
+    if (this.isParked) this.#countAsParked(this.heldBytes);
+    else this.#placeInLane.resize(this.bytes);
+  }
+
+  resizeKept(keptBytes: number): void {
+    this.resize({ keptBytes, chunkBytes: this.#size.chunkBytes });
+  }
+
+  /** Makes the slot cover a chunk that has been encoded. */
+  coverChunk(chunkBytes: number): void {
+    if (chunkBytes > this.#size.chunkBytes) this.resize({ keptBytes: this.#size.keptBytes, chunkBytes });
+  }
+
+  /** Frees the slot, or cancels the wait for it. */
+  release(): void {
+    if (this.isReleased) return;
+    const { gate } = this.#client;
+    if (this.#seenFrameCount >= 0 && !this.isUnread) this.#client.lastReadAtCheck = gate.checkCount;
+    this.#state = "released";
+    gate.waitingSlots.delete(this);
+    gate.grantedSlots.delete(this);
+    this.#countAsParked(0);
+    this.#placeInLane.release();
+  }
+
+  /** The memory in use. No further chunk is encoded while the client does not read. Only Gate uses the members from here on. */
+  get heldBytes(): number {
+    const { isBlockedByPeer, unsentBytes } = this.#stream;
+    return isBlockedByPeer ? Math.min(this.bytes, this.#size.keptBytes + unsentBytes) : this.bytes;
+  }
+
+  get isUnread(): boolean {
+    return this.unreadChecks >= PATIENCE_CHECKS;
+  }
+
+  /**
+   * Whether this waiting slot justifies ending a call. It does not while its own client reads other calls, because a client
+   * may read them one by one. That says nothing about the other clients of a proxy.
+   */
+  get isStarving(): boolean {
+    const { gate, isProxy, lastReadAtCheck } = this.#client;
+    const since = isProxy ? this.#sinceCheck : Math.max(this.#sinceCheck, lastReadAtCheck);
+    return gate.checkCount - since >= PATIENCE_CHECKS;
+  }
+
+  get shouldPark(): boolean {
+    if (this.#state !== "inLane") return false;
+    const { gate, isProxy } = this.#client;
+    const age = gate.checkCount - this.#sinceCheck;
+    const holdsUpOthers =
+      isProxy || (this.isLarge ? gate.largeLane : gate.smallLane).waitingClients.length > 0;
+    if (!holdsUpOthers) return age >= CHECKS_BEFORE_PARKING_FOR_OWN_CALLS;
+    return this.#stream.isBlockedByPeer || age > 1;
+  }
+
+  observeClient(): void {
+    const { sentDataFrameCount, isBlockedByPeer } = this.#stream;
+    const hasRead = this.#seenFrameCount >= 0 && this.#seenFrameCount !== sentDataFrameCount;
+    this.#seenFrameCount = sentDataFrameCount;
+    if (hasRead) this.#client.lastReadAtCheck = this.#client.gate.checkCount;
+    this.unreadChecks = isBlockedByPeer && !hasRead ? this.unreadChecks + 1 : 0;
+    if (this.isParked) this.#countAsParked(this.heldBytes);
+  }
+
+  park(): void {
+    this.#state = "parked";
+    this.#countAsParked(this.heldBytes);
+    this.#placeInLane.release();
+  }
+
+  abort(): void {
+    this.#stream.abortUnread();
+    this.release();
+  }
+
+  #markGranted(): void {
+    const { gate } = this.#client;
+    this.#state = "inLane";
+    this.#sinceCheck = gate.checkCount;
+    gate.grantedSlots.add(this);
+  }
+
+  #countAsParked(bytes: number): void {
+    this.#client.gate.parkedBytes += bytes - this.#parkedBytes;
+    this.#parkedBytes = bytes;
+  }
+}
