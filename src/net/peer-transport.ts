@@ -21,6 +21,11 @@ import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
 import type { ServerStatus, WireFetchValuesReply, WireHashStateReply } from "./wire/wire.ts";
 
+/**
+ * How long a candidate waits for a vote, which the voter must first save. A voter whose disk hangs refuses sooner. The
+ * wait does not delay the next election.
+ */
+export const VOTE_TIMEOUT_MS = 10_000;
 /** How long a follower may show no progress before entries are resent. Enough to store a full batch on a busy machine. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 /**
@@ -76,8 +81,8 @@ export class PeerTransport implements Transport {
   /**
    * `addressOf` returns a member's "host:port".
    *
-   * `electionTimeoutMs` is the maximum election timeout. RequestVote times out after this time, and AppendEntries and
-   * ReadIndex wait at least as long. So an operator who raises the election timeout for slow disks or networks also
+   * `electionTimeoutMs` is the maximum election timeout. A pre-vote times out after this time, and votes, AppendEntries
+   * and ReadIndex wait at least as long. So an operator who raises the election timeout for slow disks or networks also
    * gives these calls more time.
    */
   constructor(
@@ -123,7 +128,7 @@ export class PeerTransport implements Transport {
         peer.clientForControlMessages.send(
           "RequestVote",
           args,
-          this.#electionTimeoutMs,
+          request.preVote ? this.#electionTimeoutMs : this.#raiseToElectionTimeout(VOTE_TIMEOUT_MS),
           settleWith(requestVoteReplyFromWire),
         );
         return;

@@ -248,7 +248,7 @@ class Simulation {
       checks.timeoutChecker.checkAfterEvent(
         state.observer,
         status,
-        checks.electionChecker.abstains(server.id),
+        checks.expectedDiskOf(server.id).hardState,
       );
   }
 

@@ -1,4 +1,4 @@
-/** Lets the system calls of a process on some files fail, with the fault injection of strace. */
+/** Lets the system calls of a process fail or take long, with the fault injection of strace. */
 import { readFileSync } from "node:fs";
 import { CAN_MOUNT } from "./small-disk.ts";
 import { waitFor } from "./waiting.ts";
@@ -25,11 +25,19 @@ export async function failCalls(
   { calls, code, paths }: DiskError,
 ): Promise<() => Promise<number>> {
   if (paths.length === 0) throw new RangeError("without a path, strace would also fail the calls on sockets");
-  const rules = [
+  return inject(pid, [
     `--trace=${CALLS[calls]}`,
     `--inject=${CALLS[calls]}:error=${code}`,
     ...paths.map((path) => `--trace-path=${path}`),
-  ];
+  ]);
+}
+
+/** Delays every fsync of a process. Resolves to a function that ends the fault. */
+export function delaySyncs(pid: number, delayMs: number): Promise<() => Promise<unknown>> {
+  return inject(pid, [`--trace=${CALLS.syncs}`, `--inject=${CALLS.syncs}:delay_enter=${delayMs * 1000}`]);
+}
+
+async function inject(pid: number, rules: readonly string[]): Promise<() => Promise<number>> {
   const tracer = Bun.spawn(["strace", "-f", `--attach=${pid}`, "--signal=none", ...rules], {
     stderr: "pipe",
   });

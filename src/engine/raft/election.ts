@@ -6,6 +6,10 @@
  * A pre-candidate asks who would vote for it, without raising its term. So a server that returns from isolation does
  * not depose a working leader with a higher term (rule E7). A candidate asks for votes only after its new term and its vote
  * for itself are durable.
+ *
+ * Saving a vote can take many election timeouts, so a timeout alone does not end an election (rule E17). A server that
+ * is saving its term or vote neither campaigns nor grants a pre-vote, and a candidate that has timed out still counts
+ * votes. The next term thus begins only when a majority has finished saving, and its votes have elected nobody.
  */
 import type { RpcId } from "./batch.ts";
 import { findMemberById } from "./configuration.ts";
@@ -21,18 +25,22 @@ import type { MemberId, Term } from "./entry.ts";
 import { becomeLeader } from "./leader.ts";
 import type { RequestVote, RequestVoteReply, TimeoutNow } from "./message.ts";
 import { hasMajority } from "./quorum.ts";
+import type { CandidateRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 /** Advances the election timer, and campaigns if it expires. Returns whether the next turn has work. */
 export function tickElection(state: RaftState): boolean {
   if (state.nowTick >= (state.earlyElection?.endTick ?? Infinity)) state.earlyElection = null;
-  // Pause the election timer until the candidate's own vote is durable. Otherwise, on a very slow disk, it would time
-  // out again and again before it could request any votes.
-  if (state.role.kind === "candidate" && !state.role.hasRequestedVotes) return false;
+  if (isSavingTermOrVote(state)) return false;
   state.electionElapsedTicks += 1;
   if (!state.electionTimedOut) return tickEarlyElection(state);
   campaign(state);
   return true;
+}
+
+/** Returns whether this server takes part in an election that is waiting for this server's disk. */
+function isSavingTermOrVote(state: RaftState): boolean {
+  return state.leaderId === null && !state.durability.hardStateIsDurable;
 }
 
 /**
@@ -51,7 +59,7 @@ export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): vo
  * the same moment. The ranking in early-election.ts keeps them from splitting the vote.
  */
 export function handlePeerReconnected(state: RaftState): void {
-  if (state.leaderId !== null || state.role.kind === "candidate") return;
+  if (state.leaderId !== null || state.role.kind === "candidate" || isSavingTermOrVote(state)) return;
   beginEarlyElection(state);
   campaign(state);
 }
@@ -101,10 +109,16 @@ function forgetLeader(state: RaftState): void {
 
 function becomePreCandidate(state: RaftState): void {
   state.resetElectionTimer();
-  state.role = { kind: "preCandidate", grantedBy: new Set([state.id]) };
+  state.role = { kind: "preCandidate", grantedBy: new Set([state.id]), candidacy: openCandidacy(state) };
   state.events.push({ kind: "becamePreCandidate", term: state.currentTerm });
   if (hasMajority(state.configurations.voters, state.role.grantedBy)) becomeCandidate(state);
   else requestVotes(state, state.currentTerm + 1, true);
+}
+
+/** Returns this server's candidacy in the current term, if votes can still make it win. */
+function openCandidacy({ role }: RaftState): CandidateRole | null {
+  if (role.kind === "preCandidate") return role.candidacy;
+  return role.kind === "candidate" ? role : null;
 }
 
 function becomeCandidate(state: RaftState): void {
@@ -172,7 +186,7 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
  * server that can reach a majority.
  */
 function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {
-  if (hasLiveLeader(state)) return;
+  if (hasLiveLeader(state) || isSavingTermOrVote(state)) return;
   // A request that is outdated or comes from a removed server is no reason to campaign. A needless campaign could
   // interrupt an election in progress.
   if (rival.term <= state.currentTerm || !state.configurations.voters.includes(rival.candidateId)) return;
@@ -210,6 +224,7 @@ function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply 
     !state.mustDenyVoteAfterDataLoss({ index: request.lastLogIndex, term: request.lastLogTerm }) &&
     !state.diskFull &&
     !hasLiveLeader(state) &&
+    !isSavingTermOrVote(state) &&
     !(state.earlyElection !== null && outranksCandidate(state, request)) &&
     (request.term > state.currentTerm
       ? state.log.isCandidateLogUpToDate(request.lastLogIndex, request.lastLogTerm)
@@ -244,15 +259,23 @@ export function handleRequestVoteReply(
     if (request.preVote && role.kind === "preCandidate" && request.term === state.currentTerm + 1) {
       role.grantedBy.add(from);
       if (hasMajority(state.configurations.voters, role.grantedBy)) becomeCandidate(state);
-    } else if (!request.preVote && role.kind === "candidate" && request.term === state.currentTerm) {
-      role.grantedBy.add(from);
-      if (hasMajority(state.configurations.voters, role.grantedBy)) becomeLeader(state);
+    } else if (!request.preVote && request.term === state.currentTerm) {
+      countVote(state, from);
     }
   } else if (reply.term > state.currentTerm) {
     state.stepDown(reply.term, "higherTerm");
   } else if (role.kind === "candidate" && !request.preVote && request.term === state.currentTerm) {
     retrySoonInCaseOfSplitVote(state);
   }
+}
+
+function countVote(state: RaftState, voter: MemberId): void {
+  const candidacy = openCandidacy(state);
+  if (candidacy === null) return;
+  candidacy.grantedBy.add(voter);
+  if (!hasMajority(state.configurations.voters, candidacy.grantedBy)) return;
+  state.role = candidacy;
+  becomeLeader(state);
 }
 
 /**

@@ -16,6 +16,8 @@ export interface FollowerRole {
 export interface PreCandidateRole {
   readonly kind: "preCandidate";
   readonly grantedBy: Set<MemberId>;
+  /** This server's candidacy in the current term, if it has timed out. Votes from slow disks can still make it win. */
+  readonly candidacy: CandidateRole | null;
 }
 
 /** A server that campaigns in the current term. */

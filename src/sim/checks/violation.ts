@@ -61,6 +61,7 @@ export type CheckedProperty =
   | "Limits"
   | "Leader without a majority steps down"
   | "Follower without a leader starts an election"
+  | "A leader is elected"
   | "Pending requests are answered"
   | "Stable leader"
   | "Convergence"

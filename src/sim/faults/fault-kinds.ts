@@ -55,6 +55,7 @@ export const TARGETED_FAULTS = [
   "pauseLeader",
   "killLeader",
   "restartOnSlowDisk",
+  "electWithSlowSyncs",
   "repeatForgottenCalls",
   "serveWaitingClients",
   "compactUnderReaders",

@@ -28,6 +28,7 @@
  *   leadership is transferred, and members change               see targeted-membership-changes.ts
  *   the only voter restarts with a slow disk                    it leads, although it takes longer to save its vote than an
  *                                                               election timeout
+ *   syncs are slow, and the leader fails or all restart         a leader is elected, and commits (E17)
  *   a frontend repeats calls that the servers have forgotten    they do not take effect again (C1)
  *   members and frontends fail while programs work              see targeted/failovers.ts
  *   clients wait for leases and locks                           see waiting-clients.ts
@@ -69,6 +70,7 @@ import { fillDiskAtCheckpoint, fillLeadersDisk, takeSnapshotOnFullDisk } from ".
 import { retryEvictedCalls } from "./targeted/forgotten-calls.ts";
 import { forwardPutThenCatchUpBySnapshot } from "./targeted/skipped-write.ts";
 import { serveThroughFailovers } from "./targeted/failovers.ts";
+import { electWithSlowSyncs } from "./targeted/slow-syncs.ts";
 
 /** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
 const LOST_DISK_CHANCE = 0.2;
@@ -78,6 +80,7 @@ const CHANCE_OF_DAMAGING_MAJORITY = 0.3;
 const THROTTLED_LINKS_CHANCE = 0.1;
 const FILL_DISKS_WITH_KEYS_CHANCE = 0.1;
 const SLOW_READS_CHANCE = 0.15;
+const SLOW_SYNCS_CHANCE = 0.4;
 /** The fraction of runs in which the files of all running members are damaged. */
 const BIT_ROT_CHANCE = 0.2;
 /** The fraction of runs in which clients fill the quota. */
@@ -100,6 +103,7 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   pauseLeader,
   killLeader,
   restartOnSlowDisk,
+  electWithSlowSyncs,
   repeatForgottenCalls: retryEvictedCalls,
   serveWaitingClients: runLeaseOrLockScenario,
   compactUnderReaders: compactDuringSlowReads,
@@ -152,6 +156,7 @@ function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
   if (random.chance(STALLED_DISK_CHANCE)) yield "stallDisk";
   if (random.chance(THROTTLED_LINKS_CHANCE)) yield "narrowLinks";
   if (random.chance(BIT_ROT_CHANCE)) yield "rotFiles";
+  if (random.chance(SLOW_SYNCS_CHANCE)) yield "electWithSlowSyncs";
   if (random.chance(SLOW_READS_CHANCE)) yield "slowDownReads";
   if (random.chance(CHANCE_OF_DAMAGING_MAJORITY)) yield "damageMajority";
   if (random.chance(FILL_DISKS_WITH_KEYS_CHANCE)) yield "fillWithStore";

@@ -40,6 +40,8 @@ export class SimDisk {
   openFileCount = 0;
   /** How long each read of values blocks the process. */
   blockingReadLatencyUs = 0;
+  /** How much longer than other operations each fsync takes. */
+  syncLatencyUs = 0;
   settings: DiskSettings;
 
   constructor(
@@ -68,13 +70,13 @@ export class SimDisk {
       return () => (this.openFileCount -= 1);
     };
     const onRead = (): void => clock.block(this.blockingReadLatencyUs);
-    return new DelayedFileSystem(
-      this.#disk.mount(this.#chooseFault),
-      delayed,
-      this.#fsyncWrapper,
-      onOpen,
-      onRead,
-    );
+    const slowFsync: FsyncWrapper = (path, sync) =>
+      this.syncLatencyUs === 0
+        ? this.#fsyncWrapper(path, sync)
+        : new Promise((resolve) => {
+            clock.scheduleIoCallback(this.syncLatencyUs, () => resolve(this.#fsyncWrapper(path, sync)));
+          });
+    return new DelayedFileSystem(this.#disk.mount(this.#chooseFault), delayed, slowFsync, onOpen, onRead);
   }
 
   /** Direct access to the files, without latency or faults, for setup and for injecting damage. */

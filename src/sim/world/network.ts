@@ -1,6 +1,7 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import { entryByteLength, type MemberId } from "../../engine/raft/entry.ts";
+import { VOTE_TIMEOUT_MS } from "../../net/peer-transport.ts";
 import type {
   ForwardReply,
   LeaderLink,
@@ -18,7 +19,7 @@ import type { SimProcess } from "./process.ts";
  * The RPC timeouts are the same as in production, except that snapshot chunks time out sooner. Unlike TCP, this network
  * never retransmits a lost chunk, so waiting longer would only delay the retry.
  */
-const REQUEST_VOTE_TIMEOUT_MS = 300;
+const PRE_VOTE_TIMEOUT_MS = 300;
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 const TIMEOUT_NOW_TIMEOUT_MS = 300;
 const READ_INDEX_TIMEOUT_MS = 500;
@@ -397,7 +398,7 @@ function peerRequestTimeoutMs(request: PeerRequest): number {
     case "readIndex":
       return READ_INDEX_TIMEOUT_MS;
     case "requestVote":
-      return REQUEST_VOTE_TIMEOUT_MS;
+      return request.preVote ? PRE_VOTE_TIMEOUT_MS : VOTE_TIMEOUT_MS;
     case "appendEntries":
     case "hashState":
     case "fetchValues":

@@ -100,6 +100,9 @@ describe("standing for election", () => {
     const server = candidate();
     server.tick(10);
     expect(server.status).toMatchObject({ role: "preCandidate", currentTerm: 1 });
+    // The vote requests of term 1 are lost.
+    server.drainOutbox();
+    server.tick(10);
     server.elect();
     expect(server.status.currentTerm).toBe(2);
   });
@@ -188,8 +191,15 @@ describe("late replies", () => {
     server.receive(1, requestVote(1, 0, [0, 0], { preVote: true }), voteReply(1, true));
     expect(server.status.role).toBe("candidate");
     server.tick(10);
-    server.receive(1, requestVote(1, 0, [0, 0]), voteReply(1, true));
     server.receive(1, requestVote(2, 0, [0, 0]), voteReply(2, true));
+    expect(server.status).toMatchObject({ role: "preCandidate", currentTerm: 1 });
+  });
+
+  test("E6: a late vote does not count as a pre-vote", () => {
+    const server = candidate(fiveVoters);
+    server.tick(10);
+    server.receive(1, requestVote(1, 0, [0, 0]), voteReply(1, true));
+    server.receive(2, requestVote(2, 0, [0, 0], { preVote: true }), voteReply(2, true));
     expect(server.status).toMatchObject({ role: "preCandidate", currentTerm: 1 });
   });
 
@@ -312,4 +322,46 @@ test("E2: an earlier write does not let a candidate request votes, and its timer
 
 test("a server does not start if heartbeats are as rare as election timeouts", () => {
   expect(() => new TestServer({ options: { heartbeatTicks: 10 } })).toThrow("more frequent");
+});
+
+describe("slow disks", () => {
+  test("E17: a candidate wins with votes that arrive many timeouts late", () => {
+    const server = candidate(fiveVoters);
+    server.receive(1, requestVote(1, 0, [0, 0]), voteReply(1, true));
+    server.tick(100);
+    expect(server.status).toMatchObject({ role: "preCandidate", currentTerm: 1 });
+    server.receive(2, requestVote(1, 0, [0, 0]), voteReply(1, true));
+    expect(server.status).toMatchObject({ role: "leader", currentTerm: 1 });
+  });
+
+  test("E17: late votes do not elect a server that has followed another leader of the term", () => {
+    const server = candidate();
+    server.answerTo(appendEntries(1, [0, 0], { leaderId: 2 }));
+    server.tick(10);
+    server.receive(1, requestVote(1, 0, [0, 0]), voteReply(1, true));
+    expect(server.status).toMatchObject({ role: "preCandidate", currentTerm: 1 });
+  });
+
+  test("E17: a voter's election timeout begins when its vote is saved", () => {
+    const server = new TestServer();
+    server.ask(requestVote(1, 1, [0, 0]));
+    server.tick(100);
+    server.runTurn((raft) => raft.handlePeerReconnected());
+    server.persist();
+    server.tick(9);
+    expect(server.drainOutbox()).toEqual([]);
+    server.tick();
+    expect(server.status.role).toBe("preCandidate");
+  });
+
+  test.each([
+    ["a vote", 1],
+    ["only a term", 0],
+  ])("E17: a server denies pre-votes while it saves %s, and grants them afterwards", (_, lastIndex) => {
+    const server = new TestServer({ log: logOf(1), term: 1 });
+    const preVote = requestVote(3, 2, [1, 1], { preVote: true });
+    server.ask(requestVote(2, 1, [lastIndex, lastIndex]));
+    expect(server.answerTo(preVote)).toMatchObject({ voteGranted: false });
+    expect(server.answerTo(preVote)).toMatchObject({ voteGranted: true });
+  });
 });

@@ -1,7 +1,7 @@
 import { LONG_DELAYS, PARTITIONS, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules E1 to E12: elections. */
+/** Rules E1 to E17: elections. */
 export const electionMutants: readonly Mutant[] = [
   {
     name: "votes-twice",
@@ -116,5 +116,27 @@ export const electionMutants: readonly Mutant[] = [
     find: "return voters.filter((voter) => servers.has(voter)).length >= majority(voters.length);",
     replace: "return voters.filter((voter) => servers.has(voter)).length >= voters.length / 2;",
     focus: { ...PARTITIONS, servers: 4 },
+  },
+  {
+    name: "late-vote-ignored",
+    seed: 1,
+    rule: "E17",
+    violates: "A leader is elected",
+    what: "A candidate gives up after one election timeout, although the voters are still saving their votes.",
+    file: "src/engine/raft/election.ts",
+    find: "candidacy: openCandidacy(state)",
+    replace: "candidacy: null",
+    focus: targeting("electWithSlowSyncs"),
+  },
+  {
+    name: "saving-voter-interrupts",
+    seed: 1,
+    rule: "E17",
+    violates: "A leader is elected",
+    what: "A server campaigns and grants pre-votes while it saves its vote for another.",
+    file: "src/engine/raft/election.ts",
+    find: "return state.leaderId === null && !state.durability.hardStateIsDurable;",
+    replace: 'return state.role.kind === "candidate" && !state.role.hasRequestedVotes;',
+    focus: targeting("electWithSlowSyncs"),
   },
 ];

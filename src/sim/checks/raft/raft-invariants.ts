@@ -60,7 +60,10 @@ export function stateTransitionViolations(before: RaftStatus, after: RaftStatus)
     violations.push(`vote in term ${after.currentTerm} changed from ${before.votedFor} to ${after.votedFor}`);
   if (after.lastLogIndex < before.commitIndex)
     violations.push(`committed entries up to ${before.commitIndex} were truncated to ${after.lastLogIndex}`);
-  if (sameTerm && after.role === "leader" && before.role !== "leader" && before.role !== "candidate")
+  // A candidate that has timed out is a pre-candidate, and can still win its term (rule E17).
+  const wasCandidate =
+    before.role === "candidate" || (before.role === "preCandidate" && before.votedFor === before.id);
+  if (sameTerm && after.role === "leader" && before.role !== "leader" && !wasCandidate)
     violations.push(`a ${before.role} became leader without an election`);
   return violations;
 }

@@ -2,6 +2,7 @@
 import { unreachable } from "../../../base/assert.ts";
 import type { PeerRequest } from "../../../engine/node/peer-message.ts";
 import type { MemberId, Term } from "../../../engine/raft/entry.ts";
+import type { HardState } from "../../../engine/raft/hard-state.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { Timeline } from "../../world/timeline.ts";
@@ -109,8 +110,8 @@ export class TimeoutChecker {
     return responding.length >= majority(voters.length);
   }
 
-  /** Checks a server's deadlines after each event. `abstains` is true if its hard state excludes it from elections. */
-  checkAfterEvent(server: ServerViewForTimeoutChecks, status: RaftStatus, abstains: boolean): void {
+  /** Checks a server's deadlines after each event. `saved` is the hard state on its disk. */
+  checkAfterEvent(server: ServerViewForTimeoutChecks, status: RaftStatus, saved: HardState): void {
     const times = this.#timestampsOf(server.id);
     if (status.role === "leader") {
       times.lostLeadershipAtUs = null;
@@ -121,12 +122,17 @@ export class TimeoutChecker {
     }
     if (status.diskFull) this.#checkRespondsWithFullDisk(times, server);
     else times.diskFullSinceUs = null;
+    // The election timer waits for the disk (rule E17).
+    const isSavingTermOrVote =
+      status.leaderId === null &&
+      (saved.currentTerm !== status.currentTerm || saved.votedFor !== status.votedFor);
     const mayStartElection =
       status.role === "follower" &&
       !status.diskFull &&
       !status.diskStalled &&
       !status.hasRecentlyResigned &&
-      !abstains &&
+      saved.abstainsUntil === null &&
+      !isSavingTermOrVote &&
       isVoter(status.configuration, status.id) &&
       !server.isReceivingSnapshot;
     if (mayStartElection) this.#checkElectionIsNotOverdue(times, server);
