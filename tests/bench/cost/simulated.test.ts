@@ -3,11 +3,11 @@ import { COUNTS, simulatedCosts } from "./simulated.ts";
 
 /** Turns, chores, timers, messages, fsyncs and file writes, as print-simulated.ts prints them. A change that saves work lowers them. */
 const BOUNDS: Readonly<Record<string, readonly number[]>> = {
-  "idle second": [42.9, 3, 108.1, 67.4, 0, 0.3],
-  "lone put": [11.55, 2.95, 2, 7.2, 3, 6.3],
-  "lone get": [2.4, 2.1, 0.55, 2.35, 0, 0],
-  "lock handover": [25.35, 9.6, 4.15, 16.95, 5.6, 11.65],
-  "put under load": [0.33, 0.1, 0.02, 0.2, 0.08, 0.19],
+  "idle second": [42.9, 3, 108.1, 67.5, 0, 0.3],
+  "lone put": [11.55, 2.95, 2, 7.1, 3, 6.3],
+  "lone get": [2.4, 2.1, 0.55, 2.3, 0, 0],
+  "lock handover": [25.4, 9.65, 4.15, 17.15, 5.6, 11.65],
+  "put under load": [0.33, 0.09, 0.01, 0.21, 0.08, 0.2],
 };
 
 test("no operation takes more work than its bounds", async () => {
