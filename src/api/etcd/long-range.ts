@@ -67,6 +67,7 @@ function runNextStep<T, R>(
 ): IteratorResult<T, R> {
   // Stop working for a call that has been cancelled.
   if (call?.isOver === true) return steps.throw(CANCELLED_ERROR);
+  pin?.recordProgress();
   try {
     return pin?.isHeld === false ? steps.throw(SLOW_READER_ERROR) : steps.next();
   } catch (error) {
@@ -87,6 +88,7 @@ export function failChunksOncePinExpires(
   function* checked(): Generator<Uint8Array> {
     if (!pin.isHeld) throw SLOW_READER_ERROR;
     for (const chunk of chunks) {
+      pin.recordProgress();
       yield chunk;
       if (!pin.isHeld) throw SLOW_READER_ERROR;
     }

@@ -4,19 +4,19 @@ import type { ChangeNumber, StoreReader, VersionId } from "../kv/store/store-rea
 /**
  * An ordered list of changes in the store's history. It holds only ranges of consecutive change numbers, so even a
  * large range deletion takes almost no memory. The changes are readable until the current turn ends. To read them
- * later, pin revision R - 1, where R is the revision of the first change.
+ * later, pin them with `WatchHub.pinChanges`.
  */
 export class ChangeList {
   readonly store: StoreReader;
   /** Changes up to this revision are reported without `prev_kv`, because the key's previous version is compacted. */
-  readonly #compactedRevision: Revision;
+  readonly compactedRevision: Revision;
   /** Pairs of a start and an exclusive end, one for each range of consecutive changes. */
   readonly #startAndEndChangeNumbers: ChangeNumber[] = [];
   #length = 0;
 
   constructor(store: StoreReader, compactedRevision: Revision = 0) {
     this.store = store;
-    this.#compactedRevision = compactedRevision;
+    this.compactedRevision = compactedRevision;
   }
 
   get length(): number {
@@ -49,7 +49,7 @@ export class ChangeList {
   /** Returns whether both lists would produce the same events. */
   equals(other: ChangeList): boolean {
     if (this === other) return true;
-    const isAlike = this.store === other.store && this.#compactedRevision === other.#compactedRevision;
+    const isAlike = this.store === other.store && this.compactedRevision === other.compactedRevision;
     return (
       isAlike &&
       this.#length === other.#length &&
@@ -59,7 +59,7 @@ export class ChangeList {
 
   /** Returns an empty list with the same store and compacted revision. */
   emptyCopy(): ChangeList {
-    return new ChangeList(this.store, this.#compactedRevision);
+    return new ChangeList(this.store, this.compactedRevision);
   }
 
   /**
@@ -80,7 +80,7 @@ export class ChangeList {
   /** Returns the key's last version before `modRevision`, or null if that version does not exist or is compacted. */
   previousVersionId({ id, modRevision }: Pick<KeyVersion, "id" | "modRevision">): VersionId | null {
     const { store } = this;
-    if (modRevision <= this.#compactedRevision || store.numericField(id, "createRevision") === modRevision)
+    if (modRevision <= this.compactedRevision || store.numericField(id, "createRevision") === modRevision)
       return null;
     let former = store.previousVersionId(id);
     // Skip versions of the same revision, because an etcd transaction can change a key twice.

@@ -150,7 +150,10 @@ export class RangeWatch implements WatchSubscriber {
     if (!this.#dropStalePinAndCheckCompacted()) {
       this.#historyReadInProgress ??= this.#sendHistoryBatch();
       if (this.#historyReadInProgress.next().done === true) this.#historyReadInProgress = null;
-      else this.#pin ??= this.#hub.pinChanges(this.#nextRevision);
+      else {
+        this.#pin ??= this.#hub.pinChanges(this.#nextRevision, this.#hub.store.compactedRevision);
+        this.#pin.recordProgress();
+      }
     }
     if (this.#state === "behind") this.#catchUp();
   }

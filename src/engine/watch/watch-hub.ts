@@ -38,7 +38,7 @@ export interface WatchSubscriber {
 
 /** Runs tasks in later turns. */
 export interface WatchScheduler {
-  readonly clock: Pick<Clock, "setTimer">;
+  readonly clock: Pick<Clock, "nowMs" | "setTimer">;
   add(task: { run(): void }, owner: object): void;
 }
 
@@ -110,10 +110,12 @@ export class WatchHub {
 
   /**
    * Pins the changes at or after revision `first` while a client reads them. The pin also covers the previous version
-   * of each changed key.
+   * of each changed key, except for the changes of `compacted`, a revision that the client reads without them. A pin
+   * below that revision would be evicted, and taken again by the restarted watch, in an endless loop.
    */
-  pinChanges(first: Revision): ExpiringRevisionPin {
-    return new ExpiringRevisionPin(this.#stateMachine, this.#scheduler?.clock ?? null, first - 1);
+  pinChanges(first: Revision, compacted: Revision = 0): ExpiringRevisionPin {
+    const revision = Math.max(first - 1, compacted);
+    return new ExpiringRevisionPin(this.#stateMachine, this.#scheduler?.clock ?? null, revision);
   }
 
   /** Calls `action` once the store's current revision has been delivered. Does not wait for watches that are "behind". */

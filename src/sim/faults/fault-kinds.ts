@@ -61,6 +61,7 @@ export const TARGETED_FAULTS = [
   "compactUnderReaders",
   "checkIdleServers",
   "fillQuota",
+  "fillIndex",
   "disableLeader",
   "stallDisk",
   "narrowLinks",

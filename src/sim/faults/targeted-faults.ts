@@ -33,11 +33,13 @@
  *   members and frontends fail while programs work              see targeted/failovers.ts
  *   clients wait for leases and locks                           see waiting-clients.ts
  *   keys are compacted while a server reads them slowly         see slow-readers.ts
+ *   a watched deletion overfills the index                      see full-index.ts
  *   clients reach quotas and rates                              see targeted/limits.ts
  *   the cluster is idle                                         see idle-servers.ts
  */
 import type { Random } from "../../base/random.ts";
 import type { TargetedFault } from "./fault-kinds.ts";
+import { deleteFromFullIndex } from "./full-index.ts";
 import { fillQuota } from "./full-quota.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
@@ -109,6 +111,7 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   compactUnderReaders: compactDuringSlowReads,
   checkIdleServers,
   fillQuota,
+  fillIndex: deleteFromFullIndex,
   disableLeader: partiallyIsolateLeader,
   stallDisk,
   narrowLinks: throttleLeaderLinks,
@@ -169,4 +172,5 @@ function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
       "skipForwardedWrite",
       "fillDiskAtCheckpoint",
     ]);
+  yield "fillIndex";
 }

@@ -29,7 +29,7 @@ export interface SimCluster extends SimEnvironment {
   readonly checks: InvariantCheckers;
   /** The limits on the revision history that each server keeps. Injected faults change these limits during a run. */
   readonly historyLimits: { revisions: number; bytes: number };
-  readonly spaceLimits: { quotaBytes: number | null };
+  readonly spaceLimits: { quotaBytes: number | null; maxIndexBytes: number | null };
 }
 
 /** Creates the network, the servers, and the data files of the initial members. It does not start the servers. */

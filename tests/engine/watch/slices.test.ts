@@ -111,6 +111,25 @@ test.each([true, false])(
   },
 );
 
+test("W7: a watch that is evicted from a compacted deletion restarts once, without the previous values", () => {
+  const fixture = new Fixture();
+  for (let n = 0; n < 10_000; n++) fixture.put(`a${n}`);
+  const { store } = fixture.machine;
+  fixture.watch();
+  fixture.isDrained = false;
+  fixture.apply({
+    kind: "operation",
+    operation: { kind: "delete", range: prefixKeyRange("a"), wantsFormer: false },
+  });
+  fixture.compact();
+  let evictions = 0;
+  while (fixture.tasks.length > 0 && evictions < 10) {
+    evictions += store.segments.pins.evictBefore(store.compactedRevision, "reached");
+    fixture.tasks.shift()?.run();
+  }
+  expect([evictions, fixture.got]).toEqual([1, ["10000 with 0"]]);
+});
+
 test("W1: many watches of one change take turns, and each gets it once though a snapshot comes between", () => {
   const fixture = new Fixture();
   const { machine } = fixture;

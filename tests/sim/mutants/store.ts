@@ -37,6 +37,25 @@ export const storeMutants: readonly Mutant[] = [
     focus: targeting("checkIdleServers"),
   },
   {
+    name: "evicted-watch-pins-again",
+    seed: 3,
+    rule: "W7",
+    violates: "Watches",
+    what: "A watch that was evicted from a compacted deletion pins the revision before it again, and never gets further.",
+    file: "src/engine/watch/watch-hub.ts",
+    find: "Math.max(first - 1, compacted)",
+    replace: "first - 1",
+    also: [
+      {
+        file: "src/engine/watch/client-pin.ts",
+        find: "idleMs >= MAX_IDLE_MS_NEAR_LIMIT",
+        replace: "idleMs >= 0",
+      },
+    ],
+    caughtBy: "gets neither the deletion nor an error",
+    focus: { ...targeting("fillIndex"), servers: 1 },
+  },
+  {
     name: "lease-leaves-a-key",
     seed: 3914,
     rule: "W4",

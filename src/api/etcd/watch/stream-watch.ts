@@ -123,16 +123,13 @@ export class WatchOnStream implements WatchReceiver {
     const selection = responseEncoder.filterEvents(this.#creationRequest, changes);
     watchHub.metricCounts.events += changes.length;
     const first = changes.firstRevision;
+    const takePin = (): ExpiringRevisionPin => watchHub.pinChanges(first, changes.compactedRevision);
     const isShort = changes.length < changes.store.maxKeysPerStep;
     if (outbox.isEmpty && call.isDrained && isShort && selection.runFilterStep()) {
-      return this.#sendEvents(
-        selection,
-        first,
-        revision,
-        selection.bytes > MAX_EAGER_ENCODE_BYTES ? watchHub.pinChanges(first) : null,
-      );
+      const pin = selection.bytes > MAX_EAGER_ENCODE_BYTES ? takePin() : null;
+      return this.#sendEvents(selection, revision, pin, takePin);
     }
-    const pin = watchHub.pinChanges(first);
+    const pin = takePin();
     this.#queuedEventBatchCount += 1;
     const { length } = changes;
     this.#adjustPendingEventCount(length);
@@ -165,10 +162,11 @@ export class WatchOnStream implements WatchReceiver {
       this.#parentStream.onEventsDropped();
       this.#watch.rewind(first);
     }
+    pin.recordProgress();
     if (this.#queuedEventBatchesToSkip > 0) {
       this.#queuedEventBatchesToSkip -= 1;
       pin.release();
-    } else if (selection.runFilterStep()) this.#sendEvents(selection, first, revision, pin);
+    } else if (selection.runFilterStep()) this.#sendEvents(selection, revision, pin, () => pin);
     else return false;
     this.#queuedEventBatchCount -= 1;
     return true;
@@ -177,13 +175,13 @@ export class WatchOnStream implements WatchReceiver {
   /**
    * Sends the filtered events. A large response is encoded over several turns, and `pin` protects its values from
    * compaction meanwhile. The pin is released after the encoding. It may be null for a small response, which is encoded
-   * at once.
+   * at once. If that is not possible, `takePin` supplies the pin.
    */
   #sendEvents(
     selection: FilteredEvents,
-    first: Revision,
     revision: Revision,
     pin: ExpiringRevisionPin | null,
+    takePin: () => ExpiringRevisionPin,
   ): void {
     const { responseEncoder } = this.#parentStream;
     const messages = responseEncoder.buildResponses(
@@ -220,7 +218,7 @@ export class WatchOnStream implements WatchReceiver {
         revision,
         this.#creationRequest.allowsFragments,
       );
-      this.#sendInChunks(again, pin ?? this.#parentStream.watchHub.pinChanges(first));
+      this.#sendInChunks(again, pin ?? takePin());
     }
   }
 

@@ -8,6 +8,7 @@ import type { Command } from "../../kv/commands/command.ts";
 import type { StandbyUpdate } from "../../kv/standby/standby-step.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
+import { ROW_BYTES } from "../../kv/store/version-table.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { alarmMemberId } from "../checks/corruption-alarms.ts";
 import { mayAddData, possiblePuts } from "../../kv/commands/declarations.ts";
@@ -142,7 +143,8 @@ export class StoreCapacity {
     const { store } = this.#machine;
     if (store.keys.bufferCount >= KEY_BUFFER_COUNT_SOFT_LIMIT) return "keyBuffers";
     return store.memoryBytes >= this.maxIndexBytes &&
-      this.#indexBytesIgnoringJustDeletedKeys() >= this.maxIndexBytes
+      Math.min(this.#indexBytesIgnoringJustDeletedKeys(), this.#indexBytesIgnoringCompactedVersions()) >=
+        this.maxIndexBytes
       ? "memory"
       : null;
   }
@@ -206,6 +208,21 @@ export class StoreCapacity {
       .finally(() => (this.#pendingAlarmProposal = null));
     await this.#pendingAlarmProposal;
     return this.#machine.clusterInfo.hasOutOfSpaceAlarm ? null : "quota";
+  }
+
+  /**
+   * Returns an upper bound of the index's memory use once all compacted versions are freed.
+   *
+   * A reader may still need those versions, for example to answer a large deletion. If they counted, the next new key
+   * would evict that reader. pin-limit.ts bounds how far the index grows meanwhile.
+   */
+  #indexBytesIgnoringCompactedVersions(): number {
+    const { history, versions, keyCount, compactedRevision, memoryBytes } = this.#machine.store;
+    // Each change keeps at most two versions besides the live ones: the version that it replaced, and a tombstone. The
+    // changes of the compacted revision keep only the tombstone.
+    const changesSince = (revision: number): number => history.end - history.firstChangeSince(revision);
+    const needed = keyCount + changesSince(compactedRevision) + changesSince(compactedRevision + 1);
+    return memoryBytes - ROW_BYTES * Math.max(0, versions.count - needed);
   }
 
   /**

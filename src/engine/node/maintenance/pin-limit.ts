@@ -1,6 +1,7 @@
 /**
  * Evicts slow readers before the store reaches a limit (rule W8). Their pins keep compacted revisions from being freed.
- * An evicted watch is cancelled as compacted, and an evicted range or backup fails.
+ * Near a limit, only readers that make no progress give way. At the limit, all do. An evicted range or backup fails. An
+ * evicted watch restarts from the history, or is cancelled as compacted.
  */
 import type { Pins, StoreSizeLimitPressure } from "../../kv/store/pins.ts";
 import type { Timer } from "../../../base/clock.ts";
@@ -19,6 +20,12 @@ const STORE_FULLNESS_TO_EVICT_READERS = 0.92;
  * from 96% to 97% full.
  */
 const FREE_SPACE_SHARE_FOR_SLOW_READERS = 1 / 4;
+
+/**
+ * A large deletion can itself take the store over its limit, because each tombstone needs memory. Its answer and its
+ * events must still be sent. So readers that make progress stay until the store has grown by this fraction of the limit.
+ */
+const EXTRA_STORE_SHARE_FOR_ACTIVE_READERS = 1 / 16;
 
 /**
  * Once a slow reader blocks a compaction, the history may grow by this fraction of its limit before the reader is
@@ -122,12 +129,13 @@ export class SlowReaderEvictor {
   #storagePressure(): StoreSizeLimitPressure | null {
     const { machine, history: limits, diskSpace } = this.#node;
     const { usedShare = 0 } = limits;
-    if (usedShare >= 1 || diskSpace.isFull || this.#pendingRequestToFreeVersions !== null) return "reached";
+    const shareBefore = this.#historySizeWhenFirstBlocked?.usedShare ?? 0;
+    const isOverfull = usedShare >= Math.max(1, shareBefore + EXTRA_STORE_SHARE_FOR_ACTIVE_READERS);
+    if (isOverfull || diskSpace.isFull || this.#pendingRequestToFreeVersions !== null) return "reached";
     const { history } = machine.store;
     const before = this.#historySizeWhenFirstBlocked ?? history;
     const isBeyond = (size: keyof ChangeHistorySize, limit: number): boolean =>
       history[size] > Math.max(limit, before[size] + EXTRA_HISTORY_SHARE_FOR_SLOW_READERS * limit);
-    const shareBefore = this.#historySizeWhenFirstBlocked?.usedShare ?? 0;
     const nearShare = Math.max(
       STORE_FULLNESS_TO_EVICT_READERS,
       shareBefore + FREE_SPACE_SHARE_FOR_SLOW_READERS * (1 - shareBefore),

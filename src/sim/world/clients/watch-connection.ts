@@ -49,6 +49,7 @@ export class WatchConnection {
   readonly #watches = new Map<number, WatchStateOnStream>();
   /** The number of deliberately invalid watch requests whose refusal has not arrived yet. */
   #unansweredInvalidRequestCount = 0;
+  #hasFailed = false;
 
   constructor(
     cluster: SimCluster,
@@ -75,7 +76,10 @@ export class WatchConnection {
           this.#checkNoNeedlessCancel(message, timesHistoryWasLost() !== before);
           this.#receive(message);
         },
-        onError: (error) => record("cannot watch", error?.message),
+        onError: (error) => {
+          this.#hasFailed = true;
+          record("cannot watch", error?.message);
+        },
       },
     );
   }
@@ -83,6 +87,14 @@ export class WatchConnection {
   /** The number of events received so far in fragmented responses that are still incomplete. */
   get bufferedEventCount(): number {
     return this.#watches.values().reduce((sum, { bufferedEvents }) => sum + bufferedEvents.length, 0);
+  }
+
+  /** Whether the stream is open, and has a watch that has neither ended nor received all events committed so far. */
+  get isWaiting(): boolean {
+    if (this.#hasFailed) return false;
+    return this.#watches
+      .values()
+      .some(({ state, watch }) => state !== "ended" && watch.eventChecker?.hasReceivedAllEvents !== true);
   }
 
   add(watch: ClientWatch): void {

@@ -112,6 +112,22 @@ test("D1: before the index is full the history must shrink; then only new keys a
   expect(capacity.limitThatCommandWouldExceed(put("new"))).toBeNull();
 });
 
+test("W7: the compacted versions that a reader still needs keep no new key out, but live keys do", () => {
+  const { machine, capacity, apply } = member("[Limits]\nmax_index_bytes = 1000000");
+  let count = 0;
+  while (machine.store.memoryBytes < 900_000) void apply(put(`k${count++}`));
+  machine.store.pin(machine.revision);
+  const operation = { kind: "delete", range: { start: "", end: null }, wantsFormer: true } as const;
+  void apply({ kind: "operation", operation, ...IDS });
+  void apply({ kind: "compact", revision: machine.revision, ...IDS });
+  void apply(put("first"));
+  tidy(machine.store);
+  expect(machine.store.memoryBytes).toBeGreaterThan(1_000_000);
+  expect(capacity.limitThatCommandWouldExceed(put("new"))).toBeNull();
+  for (let n = 0; n < count; n++) void apply(put(`n${n}`));
+  expect(capacity.limitThatCommandWouldExceed(put("new"))).toBe("memory");
+});
+
 test.each([
   ["periodic", "1h", 3600],
   ["periodic", "2", 7200],

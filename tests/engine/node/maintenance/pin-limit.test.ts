@@ -93,6 +93,34 @@ test("W7: one revision beyond the limit of the history leaves its watches time",
   expect(node.held).toEqual([false, false]);
 });
 
+test("W7: a reader that makes progress outlasts a deletion that has overfilled the store, and an idle one does not", async () => {
+  const node = new Pinned();
+  const [active, idle] = [1, 1].map(
+    (revision) => new ExpiringRevisionPin(node.machine, node.clock, revision),
+  );
+  node.history.usedShare = 1.3;
+  node.compact();
+  expect([active?.isHeld, idle?.isHeld]).toEqual([true, true]);
+  await node.clock.advance(5000);
+  active?.recordProgress();
+  node.turn();
+  expect([active?.isHeld, idle?.isHeld]).toEqual([true, false]);
+});
+
+test("W8: a reader that makes progress gives way when the overfull store keeps growing", async () => {
+  const node = new Pinned();
+  const active = new ExpiringRevisionPin(node.machine, node.clock, 1);
+  node.history.usedShare = 1.3;
+  node.compact();
+  node.history.usedShare = 1.35;
+  node.turn();
+  expect(active.isHeld).toBe(true);
+  node.history.usedShare = 1.37;
+  await node.clock.advance(100);
+  node.turn();
+  expect(active.isHeld).toBe(false);
+});
+
 test("W8: a write that lacks space waits until clients have given way, but not for ever", async () => {
   const node = new Pinned();
   const unpin = node.machine.store.pin(1);
