@@ -1,33 +1,52 @@
 import { SequentialIdMap } from "../../../base/sequence-map.ts";
 
+/** The only call of a sender. A SequentialIdMap would take several times the memory, and each short-lived client leaves one call. */
+interface OnlyCall<V> {
+  readonly routerCall: number;
+  readonly value: V;
+}
+
 /** A map keyed by a write's retry id: the id of its sender (`routerId`) and the sender's sequence number (`routerCall`). */
 export class CallMap<V> {
-  /** The calls of each sender, such as a frontend, by sequence number. An inner map is removed when it becomes empty. */
-  readonly #byRouter = new Map<number, SequentialIdMap<V>>();
+  /** The calls of each sender, such as a frontend, by sequence number. A sender is removed with its last call. */
+  readonly #byRouter = new Map<number, SequentialIdMap<V> | OnlyCall<V>>();
 
   get(routerId: number, routerCall: number): V | undefined {
-    return this.#byRouter.get(routerId)?.get(routerCall);
+    const calls = this.#byRouter.get(routerId);
+    if (calls instanceof SequentialIdMap) return calls.get(routerCall);
+    return calls?.routerCall === routerCall ? calls.value : undefined;
   }
 
   /** Returns the value stored for a sender's highest sequence number. */
   valueAtHighestCallNumber(routerId: number): V | undefined {
-    return this.#byRouter.get(routerId)?.values().at(-1);
+    const calls = this.#byRouter.get(routerId);
+    return calls && valuesOf(calls).at(-1);
   }
 
   set(routerId: number, routerCall: number, value: V): void {
-    let calls = this.#byRouter.get(routerId);
-    if (calls === undefined) this.#byRouter.set(routerId, (calls = new SequentialIdMap()));
-    calls.set(routerCall, value);
+    const calls = this.#byRouter.get(routerId);
+    if (calls instanceof SequentialIdMap) return calls.set(routerCall, value);
+    if (calls === undefined) return void this.#byRouter.set(routerId, { routerCall, value });
+    const several = new SequentialIdMap<V>();
+    several.set(calls.routerCall, calls.value);
+    several.set(routerCall, value);
+    this.#byRouter.set(routerId, several);
   }
 
   delete(routerId: number, routerCall: number): void {
     const calls = this.#byRouter.get(routerId);
-    calls?.delete(routerCall);
-    if (calls?.size === 0) this.#byRouter.delete(routerId);
+    if (calls instanceof SequentialIdMap) {
+      calls.delete(routerCall);
+      if (calls.size === 0) this.#byRouter.delete(routerId);
+    } else if (calls?.routerCall === routerCall) this.#byRouter.delete(routerId);
   }
 
   /** Returns a copy of the values, so the caller may modify the map while iterating. */
   values(): readonly V[] {
-    return [...this.#byRouter.values()].flatMap((calls) => calls.values());
+    return [...this.#byRouter.values()].flatMap(valuesOf);
   }
+}
+
+function valuesOf<V>(calls: SequentialIdMap<V> | OnlyCall<V>): readonly V[] {
+  return calls instanceof SequentialIdMap ? calls.values() : [calls.value];
 }

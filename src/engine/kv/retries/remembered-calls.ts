@@ -22,10 +22,23 @@ export interface RememberedCall {
   readonly answer: CachedResponse | CommandRefusal | null;
 }
 
-/** The applied calls, in log order. Lookups use the two numeric ids of a call, to avoid building a string key for every write. */
+/**
+ * The applied calls, in log order. Lookups use the two numeric ids of a call, to avoid building a string key for every write.
+ *
+ * Beyond `maxResponseBytes`, the oldest calls lose their responses, but stay remembered. That is no rule of the log: a
+ * response decides only what a retry is told, never whether it takes effect.
+ */
 export class RememberedCalls {
   readonly #fifoNodesByCall = new CallMap<FifoNode<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();
+  readonly #maxResponseBytes: number;
+  #responseBytes = 0;
+  /** No older call has a response with bytes. Null if no call has one. */
+  #nextToLoseResponse: FifoNode<RememberedCall> | null = null;
+
+  constructor(maxResponseBytes: number) {
+    this.#maxResponseBytes = maxResponseBytes;
+  }
 
   get size(): number {
     return this.#list.size;
@@ -50,13 +63,32 @@ export class RememberedCalls {
 
   /** Adds a call, which must not be present yet. */
   add(call: RememberedCall): void {
-    this.#fifoNodesByCall.set(call.routerId, call.routerCall, this.#list.add(call));
+    const link = this.#list.add(call);
+    this.#fifoNodesByCall.set(call.routerId, call.routerCall, link);
+    const bytes = responseBytesOf(call);
+    if (bytes === 0) return;
+    this.#responseBytes += bytes;
+    this.#nextToLoseResponse ??= link;
+    this.#dropOldestResponses();
+  }
+
+  #dropOldestResponses(): void {
+    while (this.#responseBytes > this.#maxResponseBytes && this.#nextToLoseResponse !== null) {
+      const link: FifoNode<RememberedCall> = this.#nextToLoseResponse;
+      const bytes = responseBytesOf(link.value);
+      // A new object, because a frozen copy may share the old one.
+      if (bytes > 0) link.value = { ...link.value, answer: null };
+      this.#responseBytes -= bytes;
+      this.#nextToLoseResponse = link.newer;
+    }
   }
 
   delete(routerId: number, routerCall: number): void {
     const link = this.#fifoNodesByCall.get(routerId, routerCall);
     if (link === undefined) return;
     this.#fifoNodesByCall.delete(routerId, routerCall);
+    this.#responseBytes -= responseBytesOf(link.value);
+    if (link === this.#nextToLoseResponse) this.#nextToLoseResponse = link.newer;
     this.#list.remove(link);
   }
 
@@ -65,6 +97,10 @@ export class RememberedCalls {
     const calls = this.#list.values();
     return { [Symbol.iterator]: () => calls.values().map((call) => [formatCallId(call), call] as const) };
   }
+}
+
+function responseBytesOf({ answer }: RememberedCall): number {
+  return typeof answer === "object" && answer !== null ? answer.response.length : 0;
 }
 
 function formatCallId({ routerId, routerCall }: RememberedCall): string {

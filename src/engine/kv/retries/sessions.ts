@@ -25,8 +25,16 @@
  */
 import type { RetryIds } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
-import { MAX_CACHED_RESULTS_EVICTED_PER_WRITE, MAX_RETRY_SESSIONS, isClientSession } from "../log-rules.ts";
+import {
+  MAX_CACHED_RESULTS_EVICTED_PER_WRITE,
+  MAX_RESPONSE_BYTES_KEPT_FOR_RETRY,
+  MAX_RETRY_SESSIONS,
+  isClientSession,
+} from "../log-rules.ts";
 import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
+
+/** The responses of a full table may have this size on average, which is 4 MiB in all. A put's response has no bytes. */
+const MEAN_RESPONSE_BYTES = 64;
 
 export interface RetrySession {
   /** The lowest call number that the session's sender may still retry. */
@@ -43,13 +51,16 @@ export type DuplicateCheckResult = "new" | "repeated" | "expired";
 
 export class RetrySessions {
   readonly #maxRememberedCalls: number;
-  readonly #calls = new RememberedCalls();
+  readonly #calls: RememberedCalls;
   /** Sessions keyed by router id, least recently used first. */
   readonly #sessions = new FifoMap<RetrySession, number>(MAX_RETRY_SESSIONS);
 
   /** `capacity` is the maximum number of remembered calls, at least 1. */
   constructor(capacity: number) {
     this.#maxRememberedCalls = capacity;
+    this.#calls = new RememberedCalls(
+      Math.max(MAX_RESPONSE_BYTES_KEPT_FOR_RETRY, capacity * MEAN_RESPONSE_BYTES),
+    );
   }
 
   /**
