@@ -14,9 +14,10 @@ export function memoryLimitBytes(): number {
 export function cgroupMemoryLimitBytes(root: string = ""): number {
   // memory.high counts as a limit too, because above it the kernel throttles the process until it is unusable.
   const files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
-  const limits = memoryCgroupDirectories(root).flatMap((directory) =>
-    files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`))),
-  );
+  const limits = memoryCgroupDirectories(root).flatMap((directory) => [
+    ...files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`))),
+    figureIn(readStatistics(directory), "hierarchical_memory_limit"),
+  ]);
   // Ignore missing files and the value "max", which both mean that there is no limit.
   return Math.min(...limits.filter((limit) => limit > 0));
 }
@@ -28,25 +29,66 @@ export interface HardMemoryLimit {
   freeBytes(): number;
 }
 
-/** Returns the limits of this process's cgroups, except those that the kernel keeps by swapping. */
+/** Returns the limits of this process's cgroups. What a cgroup may still move to swap counts as free. */
 export function hardMemoryLimits(root: string = ""): readonly HardMemoryLimit[] {
-  const hasSwap = /^SwapTotal:\s*[1-9]/m.test(readFileOrEmpty(`${root}/proc/meminfo`));
   return memoryCgroupDirectories(root).flatMap((directory) => {
     const read = (file: string): string => readFileOrEmpty(`${directory}/${file}`).trim();
-    const limitBytes = Number(read("memory.max") || read("memory.limit_in_bytes"));
-    const forbidsSwap =
-      read("memory.swap.max") === "0" || Number(read("memory.memsw.limit_in_bytes")) === limitBytes;
-    const hasLimit = limitBytes > 0 && limitBytes < totalmem();
-    if (!hasLimit || (hasSwap && !forbidsSwap)) return [];
-    return [{ limitBytes, freeBytes: () => limitBytes - unreclaimableBytes(read("memory.stat")) }];
+    // In version 1, this figure also shows the limit of a parent that a container cannot see, as under ECS.
+    const limitOfVersion1 = figureIn(readStatistics(directory), "hierarchical_memory_limit");
+    const limitBytes = limitOfVersion1 || Number(read("memory.max"));
+    if (!(limitBytes > 0 && limitBytes < totalmem())) return [];
+    const freeBytes = (): number => {
+      const statistics = readStatistics(directory);
+      const swapOfMachine = 1024 * figureIn(readFileOrEmpty(`${root}/proc/meminfo`), "SwapFree:");
+      const swapOfCgroup =
+        limitOfVersion1 > 0
+          ? freeSwapOfVersion1(statistics, limitBytes, read("memory.swappiness"))
+          : Number(read("memory.swap.max").replace(/^(max)?$/, "Infinity")) -
+            Number(read("memory.swap.current"));
+      return limitBytes - unreclaimableBytes(statistics) + Math.min(swapOfMachine, swapOfCgroup);
+    };
+    return [{ limitBytes, freeBytes }];
   });
+}
+
+/** Version 1 limits the sum of memory and swap, if the kernel counts swap at all. */
+function freeSwapOfVersion1(statistics: string, limitBytes: number, swappiness: string): number {
+  if (swappiness === "0") return 0;
+  const limitOfBoth = figureIn(statistics, "hierarchical_memsw_limit") || Infinity;
+  return limitOfBoth - limitBytes - figureIn(statistics, "total_swap");
 }
 
 /** In version 1, only the figures named `total_…` include the cgroups below. */
 function unreclaimableBytes(statistics: string): number {
-  const figure = (name: string): number =>
-    Number(new RegExp(`^${name} (\\d+)`, "m").exec(statistics)?.[1] ?? 0);
-  return Math.max(figure("anon") + figure("shmem"), figure("total_rss") + figure("total_shmem"));
+  const sum = (...names: readonly string[]): number =>
+    names.reduce((all, name) => all + figureIn(statistics, name), 0);
+  return Math.max(sum("anon", "shmem", "sock"), sum("total_rss", "total_shmem"));
+}
+
+/**
+ * Returns a function that measures the buffers of the sockets in the cgroup with the lowest limit. Only version 2 counts
+ * them against the limit, so it returns 0 elsewhere.
+ */
+export function socketBufferMeter(root: string = ""): () => number {
+  const limitOf = (directory: string): number =>
+    Math.min(
+      ...["memory.max", "memory.high"].map(
+        (file) => Number(readFileOrEmpty(`${directory}/${file}`)) || Infinity,
+      ),
+    );
+  const [tightest] = memoryCgroupDirectories(root)
+    .filter((directory) => limitOf(directory) < Infinity)
+    .toSorted((a, b) => limitOf(a) - limitOf(b));
+  return () => (tightest === undefined ? 0 : figureIn(readStatistics(tightest), "sock"));
+}
+
+function readStatistics(directory: string): string {
+  return readFileOrEmpty(`${directory}/memory.stat`);
+}
+
+/** Returns the number after `name` at the start of a line, or 0 if there is none. */
+function figureIn(text: string, name: string): number {
+  return Number(new RegExp(`^${name} +(\\d+)`, "m").exec(text)?.[1] ?? 0);
 }
 
 /** Returns the directories of this process's cgroup and of those above it. */

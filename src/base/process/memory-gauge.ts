@@ -4,6 +4,7 @@
  */
 import { createLogger } from "../observability/logger.ts";
 import { anonymousMemoryBytes } from "../observability/metrics.ts";
+import { socketBufferMeter } from "./cgroup.ts";
 
 const MIB = 1024 * 1024;
 
@@ -29,11 +30,16 @@ const SHORTAGE_CHECK_INTERVAL_MS = 20;
 const MAX_GARBAGE = { shareOfLimit: 1 / 20, maxBytes: 32 * MIB };
 const LOG_INTERVAL_MS = 60_000;
 
+function unreclaimableMemoryMeter(): () => number {
+  const socketBytes = socketBufferMeter();
+  return () => anonymousMemoryBytes() + socketBytes();
+}
+
 export class MemoryGauge {
   level: MemoryLevel = "enough";
-  readonly #limitBytes: number;
+  #limitBytes: number;
   readonly #measure: () => number;
-  readonly #bytesBetweenMeasurements: number;
+  #bytesBetweenMeasurements: number;
   #freeBytes = Infinity;
   #bytesSinceMeasurement = 0;
   /** The lowest use since the last collection. */
@@ -41,10 +47,17 @@ export class MemoryGauge {
   #isCheckScheduled = false;
   #loggedAtMs = -Infinity;
 
-  constructor(limitBytes: number, measure: () => number = anonymousMemoryBytes) {
+  constructor(limitBytes: number, measure: () => number = unreclaimableMemoryMeter()) {
     this.#limitBytes = limitBytes;
     this.#measure = measure;
     this.#bytesBetweenMeasurements = this.#bytesOf(BETWEEN_MEASUREMENTS);
+  }
+
+  /** Measures against another limit from now on. */
+  changeLimit(limitBytes: number): void {
+    this.#limitBytes = limitBytes;
+    this.#bytesBetweenMeasurements = this.#bytesOf(BETWEEN_MEASUREMENTS);
+    this.#update();
   }
 
   hasRoomForRequest(bytes: number): boolean {
