@@ -17,7 +17,9 @@ import {
   takeSystemdNotifierFromEnv,
 } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
+import { followMemoryLimit } from "./base/process/memory-shares.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
+import { systemClock } from "./net/system-clock.ts";
 import { hasOption } from "./cli/has-option.ts";
 
 /**
@@ -74,6 +76,7 @@ async function serve(service: LongRunningService, asJson: boolean): Promise<0 | 
   const notifySocket = takeSystemdNotifierFromEnv();
   if (lacksJit()) log.warn(NO_JIT_WARNING);
   const signal = createAbortSignalForTermination();
+  followMemoryLimit(systemClock);
   let running;
   try {
     using _ = extendStartTimeout(notifySocket);

@@ -27,7 +27,7 @@ import {
   type CallPipelineDependencies,
 } from "./calls/pipeline.ts";
 import { MemoryBudget } from "../net/grpc/http2/memory-budget.ts";
-import { memoryShares } from "../base/process/memory-shares.ts";
+import { memoryShareListeners, memoryShares } from "../base/process/memory-shares.ts";
 import { ProcessLocal } from "../base/process/process-local.ts";
 import { MemoryGauge } from "../base/process/memory-gauge.ts";
 
@@ -103,7 +103,14 @@ function newMemoryBudget(): MemoryBudget {
 }
 
 /** The budget that all ports of a member or a frontend share. */
-export const processMemoryBudget = new ProcessLocal(newMemoryBudget);
+export const processMemoryBudget = new ProcessLocal(() => {
+  const budget = newMemoryBudget();
+  memoryShareListeners.get().add(({ trafficBytes, openStreamBytes, limitBytes }) => {
+    budget.gauge?.changeLimit(limitBytes);
+    budget.resize(trafficBytes, openStreamBytes);
+  });
+  return budget;
+});
 
 export interface RpcServerOptions {
   /** Creates the gRPC server. The default serves HTTP/2 over sockets. */

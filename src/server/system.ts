@@ -11,7 +11,7 @@ import {
   createClusterSecret,
   type SecretProverAndVerifier,
 } from "../auth/cluster-secret.ts";
-import { memoryLimitBytes } from "../base/process/cgroup.ts";
+import { memoryShares } from "../base/process/memory-shares.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
@@ -75,10 +75,6 @@ export interface OperatingSystem {
 
 export { systemClock };
 
-/** How long the memory limit is cached, because finding it reads a dozen files. */
-const MEMORY_LIMIT_CACHE_TTL_MS = 10_000;
-let cachedMemoryLimit = { bytes: 0, untilMs: -Infinity };
-
 export const REAL_OPERATING_SYSTEM: OperatingSystem = {
   residentBytes,
   anonymousMemoryBytes,
@@ -100,15 +96,7 @@ export const REAL_OPERATING_SYSTEM: OperatingSystem = {
     const files = await Promise.all(names.map((name) => stat(`${directory}/${name}`).catch(() => null)));
     return files.reduce((sum, file) => sum + (file?.size ?? 0), 0);
   },
-  memoryLimitBytes() {
-    const nowMs = systemClock.nowMs();
-    if (nowMs >= cachedMemoryLimit.untilMs)
-      cachedMemoryLimit = {
-        bytes: memoryLimitBytes(),
-        untilMs: nowMs + MEMORY_LIMIT_CACHE_TTL_MS,
-      };
-    return cachedMemoryLimit.bytes;
-  },
+  memoryLimitBytes: () => memoryShares.get().limitBytes,
   secretFileOperations: {
     open: (path, advertisedAddresses) =>
       new ClusterSecret(path, advertisedAddresses && { text: null, advertisedAddresses }),

@@ -7,17 +7,24 @@ export function memoryLimitBytes(): number {
   return Math.min(totalmem(), cgroupMemoryLimitBytes());
 }
 
+/** Returns `memoryLimitBytes`, or null if the cgroups cannot be read now, as when no file descriptor is free. */
+export function readableMemoryLimitBytes(): number | null {
+  return memoryCgroupDirectories("").length === 0 ? null : memoryLimitBytes();
+}
+
 /**
  * Returns the lowest memory limit of this process's cgroups, or Infinity if there is none. Tests pass `root` to use a
  * fake /proc and /sys.
  */
 export function cgroupMemoryLimitBytes(root: string = ""): number {
+  return Math.min(...memoryCgroupDirectories(root).map(limitOfCgroup));
+}
+
+function limitOfCgroup(directory: string): number {
   // memory.high counts as a limit too, because above it the kernel throttles the process until it is unusable.
   const files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
-  const limits = memoryCgroupDirectories(root).flatMap((directory) => [
-    ...files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`))),
-    figureIn(readStatistics(directory), "hierarchical_memory_limit"),
-  ]);
+  const limits = files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`)));
+  limits.push(figureIn(readStatistics(directory), "hierarchical_memory_limit"));
   // Ignore missing files and the value "max", which both mean that there is no limit.
   return Math.min(...limits.filter((limit) => limit > 0));
 }
@@ -70,15 +77,10 @@ function unreclaimableBytes(statistics: string): number {
  * them against the limit, so it returns 0 elsewhere.
  */
 export function socketBufferMeter(root: string = ""): () => number {
-  const limitOf = (directory: string): number =>
-    Math.min(
-      ...["memory.max", "memory.high"].map(
-        (file) => Number(readFileOrEmpty(`${directory}/${file}`)) || Infinity,
-      ),
-    );
-  const [tightest] = memoryCgroupDirectories(root)
-    .filter((directory) => limitOf(directory) < Infinity)
-    .toSorted((a, b) => limitOf(a) - limitOf(b));
+  const tightest = memoryCgroupDirectories(root)
+    .filter((directory) => limitOfCgroup(directory) < totalmem())
+    .toSorted((a, b) => limitOfCgroup(a) - limitOfCgroup(b))
+    .find((directory) => /^sock /m.test(readStatistics(directory)));
   return () => (tightest === undefined ? 0 : figureIn(readStatistics(tightest), "sock"));
 }
 

@@ -9,7 +9,9 @@
  * The shares add up to more than the budget, because they are not all full at once: a pending write is also a call's
  * request, and a follower has no pending writes.
  */
-import { memoryLimitBytes } from "./cgroup.ts";
+import type { Clock } from "../clock.ts";
+import { createLogger } from "../observability/logger.ts";
+import { memoryLimitBytes, readableMemoryLimitBytes } from "./cgroup.ts";
 import { ProcessLocal } from "./process-local.ts";
 
 const MIB = 1024 * 1024;
@@ -22,6 +24,8 @@ const NON_INDEX_BYTES = 256 * MIB;
 const MIN_BUDGET_BYTES = 16 * MIB;
 /** The estimated memory of an idle connection. */
 const CONNECTION_BYTES = 6 * 1024;
+
+const LIMIT_CHECK_INTERVAL_MS = 3000;
 
 export interface MemoryShares {
   /** Infinity in the simulator, where the real use of memory says nothing about one process. */
@@ -67,8 +71,27 @@ export function sharesOfBudget(budgetBytes: number, limitBytes: number = Infinit
   };
 }
 
-/** The shares of this process. It reads its limit once. */
-export const memoryShares = new ProcessLocal(() => {
-  const limitBytes = memoryLimitBytes();
+function sharesOfLimit(limitBytes: number): MemoryShares {
   return sharesOfBudget(memoryBudgetWithin(limitBytes), limitBytes);
-});
+}
+
+/** The shares of this process. `followMemoryLimit` keeps them up to date. */
+export const memoryShares = new ProcessLocal(() => sharesOfLimit(memoryLimitBytes()));
+
+/** These are called after the shares have changed. A holder that copies its share must add itself. */
+export const memoryShareListeners = new ProcessLocal(() => new Set<(shares: MemoryShares) => void>());
+
+/** Reads the limit again from time to time, because a container can be resized while it runs. */
+export function followMemoryLimit(
+  clock: Pick<Clock, "setTimer">,
+  readLimit: () => number | null = readableMemoryLimitBytes,
+): void {
+  clock.setTimer(LIMIT_CHECK_INTERVAL_MS, () => {
+    followMemoryLimit(clock, readLimit);
+    const limitBytes = readLimit();
+    if (limitBytes === null || limitBytes === memoryShares.get().limitBytes) return;
+    createLogger("server").info("the memory limit has changed", { limitBytes });
+    const shares = Object.assign(memoryShares.get(), sharesOfLimit(limitBytes));
+    for (const listener of memoryShareListeners.get()) listener(shares);
+  });
+}

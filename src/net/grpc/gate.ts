@@ -59,13 +59,19 @@ export class Gate {
   /** Both sets are in the order of arrival. */
   readonly waitingSlots = new Set<Slot>();
   readonly grantedSlots = new Set<Slot>();
-  readonly #maxParkedBytes: number;
+  #maxParkedBytes: number;
   #isCheckScheduled = false;
 
   constructor({ laneBytes, perClientBytes, parkedBytes, isProcessShort = () => false }: GateLimits) {
     this.smallLane = new MemorySemaphore({ totalBytes: laneBytes / 2, perClientBytes, isProcessShort });
     this.largeLane = new MemorySemaphore({ totalBytes: laneBytes, perClientBytes, isProcessShort });
     this.#maxParkedBytes = parkedBytes;
+  }
+
+  resize({ laneBytes, perClientBytes, parkedBytes }: GateLimits): void {
+    this.#maxParkedBytes = parkedBytes;
+    this.smallLane.resize({ totalBytes: laneBytes / 2, perClientBytes });
+    this.largeLane.resize({ totalBytes: laneBytes, perClientBytes });
   }
 
   get waitingReservationCount(): number {

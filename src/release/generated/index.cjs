@@ -824,6 +824,17 @@ class ProcessLocal {
   }
 }
 
+// src/base/observability/log-line.ts
+var LOG_LEVELS = ["debug", "info", "warn", "error"];
+
+// src/base/observability/log-output.ts
+var MAX_QUEUED_BYTES = 4 * 1024 * 1024;
+var PIPE_BUF_BYTES = process.platform === "darwin" ? 512 : 4096;
+
+// src/base/observability/logger.ts
+var indexOfLowestLoggedLevel = LOG_LEVELS.length;
+var outputsByDescriptor = new Map;
+
 // src/base/process/cgroup.ts
 var import_node_fs = require("node:fs");
 var import_node_os = require("node:os");
@@ -831,9 +842,19 @@ function memoryLimitBytes() {
   return Math.min(import_node_os.totalmem(), cgroupMemoryLimitBytes());
 }
 function cgroupMemoryLimitBytes(root = "") {
+  return Math.min(...memoryCgroupDirectories(root).map(limitOfCgroup));
+}
+function limitOfCgroup(directory) {
   const files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
-  const limits = memoryCgroupDirectories(root).flatMap((directory) => files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`))));
+  const limits = files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`)));
+  limits.push(figureIn(readStatistics(directory), "hierarchical_memory_limit"));
   return Math.min(...limits.filter((limit) => limit > 0));
+}
+function readStatistics(directory) {
+  return readFileOrEmpty(`${directory}/memory.stat`);
+}
+function figureIn(text, name) {
+  return Number(new RegExp(`^${name} +(\\d+)`, "m").exec(text)?.[1] ?? 0);
 }
 function memoryCgroupDirectories(root) {
   if (root === "" && process.platform !== "linux")
@@ -882,10 +903,11 @@ function sharesOfBudget(budgetBytes, limitBytes = Infinity) {
     cacheBytes: share(16, 8 * MIB)
   };
 }
-var memoryShares = new ProcessLocal(() => {
-  const limitBytes = memoryLimitBytes();
+function sharesOfLimit(limitBytes) {
   return sharesOfBudget(memoryBudgetWithin(limitBytes), limitBytes);
-});
+}
+var memoryShares = new ProcessLocal(() => sharesOfLimit(memoryLimitBytes()));
+var memoryShareListeners = new ProcessLocal(() => new Set);
 
 // src/net/grpc/spare-buffers.ts
 var spareBuffers = new ProcessLocal(() => ({
@@ -1912,7 +1934,7 @@ async function hasReliableProgressNotify(connection, endpoint, options) {
 }
 
 // src/sdk/watch.ts
-var MAX_QUEUED_BYTES = 8 * 1024 * 1024;
+var MAX_QUEUED_BYTES2 = 8 * 1024 * 1024;
 var EVENT_OVERHEAD_BYTES = 400;
 var PROGRESS_REQUEST_INTERVAL_MS = 5000;
 var RETRY_BACKOFF = { firstMs: 10, maxMs: 1000 };
@@ -2014,7 +2036,7 @@ class ResumingWatch {
         return finish(clusterChanged());
       if (!response.created)
         this.#queueResponse(response, unfinished);
-      if (this.#queuedBytes > MAX_QUEUED_BYTES)
+      if (this.#queuedBytes > MAX_QUEUED_BYTES2)
         finish();
       state.wake?.();
     });

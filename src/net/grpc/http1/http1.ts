@@ -172,7 +172,12 @@ export class Http1Connection {
       return this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
     setCloseTimeout(null);
     this.#pauseOrResumeReading();
-    this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseCalls(MAX_BUDGET_SHARE_FOR_WAITING_BODIES));
+    // The rest of the body waits in the socket's buffer, which cgroup v2 counts against the memory limit.
+    memoryAccount.budget.gauge?.recordAllocation(declaredBodyBytes);
+    this.#refuseIfMemoryIsSpent(
+      memoryAccount.reasonToRefuseCalls(MAX_BUDGET_SHARE_FOR_WAITING_BODIES) ??
+        memoryAccount.reasonToRefuseUpload(declaredBodyBytes),
+    );
   }
 
   #refuseIfMemoryIsSpent(reason: string | null): void {

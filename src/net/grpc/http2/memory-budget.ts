@@ -1,5 +1,5 @@
-import { Gate, GateClient } from "../gate.ts";
-import { MemorySemaphore, ClientMemoryQuota } from "./memory-semaphore.ts";
+import { Gate, GateClient, type GateLimits } from "../gate.ts";
+import { MemorySemaphore, ClientMemoryQuota, type SemaphoreSize } from "./memory-semaphore.ts";
 import type { MemoryGauge } from "../../../base/process/memory-gauge.ts";
 
 const MEBIBYTE = 1024 * 1024;
@@ -31,6 +31,34 @@ const PROXY_WEIGHT = 16;
 /** A connection may hold this much for open streams even when their share is spent. */
 const GUARANTEED_OPEN_STREAM_BYTES = 32 * 1024;
 
+interface SemaphoreSizes extends Record<
+  "httpBodies" | "requests" | "handlers" | "decompression",
+  SemaphoreSize
+> {
+  readonly gate: GateLimits;
+}
+
+function semaphoreSizesWithin(maxBytes: number): SemaphoreSizes {
+  const minSharedBytes = Math.min(MIN_SHARED_BYTES, maxBytes / 6);
+  const handlerBytes = Math.max(minSharedBytes, Math.min(8 * MEBIBYTE, maxBytes / 8));
+  const decompressionBytes = Math.min(16 * MEBIBYTE, maxBytes / 8);
+  return {
+    // HTTP/1 bodies often come slowly, so a large budget lets many arrive at once. A small one has no room for their copies.
+    httpBodies: {
+      totalBytes: Math.max(maxBytes / 32, maxBytes / 4 - 16 * MEBIBYTE),
+      perClientBytes: maxBytes / 128,
+    },
+    requests: { totalBytes: maxBytes / 32, perClientBytes: MEBIBYTE },
+    handlers: { totalBytes: handlerBytes, perClientBytes: handlerBytes / 2 },
+    decompression: { totalBytes: decompressionBytes, perClientBytes: decompressionBytes / 4 },
+    gate: {
+      laneBytes: Math.max(minSharedBytes, maxBytes / 16),
+      perClientBytes: Math.max(minSharedBytes / 2, maxBytes / 128),
+      parkedBytes: maxBytes / 2,
+    },
+  };
+}
+
 /**
  * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
  * free: before a large request is received, before the handler runs, and at the gate for large work (../gate.ts).
@@ -59,9 +87,9 @@ export class MemoryBudget {
   readonly decompressionMemory: MemorySemaphore;
   /** Memory for the large bodies of requests that are not gRPC, until they are answered. */
   readonly httpBodyMemory: MemorySemaphore;
-  readonly maxBytes: number;
+  maxBytes: number;
   /** The limit on the memory of open streams and watches. It is apart from `maxBytes`, so that they cannot crowd out calls. */
-  readonly maxOpenStreamBytes: number;
+  maxOpenStreamBytes: number;
   openStreamBytes = 0;
   readonly stalledClientTimeoutMs: number;
   readonly gauge: MemoryGauge | null;
@@ -83,44 +111,35 @@ export class MemoryBudget {
     gauge: MemoryGauge | null = null,
   ) {
     this.gauge = gauge;
-    const minSharedBytes = Math.min(MIN_SHARED_BYTES, maxBytes / 6);
+    const sizes = semaphoreSizesWithin(maxBytes);
     const isProcessShort = (): boolean => gauge !== null && gauge.level !== "enough";
     const isMemoryShort = (exemptBytes: number): boolean =>
-      isProcessShort() || 2 * Math.max(exemptBytes, this.#totalChargedBytes) > maxBytes;
+      isProcessShort() || 2 * Math.max(exemptBytes, this.#totalChargedBytes) > this.maxBytes;
     const timeouts = { reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS, isMemoryShort, isProcessShort };
     this.maxOpenStreamBytes = maxOpenStreamBytes;
-    // HTTP/1 bodies often come slowly, so a large budget lets many arrive at once. A small one has no room for their copies.
-    this.httpBodyMemory = new MemorySemaphore({
-      totalBytes: Math.max(maxBytes / 32, maxBytes / 4 - 16 * MEBIBYTE),
-      perClientBytes: maxBytes / 128,
-      ...timeouts,
-    });
     this.maxBytes = maxBytes;
     this.stalledClientTimeoutMs = stallMs;
-    this.requestMemory = new MemorySemaphore({
-      totalBytes: maxBytes / 32,
-      perClientBytes: MEBIBYTE,
-      ...timeouts,
-    });
-    const handlerBytes = Math.max(minSharedBytes, Math.min(8 * MEBIBYTE, maxBytes / 8));
+    this.httpBodyMemory = new MemorySemaphore({ ...sizes.httpBodies, ...timeouts });
+    this.requestMemory = new MemorySemaphore({ ...sizes.requests, ...timeouts });
     this.handlerMemorySemaphore = new MemorySemaphore({
-      totalBytes: handlerBytes,
-      perClientBytes: handlerBytes / 2,
+      ...sizes.handlers,
       ...timeouts,
       startsTimeoutsOnRequest: true,
     });
-    const decompressionBytes = Math.min(16 * MEBIBYTE, maxBytes / 8);
-    this.decompressionMemory = new MemorySemaphore({
-      totalBytes: decompressionBytes,
-      perClientBytes: decompressionBytes / 4,
-      ...timeouts,
-    });
-    this.gate = new Gate({
-      laneBytes: Math.max(minSharedBytes, maxBytes / 16),
-      perClientBytes: Math.max(minSharedBytes / 2, maxBytes / 128),
-      parkedBytes: maxBytes / 2,
-      isProcessShort,
-    });
+    this.decompressionMemory = new MemorySemaphore({ ...sizes.decompression, ...timeouts });
+    this.gate = new Gate({ ...sizes.gate, isProcessShort });
+  }
+
+  /** Changes the limits. What is already granted stays. */
+  resize(maxBytes: number, maxOpenStreamBytes: number): void {
+    const sizes = semaphoreSizesWithin(maxBytes);
+    this.maxBytes = maxBytes;
+    this.maxOpenStreamBytes = maxOpenStreamBytes;
+    this.httpBodyMemory.resize(sizes.httpBodies);
+    this.requestMemory.resize(sizes.requests);
+    this.handlerMemorySemaphore.resize(sizes.handlers);
+    this.decompressionMemory.resize(sizes.decompression);
+    this.gate.resize(sizes.gate);
   }
 
   /** The total memory charged to all open connections, in bytes. */

@@ -37,6 +37,8 @@ export interface SemaphoreLimits {
   readonly isProcessShort?: () => boolean;
 }
 
+export type SemaphoreSize = Pick<SemaphoreLimits, "totalBytes" | "perClientBytes">;
+
 /**
  * A fair semaphore of bytes. Clients reserve memory before they use it, and waiting clients are served round-robin.
  *
@@ -45,7 +47,7 @@ export interface SemaphoreLimits {
  * MiB (8 MiB × OVERCOMMIT_FACTOR).
  */
 export class MemorySemaphore {
-  readonly limits: SemaphoreLimits;
+  limits: SemaphoreLimits;
   /** The reserved bytes that count against their client's limit, but not against `totalBytes`. */
   bytesExemptFromTotalLimit = 0;
   /**
@@ -64,6 +66,11 @@ export class MemorySemaphore {
 
   constructor(limits: SemaphoreLimits) {
     this.limits = limits;
+  }
+
+  resize(size: SemaphoreSize): void {
+    this.limits = { ...this.limits, ...size };
+    this.grantWaitingReservations();
   }
 
   get hasRoom(): boolean {

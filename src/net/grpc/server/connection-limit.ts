@@ -8,7 +8,7 @@
 import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { ProcessLocal } from "../../../base/process/process-local.ts";
-import { memoryShares } from "../../../base/process/memory-shares.ts";
+import { memoryShareListeners, memoryShares } from "../../../base/process/memory-shares.ts";
 
 /**
  * The kind of caller. When memory is short, members and probes come before clients (call-memory.ts). On a connection that
@@ -22,7 +22,7 @@ export type CallerClass = "member" | "probe" | "client";
 export class ConnectionLimit {
   /** The connections that were refused or closed because of the limit. */
   refusedConnectionCount = 0;
-  readonly maxConnections: number;
+  maxConnections: number;
   readonly #maxOverflowConnections: number;
   readonly #portAdmissionControls = new Set<PortAdmissionControl>();
   readonly #sockets = new Set<ByteStream>();
@@ -143,8 +143,12 @@ export class PortAdmissionControl {
 export const sharedConnectionLimit = new ProcessLocal(() => {
   const { maxIncomingConnections, reservedForPeersAndProbes } = fileDescriptorBudget();
   const { maxConnections } = memoryShares.get();
-  return new ConnectionLimit(
+  const limit = new ConnectionLimit(
     Math.min(maxIncomingConnections, maxConnections),
     Math.min(reservedForPeersAndProbes, Math.floor(maxConnections / 8)),
   );
+  memoryShareListeners.get().add((shares) => {
+    limit.maxConnections = Math.min(maxIncomingConnections, shares.maxConnections);
+  });
+  return limit;
 });

@@ -13,6 +13,8 @@ const callOf = (routerId: number, response: string) => ({
   answer: { revision: routerId, response },
 });
 
+const idsOf = (n: number) => ({ routerId: MIN_CLIENT_SESSION_ID + n, routerCall: 1, pending: 1 });
+
 function responsesIn(calls: ReturnType<RememberedCalls["frozenCopy"]>): unknown[] {
   return Array.from(calls, ([, { answer }]) =>
     typeof answer === "object" ? (answer?.response ?? null) : answer,
@@ -39,7 +41,6 @@ test("C1: short-lived clients leave 4 MiB of responses, also in an old snapshot,
     RetrySessions,
   ];
   const response = "v".repeat(1024);
-  const idsOf = (n: number) => ({ routerId: MIN_CLIENT_SESSION_ID + n, routerCall: 1, pending: 1 });
   for (let n = 1; n <= 5000; n++) {
     applied.remember(n, idsOf(n), { revision: n, response });
     loaded.tryAddCallFromSnapshot(callOf(idsOf(n).routerId, response));

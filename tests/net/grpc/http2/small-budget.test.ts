@@ -3,6 +3,7 @@ import { afterEach, expect, test } from "bun:test";
 import { once } from "node:events";
 import { connect } from "node:http2";
 import { createConnection } from "node:net";
+import type { MemoryGauge } from "../../../../src/base/process/memory-gauge.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
@@ -136,6 +137,25 @@ test("a large HTTP/1 body waits until the one before it is answered", async () =
   mayAnswer.resolve();
   expect(await Promise.all(posts)).toEqual(["done", "done"]);
   expect([sizes, memoryBudget.httpBodyMemory.reservedBytes]).toEqual([[body.length, body.length], 0]);
+});
+
+test("a large HTTP/1 body is refused instead of waiting in a socket for which there is no memory", async () => {
+  let hasRoom = true;
+  const gauge = { level: "enough", recordAllocation() {}, hasRoomForRequest: () => hasRoom };
+  const memoryBudget = new MemoryBudget(2 ** 24, undefined, undefined, gauge as unknown as MemoryGauge);
+  const mayAnswer = Promise.withResolvers<Response>();
+  const http = () => {
+    hasRoom = false;
+    return mayAnswer.promise;
+  };
+  const { port } = await startServer({}, { memoryBudget, http });
+  memoryBudget.httpBodyMemory.scheduleTimeoutCheck = () => {};
+  const post = () => fetch(`http://127.0.0.1:${port}`, { method: "POST", body: Buffer.alloc(1024 * KIB) });
+  const first = post();
+  await waitFor("the first is served", () => !hasRoom);
+  expect((await post()).status).toBe(429);
+  mayAnswer.resolve(new Response("done"));
+  expect((await first).status).toBe(200);
 });
 
 test("a crowded server takes a request that was sent before its settings arrived", async () => {
