@@ -57,7 +57,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     remainingMs: null,
     connection: {},
     header: () => `${needsLeader}`,
-    memory: { holdForStreamingHandler() {} },
+    memory: { holdForStreamingHandler() {}, async enterGate() {} },
     markHandlerRunning() {},
     send() {},
     sendPartOfMessage() {

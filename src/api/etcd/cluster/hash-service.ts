@@ -5,6 +5,7 @@ import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
+import type { SlotSize } from "../../../net/grpc/gate.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import type { CompactedRevisionHashes, RevisionHash } from "./compaction-hashes.ts";
 import type { EtcdContext } from "../context.ts";
@@ -34,10 +35,14 @@ export function hashService(
   ];
 }
 
+/** A hash holds the value that it is reading. */
+const HASH_SLOT: SlotSize = { keptBytes: 1024 * 1024, chunkBytes: 0 };
+
 function hashHandler(context: EtcdContext): Handler {
   return async (_, call) => {
     const { access, machine, headerEncoder } = context;
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
+    await call.memory.enterGate(HASH_SLOT);
     const { revision } = machine;
     return headerEncoder.encodeResponse(revision, "HashResponse", {
       hash: await hashKeysAtRevision(context, revision, call, keyIndexHash),
@@ -54,6 +59,7 @@ function hashKvHandler(
     const { access, machine, headerEncoder } = context;
     const wanted = int64ToNearestNumber(request.revision);
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
+    await call.memory.enterGate(HASH_SLOT);
     if (call.header(NON_KEY_STATE_HASH_HEADER) !== null) {
       const state = await hasher.hashAllStateExceptKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");

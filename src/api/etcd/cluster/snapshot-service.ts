@@ -29,8 +29,7 @@ import { checkHasLeaderIfRequired } from "../leader-requirement.ts";
 import type { EtcdContext } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import type { ServedMethod } from "../../calls/pipeline.ts";
-import { memoryShares } from "../../../base/process/memory-shares.ts";
-import { ClientMemoryQuota, MemorySemaphore } from "../../../net/grpc/http2/memory-semaphore.ts";
+import type { SlotSize } from "../../../net/grpc/gate.ts";
 
 /** How long a snapshot waits for a leader: enough for an election. */
 const LEADER_WAIT_MS = 2000;
@@ -41,10 +40,8 @@ const IDLE_TIMEOUT_MS = 5 * 60_000;
 /** A shorter idle timeout, which applies when the store is nearly full and needs the space that the snapshot pins. */
 const LOW_SPACE_STREAM_IDLE_TIMEOUT_MS = 2000;
 
-/** The estimated memory of a snapshot that is being sent. Further snapshots wait. */
-const BYTES_PER_SNAPSHOT = 2 * 1024 * 1024;
-/** With only one, a client that has stopped reading would hold up all backups. */
-const MIN_SNAPSHOTS_AT_ONCE = 2;
+/** The estimated memory of a snapshot that is being sent. */
+const SNAPSHOT_SLOT: SlotSize = { keptBytes: 2 * 1024 * 1024, chunkBytes: 0 };
 
 const SNAPSHOT_ABORTED_ERROR = new GrpcError(
   STATUS.unavailable,
@@ -68,36 +65,19 @@ export interface SnapshotContext extends Pick<
 }
 
 export function serveSnapshotRpc(context: SnapshotContext): ServedMethod {
-  const { queueBytes } = memoryShares.get();
-  const totalBytes = Math.max(queueBytes, MIN_SNAPSHOTS_AT_ONCE * BYTES_PER_SNAPSHOT);
-  const memory = new ClientMemoryQuota(new MemorySemaphore({ totalBytes, perClientBytes: totalBytes }));
   const serve = (stream: ServerStream): Promise<void> =>
-    sendWhenMemoryIsFree(context, stream, memory).catch((error: unknown) => {
+    sendSnapshot(context, stream).catch((error: unknown) => {
       if (error instanceof DamagedValueError) throw toGrpcErrorIfDamagedValue(error);
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
   return [RPC.Maintenance.Snapshot.path, createStreamingMethod(serve, context.queue)];
 }
 
-async function sendWhenMemoryIsFree(
-  context: SnapshotContext,
-  stream: ServerStream,
-  memory: ClientMemoryQuota,
-): Promise<void> {
-  const granted = Promise.withResolvers<void>();
-  const claim = memory.reserve(BYTES_PER_SNAPSHOT, granted.resolve);
-  try {
-    if (!claim.isGranted) await Promise.race([granted.promise, stream.whenAborted()]);
-    if (claim.isGranted) await sendSnapshot(context, stream);
-  } finally {
-    claim.release();
-  }
-}
-
 async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Promise<void> {
   const { authorizer, queue, log, clock } = context;
   const { call } = stream;
   checkHasLeaderIfRequired(context, call);
+  await call.memory.enterGate(SNAPSHOT_SLOT);
   const isCurrent = await tryCatchUpWithLeader(context, stream);
   authorizer.check(call, NO_PERMISSIONS_REQUIRED);
   if (!isCurrent && !context.hasHadLeader()) throw NEVER_LED_ERROR;

@@ -1,5 +1,5 @@
 /** etcd's KV service. */
-import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
+import { BYTES_PER_RESULT_KEY, maxResultKeysInMemory } from "../../../engine/kv/commands/admission.ts";
 import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -37,7 +37,7 @@ import {
   hasIgnoreValuePutOnDamagedValue,
 } from "./ordered-values.ts";
 import { createRangeStreamMethod } from "./range-stream.ts";
-import { BYTES_PER_RESULT_KEY, sizeOfRead, slotForRead, type ReadSize } from "./read-size.ts";
+import { sizeOfRead, slotForRead, type ReadSize } from "./read-size.ts";
 import { revisionOfRetriedRead } from "./repeated-read.ts";
 import {
   checkOpCountAndDuplicateKeys,
@@ -208,7 +208,7 @@ function executeRead(
   function* steps(): Steps<Buffer | ChunkedMessage> {
     const all: TxnOperation = operation.kind === "range" ? unconditionalTxn([operation]) : operation;
     const outcome = yield* runTransaction(
-      { ...run, maxResultKeys: all === operation ? MAX_RESULT_KEYS : Infinity },
+      { ...run, maxResultKeys: all === operation ? maxResultKeysInMemory() : Infinity },
       all,
     );
     if (outcome.kind === "refused") throw etcdError(ETCD_TEXT_BY_REFUSAL[outcome.why]);

@@ -2,6 +2,7 @@
  * etcd's RangeStream call, which returns the keys of a range at one revision, in chunks. Only the last chunk has the
  * header, `more` and `count`.
  */
+import { BYTES_PER_RESULT_KEY } from "../../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -23,7 +24,7 @@ import {
   type RequiredPermission,
   permissionsNeededForOperation,
 } from "../../../engine/kv/auth/required-permissions.ts";
-import { BYTES_PER_RESULT_KEY, sizeOfRead, slotForRead } from "./read-size.ts";
+import { sizeOfRead, slotForRead } from "./read-size.ts";
 import { revisionOfRepeatedStream, STREAM_REVISION_HEADER } from "./repeated-read.ts";
 import { isFromFrontend } from "../locks/queue.ts";
 

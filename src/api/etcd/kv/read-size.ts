@@ -1,13 +1,11 @@
 /** Tells from the index how large a slot of the gate a read needs, before the read begins. */
+import { BYTES_PER_RESULT_KEY, maxResultKeysInMemory } from "../../../engine/kv/commands/admission.ts";
 import { onlyKeyOf } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { canStopScanAtLimit } from "../../../engine/kv/txn/range-read.ts";
 import type { KvOperation, RangeOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { SlotSize } from "../../../net/grpc/gate.ts";
-
-/** A key version in a result is an id of four bytes, and the list of ids is copied once. */
-export const BYTES_PER_RESULT_KEY = 8;
 
 /** What a sort needs for each key in its range, until the sort is done. */
 const SORT_BYTES_PER_KEY = 32;
@@ -49,7 +47,8 @@ export function sizeOfRead(store: StoreReader, operation: KvOperation, present: 
     }
     keys = Math.max(keys, branchKeys);
   }
-  return { keys, sortBytes };
+  // A larger result is refused before it is listed.
+  return { keys: Math.min(keys, maxResultKeysInMemory()), sortBytes };
 }
 
 function sizeOfRange(store: StoreReader, operation: RangeOperation, present: Revision): ReadSize {
@@ -64,12 +63,9 @@ function sizeOfRange(store: StoreReader, operation: RangeOperation, present: Rev
 }
 
 function maxKeysInRange(store: StoreReader, { range, revision }: RangeOperation, present: Revision): number {
-  const wanted = revision > 0 ? revision : present;
-  if (wanted >= store.revision) return store.count(range);
-  // The index counts only the keys that exist now. Each change since the revision may have deleted one more.
   const { history } = store;
-  return (
-    store.latestVersionIds(range, MAX_KEYS_WITHOUT_SLOT)?.length ??
-    store.count(range) + history.end - history.firstChangeSince(wanted + 1)
-  );
+  const laterChanges = history.end - history.firstChangeSince((revision > 0 ? revision : present) + 1);
+  if (laterChanges === 0) return store.count(range);
+  // The index counts only the keys that exist now. Each later change may have deleted one more.
+  return store.latestVersionIds(range, MAX_KEYS_WITHOUT_SLOT)?.length ?? store.count(range) + laterChanges;
 }

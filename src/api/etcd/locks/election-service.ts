@@ -1,17 +1,15 @@
 /** etcd's Election service. */
-import type { ByteString } from "../../../base/byte-string.ts";
 import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { NO_LEASE, type KeyVersionWithValue, type Revision } from "../../../engine/kv/key-version.ts";
-import { encodeKeyValueField } from "../../../engine/kv/txn/result-codec.ts";
+import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
-import { fieldNumber } from "../../../net/wire/etcd-codec.ts";
+import type { ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
 import { grpcErrorWithReason, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
 import { revisionInResponseHeader } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
@@ -23,7 +21,9 @@ import {
   reportAcceptanceToFrontend,
   serveCancellableUnaryCall,
 } from "./queue.ts";
-import { findQueueKey, isInQueue } from "./queue-reads.ts";
+import { CatchUpQueue } from "../watch/catch-up-queue.ts";
+import { buildLeaderResponse, electionLeaderAtRevision, type ElectionLeader } from "./leader-response.ts";
+import { isInQueue } from "./queue-reads.ts";
 import { buildTxnToLeaveLockQueue, commitLockQueueTransaction, hasTxnSucceeded } from "./queue-writes.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
@@ -81,13 +81,12 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
     requireNotStandby(context);
     const range = keyRangeOfLockOrElection(name);
     const { store, revision } = machine;
-    const found = await runStepsOnQueue(
-      context.queue,
-      call,
-      electionLeaderAtRevision(store, range, revision),
-    );
-    if (found === null) throw electionError("other", "no leader");
-    return Buffer.concat([headerEncoder.encodeHeaderField(revision), found.encodedKvField]);
+    function* steps(): Steps<Buffer | ChunkedMessage> {
+      const found = yield* electionLeaderAtRevision(store, range, revision);
+      if (found === null) throw electionError("other", "no leader");
+      return yield* buildLeaderResponse(context, store, revision, found);
+    }
+    return runStepsOnQueue(context.queue, call, steps());
   });
 
   return [campaign, proclaim, leader, createObserveMethod(context), resign];
@@ -127,6 +126,7 @@ class ElectionObserver implements WatchReceiver {
   readonly #context: EtcdContext;
   readonly #stream: ServerStream;
   readonly #range: KeyRange;
+  readonly #catchUpQueue: CatchUpQueue;
   #watch: RangeWatch | null = null;
   /** The most recent election leader that was sent to the client. */
   #leader: ElectionLeader | null = null;
@@ -138,6 +138,7 @@ class ElectionObserver implements WatchReceiver {
     this.#context = context;
     this.#stream = stream;
     this.#range = range;
+    this.#catchUpQueue = new CatchUpQueue(stream.call, (job) => this.#runWhenDrained(job));
   }
 
   /** Sends the current election leader, then watches for changes. */
@@ -163,7 +164,15 @@ class ElectionObserver implements WatchReceiver {
     return this.#pendingSend === null && this.#stream.call.isDrained;
   }
 
+  get maxBatchBytes(): number {
+    return this.#catchUpQueue.maxBatchBytes;
+  }
+
   whenDrained(action: () => void): void {
+    if (this.#watch !== null) this.#catchUpQueue.add(this.#watch, action);
+  }
+
+  #runWhenDrained(action: () => void): void {
     // The promise rejects if the client has disconnected. That also closes the watch, so the error is ignored.
     Promise.resolve(this.#pendingSend)
       .then(() => this.#stream.waitUntilDrained())
@@ -184,7 +193,7 @@ class ElectionObserver implements WatchReceiver {
    * election leader.
    */
   onCompacted(): void {
-    this.whenDrained(() => (this.#isClosed ? undefined : this.start()));
+    this.#runWhenDrained(() => (this.#isClosed ? undefined : this.start()));
   }
 
   /**
@@ -242,36 +251,10 @@ class ElectionObserver implements WatchReceiver {
     this.#leader = leader;
     if (leader === null || this.#isClosed) return;
     if (leader.key === known?.key && leader.modRevision === known.modRevision) return;
-    this.#stream.call.send(
-      frameMessage(
-        Buffer.concat([this.#context.headerEncoder.encodeHeaderField(revision), leader.encodedKvField]),
-      ),
-    );
+    const response = yield* buildLeaderResponse(this.#context, store, revision, leader);
+    if ("chunks" in response) this.#stream.call.sendChunked(response);
+    else if (!this.#isClosed) this.#stream.call.send(frameMessage(response));
   }
-}
-
-interface ElectionLeader {
-  readonly key: ByteString;
-  readonly modRevision: Revision;
-  /** The field `kv` of a LeaderResponse. */
-  readonly encodedKvField: Buffer;
-}
-
-/** Returns the election's leader, which is the oldest queue key in the range, or null if there is none. */
-function electionLeaderAtRevision(
-  store: StoreReader,
-  range: KeyRange,
-  revision: Revision,
-): Steps<ElectionLeader | null> {
-  return findQueueKey(store, range, revision, (createRevision) => createRevision, toElectionLeader);
-}
-
-function toElectionLeader(version: KeyVersionWithValue): ElectionLeader {
-  return {
-    key: version.key,
-    modRevision: version.modRevision,
-    encodedKvField: encodeKeyValueField(fieldNumber("LeaderResponse", "kv"), version),
-  };
 }
 
 function electionError(reason: ErrorReason, why: string): GrpcError {

@@ -6,6 +6,7 @@
  * At cluster version 1, however, no member may propose a transaction of more than 128 operations. Another member may
  * still run release 0.1, which could not decode it.
  */
+import { memoryShares } from "../../../base/process/memory-shares.ts";
 import type { Command } from "./command.ts";
 
 /** The default of --max-txn-ops, the same as etcd's. */
@@ -16,6 +17,12 @@ export const DEFAULT_MAX_TXN_OPS = 128;
  * applies the transaction.
  */
 export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
+export const BYTES_PER_RESULT_KEY = 8;
+
+/** Returns the limit for this member, which is lower if such a result would exceed its memory for requests and answers. */
+export function maxResultKeysInMemory(): number {
+  return Math.min(MAX_RESULT_KEYS, Math.floor(memoryShares.get().trafficBytes / BYTES_PER_RESULT_KEY));
+}
 
 /**
  * Adds `maxResultKeys` to a command that returns keys, so that all members enforce the same limit. Adds nothing at
@@ -23,7 +30,7 @@ export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
  */
 export function withMaxResultKeys(command: Command, clusterVersion: number): Command {
   if (command.kind !== "operation" || clusterVersion < 2) return command;
-  const { operation, maxResultKeys = MAX_RESULT_KEYS, request, routed } = command;
+  const { operation, maxResultKeys = maxResultKeysInMemory(), request, routed } = command;
   const returnsKeys = operation.kind === "transaction" || operation.wantsFormer;
   return returnsKeys ? { kind: "operation", operation, maxResultKeys, request, routed } : command;
 }

@@ -4,6 +4,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
+import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { GrpcMethodImplementation } from "../../../../src/net/grpc/server/server-call.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
@@ -24,6 +25,7 @@ const MINUTE_MS = 60_000;
 let clock: VirtualClock;
 let machine: KvStateMachine;
 let hub: WatchHub;
+let memoryBudget: MemoryBudget;
 let hasLeader: boolean;
 let port: number;
 let client: EtcdApi;
@@ -63,7 +65,8 @@ beforeEach(async () => {
     };
     return watch(call);
   };
-  ({ port } = await startServer({ [PATH]: counted }));
+  memoryBudget = new MemoryBudget(512 * 1024 * 1024);
+  ({ port } = await startServer({ [PATH]: counted }, { memoryBudget }));
   client = new EtcdApi(`127.0.0.1:${port}`);
 });
 
@@ -272,3 +275,29 @@ test.each([
     other.cancel();
   },
 );
+
+longTest("I3: watches that resume on one connection hold little, and can be read one by one", async () => {
+  for (let n = 0; n < 12_000; n++) put(n % 2 === 0 ? "a" : "b");
+  const connection = newClient(port, { maxMessageBytes: Infinity, streamWindowBytes: 65_536 });
+  const creation = encodeMessage([
+    [1, "a"],
+    [3, 2],
+  ]);
+  const streams = Array.from(
+    { length: 12 },
+    () => new ClientStream(connection, PATH, { timeoutMs: Infinity }),
+  );
+  for (const stream of streams) stream.call.send(frameMessage(encodeMessage([[1, creation]])));
+  const { gate } = memoryBudget;
+  await waitFor("watches wait at the gate", () => gate.waitingSlots.size > 0);
+  await waitFor("all watches wait for their client", () => gate.waitingSlots.size === 0);
+  // No watch has read further ahead than its window and one batch.
+  expect(sentBytes).toBeLessThan(streams.length * 100_000);
+  for (const stream of streams.toReversed()) {
+    const responses = stream[Symbol.asyncIterator]();
+    let events = 0;
+    while (events < 6000) events += summaryOf((await responses.next()).value as Buffer).events;
+    expect(events).toBe(6000);
+  }
+  await waitFor("all slots are free", () => gate.grantedSlots.size === 0);
+});
