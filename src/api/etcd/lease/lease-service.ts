@@ -1,4 +1,5 @@
 /** etcd's Lease service. Only the leader tracks lease expiry, so followers forward renewals and TTL queries to it. */
+import type { ByteString } from "../../../base/byte-string.ts";
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { GrpcMethodImplementation, ServerCall } from "../../../net/grpc/server/server-call.ts";
@@ -7,7 +8,7 @@ import { MIN_VERSION_FOR_BATCHED_RENEWALS } from "../../../engine/kv/cluster-ver
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { MAX_TTL_SECONDS } from "../../../engine/kv/leases.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
-import type { Steps } from "../../../engine/kv/steps.ts";
+import type { Steps, WorkBudget } from "../../../engine/kv/steps.ts";
 import {
   LEASE_KEEP_ALIVE_REQUEST_FIELDS,
   LEASE_KEEP_ALIVE_RESPONSE_FIELDS,
@@ -87,8 +88,9 @@ function timeToLiveHandler({
   access,
   leaseExpiryManager,
   queue,
+  clock,
 }: EtcdContext): Handler<EtcdMessages["LeaseTimeToLiveRequest"]> {
-  const ask = access.registerHandlerToRunOnLeader(RPC.Lease.LeaseTimeToLive.path, async (request) => {
+  const answer: LeaderOnlyRequestHandler = async (request, timeoutMs) => {
     const id = decodeWithinLimits(request, decodeRequestedLeaseId);
     const lease = machine.store.leases.get(id);
     const keys =
@@ -99,16 +101,19 @@ function timeToLiveHandler({
       grantedTTL: lease?.ttlSeconds ?? 0,
     });
     if (keys.length === 0) return times;
-    const sorted = await runStepsOnQueue(queue, null, sortedKeys(keys, machine.store.newWorkBudget()));
-    const chunks = await runStepsOnQueue(
-      queue,
-      null,
-      encodeItemsInSteps(sorted, sorted.length, (some) =>
-        encodeFields("LeaseTimeToLiveResponse", { keys: some }),
-      ),
-    );
-    return Buffer.concat([times, ...chunks]);
-  });
+    const deadlineMs = clock.nowMs() + timeoutMs;
+    const steps = encodeSortedKeys(keys, machine.store.newWorkBudget());
+    // The member that asked gives its slot of the gate to the next call when this one times out.
+    function* untilDeadline(): Steps<Buffer[]> {
+      for (let step = steps.next(); ; step = steps.next()) {
+        if (step.done === true) return step.value;
+        if (clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
+        yield;
+      }
+    }
+    return Buffer.concat([times, ...(await runStepsOnQueue(queue, null, untilDeadline()))]);
+  };
+  const ask = access.registerHandlerToRunOnLeader(RPC.Lease.LeaseTimeToLive.path, answer);
   return async (request, call) => {
     const { ID: id, keys: hasKeys } = request;
     const needs = (): Iterable<RequiredPermission> =>
@@ -122,6 +127,13 @@ function timeToLiveHandler({
     call.memory.keepInsideGate(fields.length);
     return Buffer.concat([headerEncoder.encodeHeaderField(machine.revision), fields]);
   };
+}
+
+function* encodeSortedKeys(keys: ByteString[], pace: WorkBudget): Steps<Buffer[]> {
+  const sorted = yield* sortedKeys(keys, pace);
+  return yield* encodeItemsInSteps(sorted, sorted.length, (some) =>
+    encodeFields("LeaseTimeToLiveResponse", { keys: some }),
+  );
 }
 
 /** An encoded id has up to 13 bytes, and is copied twice. */

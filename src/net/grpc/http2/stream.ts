@@ -303,7 +303,8 @@ export class Stream implements SlotStream {
     this.sendQueue.length = 0;
     this.releaseInboundMemory();
     this.releaseMessageSlot();
-    this.releaseWorkSlot();
+    // Work that goes on after a cancellation still holds its memory.
+    if (!this.isHandlerRunning || this.workSlot?.isGranted === false) this.releaseWorkSlot();
   }
 
   /**
@@ -318,6 +319,7 @@ export class Stream implements SlotStream {
   markHandlerFinished(): void {
     if (!this.isHandlerRunning) return;
     this.isHandlerRunning = false;
+    if (this.isClosed) this.releaseWorkSlot();
     this.#owner.onHandlerFinished(this);
   }
 

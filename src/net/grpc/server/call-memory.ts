@@ -1,6 +1,7 @@
 /** Manages the reservations that one call holds in its server's MemoryBudget. */
 import type { Slot, SlotSize } from "../gate.ts";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
+import type { CallRecord } from "./call-record.ts";
 import type { RequestDecompressor } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 import { GrpcError, overloadedError, STATUS } from "../status.ts";
@@ -14,6 +15,9 @@ export const CALL_OVERHEAD_BYTES = 4096;
 
 /** Each operation of a transaction has a result, whose objects are larger than the operation's encoding. */
 const RESULT_BYTES_PER_REQUEST_BYTE = 4;
+
+/** The part of the budget for calls that wait at the gate. Beyond it, they keep further calls at their clients. */
+const SHARE_OF_CALLS_AT_GATE = 1 / 4;
 
 /** The estimated memory of a streaming call's handler. */
 const OPEN_STREAM_BYTES = 8 * 1024;
@@ -29,6 +33,7 @@ export class CallMemory {
    */
   isVital = false;
   readonly #stream: Stream;
+  readonly #record: Pick<CallRecord, "receivedBytes">;
   #memoryReservedForHandler: MemoryReservation | null = null;
   #onInsideGate: (() => void) | null = null;
   /** Whether the call's slot stands for its unsent response. */
@@ -36,7 +41,8 @@ export class CallMemory {
   #hasCallEnded = false;
   #openStreamBytes = 0;
 
-  constructor(stream: Stream) {
+  constructor(stream: Stream, record: Pick<CallRecord, "receivedBytes">) {
+    this.#record = record;
     this.#stream = stream;
   }
 
@@ -107,7 +113,7 @@ export class CallMemory {
 
   /**
    * Asks the gate for a slot, and returns whether it is granted at once. If not, use `whenInsideGate`. A call has one slot
-   * at a time. It keeps the slot until `leaveGate`, or until its last byte has left or it is cancelled.
+   * at a time. It keeps the slot until `leaveGate`, or until its handler has finished and its last byte has left.
    */
   tryEnterGate(size: SlotSize): boolean {
     if (this.#hasCallEnded) return false;
@@ -126,8 +132,27 @@ export class CallMemory {
 
   /** Resolves when the call has a slot of this size. Rejects with GrpcError if the call ends first. */
   async enterGate(size: SlotSize): Promise<void> {
-    if (!this.tryEnterGate(size)) await this.whenInsideGate();
+    if (!this.tryEnterGate(size)) {
+      this.#makeWayForSmallCalls();
+      await this.whenInsideGate();
+    }
     if (this.#hasCallEnded) throw new GrpcError(STATUS.cancelled, "context canceled");
+    // The gauge then collects the garbage of earlier work, if memory is short.
+    this.#stream.memory.budget.gauge?.recordAllocation(size.keptBytes);
+  }
+
+  /** Moves a call that waits at the gate out of the memory for running handlers, which small calls need too. */
+  #makeWayForSmallCalls(): void {
+    const { handlerMemorySemaphore, maxBytes } = this.#stream.memory.budget;
+    this.#shrinkHandlerMemoryToRequest();
+    if (handlerMemorySemaphore.bytesExemptFromTotalLimit < SHARE_OF_CALLS_AT_GATE * maxBytes)
+      this.#memoryReservedForHandler?.exemptFromTotalLimit();
+  }
+
+  #shrinkHandlerMemoryToRequest(): void {
+    this.#memoryReservedForHandler?.shrinkTo(
+      CALL_OVERHEAD_BYTES + RESULT_BYTES_PER_REQUEST_BYTE * this.#record.receivedBytes,
+    );
   }
 
   /** Reports what the work still holds while its answer is sent. */
@@ -172,13 +197,11 @@ export class CallMemory {
   }
 
   /** Releases a finished handler's memory, except for what is needed until the client has read the response. */
-  onHandlerFinished(hasLongMessage: boolean, requestBytes: number): void {
+  onHandlerFinished(hasLongMessage: boolean): void {
     const { unsentBytes, isClosed } = this.#stream;
     if (hasLongMessage && !isClosed) {
       // The result is kept until it is encoded. Without the reservation, results could pile up faster than they are sent.
-      this.#memoryReservedForHandler?.shrinkTo(
-        CALL_OVERHEAD_BYTES + RESULT_BYTES_PER_REQUEST_BYTE * requestBytes,
-      );
+      this.#shrinkHandlerMemoryToRequest();
       return this.#memoryReservedForHandler?.startTimeout();
     }
     if (unsentBytes === 0 || this.#isProxied) return this.releaseHandlerMemory();

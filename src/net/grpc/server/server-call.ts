@@ -119,7 +119,7 @@ export class ServerCall implements StreamListener {
     this.#stream = stream;
     this.#requestHeaders = fields;
     for (const { name } of fields) this.#bitsetOfHeaderNameLengths |= 1 << name.length;
-    this.memory = new CallMemory(stream);
+    this.memory = new CallMemory(stream, this.record);
     const timeout = headerValue(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseGrpcTimeoutToMs(timeout);
     this.#deadline = timeoutMs === null ? null : new CallDeadline(timeoutMs, this.#isFromGo);
@@ -462,7 +462,7 @@ export class ServerCall implements StreamListener {
 
   #markHandlerFinished(): void {
     this.#isHandlerRunning = false;
-    this.memory.onHandlerFinished(this.#chunkedMessageCleanups !== null, this.record.receivedBytes);
+    this.memory.onHandlerFinished(this.#chunkedMessageCleanups !== null);
     if (!this.#isErrorQueued) this.#stream.markHandlerFinished();
   }
 
