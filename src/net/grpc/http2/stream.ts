@@ -1,5 +1,4 @@
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import { ERROR_CODE } from "./frame.ts";
 import type { Slot, SlotSize, SlotStream } from "../gate.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { CacheableHeaders } from "./hpack/header-encoder.ts";
@@ -29,6 +28,8 @@ export interface StreamListener {
   onDrained(): void;
   /** Called when there is no memory for the incoming message. The listener must end the stream. */
   refuseForLackOfMemory?(reason: string): void;
+  /** Called when the peer does not read, and others need the stream's slot. The listener must end the stream at once. */
+  abortUnread?(): void;
   /** Called once, when the stream has closed. */
   onClosed(end: StreamEndReason): void;
 }
@@ -99,8 +100,6 @@ export interface StreamOwner {
   /** Called when the stream's handler has finished. */
   onHandlerFinished(stream: Stream): void;
 }
-
-const UNREAD_REASON = "the client does not read an answer, and other calls wait for its memory";
 
 /** One HTTP/2 stream: the state shared between a connection and the call that it carries. */
 export class Stream implements SlotStream {
@@ -236,9 +235,7 @@ export class Stream implements SlotStream {
   }
 
   abortUnread(): void {
-    if (this.isClosed) return;
-    this.memory.reportRefusal(UNREAD_REASON);
-    this.reset(ERROR_CODE.internal, UNREAD_REASON);
+    if (!this.isClosed) this.listener?.abortUnread?.();
   }
 
   /** Asks for `workSlot`. `onGranted` is called only if the slot is not granted at once. */

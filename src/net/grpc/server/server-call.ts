@@ -302,10 +302,8 @@ export class ServerCall implements StreamListener {
    */
   abortMidMessage(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;
-    if (isDataLoss(error) && !(isRepeatable && this.#isFromGo)) {
-      this.#cancel(error.status, false);
-      stream.sendHeaders(NO_HEADER_FIELDS, errorTrailers(error), true);
-    } else {
+    if (isDataLoss(error) && !(isRepeatable && this.#isFromGo)) this.#abortWithStatus(error);
+    else {
       const asksAgain = isRepeatable && error.status === STATUS.dataLoss;
       stream.reset(asksAgain ? ERROR_CODE.refusedStream : ERROR_CODE.internal, error.message);
     }
@@ -407,6 +405,11 @@ export class ServerCall implements StreamListener {
     this.#failAndCancelHandler(overloadedError(reason));
   }
 
+  abortUnread(): void {
+    this.#stream.memory.reportRefusal(UNREAD_ERROR.message);
+    this.#abortWithStatus(UNREAD_ERROR);
+  }
+
   onClosed({ kind }: StreamEndReason): void {
     if (this.#chunkedMessageCleanups !== null) for (const finish of this.#chunkedMessageCleanups) finish();
     if (!this.#isHandlerRunning) this.memory.releaseHandlerMemory();
@@ -415,6 +418,12 @@ export class ServerCall implements StreamListener {
 
   get #isFromGo(): boolean {
     return this.header("user-agent")?.includes("grpc-go/") === true;
+  }
+
+  /** Sends the trailers ahead of the queued data, which is dropped. */
+  #abortWithStatus(error: GrpcError): void {
+    this.#cancel(error.status, false);
+    this.#stream.sendHeaders(NO_HEADER_FIELDS, errorTrailers(error), true);
   }
 
   #cancel(status: number, isLost: boolean): void {
@@ -474,6 +483,11 @@ export class ServerCall implements StreamListener {
     else this.#stream.sendHeaders(RESPONSE_HEADERS, fields, true);
   }
 }
+
+const UNREAD_ERROR = new GrpcError(
+  STATUS.unavailable,
+  "the client did not read this answer, and other calls needed its memory: read every open stream, or give the server more memory",
+);
 
 /** A scratch buffer for the length prefix, shared by all calls of `reply`. */
 const LENGTH_PREFIX_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES);

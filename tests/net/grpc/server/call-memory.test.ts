@@ -1,6 +1,5 @@
 /** Calls pass the gate of a real server. */
 import { afterEach, expect, test } from "bun:test";
-import { ERROR_CODE } from "../../../../src/net/grpc/http2/frame.ts";
 import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
@@ -31,7 +30,7 @@ async function serverWith(work: (call: ServerCall) => void) {
     [LARGE]: createUnaryMethod(serve, queue, () => MIB),
     [SMALL]: createUnaryMethod((_, each) => each.reply(Buffer.from("small")), queue),
   };
-  return { gate: memoryBudget.gate, port: (await startServer(methods, { memoryBudget })).port };
+  return { memoryBudget, gate: memoryBudget.gate, port: (await startServer(methods, { memoryBudget })).port };
 }
 
 test("I4: calls that wait at the gate leave the memory for handlers to small calls", async () => {
@@ -67,13 +66,14 @@ test("I3: a cancelled call keeps its slot until its work has stopped", async () 
 longTest(
   "I4: a client that does not read loses its call when another waits, and keeps its connection",
   async () => {
-    const { gate, port } = await serverWith((each) => each.reply(Buffer.alloc(MIB)));
+    const { memoryBudget, gate, port } = await serverWith((each) => each.reply(Buffer.alloc(MIB)));
     const peer = rawClient(port);
     peer.call(1, LARGE);
     peer.flush();
     await waitFor("the unread call has its slot", () => gate.grantedSlots.size === 1);
     expect((await call(newClient(port), LARGE, "", { timeoutMs: Infinity })).message).toHaveLength(MIB);
-    await waitFor("the call is reset", () => peer.resetCodeOf(1) === ERROR_CODE.internal);
+    await waitFor("the call has failed", () => peer.headersOf(1)["grpc-status"] === "14");
+    await waitFor("its memory is free", () => memoryBudget.totalChargedBytes < MIB / 2);
     expect(peer.isClosed).toBe(false);
   },
 );
