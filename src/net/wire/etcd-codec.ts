@@ -88,10 +88,3 @@ export function requestDecoder(service: string, method: string): Decode<object> 
   let codec: MessageCodec | undefined;
   return (cursor) => (codec ??= load()).read(cursor);
 }
-
-export function fieldNumber<Type extends keyof EtcdMessages>(
-  type: Type,
-  name: keyof EtcdMessages[Type],
-): number {
-  return codecOf(type).fieldNumber(name);
-}

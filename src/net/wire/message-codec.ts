@@ -161,10 +161,6 @@ export class MessageCodec<M extends object = object> {
     return (cursor.seekToTag(field.tag) ? readValue(field, cursor) : field.defaultValue) as M[Name];
   }
 
-  fieldNumber(name: keyof M): number {
-    return this.#fieldByName(name).tag >>> 3;
-  }
-
   #fieldByName(name: PropertyKey): Field {
     return requireDefined(
       this.#fields.find((field) => field.name === name),

@@ -1048,9 +1048,6 @@ class MessageCodec {
     assert(!field.isRepeated, "a repeated field needs the whole message");
     return cursor.seekToTag(field.tag) ? readValue(field, cursor) : field.defaultValue;
   }
-  fieldNumber(name) {
-    return this.#fieldByName(name).tag >>> 3;
-  }
   #fieldByName(name) {
     return requireDefined(this.#fields.find((field) => field.name === name), "the generated types are stale");
   }
