@@ -93,6 +93,8 @@ longTest(
   () =>
     atSite(1, async (source) => {
       const pair = await following(source);
+      // The command copies the users only if the agent has not copied their latest change.
+      await source.callEtcdApi(source.machines[0], etcdRequest("Auth/RoleAdd", [1, "late"]));
       const refusal = await refusalOf(pair, (parts) => {
         const process = parts.clock as HostProcess;
         let hasStalled = false;
