@@ -35,14 +35,19 @@ export function hashService(
   ];
 }
 
-/** A hash holds the value that it is reading. */
-const HASH_SLOT: SlotSize = { keptBytes: 1024 * 1024, chunkBytes: 0 };
+/** A hash holds a buffer for values. HashKV also sorts the keys that survived the last compaction. */
+const BUFFER_BYTES = 1024 * 1024;
+const SORT_BYTES_PER_KEY = 16;
+
+function slotForHash(sortedKeys: number): SlotSize {
+  return { keptBytes: BUFFER_BYTES + SORT_BYTES_PER_KEY * sortedKeys, chunkBytes: 0 };
+}
 
 function hashHandler(context: EtcdContext): Handler {
   return async (_, call) => {
     const { access, machine, headerEncoder } = context;
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
-    await call.memory.enterGate(HASH_SLOT);
+    await call.memory.enterGate(slotForHash(0));
     const { revision } = machine;
     return headerEncoder.encodeResponse(revision, "HashResponse", {
       hash: await hashKeysAtRevision(context, revision, call, keyIndexHash),
@@ -59,7 +64,7 @@ function hashKvHandler(
     const { access, machine, headerEncoder } = context;
     const wanted = int64ToNearestNumber(request.revision);
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
-    await call.memory.enterGate(HASH_SLOT);
+    await call.memory.enterGate(slotForHash(machine.store.count({ start: "", end: null })));
     if (call.header(NON_KEY_STATE_HASH_HEADER) !== null) {
       const state = await hasher.hashAllStateExceptKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");

@@ -14,7 +14,7 @@ import { grpcErrorWithReason, type ErrorReason } from "../../../net/wire/etcd-er
 import { revisionInResponseHeader } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { toGrpcErrorIfDamagedValue } from "../damaged-value.ts";
-import { runStepsOnQueue } from "../long-range.ts";
+import { runPinnedSteps, runStepsOnQueue } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
   joinLockQueueAndWaitUntilFirst,
@@ -86,7 +86,9 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
       if (found === null) throw electionError("other", "no leader");
       return yield* buildLeaderResponse(context, store, revision, found);
     }
-    return runStepsOnQueue(context.queue, call, steps());
+    // Many calls can be confirmed in one turn, so even the first step waits for its own.
+    const unpin = store.pin(revision);
+    return runPinnedSteps(context.queue, call, steps()).finally(unpin);
   });
 
   return [campaign, proclaim, leader, createObserveMethod(context), resign];
