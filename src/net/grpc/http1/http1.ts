@@ -172,11 +172,12 @@ export class Http1Connection {
       return this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
     setCloseTimeout(null);
     this.#pauseOrResumeReading();
-    // The rest of the body waits in the socket's buffer, which cgroup v2 counts against the memory limit.
+    // The rest of the body waits in the socket's buffer, which cgroup v2 counts against the memory limit. Ask for room
+    // for two bodies, so that new ones are refused before those whose turn has come.
     memoryAccount.budget.gauge?.recordAllocation(declaredBodyBytes);
     this.#refuseIfMemoryIsSpent(
       memoryAccount.reasonToRefuseCalls(MAX_BUDGET_SHARE_FOR_WAITING_BODIES) ??
-        memoryAccount.reasonToRefuseUpload(declaredBodyBytes),
+        memoryAccount.reasonToRefuseUpload(2 * declaredBodyBytes),
     );
   }
 
