@@ -18,6 +18,7 @@
  */
 import { requireDefined } from "../base/assert.ts";
 import { remove } from "../base/remove.ts";
+import { LOAD_THRESHOLDS } from "../base/load-thresholds.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../base/clock.ts";
@@ -42,15 +43,8 @@ import { encodeProposal } from "../engine/kv/commands/proposal.ts";
 /** The pause before retrying a request that the leader refused. Pending writes are checked for expiry at the same interval. */
 export const ROUTING_RETRY_DELAY_MS = 20;
 
-const MAX_BATCH_WRITES = 256;
-const MAX_BATCH_BYTES = 256 * 1024;
 /** The usual limit on unanswered Forward messages. At high latency, `PeerRequestPacer.canPipelineNow` allows more. */
 const MAX_IN_FLIGHT_BATCHES = 4;
-/**
- * While a Forward message is in flight, the next one waits until this many writes are queued, or until their bytes fill
- * a batch. This saves work, because a message costs as much as several writes.
- */
-const MIN_WRITES_PER_PIPELINED_BATCH = 6;
 /**
  * A member refuses new writes once the size of its pending writes exceeds a limit. The limit is this ratio multiplied
  * by `maxPendingBytes`, the size of the leader's proposal queue.
@@ -101,7 +95,12 @@ export class WriteRouting {
     this.#dependencies = parts;
     this.#forwardHandler = forwardHandler;
     this.#retryIdAllocator = new RetryIdAllocator(parts.routerId);
-    this.#batchPacer = new PeerRequestPacer(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
+    this.#batchPacer = new PeerRequestPacer(
+      parts.clock,
+      () => parts.node.requestTurn(),
+      2,
+      LOAD_THRESHOLDS.forwardBatchBytes,
+    );
     parts.node.addObserver({
       beforeTurn: () => this.#sendQueuedWrites(),
       onApply: (ids, result) => this.#pendingWrites.resolveApplied(ids, result),
@@ -190,15 +189,15 @@ export class WriteRouting {
     if (size === 0 || size >= MAX_IN_FLIGHT_BATCHES) return size === 0;
     let lackedBytes = this.#maxBatchBytes;
     return (
-      this.#sendQueue.length >= MIN_WRITES_PER_PIPELINED_BATCH ||
+      this.#sendQueue.length >= LOAD_THRESHOLDS.minWritesPerPipelinedForward ||
       this.#sendQueue.some((write) => (lackedBytes -= write.bytes.length) <= 0)
     );
   }
 
   get #maxBatchBytes(): number {
     return this.#batchPacer.hasHighBandwidth
-      ? FAST_LINK_BATCH_SIZE_MULTIPLIER * MAX_BATCH_BYTES
-      : MAX_BATCH_BYTES;
+      ? FAST_LINK_BATCH_SIZE_MULTIPLIER * LOAD_THRESHOLDS.forwardBatchBytes
+      : LOAD_THRESHOLDS.forwardBatchBytes;
   }
 
   /** Requeues all in-flight writes for the new term, without waiting for the former leader, which may be frozen. */
@@ -216,7 +215,7 @@ export class WriteRouting {
     let taken = 0;
     let bytes = 0;
     for (const write of this.#sendQueue) {
-      if (batch.length === MAX_BATCH_WRITES || bytes >= maxBytes) break;
+      if (batch.length === LOAD_THRESHOLDS.forwardBatchWrites || bytes >= maxBytes) break;
       taken += 1;
       if (write.isSettled || this.#failIfTimedOutOrDeposed(write, nowMs)) continue;
       if (write.writer.hasPermission()) {

@@ -143,7 +143,10 @@ export interface NetworkSettings {
   readonly delayMaxUs: number;
   /** The fraction of the messages on a cut link that are delivered after it heals. The others are lost. */
   readonly holdBack: number;
-  /** How often a connection to a member stalls for seconds, so that calls arrive after their retries. 1 is about one packet in 300. */
+  /**
+   * How often calls arrive after their retries. With 1, about one packet in 300 stalls its connection to a member for
+   * seconds, and a member counts one in four of its requests to the leader as lost, although they arrive.
+   */
   readonly lateCalls: number;
 }
 

@@ -14,7 +14,6 @@
 import { drainMicrotasks } from "bun:jsc";
 import { requireDefined } from "../base/assert.ts";
 import { Random } from "../base/random.ts";
-import { withAlgorithmThresholds } from "../engine/kv/store/tuning.ts";
 import { check, Violation, errorToViolation } from "./checks/violation.ts";
 import { FaultCounter } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
@@ -30,12 +29,13 @@ import { createCluster, range, type SimCluster } from "./world/cluster.ts";
 import { runLockContender } from "./world/clients/contender.ts";
 import { startWorkload, type DirectToServerClient, type Workload } from "./world/clients/direct-client.ts";
 import { runHistoryReader } from "./world/clients/historian.ts";
-import { runLeaseWorkload } from "./world/clients/leaseholder.ts";
+import { runLeaseWorkload } from "./world/clients/leases/leaseholder.ts";
+import { runLeaseStreamWorkload } from "./world/clients/leases/lease-stream.ts";
 import { runRangeWorkload } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
-import { LOWERED_ALGORITHM_THRESHOLDS } from "./world/small-thresholds.ts";
+import { withSmallThresholds } from "./world/small-thresholds.ts";
 import { runTenantWorkload } from "./faults/targeted/tenants.ts";
 import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
@@ -64,11 +64,12 @@ export interface SimulationOptions {
 /** Runs one seed to its end or to the first violation. */
 export function simulate(options: SimulationOptions): SimulationResult {
   const { seed, settings = settingsFromSeed(seed), onTrace = null } = options;
-  return withAlgorithmThresholds(settings.hasSmallThresholds ? LOWERED_ALGORITHM_THRESHOLDS : {}, () => {
+  const run = (): SimulationResult => {
     if (settings.lifecycle !== null) return new LifecycleRun(seed, settings, onTrace).run();
     const simulation = new Simulation(options);
     return simulation.result(simulation.cluster.clientProcess.run(() => simulation.run()));
-  });
+  };
+  return settings.hasSmallThresholds ? withSmallThresholds(run) : run();
 }
 
 class Simulation {
@@ -195,6 +196,7 @@ class Simulation {
           runLeaseWorkload(client, BigInt(1 + id * LEASE_IDS_PER_CLIENT)),
         ),
       ),
+      ...(leaseholders > 0 ? [begin("lease stream", runLeaseStreamWorkload)] : []),
       ...range(historians).map((id) => begin(`historian ${id}`, runHistoryReader)),
       ...range(administrators).map((id) => begin(`administrator ${id}`, runAuthAdministrator)),
       ...range(rangeClients).map((id) => begin(`range client ${id}`, runRangeWorkload)),

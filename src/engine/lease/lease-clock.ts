@@ -3,6 +3,7 @@ import type { LeaseId } from "../kv/key-version.ts";
 import type { LeaseRecord } from "../kv/leases.ts";
 import type { StateReader } from "../kv/state-reader.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
+import { LOAD_THRESHOLDS } from "../../base/load-thresholds.ts";
 import type { Node } from "../node/node.ts";
 import { LeaseTtlSaver } from "./saved-ttls.ts";
 import { LeaseDeadlines, type LeaseDeadline } from "./lease-times.ts";
@@ -16,8 +17,6 @@ const EXPIRY_CHECK_INTERVAL_MS = 500;
  */
 const MAX_TTL_DECREASE_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
 
-/** A new leader starts the timers of this many leases at a time, with a pause between batches. */
-const LEASE_TIMERS_STARTED_PER_BATCH = 2048;
 const BACKLOGGED_EXPIRY_CHECK_INTERVAL_MS = 1;
 
 /** The limit on in-flight revocations. It leaves most of the leader's 4,096 proposal slots to clients. */
@@ -136,7 +135,7 @@ export class LeaseExpiryManager {
       const isLeader = this.#termIfAllowedToExpireLeases() !== null;
       if (!isLeader) this.#discardDeadlines();
       const hasMore =
-        isLeader && this.#currentDeadlines().startTimersOfExistingLeases(LEASE_TIMERS_STARTED_PER_BATCH);
+        isLeader && this.#currentDeadlines().startTimersOfExistingLeases(LOAD_THRESHOLDS.leaseTimersPerBatch);
       this.#revokeExpired();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_CLUSTER_VERSION;
       const isSaving = savesTimes && this.#ttlSaver.saveDueTtls(this.#currentDeadlines());

@@ -74,6 +74,8 @@ export const TARGETED_FAULTS = [
   "damageEndAfterPowerLoss",
   "removeNeededVoter",
   "skipForwardedWrite",
+  "loseReplyToForward",
+  "killLeaderBetweenFragments",
   "fillDiskAtCheckpoint",
   "serveThroughFailovers",
 ] as const;

@@ -12,7 +12,7 @@ import { PHASE_EVENT_SUBJECT } from "../trace.ts";
 import { MAX_ATTEMPT_TIMEOUT_US, type SimClient } from "../world/clients/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { Workload } from "../world/clients/direct-client.ts";
-import { MAX_LEASE_TTL_US } from "../world/clients/leaseholder.ts";
+import { MAX_LEASE_TTL_US } from "../world/clients/leases/leaseholder.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/clients/watcher.ts";
 import type { RandomFaults } from "./random-faults.ts";

@@ -7,6 +7,7 @@
  *                                                               uses the full in-flight window for it again (R7)
  *   a follower loses the end of its log                         the leader sends it again (R5)
  *   a follower gets its own forwarded put via a snapshot        the follower answers its client (F7)
+ *   a follower gets no reply to its forwarded put               it does not report the put as failed (C2)
  *   there is no disk space for a snapshot                       no partial snapshot is left (see idle-servers.ts)
  *   the leader's disk fills up                                  a server with free space takes over; if none can, the
  *                                                               leader still serves reads (P6)
@@ -18,6 +19,7 @@
  *   two leaders are cut off, one after the other, each with     the first one's entry replaces the later one (Raft figure 8)
  *     an entry that no other server has
  *   the leader is killed                                        another server is elected soon (E10)
+ *   the leader is killed between two fragments of a watch       a frontend resumes the watch without gaps or repeats
  *   the leader is paused while clients write                    it reports no write as done that the next leader has replaced
  *                                                               (C2)
  *   the leader pauses before replicating a removal and a put    it reports neither as done (C2)
@@ -73,6 +75,8 @@ import { retryEvictedCalls } from "./targeted/forgotten-calls.ts";
 import { forwardPutThenCatchUpBySnapshot } from "./targeted/skipped-write.ts";
 import { serveThroughFailovers } from "./targeted/failovers.ts";
 import { electWithSlowSyncs } from "./targeted/slow-syncs.ts";
+import { loseReplyToForward } from "./targeted/lost-forward.ts";
+import { killLeaderBetweenFragments } from "./targeted/watch-fragments.ts";
 
 /** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
 const LOST_DISK_CHANCE = 0.2;
@@ -83,6 +87,8 @@ const THROTTLED_LINKS_CHANCE = 0.1;
 const FILL_DISKS_WITH_KEYS_CHANCE = 0.1;
 const SLOW_READS_CHANCE = 0.15;
 const SLOW_SYNCS_CHANCE = 0.4;
+const LOST_REPLY_CHANCE = 0.25;
+const KILL_BETWEEN_FRAGMENTS_CHANCE = 0.4;
 /** The fraction of runs in which the files of all running members are damaged. */
 const BIT_ROT_CHANCE = 0.2;
 /** The fraction of runs in which clients fill the quota. */
@@ -124,6 +130,8 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   damageEndAfterPowerLoss: damageLogTailAfterPowerLoss,
   removeNeededVoter: tryRemovalThatBreaksQuorum,
   skipForwardedWrite: forwardPutThenCatchUpBySnapshot,
+  loseReplyToForward,
+  killLeaderBetweenFragments,
   fillDiskAtCheckpoint,
   serveThroughFailovers,
 };
@@ -149,6 +157,8 @@ function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
   if (random.chance(LEADER_PAUSE_CHANCE)) yield "pauseLeader";
   else yield "killLeader";
   yield "restartOnSlowDisk";
+  if (random.chance(LOST_REPLY_CHANCE)) yield "loseReplyToForward";
+  if (random.chance(KILL_BETWEEN_FRAGMENTS_CHANCE)) yield "killLeaderBetweenFragments";
   yield "repeatForgottenCalls";
   yield "serveThroughFailovers";
   yield "serveWaitingClients";

@@ -6,7 +6,11 @@ import { check } from "../checks/violation.ts";
 import { lock, unlock } from "../world/clients/contender.ts";
 import { DirectToServerClient } from "../world/clients/direct-client.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "../world/clients/checked-calls.ts";
-import { grantWithAutoId, renewLeaseAndCheck, queryLeaseTtlAndCheck } from "../world/clients/leaseholder.ts";
+import {
+  grantWithAutoId,
+  renewLeaseAndCheck,
+  queryLeaseTtlAndCheck,
+} from "../world/clients/leases/leaseholder.ts";
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 

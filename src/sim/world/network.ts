@@ -49,6 +49,8 @@ const FIREWALL_REJECT_CHANCE = 0.5;
  */
 const PACKETS_PER_FAULT_OF_CLIENT_CONNECTION = 30;
 const MAX_CONNECTION_STALL_US = 3_000_000;
+/** Multiplied by `lateCalls`, the probability that a member gives up a request to the leader that still arrives. */
+const ABANDONED_FORWARD_SHARE = 0.25;
 
 /**
  * The network of a cluster. All processes talk over simulated TCP. TCP never loses, repeats or reorders single messages,
@@ -217,6 +219,9 @@ export class SimNetwork {
     ): void => {
       const settleOnce = onceOrAfterTimeout(process, FORWARD_TO_LEADER_TIMEOUT_MS, "lost", settle);
       if (!this.acceptsCalls(to)) return;
+      // The connection breaks behind the request, so the sender learns of the loss before the leader has replied.
+      if (this.#environment.random.chance(ABANDONED_FORWARD_SHARE * this.settings.lateCalls))
+        process.scheduleIoCallback(this.settings.latencyMinUs, () => settleOnce("lost"));
       // Send a duplicate only after the leader has accepted the original. Otherwise the sender could get a refusal
       // while the copy takes effect.
       const accepted = Promise.withResolvers<void>();

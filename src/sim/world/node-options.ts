@@ -9,6 +9,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { EngineDependencies } from "../../server/engine.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { NEVER_US, type SimulationSettings } from "../settings.ts";
+import { SIMULATED_CONFIG } from "./member-process.ts";
 
 /** The rate limit of snapshot transfers, high enough that the pauses between chunks hardly matter. */
 const SNAPSHOT_BYTES_PER_SECOND = 1_000_000;
@@ -16,7 +17,8 @@ const SNAPSHOT_BYTES_PER_SECOND = 1_000_000;
 /** The size limit of an AppendEntries. It is low on purpose, so that some single values exceed it. */
 const MAX_APPEND_ENTRIES_BYTES = 10_000;
 
-const TICK_MS = 50;
+/** Some members get this minimum election timeout, so that the others are preferred as leaders. */
+const LONGER_ELECTION_TIMEOUT_MIN_MS = 225;
 
 const MIN_TIME_FOR_TWO_UPGRADES_US = 5_000_000;
 
@@ -55,15 +57,17 @@ export function nodeOptions(
   const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
   // In some runs, give members 0, 3 and 6 a longer election timeout. `maxInflight === 1` serves only to select a third
   // of the runs.
-  const electionTimeoutMinTicks = maxInflight === 1 && id % 3 === 0 ? 5 : 4;
+  const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = SIMULATED_CONFIG.raft;
+  const electionTimeoutMs =
+    maxInflight === 1 && id % 3 === 0 ? LONGER_ELECTION_TIMEOUT_MIN_MS : electionTimeoutMinMs;
   return {
-    tickMs: TICK_MS,
+    tickMs,
     raftOptions: {
       id,
-      electionTimeoutMinTicks,
-      electionTimeoutMs: electionTimeoutMinTicks * TICK_MS,
-      electionTimeoutMaxTicks: 6,
-      heartbeatTicks: 2,
+      electionTimeoutMinTicks: electionTimeoutMs / tickMs,
+      electionTimeoutMs,
+      electionTimeoutMaxTicks: electionTimeoutMaxMs / tickMs,
+      heartbeatTicks: heartbeatMs / tickMs,
       maxBatchEntries,
       maxBatchBytes: MAX_APPEND_ENTRIES_BYTES,
       maxInflight,

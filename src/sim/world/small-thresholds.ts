@@ -1,7 +1,8 @@
-import type { AlgorithmThresholds } from "../../engine/kv/store/tuning.ts";
+import { withLoadThresholds, type LoadThresholds } from "../../base/load-thresholds.ts";
+import { withAlgorithmThresholds, type AlgorithmThresholds } from "../../engine/kv/store/tuning.ts";
 
 /** Thresholds so low that the few keys of a simulated store exercise the code paths for large data. */
-export const LOWERED_ALGORITHM_THRESHOLDS: AlgorithmThresholds = {
+const LOWERED_ALGORITHM_THRESHOLDS: AlgorithmThresholds = {
   skipPointerSpacing: 2,
   minSkipPointers: 1,
   cachedKeys: 4,
@@ -22,3 +23,20 @@ export const LOWERED_ALGORITHM_THRESHOLDS: AlgorithmThresholds = {
   feedMarkBytes: 300,
   postponedSegmentShare: 0.0001,
 };
+
+/** A connection always begins with the protocol's window of 64 KiB. A smaller one applies once that is used up. */
+const LOWERED_LOAD_THRESHOLDS: LoadThresholds = {
+  clientConnectionWindowBytes: 65_535,
+  trustedConnectionWindowBytes: 16 * 1024,
+  windowUpdateBytes: 1000,
+  forwardBatchWrites: 3,
+  forwardBatchBytes: 2000,
+  minWritesPerPipelinedForward: 2,
+  leaseTimersPerBatch: 2,
+};
+
+export function withSmallThresholds<R>(run: () => R): R {
+  return withAlgorithmThresholds(LOWERED_ALGORITHM_THRESHOLDS, () =>
+    withLoadThresholds(LOWERED_LOAD_THRESHOLDS, run),
+  );
+}

@@ -20,6 +20,7 @@ import { snapshotMutants } from "./snapshots.ts";
 import { stampMutants } from "./stamps.ts";
 import { standbyMutants } from "./standby.ts";
 import { storeMutants } from "./store.ts";
+import { streamMutants } from "./streams.ts";
 import { tenantMutants } from "./tenants.ts";
 import { transferMutants } from "./transfer.ts";
 
@@ -47,6 +48,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...routingMutants,
   ...tenantMutants,
   ...programMutants,
+  ...streamMutants,
 ];
 
 /** Throws TypeError for a name that no mutant has. */

@@ -119,7 +119,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "late-vote-ignored",
-    seed: 1,
+    seed: 2,
     rule: "E17",
     violates: "A leader is elected",
     what: "A candidate gives up after one election timeout, although the voters are still saving their votes.",
@@ -130,7 +130,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "saving-voter-interrupts",
-    seed: 1,
+    seed: 2,
     rule: "E17",
     violates: "A leader is elected",
     what: "A server campaigns and grants pre-votes while it saves its vote for another.",

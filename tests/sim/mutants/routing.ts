@@ -24,4 +24,14 @@ export const routingMutants: readonly Mutant[] = [
     ],
     focus: TRANSFERS,
   },
+  {
+    name: "lost-forward-counts-as-refused",
+    seed: 7,
+    rule: "C2",
+    violates: "Applied once",
+    what: "A write whose Forward message got no reply is reported as never proposed.",
+    file: WRITES,
+    find: 'Number(reply === "lost") * batch.length',
+    replace: "0",
+  },
 ];

@@ -1,4 +1,5 @@
 /** Receive-side flow control for an HTTP/2 connection (RFC 9113 §5.2). */
+import { LOAD_THRESHOLDS } from "../../../base/load-thresholds.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
 import { DEFAULT_WINDOW_BYTES, SETTING_ID } from "./settings.ts";
@@ -7,21 +8,6 @@ import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
 import { StreamLimit } from "./stream-limit.ts";
 import type { Http2ConnectionOptions } from "./connection-options.ts";
-
-/**
- * The connection-level receive windows for untrusted clients and for trusted peers. They are replenished as soon as
- * data arrives, so they cause no backpressure. Instead, a connection that uses too much memory gets smaller stream
- * windows. The sizes here only bound how much data can already be in flight when the stream windows shrink. A client
- * gets less if its fair share of the memory is less.
- */
-const CLIENT_CONNECTION_WINDOW_BYTES = 1024 * 1024;
-const TRUSTED_CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024;
-
-/**
- * The server sends a WINDOW_UPDATE each time it has received this many bytes from a client. During a slow upload, these
- * updates are the client's only sign that the server is alive.
- */
-const WINDOW_UPDATE_THRESHOLD_BYTES = 64 * 1024;
 
 /**
  * The stream window on connections from other members. It is large because a batch of log entries that exceeds the
@@ -96,14 +82,14 @@ export class ReceiveWindow {
     this.#remainingWindowBytes -= byteLength;
     const { fairShareBytes, requestMemory } = this.#memory;
     const fullBytes = this.#isTrusted
-      ? TRUSTED_CONNECTION_WINDOW_BYTES
+      ? LOAD_THRESHOLDS.trustedConnectionWindowBytes
       : Math.min(
-          CLIENT_CONNECTION_WINDOW_BYTES,
+          LOAD_THRESHOLDS.clientConnectionWindowBytes,
           Math.max(DEFAULT_WINDOW_BYTES, Math.floor(fairShareBytes) + requestMemory.reservedBytes),
         );
     const thresholdBytes = Math.min(
       fullBytes / 2,
-      this.#isTrusted ? Infinity : WINDOW_UPDATE_THRESHOLD_BYTES,
+      this.#isTrusted ? Infinity : LOAD_THRESHOLDS.windowUpdateBytes,
     );
     if (fullBytes - this.#remainingWindowBytes < thresholdBytes) return;
     this.sendWindowUpdate(0, fullBytes - this.#remainingWindowBytes);

@@ -23,7 +23,7 @@ import {
   leaseRevokeRequest,
   type SimEtcdRequest,
 } from "./etcd-messages.ts";
-import { grantWithAutoId } from "./leaseholder.ts";
+import { grantWithAutoId } from "./leases/leaseholder.ts";
 import type { SentCall } from "../../checks/availability.ts";
 import { SimServer } from "../server.ts";
 

@@ -12,7 +12,12 @@ import { DirectToServerClient } from "../direct-client.ts";
 import { etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { queryHistoryOrPrefixSizes } from "../history-calls.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "../checked-calls.ts";
-import { grantWithAutoId, listLeases, renewLeaseAndCheck, queryLeaseTtlAndCheck } from "../leaseholder.ts";
+import {
+  grantWithAutoId,
+  listLeases,
+  renewLeaseAndCheck,
+  queryLeaseTtlAndCheck,
+} from "../leases/leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
 import { sendRandomRead, sendRandomWrite } from "../range-client.ts";
 import {

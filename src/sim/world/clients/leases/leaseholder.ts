@@ -1,7 +1,7 @@
-import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
-import { unconditionalTxn } from "../../../engine/kv/txn/transaction.ts";
-import { check } from "../../checks/violation.ts";
-import type { DirectToServerClient } from "./direct-client.ts";
+import { NO_LEASE, type LeaseId } from "../../../../engine/kv/key-version.ts";
+import { unconditionalTxn } from "../../../../engine/kv/txn/transaction.ts";
+import { check } from "../../../checks/violation.ts";
+import type { DirectToServerClient } from "../direct-client.ts";
 import {
   ProtoFields,
   leaseGrantRequest,
@@ -9,8 +9,8 @@ import {
   leaseKeepAliveRequest,
   etcdRequest,
   parseLeaseTtl,
-} from "./etcd-messages.ts";
-import { sendAndCheckOperation, sendAndCheckWrite } from "./checked-calls.ts";
+} from "../etcd-messages.ts";
+import { sendAndCheckOperation, sendAndCheckWrite } from "../checked-calls.ts";
 
 /**
  * The shortest lease TTL in the workload. It equals the servers' minimum TTL, unless the run speeds up the lease clock
