@@ -73,6 +73,12 @@ export const LONG_PARTS: readonly Part[] = [
     command: overloadSmallMembers(`-limit 64 -only ${MEMORY_SAMPLE}`),
     tools: ["root", "go"],
   },
+  {
+    name: "methods",
+    minutes: 3,
+    command: overloadSmallMembers("-limit 128 -methods . -round 1s"),
+    tools: ["root", "go"],
+  },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=fe22a866" },
   // npm can loop without end while the registry has only a part of a new release of a dependency.
   { name: "package", minutes: 4, command: "timeout --kill-after 5s 25m make npm" },
@@ -170,6 +176,12 @@ const REAL_FAULTS: readonly Part[] = [
     command: overloadSmallMembers(`-limit ${limit} -for 20m`),
     tools: ["root", "go"],
   })),
+  {
+    name: "memory/methods",
+    minutes: 15,
+    command: overloadSmallMembers("-limit 128 -methods . -round 10s"),
+    tools: ["root", "go"],
+  },
   { name: "archive", minutes: 4, command: "bun tests/system/torture/archive.ts" },
   { name: "chaos/client", minutes: 5, command: "bun tests/system/chaos/sdk.ts" },
   {

@@ -106,13 +106,19 @@ func (b bystanderResult) String() string {
 	return fmt.Sprintf("bystander served %d times, at most %.1f s apart", b.served, b.longestWait.Seconds())
 }
 
-// standBy writes and reads a small key, one call at a time. Its first second does not count, because the loads are still starting.
-// It returns after the time of a round, but only once it was served, so that a slow machine fails no run. It gives up after a minute.
-func standBy(s *site, client *etcd.Client) (result bystanderResult) {
+// standBy writes and reads a small key, one call at a time. It returns after `length`, but only once it was served, so that a slow
+// machine fails no run. It gives up after a minute, or when `abort` is closed.
+func standBy(s *site, client *etcd.Client, length time.Duration, abort <-chan struct{}) (result bystanderResult) {
 	patience, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	end := time.Now().Add(*roundTime)
-	time.Sleep(time.Second)
+	go func() {
+		select {
+		case <-abort:
+			cancel()
+		case <-patience.Done():
+		}
+	}()
+	end := time.Now().Add(length)
 	for last := time.Now(); patience.Err() == nil && (result.served == 0 || time.Now().Before(end)); time.Sleep(50 * time.Millisecond) {
 		put, err := client.Put(patience, bystanderKey, "x")
 		if err == nil {

@@ -54,13 +54,17 @@ func (c *clients) sleep(pause time.Duration) {
 	}
 }
 
+func dial(target *launcher.Member) *grpc.ClientConn {
+	return must(grpc.NewClient(strings.TrimPrefix(target.ClientURL, "http://"),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32))))
+}
+
 // overGrpc runs `callersEach` callers on each of some connections.
 func (c *clients) overGrpc(connections, callersEach int, call func(connection *grpc.ClientConn, caller int) error) {
 	var open []*grpc.ClientConn
 	for range connections {
-		connection := must(grpc.NewClient(strings.TrimPrefix(c.target.ClientURL, "http://"),
-			grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32))))
+		connection := dial(c.target)
 		defer connection.Close()
 		open = append(open, connection)
 	}

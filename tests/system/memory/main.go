@@ -1,5 +1,7 @@
 // Memory sends random mixes of heavy loads to three members and a frontend, each in a control group with little memory, while members
 // crash, pause and catch up. It fails if a process is killed, an acknowledged write is lost, or a small client is not served. It needs root.
+//
+// With -methods, it overloads each method of the API instead (methods.go).
 package main
 
 import (
@@ -98,12 +100,16 @@ func main() {
 	}
 	directory := must(os.MkdirTemp("", "raftkv-memory"))
 	fmt.Printf("-limit %d -seed %d\n", *limitMiB, *seed)
-	if problems := run(directory); len(problems) > 0 {
+	test, success := run, "no process was killed, no acknowledged write was lost, and the bystander was served in every round"
+	if *methods != "" {
+		test, success = runMethods, "no member was killed, and the bystander was served beside every load"
+	}
+	if problems := test(directory); len(problems) > 0 {
 		fmt.Printf("FAILED; the logs are in %s\n%s\n", directory, strings.Join(problems, "\n"))
 		os.Exit(1)
 	}
 	must(0, os.RemoveAll(directory))
-	fmt.Println("no process was killed, no acknowledged write was lost, and the bystander was served in every round")
+	fmt.Println(success)
 }
 
 // A site is the cluster under test, and what is known about it.
@@ -189,7 +195,8 @@ func (s *site) play(r round) error {
 	}
 	var bystander bystanderResult
 	work.Go(func() {
-		bystander = standBy(s, small)
+		time.Sleep(time.Second) // The loads are still starting.
+		bystander = standBy(s, small, *roundTime-time.Second, nil)
 		stop()
 	})
 	stopWatching := watchMemory(s.Members[0].Process, s.Members[1].Process, s.Members[2].Process, s.frontend.Process)
