@@ -36,6 +36,7 @@ export interface CallContext extends CallWithCallerInfo {
   /** The milliseconds until the call's deadline, or null if it has no deadline. */
   readonly remainingMs: number | null;
   readonly record: CallRecord;
+  readonly memory: Pick<ServerCall["memory"], "enterGate">;
 }
 
 /**

@@ -9,6 +9,7 @@ export function anonymousCall(remainingMs: number | null = null): CallContext {
     remainingMs,
     record: new CallRecord(),
     header: () => null,
+    memory: { enterGate: async () => {} },
     connection: new EventEmitter() as ByteStream,
   };
 }

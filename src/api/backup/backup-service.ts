@@ -8,6 +8,7 @@ import { requireUnsignedInteger, invalidArgumentError } from "../../base/receive
 import { raceTimer, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
+import type { SlotSize } from "../../net/grpc/gate.ts";
 import type {
   BackupTarget,
   BaseReply,
@@ -40,6 +41,10 @@ const CATCH_UP_WITH_LEADER_TIMEOUT_MS = 150;
 const MAX_LONG_POLL_MS = 10_000;
 const MAX_AGENT_ID_LENGTH = 64;
 const MAX_REPORT_TEXT_LENGTH = 4096;
+/** A batch of the log is held as entries, in their wire format, and as bytes. */
+const LOG_BATCH_SLOT: SlotSize = { keptBytes: 3 * 1024 * 1024, chunkBytes: 1024 * 1024 };
+/** A hash of the state holds a buffer for values, and a list of all leases. */
+const STATE_HASH_SLOT: SlotSize = { keptBytes: 4 * 1024 * 1024, chunkBytes: 0 };
 
 export interface BackupContext {
   readonly node: Node;
@@ -75,7 +80,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
   };
   return {
     ReadLog: async (args, call) => {
-      const reply = await readLog(context, args);
+      const reply = await readLog(context, args, call);
       // A permission change may have been applied during the read, so check again that the caller may call this method.
       // NO_PERMISSIONS_REQUIRED only skips the checks on keys.
       authorizer.check(call, NO_PERMISSIONS_REQUIRED);
@@ -99,8 +104,9 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       return { data: await snapshots.read(info, offset, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES) };
     },
 
-    ReadHash: async (args) => {
+    ReadHash: async (args, call) => {
       checkTarget(args);
+      await call.memory.enterGate(STATE_HASH_SLOT);
       return { ...(await node.logFeed.hashCurrentState()), waypoints: node.logFeed.lineageSamples };
     },
 
@@ -182,7 +188,11 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
   };
 }
 
-async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Partial<LogReply>> {
+async function readLog(
+  context: BackupContext,
+  args: ReadLogArgs,
+  call: CallContext,
+): Promise<Partial<LogReply>> {
   const { node, identity } = context;
   const { logFeed } = node;
   const waitMs = Math.min(requireUnsignedInteger("waitMs", args.waitMs), MAX_LONG_POLL_MS);
@@ -192,6 +202,7 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
   const isCurrent =
     (!wantsEntries || logFeed.canReaderCatchUpInOneRead(from)) && (await tryCatchUpWithLeader(context));
   if (wantsEntries && isCurrent) await logFeed.untilApplied(from, waitMs);
+  if (wantsEntries && from <= node.appliedIndex) await call.memory.enterGate(LOG_BATCH_SLOT);
   const batch = wantsEntries
     ? await logFeed.read(from)
     : { entries: [], stateSummary: logFeed.currentStateSummary };

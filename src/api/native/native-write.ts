@@ -108,6 +108,7 @@ export function withDeadlineLeavingTimeToReply(call: CallContext, timeoutMs: num
     header: (name) => call.header(name),
     remainingMs: ms,
     record: call.record,
+    memory: call.memory,
   };
 }
 

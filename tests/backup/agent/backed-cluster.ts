@@ -28,9 +28,10 @@ import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { findDamageByTestRestore } from "../../../src/backup/archive/test-restore.ts";
 import type { BackupAgentDependencies } from "../../../src/backup/agent/agent-parts.ts";
+import { anonymousCall } from "../../api/call-context.ts";
 
 export const IDS = [0, 1, 2] as const;
-const CALL = { remainingMs: null } as CallContext;
+const CALL = anonymousCall();
 
 /** A process: when it is killed, none of its timers runs any more. */
 class Process implements Clock {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -36,6 +37,8 @@ const (
 	callersPerConnection = 3
 	// A light load gets this fraction of -round.
 	lightLoadDivisor = 5
+	// checksumField is set in the responses that describe a snapshot, unless they report an error.
+	checksumField = 4
 	// tenthOfCore is in microseconds per period of 100 ms.
 	tenthOfCore = 10_000
 )
@@ -138,9 +141,13 @@ func (s *methodSite) prepare(load methodLoad) (request func(n int) any, err erro
 		request = same(load.request(0).(fields).appendTo(target))
 	}
 	if load.continues != "" {
-		beginning, err := firstResponse(connection, s.paths[load.continues], target)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", load.continues, err)
+		var beginning []byte
+		// The member may still be busy with the calls of the last load.
+		if timeout := s.member.Await(5*startTimeout, 100*time.Millisecond, func() bool {
+			beginning, err = firstResponse(connection, s.paths[load.continues], target)
+			return err == nil && stringField(beginning, checksumField) != ""
+		}); timeout != nil {
+			return nil, fmt.Errorf("%s: %w", load.continues, errors.Join(err, timeout))
 		}
 		request = same(load.request(0).(fields).appendTo(append(beginning, target...)))
 	}
