@@ -1,4 +1,5 @@
 /** Tracks one call of an authenticated client, and checks the server's authorization decision. */
+import { MIN_VERSION_FOR_TOKEN_SECRETS } from "../../../../engine/kv/cluster-version.ts";
 import { check } from "../../../checks/violation.ts";
 import {
   TOKEN_LIFETIME_MS,
@@ -16,12 +17,29 @@ export interface LoginSession extends ModelTokenCredentials {
   readonly token: string;
   /** When the login request was sent. */
   readonly loginSentAtUs: number;
+  readonly clusterVersionAtLogin: number;
+}
+
+/**
+ * Returns whether the cluster has since dropped the replicated key that signed the token (rule B14). Only the files of
+ * an earlier release keep that key, and simulated members have none.
+ */
+export function hasLostSigningKey(
+  { clusterVersionAtLogin }: Pick<LoginSession, "clusterVersionAtLogin">,
+  { checks }: SimCluster,
+): boolean {
+  const { clusterVersion } = checks.stateMachineChecker.model;
+  return (
+    clusterVersionAtLogin < MIN_VERSION_FOR_TOKEN_SECRETS && clusterVersion >= MIN_VERSION_FOR_TOKEN_SECRETS
+  );
 }
 
 /** Returns whether the token has expired at a member that knows of no use of it. */
-export function mayHaveExpired({ loginSentAtUs }: LoginSession, { timeline, settings }: SimCluster): boolean {
+export function mayHaveExpired(session: LoginSession, cluster: SimCluster): boolean {
+  const { timeline, settings } = cluster;
+  if (hasLostSigningKey(session, cluster)) return true;
   const slackMs = settings.clockDrift > 0 ? Infinity : 2;
-  return (timeline.nowUs - loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
+  return (timeline.nowUs - session.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
 }
 
 export class TenantCall implements TokenAuthenticatedCaller {
