@@ -226,18 +226,17 @@ export class Authorizer {
 
   /**
    * Waits for a linearizable read, so that permissions are current. A call with a token waits even if authentication
-   * seems disabled, because this member may not have applied AuthEnable yet. Resolves to false if the read fails.
-   * Permissions may then be stale.
+   * seems disabled, because this member may not have applied AuthEnable yet. The promise also resolves if the read
+   * fails, and permissions may then be stale.
    */
-  async waitForLatestPermissions(call: RemoteOrInternalCall): Promise<boolean> {
-    if (!this.isAuthEnabled && tokenOf(call) === null) return true;
+  async waitForLatestPermissions(call: RemoteOrInternalCall): Promise<void> {
+    if (!this.isAuthEnabled && tokenOf(call) === null) return;
     // An attempt to fetch the secrets fails if the leader's users have changed since. So catch up again after each.
     while ((await this.#node.awaitLinearizableRead()).kind === "ready") {
       const fetching = this.untilTokenCanBeChecked(call);
-      if (fetching === null) return true;
+      if (fetching === null) return;
       await fetching;
     }
-    return false;
   }
 
   /** Returns null if the call's token, if any, can be checked now. Otherwise returns a promise after which to ask again. */

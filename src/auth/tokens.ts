@@ -197,6 +197,8 @@ export class Tokens {
 
   #verifyAndCache(token: string, tokenKey: string): TokenClaims | null {
     const { jwt } = this.#options;
+    // Without the secrets, which come from the leader, this member cannot tell a valid token from an invalid one.
+    if (jwt === undefined && this.#signingKeysOf(tokenKey).length === 0) throw etcdError("no leader");
     const claim =
       jwt === undefined
         ? verifyNativeToken(token, this.#signingKeysOf(tokenKey))

@@ -5,6 +5,6 @@ export const EVERY_RIGHT = {
   check: () => ({ identity: { kind: "anonymous" }, passwordRevision: null }),
   permissionErrorFor: () => null,
   authorOf: () => "",
-  waitForLatestPermissions: async () => true,
+  waitForLatestPermissions: async () => {},
   onPermissionsChanged: () => () => {},
 } as unknown as Authorizer;

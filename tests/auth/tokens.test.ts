@@ -25,6 +25,12 @@ function loggedIn() {
   return { machine, time, tokens, token, change };
 }
 
+test("B14: a member that lacks the secrets does not call a token invalid", () => {
+  const { machine, time, token } = loggedIn();
+  const cutOff = new Tokens(machine, () => time.nowMs, DAY_MS, { signingKeysOf: () => [] });
+  expect(() => cutOff.userForToken(token)).toThrow("no leader");
+});
+
 test("every server knows the user of a token, also after a restart", () => {
   const { machine, time, tokens, token } = loggedIn();
   const other = new Tokens(machineFrom(sectionsOf(machine), machine.appliedIndex), () => time.nowMs, DAY_MS);

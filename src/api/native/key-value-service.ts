@@ -5,7 +5,7 @@
 import { isUtf8ByteString, type ByteString } from "../../base/byte-string.ts";
 import type { WriteLimits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
-import { GrpcError } from "../../net/grpc/status.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Clock } from "../../base/clock.ts";
 import { READ_APPLY_TIMEOUT_MS } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
@@ -236,8 +236,11 @@ function catchPermissionDenial(check: () => void): Refusal | null {
     check();
     return null;
   } catch (error) {
-    if (error instanceof GrpcError) return { error: error.message, code: "PERMISSION_DENIED" };
-    throw error;
+    if (!(error instanceof GrpcError)) throw error;
+    return {
+      error: error.message,
+      code: error.status === STATUS.unavailable ? "UNAVAILABLE" : "PERMISSION_DENIED",
+    };
   }
 }
 

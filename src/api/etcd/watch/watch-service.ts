@@ -10,7 +10,7 @@ import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED, type AuthorizedCaller, type Authorizer } from "../../../auth/rights.ts";
-import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
+import { argumentError } from "../../../net/wire/etcd-errors.ts";
 import { CatchUpQueue } from "./catch-up-queue.ts";
 import { WatchResponseEncoder } from "./event-responses.ts";
 import type { ResponseHeaderEncoder } from "../header.ts";
@@ -121,9 +121,9 @@ class WatchStream implements ParentWatchStream {
     if (this.#context.authorizer.isMemberCatchingUp)
       await this.#context.access.prepareLinearizableRead(this.#stream.call, NO_PERMISSIONS_REQUIRED);
     for await (const message of this.#stream) {
-      const areUsersCurrent = await this.#context.authorizer.waitForLatestPermissions(this.#stream.call);
+      await this.#context.authorizer.waitForLatestPermissions(this.#stream.call);
       if (this.call.isOver) return;
-      await this.#handleWatchRequest(message, areUsersCurrent);
+      await this.#handleWatchRequest(message);
       // Backpressure: read no further request until the client has read the responses.
       await this.outbox.untilDrained();
     }
@@ -157,7 +157,7 @@ class WatchStream implements ParentWatchStream {
   }
 
   /** Throws GrpcError if the message is malformed. */
-  #handleWatchRequest(message: Buffer, areUsersCurrent: boolean): Promise<void> | void {
+  #handleWatchRequest(message: Buffer): Promise<void> | void {
     const request = decodeRequest(message);
     this.streamActivityReporter?.reportStreamActivity(
       "request",
@@ -168,7 +168,7 @@ class WatchStream implements ParentWatchStream {
     );
     switch (request?.kind) {
       case "create":
-        return this.#createWatch(request, areUsersCurrent);
+        return this.#createWatch(request);
       case "cancel":
         return this.#cancelWatch(request.watchId);
       case "progress":
@@ -199,7 +199,7 @@ class WatchStream implements ParentWatchStream {
     };
   }
 
-  #createWatch(creation: CreateWatchRequest, areUsersCurrent: boolean): void {
+  #createWatch(creation: CreateWatchRequest): void {
     const caller = this.#callerOfNextWatch();
     const refuse = (cancelReason: string): void => {
       this.#sendControlResponse({ watchId: INVALID_WATCH_ID, created: true, canceled: true, cancelReason });
@@ -211,8 +211,6 @@ class WatchStream implements ParentWatchStream {
       );
     } catch (error) {
       if (!(error instanceof GrpcError) || isTemporaryError(error)) throw error;
-      // A member that is cut off may lack the secrets or the users that make the token valid. Let the client retry.
-      if (!areUsersCurrent && error.status === STATUS.unauthenticated) throw etcdError("request timed out");
       return refuse(cancelReasonOf(error));
     }
     if (isEmptyRange(creation.range)) return refuse("mvcc: watcher range is empty");
