@@ -172,11 +172,12 @@ export class RelayedWatches implements ResumableStreamState {
       return response;
     }
     const watch = this.#activeWatches.get(id);
-    if (eventCount > 0) this.#fragmentedWatchId = summary.isFragment ? id : null;
     if (isCanceled) this.#activeWatches.delete(id);
-    else if (eventCount > 0)
-      return watch === undefined ? response : advanceWatchAndDropDuplicates(watch, response, summary);
-    else if (watch !== undefined) watch.resumeRevision = Math.max(watch.resumeRevision, headerRevision + 1);
+    else if (eventCount > 0) {
+      const unseen = watch === undefined ? response : advanceWatchAndDropDuplicates(watch, response, summary);
+      if (unseen !== null) this.#fragmentedWatchId = summary.isFragment ? id : null;
+      return unseen;
+    } else if (watch !== undefined) watch.resumeRevision = Math.max(watch.resumeRevision, headerRevision + 1);
     else return this.#handleProgress(response, headerRevision);
     return response;
   }
@@ -252,7 +253,8 @@ function advanceWatchAndDropDuplicates(
   if (watch.duplicateEventsToSkip === 0) return response;
   const repeated = Math.min(watch.duplicateEventsToSkip, eventCount);
   watch.duplicateEventsToSkip -= repeated;
-  return repeated === eventCount && isFragment ? null : dropLeadingEvents(response, repeated);
+  // A response without events would look like progress. The client's last fragment promised more events, and those end it.
+  return repeated === eventCount ? null : dropLeadingEvents(response, repeated);
 }
 
 interface WatchResponseSummary {

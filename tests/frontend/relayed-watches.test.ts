@@ -86,6 +86,19 @@ test("a watch that the next server refuses ends for the client", () => {
   expect(resumeRequests(watches)).toEqual([]);
 });
 
+test("a resumed watch sends no empty response if the next server's first one has only known events", () => {
+  const watches = new RelayedWatches();
+  watches.trackClientRequest(creation());
+  watches.trackAndFilterResponse(notice(9, { watchId: 0, created: true }));
+  watches.trackAndFilterResponse(events(11, 0, ["10.1"], true));
+  watches.beginResume();
+  watches.trackAndFilterResponse(notice(14, { watchId: 0, created: true }));
+  expect(watches.trackAndFilterResponse(events(14, 0, ["10.1"]))).toBeNull();
+  expect(watches.isWithinResponse).toBe(true);
+  expect(namesIn(watches.trackAndFilterResponse(events(14, 0, ["11.1"])) as Buffer)).toEqual(["11.1"]);
+  expect(watches.isWithinResponse).toBe(false);
+});
+
 /** Returns fields of a WatchResponse as clients see them: the last value counts. */
 function decodedNotice(response: Buffer): object {
   const cursor = new MessageCursor(response);
