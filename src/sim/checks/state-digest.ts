@@ -26,9 +26,9 @@ export function stateDigest(
     leasesDigest(store.leases),
     digestOf(lastWriteByRequestId),
     digestOf(
-      Array.from(calls, ([name, call]) => [
+      Array.from(calls, ([name, { routerId, routerCall, logIndex, answer }]) => [
         name,
-        lostAnswers.has(call.logIndex) ? { ...call, answer: null } : call,
+        { routerId, routerCall, logIndex, answer: lostAnswers.has(logIndex) ? null : answer },
       ]),
     ),
     digestOf(sessions),

@@ -20,6 +20,8 @@ export interface RememberedCall {
   readonly logIndex: number;
   /** The response or refusal to return to a retry. If null, a retry learns only that the call was applied. */
   readonly answer: CachedResponse | CommandRefusal | null;
+  /** The revision of a response that was dropped to save memory. Snapshots do not keep it. */
+  readonly revisionOfDroppedResponse?: Revision | undefined;
 }
 
 /**
@@ -77,7 +79,7 @@ export class RememberedCalls {
       const link: FifoNode<RememberedCall> = this.#nextToLoseResponse;
       const bytes = responseBytesOf(link.value);
       // A new object, because a frozen copy may share the old one.
-      if (bytes > 0) link.value = { ...link.value, answer: null };
+      if (bytes > 0) link.value = withoutResponse(link.value);
       this.#responseBytes -= bytes;
       this.#nextToLoseResponse = link.newer;
     }
@@ -97,6 +99,16 @@ export class RememberedCalls {
     const calls = this.#list.values();
     return { [Symbol.iterator]: () => calls.values().map((call) => [formatCallId(call), call] as const) };
   }
+}
+
+/** Returns the store's revision after the call, if it is known. */
+export function revisionAfter({ answer, revisionOfDroppedResponse }: RememberedCall): Revision | undefined {
+  return typeof answer === "object" && answer !== null ? answer.revision : revisionOfDroppedResponse;
+}
+
+function withoutResponse(call: RememberedCall): RememberedCall {
+  const { routerId, routerCall, logIndex } = call;
+  return { routerId, routerCall, logIndex, answer: null, revisionOfDroppedResponse: revisionAfter(call) };
 }
 
 function responseBytesOf({ answer }: RememberedCall): number {

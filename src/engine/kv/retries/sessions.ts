@@ -31,7 +31,7 @@ import {
   MAX_RETRY_SESSIONS,
   isClientSession,
 } from "../log-rules.ts";
-import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
+import { RememberedCalls, revisionAfter, type RememberedCall } from "./remembered-calls.ts";
 
 /** The responses of a full table may have this size on average, which is 4 MiB in all. A put's response has no bytes. */
 const MEAN_RESPONSE_BYTES = 64;
@@ -95,8 +95,10 @@ export class RetrySessions {
       this.#calls.size < this.#maxRememberedCalls / 2
     )
       return false;
-    for (const { answer } of this.#calls.oldestFirst())
-      if (typeof answer === "object" && answer !== null) return answer.revision >= sinceRevision;
+    for (const call of this.#calls.oldestFirst()) {
+      const revision = revisionAfter(call);
+      if (revision !== undefined) return revision >= sinceRevision;
+    }
     return true;
   }
 

@@ -54,3 +54,12 @@ test("C1: short-lived clients leave 4 MiB of responses, also in an old snapshot,
     expect(sessions.cachedAnswerTo(idsOf(5000))).toMatchObject({ response });
   }
 });
+
+test("C1: a dropped response does not make the retry of an unapplied write look forgotten", () => {
+  const sessions = new RetrySessions(64);
+  const response = "v".repeat(1024);
+  // The first 36 calls are evicted, and only the last 4 keep their responses.
+  for (let n = 1; n <= 100; n++) sessions.remember(n, idsOf(n), { revision: n, response });
+  expect(sessions.cachedAnswerTo(idsOf(37))).toBeNull();
+  expect([37, 38].map((since) => sessions.mayHaveEvictedCall(idsOf(101), since))).toEqual([true, false]);
+});
