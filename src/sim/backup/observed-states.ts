@@ -21,7 +21,7 @@ export class ObservedStoreStates {
     ["1 ", { revision: 1, parent: undefined, lastReachedAtMs: 0 }],
   ]);
   /** Detects two different states with the same log index and lineage sample, which rule K5 forbids. */
-  readonly #statesByLineage = new Map<string, ObservedStoreState>();
+  readonly #statesByLineage = new Map<string, string>();
 
   /** Returns a state machine whose states are recorded. */
   createRecordingStateMachine({ settings, timeline, fail }: SimEnvironment): KvStateMachine {
@@ -43,7 +43,10 @@ export class ObservedStoreStates {
       state.lastReachedAtMs = timeline.nowUs / 1000;
       this.#statesByContent.set(text, state);
       const trace = `entry ${entry.index} after waypoint ${checksumOfSampleAtOrBefore(machine.lineage.samples, entry.index)}`;
-      if (this.#statesByLineage.getOrInsert(trace, state) !== state)
+      // Two restores of one backup jump to different revisions, but have the same keys until their first command.
+      const isJump = store.history.versionsInRevisionRange(revision, revision).next().done === true;
+      const content = isJump ? serializeState(0, pairsAt(store, revision)) : text;
+      if (this.#statesByLineage.getOrInsert(trace, content) !== content)
         fail(new Violation("Histories stay apart", `two different states have ${trace}`));
     };
     return machine;
