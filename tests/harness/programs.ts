@@ -36,12 +36,9 @@ const EARLIER_ETCDS = { "3.4": "3.4.23", "3.5": "3.5.21", "3.6": "3.6.5" } as co
 export type EtcdVersion = keyof typeof EARLIER_ETCDS | "3.7";
 
 /** Resolves to the executable of etcd itself. Needs Go, or for 3.4 Debian 12. */
-export async function realEtcd(version: EtcdVersion = "3.7"): Promise<string> {
+export function realEtcd(version: EtcdVersion = "3.7"): Promise<string> {
   if (version !== "3.7") return earlierEtcd(EARLIER_ETCDS[version]);
-  const path = join(TOOLS, "etcd");
-  // Without -buildvcs=false, each commit of this repository would link etcd again.
-  await $`go build -C ${join(ROOT, "tests/bench/compare/etcd")} -buildvcs=false -o ${path} .`;
-  return path;
+  return buildWithGo("etcd", "tests/bench/compare/etcd", ".");
 }
 
 async function earlierEtcd(release: string): Promise<string> {
@@ -62,16 +59,23 @@ async function earlierEtcd(release: string): Promise<string> {
 }
 
 /** Resolves to etcd's tool for data files. Needs Go. */
-export async function realEtcdutl(): Promise<string> {
-  const path = join(TOOLS, "etcdutl");
-  await $`go build -C ${join(ROOT, "tests")} -buildvcs=false -o ${path} go.etcd.io/etcd/etcdutl/v3`;
-  return path;
+export function realEtcdutl(): Promise<string> {
+  return buildWithGo("etcdutl", "tests", "go.etcd.io/etcd/etcdutl/v3");
 }
 
 /** Resolves to etcd's command-line client. Needs Go. */
-export async function realEtcdctl(): Promise<string> {
-  const path = join(TOOLS, "etcdctl");
-  await $`go build -C ${join(ROOT, "tests")} -buildvcs=false -o ${path} ./conformance/go/etcdctl`;
+export function realEtcdctl(): Promise<string> {
+  return buildWithGo("etcdctl", "tests", "./conformance/go/etcdctl");
+}
+
+/**
+ * The lock keeps a second worker of a test run from replacing an executable that the first one is already running. Without
+ * -buildvcs=false, each commit of this repository would link the program again.
+ */
+async function buildWithGo(name: string, folder: string, goPackage: string): Promise<string> {
+  const path = join(TOOLS, name);
+  await mkdir(TOOLS, { recursive: true });
+  await $`flock ${path}.lock go build -C ${join(ROOT, folder)} -buildvcs=false -o ${path} ${goPackage}`;
   return path;
 }
 
