@@ -37,6 +37,7 @@ export class AvailabilityChecker {
   #serversRecogniseRetries = true;
   #disturbances: Disturbance[] = [];
   #lastUnkeptAnswerAtUs = -Infinity;
+  #lastInstalledSnapshotAtUs = -Infinity;
 
   constructor(timeline: Timeline) {
     this.#timeline = timeline;
@@ -62,6 +63,11 @@ export class AvailabilityChecker {
     this.#lastUnkeptAnswerAtUs = this.#timeline.nowUs;
   }
 
+  /** Notes that a member has installed a snapshot. It never applies the writes in it, so it has only their kept answers. */
+  recordInstalledSnapshot(): void {
+    this.#lastInstalledSnapshotAtUs = this.#timeline.nowUs;
+  }
+
   recordRecovery(atUs: number): void {
     for (const each of this.#disturbances) each.untilUs = Math.min(each.untilUs, atUs);
   }
@@ -84,8 +90,9 @@ export class AvailabilityChecker {
     if (disturbances === null || !this.#healthy.has(endpoint)) return;
     if (disturbances.some(({ target }) => target === endpoint || !this.#serversRecogniseRetries)) return;
     // Servers that remember only a few calls may forget one before they have applied it. No server remembers a large answer.
+    const needsKeptAnswer = disturbances.length > 0 || this.#lastInstalledSnapshotAtUs >= sentAtUs;
     const mayLoseAnswer =
-      !this.#serversRecogniseRetries || (disturbances.length > 0 && this.#lastUnkeptAnswerAtUs >= sentAtUs);
+      !this.#serversRecogniseRetries || (needsKeptAnswer && this.#lastUnkeptAnswerAtUs >= sentAtUs);
     if (mayLoseAnswer && describe().includes(ANSWER_LOST_ERROR.message.replace("etcdserver: ", ""))) return;
     if (!this.#serversRecogniseRetries && describe().includes(RETRY_TOO_LATE_REFUSAL.error)) return;
     const tookUs = this.#timeline.nowUs - sentAtUs;

@@ -47,6 +47,7 @@ export function reportNodeEventToChecks(
       faultCounter.increment("snapshotInstalled");
       server.installedSnapshotCount += 1;
       checks.timeoutChecker.onSnapshotInstalled(server.id);
+      checks.availabilityChecker.recordInstalledSnapshot();
       break;
     default:
   }

@@ -13,8 +13,11 @@ test.each<[string, string, boolean]>([
   ["call crash", LOST, true],
   ["call large", LOST, true],
   ["large call crash", LOST, true],
+  ["call large snapshot", LOST, false],
+  ["call snapshot", LOST, true],
+  ["snapshot call large", LOST, true],
   ["call large crash", "etcdserver: no leader", true],
-])("only a failover may lose an answer, and only a large one: %s, %s", (story, message, isFalseError) => {
+])("only a failover or a snapshot may lose a large answer: %s, %s", (story, message, isFalseError) => {
   const timeline = new Timeline();
   const checker = new AvailabilityChecker(timeline);
   checker.promise([FRONTEND, LEADER]);
@@ -24,6 +27,7 @@ test.each<[string, string, boolean]>([
     timeline.advanceToNextAction();
     if (event === "call") sentAtUs = timeline.nowUs;
     else if (event === "large") checker.recordUnkeptAnswer();
+    else if (event === "snapshot") checker.recordInstalledSnapshot();
     else checker.recordDisturbance({ target: LEADER, isCrash: true, untilUs: Infinity });
   }
   const judge = () => checker.checkFailure({ endpoint: FRONTEND, sentAtUs }, Infinity, false, () => message);
