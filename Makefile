@@ -237,7 +237,7 @@ dist/raftkv-%: | $(BUN_STAMP)
 	@mv $@.source/dist/raftkv $@ && rm -rf $@.source
 
 # An archive carries the manual and the files that it links to.
-MANUAL := LICENSE README.md config.ini $(filter src/%.md,$(SOURCES)) src/sdk/types.ts tests/README.md tests/bench/README.md \
+MANUAL := LICENSE README.md config.ini $(filter src/%.md,$(SOURCES)) src/client/sdk/types.ts tests/README.md tests/bench/README.md \
 	$(wildcard docs/* proto/README.md proto/*.proto proto/etcd/*.proto)
 
 # Bun compiles ahead of time only for the platform that it runs on. It downloads its runtime for another platform from npm.

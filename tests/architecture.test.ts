@@ -19,13 +19,13 @@ const LAYERS = [
   "etcd-files",
   "net/grpc",
   "net",
-  "client-core",
-  "sdk",
+  "client/core",
+  "client/sdk",
+  "client/commands",
   "auth",
-  "routing",
   "health",
-  "cli-client",
-  "leader-proxy",
+  "routing/writes",
+  "routing/calls",
   "api",
   "backup",
   "standby",
@@ -68,20 +68,20 @@ const EDGES: Readonly<Record<string, string>> = {
   "server/system.ts": "the clock, timers and random numbers of a real server",
   "engine/storage/fs/os-file-system.ts": "real files",
   "net/": "deadlines of calls, sockets",
-  "client-core/budget.ts": "deadlines of calls over grpc-js",
-  "client-core/channel.ts": "real sockets",
-  "client-core/connection.ts": "backoff, and the first address",
-  "client-core/endpoint-picker.ts": "paces the dials of real connections",
-  "client-core/endpoint.ts": "probes of real connections",
-  "client-core/unary.ts": "deadlines of calls over grpc-js",
-  "client-core/write-ids.ts": "draws the id of a client",
-  "sdk/": "deadlines of calls, real processes",
+  "client/core/budget.ts": "deadlines of calls over grpc-js",
+  "client/core/channel.ts": "real sockets",
+  "client/core/connection.ts": "backoff, and the first address",
+  "client/core/endpoint-picker.ts": "paces the dials of real connections",
+  "client/core/endpoint.ts": "probes of real connections",
+  "client/core/unary.ts": "deadlines of calls over grpc-js",
+  "client/core/write-ids.ts": "draws the id of a client",
+  "client/sdk/": "deadlines of calls, real processes",
   "auth/cluster-secret.ts": "draws the secret",
-  "routing/grpc-link.ts": "draws the id of a process",
+  "routing/writes/grpc-link.ts": "draws the id of a process",
   "api/calls/pipeline.ts": "ends the process after a bug",
   "health/": "times of events",
-  "cli-client/": "deadlines of calls",
-  "leader-proxy/": "deadlines of calls to servers",
+  "client/commands/": "deadlines of calls",
+  "routing/calls/": "deadlines of calls to servers",
   "base/process/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",
   "base/process/descriptors.ts": "the limit of real files",
@@ -103,7 +103,7 @@ const EDGES: Readonly<Record<string, string>> = {
 };
 
 /** These run in virtual time, so that one seed decides everything. */
-const SIMULATED = /^(base|engine|etcd-files|routing|sim)\/(?!config|observability|scenario|playback)/;
+const SIMULATED = /^(base|engine|etcd-files|routing\/writes|sim)\/(?!config|observability|scenario|playback)/;
 
 /**
  * The machine, which is not the same everywhere: what runs in virtual time reaches it through its edges.
@@ -215,8 +215,8 @@ test("P15: only one module removes, cuts or replaces the files of a member", () 
         "engine/node",
         "etcd-files",
         "health",
-        "cli-client",
-        "leader-proxy",
+        "client/commands",
+        "routing/calls",
         "api",
         "server",
         "frontend",
@@ -335,7 +335,8 @@ test("only the list of cluster versions names a release by its commit", () => {
 
 test("routing knows no old release, and only the start of a server knows the adapter for old leaders", () => {
   const branching = modules.filter(
-    ({ layer, text }) => layer === "routing" && /legacy\/|cluster-version|old ?leader|release \d/i.test(text),
+    ({ layer, text }) =>
+      layer === "routing/writes" && /legacy\/|cluster-version|old ?leader|release \d/i.test(text),
   );
   expect(branching.map(({ path }) => path)).toEqual([]);
   const users = modules.filter(({ imports }) => imports.some((name) => name.includes("/legacy/old-leader")));

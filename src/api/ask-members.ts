@@ -6,7 +6,7 @@ import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { Recipient } from "../net/wire/wire.ts";
 import type { ServiceName } from "../net/wire/definition.ts";
-import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../routing/calls/current-cluster.ts";
 import { callMemberOnBehalfOfClient } from "./call-as-client.ts";
 
 /** The timeout for each member's reply. A member that exceeds it is listed with an error. */

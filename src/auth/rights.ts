@@ -5,7 +5,7 @@
  * - A read is checked after this member has applied all previously acknowledged writes, and before the response is
  *   sent.
  * - A write is checked just before it goes to the leader, which refuses it if permissions have changed since
- *   (routing/write-routing.ts).
+ *   (routing/writes/write-routing.ts).
  * - A watch is checked when it begins, and again after every change of users and roles.
  */
 import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";

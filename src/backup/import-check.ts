@@ -2,7 +2,7 @@
 import { stat } from "node:fs/promises";
 import type { ByteString } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
-import type { EtcdClient } from "../cli-client/etcd-client.ts";
+import type { EtcdClient } from "../client/commands/etcd-client.ts";
 import { DEFAULT_MAX_TXN_OPS } from "../engine/kv/commands/admission.ts";
 import { MAX_TTL_SECONDS } from "../engine/kv/leases.ts";
 import { GRANTED_LEASE_ID_PATTERN } from "../net/wire/lock-queue-key.ts";

@@ -1,7 +1,7 @@
 import { decodeUtf8OrNull } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
-import type { EtcdClient } from "../cli-client/etcd-client.ts";
-import type { FrontendClient } from "../cli-client/frontend-client.ts";
+import type { EtcdClient } from "../client/commands/etcd-client.ts";
+import type { FrontendClient } from "../client/commands/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
 import { MAX_RESPONSE_BYTES_KEPT_FOR_RETRY } from "../engine/kv/log-rules.ts";
 import { collectGarbageIfDue } from "./garbage.ts";

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../base/errors.ts";
-import { throwIfErrorReply, type FrontendClient } from "../cli-client/frontend-client.ts";
+import { throwIfErrorReply, type FrontendClient } from "../client/commands/frontend-client.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import { RpcClient } from "../net/rpc-client.ts";

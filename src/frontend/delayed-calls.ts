@@ -3,7 +3,7 @@
  * calls here. It releases the memory that it has reserved for them, so that other calls can proceed.
  */
 import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "../api/limits/delay-notice.ts";
-import type { ReplyFromFrontend } from "../leader-proxy/frontend-reply.ts";
+import type { ReplyFromFrontend } from "../routing/calls/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";

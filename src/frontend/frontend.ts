@@ -34,7 +34,7 @@ import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { loadLatestUsers, loadSigningKeys } from "../engine/storage/users-file.ts";
 import { BackupAgentProcess } from "./supervisor/agent-process.ts";
 import { Supervisor, type SupervisorTimings, type SupervisorOptions } from "./supervisor/supervisor.ts";
-import { CurrentCluster } from "../leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../routing/calls/current-cluster.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import {
@@ -42,7 +42,7 @@ import {
   createProcessManagerThatRefuses,
   type ServerProcessManager,
 } from "../api/native/frontend-service.ts";
-import { MembershipProxy } from "../leader-proxy/membership.ts";
+import { MembershipProxy } from "../routing/calls/membership.ts";
 import { nativeRoutes } from "./native-routes.ts";
 import { Router } from "./router.ts";
 import { TokenRenewals } from "./token-renewals.ts";

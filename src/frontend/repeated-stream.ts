@@ -11,7 +11,7 @@ import { createStreamingMethod, type ServerStream } from "../net/grpc/server/str
 import { GrpcError, isDataLoss, STATUS } from "../net/grpc/status.ts";
 import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { STREAM_REVISION_HEADER } from "../api/etcd/kv/repeated-read.ts";
-import { shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
+import { shouldRetryForwardedCall } from "../routing/calls/attempt-outcome.ts";
 import type { LeaderStreamRelay } from "./leader-streams.ts";
 
 export function relayRepeatedStream(leaders: LeaderStreamRelay, path: string): GrpcMethodImplementation {

@@ -8,24 +8,24 @@ import type { CallEnd } from "../net/grpc/client/client-call.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
-import { newRouterId } from "../routing/grpc-link.ts";
+import { newRouterId } from "../routing/writes/grpc-link.ts";
 import {
   RetryIdAllocator,
   formatCallIds,
   FORWARDED_RETRY_IDS_HEADER,
   RELAY_HEADER,
-} from "../routing/call-ids.ts";
+} from "../routing/writes/call-ids.ts";
 import type { KeyValueSizeLimits } from "../net/wire/arguments.ts";
-import { ATTEMPT_HAD_NO_EFFECT, type AttemptOutcome } from "../leader-proxy/attempt-outcome.ts";
-import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { failedReply, type ReplyFromFrontend } from "../leader-proxy/frontend-reply.ts";
+import { ATTEMPT_HAD_NO_EFFECT, type AttemptOutcome } from "../routing/calls/attempt-outcome.ts";
+import type { CurrentCluster } from "../routing/calls/current-cluster.ts";
+import { failedReply, type ReplyFromFrontend } from "../routing/calls/frontend-reply.ts";
 import {
   callLeader,
   errorReplyForUnservedCall,
   type LeaderCall,
   type LeaderCallKind,
-} from "../leader-proxy/leader-call.ts";
-import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
+} from "../routing/calls/leader-call.ts";
+import type { MemberRpcClient } from "../routing/calls/server-clients.ts";
 import { requiresLeader } from "../api/etcd/leader-requirement.ts";
 import { StreamedResponse, type ResponseTransferPolicy } from "./streamed-response.ts";
 import { DelayedCalls, shouldRetryRateLimited } from "./delayed-calls.ts";

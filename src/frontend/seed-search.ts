@@ -8,8 +8,8 @@ import type { Dialer } from "../net/dialer.ts";
 import { askStatus } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import { keepStatusesOfIntendedCluster } from "../net/target-cluster.ts";
-import type { AddressOverrides, Cluster } from "../leader-proxy/cluster.ts";
-import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
+import type { AddressOverrides, Cluster } from "../routing/calls/cluster.ts";
+import type { ClusterConnection } from "../routing/calls/cluster-connection.ts";
 
 /** An address at which to look for a server of the cluster. */
 export interface SeedServer {

@@ -9,7 +9,7 @@ import type { HeaderField } from "../net/grpc/http2/hpack/header-table.ts";
 import { hasDelayedByRateLimitHeader } from "../api/limits/delay-notice.ts";
 import { LENGTH_PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
+import type { MemberRpcClient } from "../routing/calls/server-clients.ts";
 
 export interface ResponseTransferPolicy {
   /** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */

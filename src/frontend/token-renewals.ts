@@ -7,7 +7,7 @@ import { tokenLifetimeMsOfProof } from "../auth/tokens.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Term } from "../engine/raft/entry.ts";
-import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../routing/calls/current-cluster.ts";
 import { headerValue } from "../net/grpc/http2/request-head.ts";
 import { createLogger } from "../base/observability/logger.ts";
 

@@ -1,5 +1,5 @@
 import { raftKvErrorOrRethrow } from "../base/errors.ts";
-import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../routing/calls/current-cluster.ts";
 import { callMemberOnce } from "../net/probe.ts";
 import type { Router } from "./router.ts";
 

@@ -12,7 +12,7 @@ import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { DEFAULT_LOCK_TTL_SECONDS, LEAVES_QUEUE_HEADER } from "../api/etcd/locks/queue.ts";
-import { isVerdict, shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
+import { isVerdict, shouldRetryForwardedCall } from "../routing/calls/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 import { waitForSignOfLife } from "../api/etcd/locks/rejoining.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";

@@ -16,7 +16,7 @@ import type { MemberAddressBook } from "../net/member-addresses.ts";
 import type { EngineDependencies } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { MemberComponents } from "./options.ts";
-import { GrpcLeaderLink } from "../routing/grpc-link.ts";
+import { GrpcLeaderLink } from "../routing/writes/grpc-link.ts";
 import type { OperatingSystem } from "./system.ts";
 import { memoryShares } from "../base/process/memory-shares.ts";
 

@@ -8,8 +8,8 @@ import type { NodeDependencies } from "../engine/node/node-parts.ts";
 import { StoreCapacity } from "../engine/node/maintenance/capacity.ts";
 import { Compactor } from "../engine/node/maintenance/compactor.ts";
 import { Node } from "../engine/node/node.ts";
-import type { RoutingDependencies } from "../routing/write-routing.ts";
-import { createRouting, type Routing } from "../routing/routing.ts";
+import type { RoutingDependencies } from "../routing/writes/write-routing.ts";
+import { createRouting, type Routing } from "../routing/writes/routing.ts";
 
 /** How long a write that exceeds the storage quota waits for the NOSPACE alarm to be committed. */
 const ALARM_COMMIT_TIMEOUT_MS = 2000;

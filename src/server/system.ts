@@ -17,7 +17,7 @@ import type { Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { systemClock } from "../net/system-clock.ts";
-import { newRouterId } from "../routing/grpc-link.ts";
+import { newRouterId } from "../routing/writes/grpc-link.ts";
 import { createEngine, type Engine, type EngineDependencies } from "./engine.ts";
 import { anonymousMemoryBytes, residentBytes } from "../base/observability/metrics.ts";
 import type { EventLoopClock } from "../net/grpc/server/turn-queue.ts";

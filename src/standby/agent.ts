@@ -8,7 +8,7 @@ import { ConditionVariable } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { raftKvErrorOrRethrow, RaftKvError } from "../base/errors.ts";
-import { hasErrorName } from "../client-core/classify.ts";
+import { hasErrorName } from "../client/core/classify.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { planCatchUp } from "./catch-up-plan.ts";
 import { standbyPreconditionError, requireRootPermissions, STATUS_RPC } from "./rpc/calls.ts";

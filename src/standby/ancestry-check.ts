@@ -10,7 +10,7 @@
  */
 import { crc32 } from "node:zlib";
 import type { KeyRecordHeader } from "../engine/kv/store/value-segment.ts";
-import { RPCS } from "../client-core/rpcs.ts";
+import { RPCS } from "../client/core/rpcs.ts";
 import { ALL_KEYS_REQUEST, countKeysAtRevision } from "./rpc/calls.ts";
 import type { StandbyWriter } from "./claim.ts";
 import { fetchLastChangedKeys } from "./continuation.ts";

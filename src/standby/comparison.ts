@@ -3,7 +3,7 @@
  * use here, because its result depends on each cluster's compactions.
  */
 import type { Revision } from "../engine/kv/key-version.ts";
-import { RPCS } from "../client-core/rpcs.ts";
+import { RPCS } from "../client/core/rpcs.ts";
 import { ALL_KEYS_REQUEST, type UnaryRpcClient } from "./rpc/calls.ts";
 import {
   keyReadCostBytes,

@@ -6,10 +6,10 @@
  * samples the changes in the standby's last 64 revisions. If revision 995 changed key k, it reads k at revision 995
  * from both clusters. The results differ, so the histories have diverged ("parted").
  */
-import { isCompacted } from "../client-core/classify.ts";
+import { isCompacted } from "../client/core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { decodeCopiedVersionsAndLeases } from "../engine/kv/standby/items.ts";
-import { RPCS } from "../client-core/rpcs.ts";
+import { RPCS } from "../client/core/rpcs.ts";
 import { fetchLatestRevision } from "./rpc/calls.ts";
 import { changesAfter, WatchCompactedError } from "./rpc/changes.ts";
 import type { StandbyWriter } from "./claim.ts";

@@ -3,8 +3,8 @@
  * its data instead, because it may have their only copy.
  */
 import { RaftKvError } from "../base/errors.ts";
-import { isUnimplemented } from "../client-core/classify.ts";
-import { typedRpc } from "../client-core/rpcs.ts";
+import { isUnimplemented } from "../client/core/classify.ts";
+import { typedRpc } from "../client/core/rpcs.ts";
 import { countKeysAtRevision, fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { StandbyWriter, type StandbySyncContext } from "./claim.ts";
 import { checkSnapshotDescendsFromStandby } from "./ancestry-check.ts";

@@ -1,5 +1,5 @@
 /** The agent's periodic tasks: copying leases and users, tracking the source's members and fence, and comparing keys. */
-import { isCompacted } from "../client-core/classify.ts";
+import { isCompacted } from "../client/core/classify.ts";
 import { STANDBY_ASSUMED_LEASE_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { KeyspaceComparison } from "./comparison.ts";
 import { fetchMemberIdsOfCorruptAlarms, fenceAlarmMemberId } from "./rpc/fence.ts";

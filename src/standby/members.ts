@@ -5,7 +5,7 @@
 import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
 import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
-import { RPCS } from "../client-core/rpcs.ts";
+import { RPCS } from "../client/core/rpcs.ts";
 import { STATUS_RPC, parseEtcdVersion } from "./rpc/calls.ts";
 import { isTransientFailure, ClusterLink, type ClusterLinkOptions } from "./rpc/link.ts";
 

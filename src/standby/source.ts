@@ -2,11 +2,11 @@
 import type { ConditionVariable } from "../backup/agent/condition.ts";
 import { askAll } from "../base/ask-all.ts";
 import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
-import { hasErrorName, isUnimplemented } from "../client-core/classify.ts";
+import { hasErrorName, isUnimplemented } from "../client/core/classify.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import { keepAnswersOfMajorityCluster } from "../net/target-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { typedRpc } from "../client-core/rpcs.ts";
+import { typedRpc } from "../client/core/rpcs.ts";
 import { fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { readStandbyNotes } from "./notes.ts";
 import { isTransientFailure, ClusterLink, type ClusterLinkOptions } from "./rpc/link.ts";

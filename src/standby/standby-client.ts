@@ -1,10 +1,10 @@
 /** The agent's client for the standby. All its calls are idempotent, so a failed call is retried at the next member. */
 import { RaftKvError } from "../base/errors.ts";
-import { isUnimplemented } from "../client-core/classify.ts";
+import { isUnimplemented } from "../client/core/classify.ts";
 import { pause } from "../base/clock.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
-import { typedRpc } from "../client-core/rpcs.ts";
+import { typedRpc } from "../client/core/rpcs.ts";
 import { standbyPreconditionError, STATUS_RPC } from "./rpc/calls.ts";
 import {
   DEFAULT_MEMBER_CALL_TIMEOUT_MS,

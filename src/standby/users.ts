@@ -10,7 +10,7 @@
  * Snapshot downloads are rate-limited (rpc/budget.ts). If the download must wait, the agent marks the standby's users
  * as stale (`isCopyPending`). Until the new users arrive, only root can read the standby's keys (rule Y7).
  */
-import { typedRpc } from "../client-core/rpcs.ts";
+import { typedRpc } from "../client/core/rpcs.ts";
 import { probeAuthEnabled, fetchLatestRevision, USER_LIST_RPC, type UnaryRpcClient } from "./rpc/calls.ts";
 import type { ClusterLink, ClusterLinkOptions } from "./rpc/link.ts";
 import type { StandbySyncContext, ReadOnlyStandbySyncContext } from "./claim.ts";

@@ -1,6 +1,6 @@
 /** The load of sdk.ts. The clients take turns, and the one that begins alternates, so that a drift of the machine affects both. */
 import { createRequire } from "node:module";
-import { connect } from "../../src/sdk/index.ts";
+import { connect } from "../../src/client/sdk/index.ts";
 
 const CALLERS = [1, 64];
 const CALLS = ["put", "get"] as const;

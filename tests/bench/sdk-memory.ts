@@ -1,7 +1,7 @@
 /** For sdk.ts: prints how many bytes a mirror or a Map of the same keys holds after garbage collection, in the heap and in buffers. */
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
-import { connect } from "../../src/sdk/index.ts";
+import { connect } from "../../src/client/sdk/index.ts";
 
 const [endpoints, kind, count] = process.argv.slice(2);
 

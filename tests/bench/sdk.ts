@@ -7,8 +7,8 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
-import { connect } from "../../src/sdk/index.ts";
-import { startCluster } from "../../src/sdk/testing/index.ts";
+import { connect } from "../../src/client/sdk/index.ts";
+import { startCluster } from "../../src/client/sdk/testing/index.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 
 const MIRRORED_KEYS = 100_000;

@@ -2,7 +2,7 @@
  * Measures how long `startCluster` takes: `bun tests/bench/test-cluster.ts [--report-only]`. Without the flag, it fails if a median
  * is over its limit.
  */
-import { startCluster } from "../../src/sdk/testing/index.ts";
+import { startCluster } from "../../src/client/sdk/testing/index.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 
 const RUNS = 7;

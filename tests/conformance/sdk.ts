@@ -1,11 +1,11 @@
 /** The TypeScript client with etcd and etcdctl. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { connect } from "../../src/sdk/index.ts";
+import { connect } from "../../src/client/sdk/index.ts";
 import { TOOLS, realEtcd } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { Deployment } from "../harness/deployment.ts";
-import { startProxy } from "../sdk/proxy.ts";
+import { startProxy } from "../client/sdk/proxy.ts";
 import { reportCase } from "./cases.ts";
 
 const timeoutMs = 120_000;

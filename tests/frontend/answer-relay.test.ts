@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../../src/routing/calls/current-cluster.ts";
 import { revisionOfRetriedRead } from "../../src/api/etcd/kv/repeated-read.ts";
 import { RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
@@ -15,7 +15,7 @@ import { frameMessage, LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../src/net
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { createStreamingMethod } from "../../src/net/grpc/server/streaming-method.ts";
 import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
-import { OK_REPLY } from "../../src/leader-proxy/frontend-reply.ts";
+import { OK_REPLY } from "../../src/routing/calls/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
 import { ANSWER_LOST_ERROR, etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { freePorts } from "../harness/free-ports.ts";

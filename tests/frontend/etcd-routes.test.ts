@@ -2,7 +2,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../../src/routing/calls/current-cluster.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { Router } from "../../src/frontend/router.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";

@@ -1,4 +1,4 @@
-import { newCluster, type Cluster } from "../../src/leader-proxy/cluster.ts";
+import { newCluster, type Cluster } from "../../src/routing/calls/cluster.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
 import { RpcServer, type CallContext } from "../../src/api/rpc-server.ts";
 import type {

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
-import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../../src/routing/calls/current-cluster.ts";
 import { frontEndService, createProcessManagerThatRefuses } from "../../src/api/native/frontend-service.ts";
-import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
+import { MembershipProxy } from "../../src/routing/calls/membership.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";
 import { journalService } from "../../src/api/journal/journal-service.ts";

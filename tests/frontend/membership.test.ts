@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import type { Cluster } from "../../src/leader-proxy/cluster.ts";
+import type { Cluster } from "../../src/routing/calls/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
-import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import type { ReplyFromFrontend } from "../../src/leader-proxy/frontend-reply.ts";
-import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
+import { CurrentCluster } from "../../src/routing/calls/current-cluster.ts";
+import type { ReplyFromFrontend } from "../../src/routing/calls/frontend-reply.ts";
+import { MembershipProxy } from "../../src/routing/calls/membership.ts";
 import type { Member } from "../../src/engine/raft/entry.ts";
 import type { GenericResponse } from "../../src/net/wire/wire.ts";
 import { longTest } from "../long-test.ts";

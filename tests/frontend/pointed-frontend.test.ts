@@ -6,7 +6,7 @@ import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontendWithoutSupervisor, type Frontend } from "../../src/frontend/frontend.ts";
 import type { SeedServer } from "../../src/frontend/seed-search.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { RELAY_HEADER } from "../../src/routing/call-ids.ts";
+import { RELAY_HEADER } from "../../src/routing/writes/call-ids.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { longTest } from "../long-test.ts";

@@ -4,7 +4,7 @@ import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RpcServer } from "../../src/api/rpc-server.ts";
 import { LeaderStreamRelay } from "../../src/frontend/leader-streams.ts";
 import { relayRepeatedStream } from "../../src/frontend/repeated-stream.ts";
-import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../../src/routing/calls/current-cluster.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";

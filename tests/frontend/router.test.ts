@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { callTimeLimitFromNow } from "../../src/base/deadline.ts";
-import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../../src/routing/calls/current-cluster.ts";
 import { MAX_IN_FLIGHT_CALLS, type RoutedCall } from "../../src/frontend/router.ts";
-import type { ReplyFromFrontend } from "../../src/leader-proxy/frontend-reply.ts";
+import type { ReplyFromFrontend } from "../../src/routing/calls/frontend-reply.ts";
 import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";

@@ -3,19 +3,22 @@ import { join } from "node:path";
 import { dependencies } from "../../package.json";
 import { CLIENT_MANIFEST } from "../../src/release/client-package.ts";
 
-test.each(["index.ts", "testing/index.ts"])("sdk/%s loads nothing of the engine or of Bun", async (entry) => {
-  const entrypoints = [join(import.meta.dir, "../../src/sdk", entry)];
-  const { metafile, outputs } = await Bun.build({
-    entrypoints,
-    target: "node",
-    packages: "external",
-    metafile: true,
-  });
-  const loaded = Object.keys(metafile?.inputs ?? {});
-  expect(loaded.length).toBeGreaterThan(1);
-  expect(loaded.filter((path) => path.includes("src/engine/"))).toEqual([]);
-  expect((await outputs[0]?.text())?.match(/\bBun\.\w+|from "bun\b.*/g)).toBeNull();
-});
+test.each(["index.ts", "testing/index.ts"])(
+  "client/sdk/%s loads nothing of the engine or of Bun",
+  async (entry) => {
+    const entrypoints = [join(import.meta.dir, "../../src/client/sdk", entry)];
+    const { metafile, outputs } = await Bun.build({
+      entrypoints,
+      target: "node",
+      packages: "external",
+      metafile: true,
+    });
+    const loaded = Object.keys(metafile?.inputs ?? {});
+    expect(loaded.length).toBeGreaterThan(1);
+    expect(loaded.filter((path) => path.includes("src/engine/"))).toEqual([]);
+    expect((await outputs[0]?.text())?.match(/\bBun\.\w+|from "bun\b.*/g)).toBeNull();
+  },
+);
 
 test("raftkv-client depends on exactly the packages that it loads", async () => {
   const code = await Bun.file(join(import.meta.dir, "../../src/release/generated/index.cjs")).text();

@@ -4,7 +4,7 @@ import { deepEqual, match, ok } from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync, statfsSync } from "node:fs";
 import { freemem } from "node:os";
 import { join } from "node:path";
-import { startCluster } from "../../src/sdk/testing/index.ts";
+import { startCluster } from "../../src/client/sdk/testing/index.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { install, installClient, type Installer } from "./packages.ts";
 import { tryCluster } from "./try-executable.ts";

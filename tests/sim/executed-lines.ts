@@ -12,7 +12,7 @@ import { dirname, relative, resolve } from "node:path";
 import { parseSync, Visitor, type Span } from "oxc-parser";
 
 const SEEDS = Number(Bun.env["SEEDS"] ?? 300);
-const FOLDERS = ["engine", "routing", "api", "leader-proxy", "frontend", "client-core", "sdk"].map(
+const FOLDERS = ["engine", "routing", "api", "frontend", "client/core", "client/sdk"].map(
   (name) => `src/${name}`,
 );
 const ROOT = resolve(import.meta.dir, "../..");

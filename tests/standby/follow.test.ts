@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { cp, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { connect } from "../../src/sdk/index.ts";
+import { connect } from "../../src/client/sdk/index.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { Deployment } from "../harness/deployment.ts";
 import type { LoggedProcess } from "../harness/processes.ts";

@@ -1,7 +1,7 @@
 /** What the users of a standby can read after their rights have changed at the source (Y7), in virtual time. */
 import { expect, spyOn } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { RPCS } from "../../src/client-core/rpcs.ts";
+import { RPCS } from "../../src/client/core/rpcs.ts";
 import { clusterProblems } from "../../src/health/problems.ts";
 import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import { singleKeyRange } from "../../src/engine/kv/key-range.ts";

@@ -1,7 +1,7 @@
 /** Relays calls of the Backup service to members, which check the original caller's permissions. */
 import { deadlineIn } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
 import { callMemberOnBehalfOfClient } from "../call-as-client.ts";

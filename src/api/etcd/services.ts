@@ -34,7 +34,7 @@ import { serveSnapshotRpc } from "./cluster/snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
 import { createWatchMethod } from "./watch/watch-service.ts";
-import type { Routing } from "../../routing/routing.ts";
+import type { Routing } from "../../routing/writes/routing.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";

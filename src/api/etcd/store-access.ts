@@ -25,11 +25,14 @@ import {
   NOT_PROPOSED_ERROR,
   ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
-import type { LeaderOnlyRequestHandler, HooksToAvoidWaitingForApply } from "../../routing/forward-handler.ts";
-import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
-import type { LeaderOnlyRequestOptions } from "../../routing/leader-request-routing.ts";
-import type { Routing } from "../../routing/routing.ts";
-import { ROUTING_RETRY_DELAY_MS } from "../../routing/write-routing.ts";
+import type {
+  LeaderOnlyRequestHandler,
+  HooksToAvoidWaitingForApply,
+} from "../../routing/writes/forward-handler.ts";
+import type { WriteOutcome, WriteCaller } from "../../routing/writes/pending-writes.ts";
+import type { LeaderOnlyRequestOptions } from "../../routing/writes/leader-request-routing.ts";
+import type { Routing } from "../../routing/writes/routing.ts";
+import { ROUTING_RETRY_DELAY_MS } from "../../routing/writes/write-routing.ts";
 import type { ResponseHeaderEncoder } from "./header.ts";
 import { waitUntilCaughtUpAfterRestart } from "./resumed.ts";
 import { writeResponseFields } from "../../engine/kv/txn/result-codec.ts";

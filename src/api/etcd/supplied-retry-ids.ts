@@ -5,7 +5,7 @@
 import { hash } from "node:crypto";
 import { MIN_CLIENT_SESSION_ID } from "../../engine/kv/log-rules.ts";
 import { RETRY_IDS_HEADER, parseRetryIdsHeader } from "../../net/wire/client-call.ts";
-import { FORWARDED_RETRY_IDS_HEADER, parseCallIds } from "../../routing/call-ids.ts";
+import { FORWARDED_RETRY_IDS_HEADER, parseCallIds } from "../../routing/writes/call-ids.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { RetryIds } from "../../engine/kv/commands/command.ts";

@@ -1,6 +1,6 @@
 /** Implements the Journal service of raft.proto, and supplies the event list for the cluster's Status reply. */
 import { eventKindTraits } from "../../base/observability/event-kinds.ts";
-import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import type { SlotSize } from "../../net/grpc/gate.ts";
 import type { ClusterEvent, EventsArgs, EventsReply, JournalEvent } from "../../net/wire/wire.ts";
 import { askMembers, type MemberAnswer } from "../ask-members.ts";

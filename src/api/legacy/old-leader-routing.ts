@@ -9,7 +9,7 @@ import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-c
 import type { Command, RetryIds } from "../../engine/kv/commands/command.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { RetryIdAllocator, formatCallIds } from "../../routing/call-ids.ts";
+import { RetryIdAllocator, formatCallIds } from "../../routing/writes/call-ids.ts";
 import type {
   ForwardRequest,
   ForwardReply,
@@ -17,10 +17,10 @@ import type {
   LeaderOnlyRequest,
   ReplyToLeaderOnlyRequest,
   NoReplyCause,
-} from "../../routing/leader-link.ts";
-import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
-import { createRouting, type Routing } from "../../routing/routing.ts";
-import type { RoutingDependencies } from "../../routing/write-routing.ts";
+} from "../../routing/writes/leader-link.ts";
+import type { WriteOutcome, WriteCaller } from "../../routing/writes/pending-writes.ts";
+import { createRouting, type Routing } from "../../routing/writes/routing.ts";
+import type { RoutingDependencies } from "../../routing/writes/write-routing.ts";
 import type { LegacyLeaderGrpcClient, LegacyLeaderReply } from "./old-leader.ts";
 
 type LegacyLeaderClient = Pick<LegacyLeaderGrpcClient, "write" | "call" | "close">;

@@ -15,8 +15,8 @@ import { isInRange, onlyKeyOf, singleKeyRange, type KeyRange } from "../../engin
 import { QUOTA_KINDS, type UsageLimit, type QuotaKind } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { ProposalQuotaGate, ReleaseQuota } from "../../routing/forward-handler.ts";
-import { QUOTA_ERROR_MEANING_RETRY_LATER } from "../../routing/leader-link.ts";
+import type { ProposalQuotaGate, ReleaseQuota } from "../../routing/writes/forward-handler.ts";
+import { QUOTA_ERROR_MEANING_RETRY_LATER } from "../../routing/writes/leader-link.ts";
 import { describeLimitTarget, type LimitViolationTracker } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 import {

@@ -4,7 +4,7 @@
  * rejected. It has had no effect, because its handler never got the request.
  */
 import type { Authorizer } from "../../auth/rights.ts";
-import { failedReply } from "../../leader-proxy/frontend-reply.ts";
+import { failedReply } from "../../routing/calls/frontend-reply.ts";
 import type { RateLimitKind } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { CallHandler, GrpcMethodImplementation, ServerCall } from "../../net/grpc/server/server-call.ts";

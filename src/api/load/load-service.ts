@@ -4,7 +4,7 @@
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { MINUTE_MS } from "../../base/time.ts";
-import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberLoad, MemberSeries, SeriesReply, TopReply } from "../../net/wire/wire.ts";
 import { TOP_COMMAND_MAX_ROWS, TOP_COMMAND_MAX_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";

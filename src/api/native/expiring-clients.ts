@@ -2,7 +2,7 @@
  * Lists the clients whose certificates expire soon. The list is not part of the Status reply, because unauthenticated
  * callers may call Status.
  */
-import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { commonNameOf } from "../../net/grpc/tls/tls-admission.ts";
 import { clientsWithExpiringCert } from "../../net/grpc/tls/tls-clients.ts";

@@ -5,13 +5,13 @@ import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { encodeWtf8 } from "../../base/text.ts";
 import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
-import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import {
   failedStartOrStopReply,
   OK_REPLY,
   type ReplyFromFrontend,
-} from "../../leader-proxy/frontend-reply.ts";
-import type { MembershipProxy } from "../../leader-proxy/membership.ts";
+} from "../../routing/calls/frontend-reply.ts";
+import type { MembershipProxy } from "../../routing/calls/membership.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { type JournalHandlers, toStatusReplyEvents } from "../journal/journal-service.ts";
 import type { CertificateExpiryMonitor } from "../../net/certificate-watch.ts";

@@ -4,7 +4,7 @@
  * credentials, so it delegates the call to a member.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
-import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import {
   supportsCompareMembers,
   dialAndCompareMembers,

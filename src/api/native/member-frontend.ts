@@ -5,8 +5,8 @@
  */
 import type { PeerAddress } from "../../base/config/peers.ts";
 import type { MemberStatus, ServerStatus, ReportArchivedArgs, Recipient } from "../../net/wire/wire.ts";
-import { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
-import { MembershipProxy } from "../../leader-proxy/membership.ts";
+import { CurrentCluster } from "../../routing/calls/current-cluster.ts";
+import { MembershipProxy } from "../../routing/calls/membership.ts";
 import { broadcastArchiveReport, backupRelayService } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
 import { createLoadServiceHandlers, type LocalLoadStatsSource } from "../load/load-service.ts";

@@ -6,7 +6,7 @@ import { validateRequestId } from "../../engine/kv/commands/write-ids.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
 import { permissionsNeededToRead } from "../../auth/rights.ts";
-import { failedReply, OK_REPLY, type ReplyFromFrontend } from "../../leader-proxy/frontend-reply.ts";
+import { failedReply, OK_REPLY, type ReplyFromFrontend } from "../../routing/calls/frontend-reply.ts";
 import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
 import { getValue, type NativeKeyValueServiceContext } from "./key-value-service.ts";

@@ -9,9 +9,9 @@ import {
   OK_REPLY,
   refusedReply,
   type ReplyFromFrontend,
-} from "../../leader-proxy/frontend-reply.ts";
-import { RELAY_HEADER } from "../../routing/call-ids.ts";
-import { errorReplyForUnservedCall } from "../../leader-proxy/leader-call.ts";
+} from "../../routing/calls/frontend-reply.ts";
+import { RELAY_HEADER } from "../../routing/writes/call-ids.ts";
+import { errorReplyForUnservedCall } from "../../routing/calls/leader-call.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";

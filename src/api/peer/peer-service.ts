@@ -18,8 +18,8 @@ import {
 } from "../../net/wire/codec.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
-import { leaderReplyToWire, leaderOnlyRequestFromWire } from "../../routing/grpc-link.ts";
-import type { ForwardHandler } from "../../routing/forward-handler.ts";
+import { leaderReplyToWire, leaderOnlyRequestFromWire } from "../../routing/writes/grpc-link.ts";
+import type { ForwardHandler } from "../../routing/writes/forward-handler.ts";
 import { hasValidNameAndUrls, type Members } from "../members.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";

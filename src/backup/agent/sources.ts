@@ -2,9 +2,9 @@
 import { askAll } from "../../base/ask-all.ts";
 import { requireDefined } from "../../base/assert.ts";
 import { nullIfRaftKvError, RaftKvError, raftKvErrorOrRethrow } from "../../base/errors.ts";
-import { callWithLoginRetry, SingleAttemptTransport } from "../../client-core/direct.ts";
-import { type Account, type Authenticate, LoginManager } from "../../client-core/login.ts";
-import { isUnimplemented } from "../../client-core/classify.ts";
+import { callWithLoginRetry, SingleAttemptTransport } from "../../client/core/direct.ts";
+import { type Account, type Authenticate, LoginManager } from "../../client/core/login.ts";
+import { isUnimplemented } from "../../client/core/classify.ts";
 import { clusterVersionOrDefault, MIN_VERSION_FOR_STAMPS } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { NO_CREDENTIALS } from "../../net/credentials.ts";
@@ -13,7 +13,7 @@ import type { GrpcCallOptions } from "../../net/grpc/client/client-call.ts";
 import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpcDescriptor } from "../../net/rpc-client.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
-import { RPCS } from "../../client-core/rpcs.ts";
+import { RPCS } from "../../client/core/rpcs.ts";
 import { memoryShares } from "../../base/process/memory-shares.ts";
 
 const DISCOVERY_TIMEOUT_MS = 2000;

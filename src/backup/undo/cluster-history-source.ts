@@ -1,8 +1,8 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { classifyError, hasErrorName, isUnimplemented, isCompacted } from "../../client-core/classify.ts";
-import type { EtcdClient, EtcdKeyValue } from "../../cli-client/etcd-client.ts";
-import type { ChangeHistoryApi } from "../../cli-client/history.ts";
+import { classifyError, hasErrorName, isUnimplemented, isCompacted } from "../../client/core/classify.ts";
+import type { EtcdClient, EtcdKeyValue } from "../../client/commands/etcd-client.ts";
+import type { ChangeHistoryApi } from "../../client/commands/history.ts";
 import type {
   ChangesQuery,
   RevisionTimeLookupResult,

@@ -1,5 +1,5 @@
 /** The RPCs that `raftkv undo` uses to read current keys and to write them conditionally. All reject with RaftKvError. */
-import type { EtcdClient } from "../../cli-client/etcd-client.ts";
+import type { EtcdClient } from "../../client/commands/etcd-client.ts";
 import { DEFAULT_MAX_TXN_OPS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { keyToBuffer, mayBeSizeLimitError, toStoredKeyValue } from "./cluster-history-source.ts";

@@ -1,5 +1,5 @@
 import type { ByteString } from "../../base/byte-string.ts";
-import { isUnimplemented, isCompacted } from "../../client-core/classify.ts";
+import { isUnimplemented, isCompacted } from "../../client/core/classify.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { newestRevision, type RevisionHistorySource } from "./history-source.ts";

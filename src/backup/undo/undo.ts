@@ -11,8 +11,8 @@
  * it restores a in revision 10 and reports b as changed again.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { hasErrorName } from "../../client-core/classify.ts";
-import type { EtcdClient } from "../../cli-client/etcd-client.ts";
+import { hasErrorName } from "../../client/core/classify.ts";
+import type { EtcdClient } from "../../client/commands/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { SpillFile } from "../batch-file.ts";

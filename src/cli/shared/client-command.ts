@@ -1,9 +1,9 @@
 /** Commands that call a frontend or a member. All of them have the same options for the connection, and for credentials. */
 import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
-import { type Account, LoginManager, type Authenticate } from "../../client-core/login.ts";
-import { EtcdClient } from "../../cli-client/etcd-client.ts";
-import { FrontendClient } from "../../cli-client/frontend-client.ts";
+import { type Account, LoginManager, type Authenticate } from "../../client/core/login.ts";
+import { EtcdClient } from "../../client/commands/etcd-client.ts";
+import { FrontendClient } from "../../client/commands/frontend-client.ts";
 import { CONFIG_INI_SCHEMA } from "../../base/config/settings.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { ClusterSecret, clusterSecretPath } from "../../auth/cluster-secret.ts";

@@ -3,7 +3,7 @@ import { serverIdReader, type ValueReader } from "../../base/config/value-reader
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
-import type { FrontendClient } from "../../cli-client/frontend-client.ts";
+import type { FrontendClient } from "../../client/commands/frontend-client.ts";
 import { escapeUnprintable } from "../../base/observability/printable.ts";
 
 /** A member's numeric server id, its name, or its hexadecimal id as etcdctl shows it. */

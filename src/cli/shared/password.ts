@@ -7,7 +7,7 @@ import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
 import { passwordsToTry } from "../../auth/secret-text.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { Account } from "../../client-core/login.ts";
+import type { Account } from "../../client/core/login.ts";
 import { escapeUnprintableKeepingLines } from "../../base/observability/printable.ts";
 
 const CTRL_C = "\u0003";

@@ -6,7 +6,7 @@ import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import type { CertificateFiles } from "../../base/config/tls.ts";
 import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import type { Cluster } from "../../leader-proxy/cluster.ts";
+import type { Cluster } from "../../routing/calls/cluster.ts";
 
 const RESTART_BACKOFF: Backoff = { firstMs: 100, maxMs: 10_000 };
 /** How long a stopping agent gets before SIGKILL. It exceeds the time that the agent spends archiving the last writes. */

@@ -11,7 +11,7 @@
  * --mode server --force-new-cluster`.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { fillDefaultAddresses } from "../../leader-proxy/cluster.ts";
+import { fillDefaultAddresses } from "../../routing/calls/cluster.ts";
 import { MemberAddressBook } from "../../net/member-addresses.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";

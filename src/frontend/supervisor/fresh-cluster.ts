@@ -12,9 +12,9 @@
  * leaves no cluster.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withDefaultAddressesBlanked, type Cluster } from "../../leader-proxy/cluster.ts";
+import { withDefaultAddressesBlanked, type Cluster } from "../../routing/calls/cluster.ts";
 import { waitUntil, type Deadline } from "../../base/deadline.ts";
-import { MemberRpcClients } from "../../leader-proxy/server-clients.ts";
+import { MemberRpcClients } from "../../routing/calls/server-clients.ts";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { initialClusterInfo } from "../../engine/kv/cluster-info.ts";
 import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../../engine/kv/log-rules.ts";

@@ -1,7 +1,7 @@
 import { resolve } from "node:path";
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { withDefaultAddressesBlanked, type Cluster } from "../../leader-proxy/cluster.ts";
+import { withDefaultAddressesBlanked, type Cluster } from "../../routing/calls/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
 import { listenHosts } from "../../base/config/peers.ts";

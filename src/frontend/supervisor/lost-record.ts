@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../base/errors.ts";
-import type { Cluster } from "../../leader-proxy/cluster.ts";
+import type { Cluster } from "../../routing/calls/cluster.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { discoverClusterFromSeeds, type SeedServer } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";

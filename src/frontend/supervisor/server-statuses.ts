@@ -1,7 +1,7 @@
 /** Evaluates the servers' Status replies, to decide whether StartRaft has finished and whether ReplaceServer is safe. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { Cluster } from "../../leader-proxy/cluster.ts";
-import type { StatusAnswer } from "../../leader-proxy/server-clients.ts";
+import type { Cluster } from "../../routing/calls/cluster.ts";
+import type { StatusAnswer } from "../../routing/calls/server-clients.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";

@@ -6,9 +6,9 @@ import {
   NO_CLUSTER_MESSAGE,
   fillDefaultAddresses,
   type Cluster,
-} from "../../leader-proxy/cluster.ts";
+} from "../../routing/calls/cluster.ts";
 import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
-import { MemberRpcClients } from "../../leader-proxy/server-clients.ts";
+import { MemberRpcClients } from "../../routing/calls/server-clients.ts";
 import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, findMemberById } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";

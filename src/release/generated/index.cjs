@@ -68,7 +68,7 @@ var __export = (target, all) => {
     });
 };
 
-// src/sdk/index.ts
+// src/client/sdk/index.ts
 var exports_index = {};
 __export(exports_index, {
   KvError: () => KvError,
@@ -76,7 +76,7 @@ __export(exports_index, {
 });
 module.exports = __toCommonJS(exports_index);
 
-// src/client-core/errors.ts
+// src/client/core/errors.ts
 class KvError extends Error {
   name = "KvError";
   code;
@@ -96,7 +96,7 @@ function invalidArgument(message) {
   return new KvError("invalidArgument", message);
 }
 
-// src/sdk/arguments.ts
+// src/client/sdk/arguments.ts
 var ZERO_BYTE = Buffer.from([0]);
 function parseBytesArgument(given, what) {
   if (given instanceof Uint8Array)
@@ -160,7 +160,7 @@ function rejectUnknownOptions(options, ...names) {
 // src/base/time.ts
 var MAX_TIMER_MS = 2 ** 31 - 1;
 
-// src/client-core/budget.ts
+// src/client/core/budget.ts
 function newTimeBudget({ timeoutMs, signal }, defaultMs) {
   const ms = timeoutMs ?? defaultMs;
   if (typeof ms !== "number" || !(ms > 0))
@@ -211,7 +211,7 @@ async function sleep(ms, { deadline = Infinity, signal }) {
   });
 }
 
-// src/sdk/abortable-generator.ts
+// src/client/sdk/abortable-generator.ts
 function abortableGenerator(signal, start, closing) {
   if (signal !== undefined && typeof signal?.addEventListener !== "function")
     return start(signal);
@@ -248,7 +248,7 @@ function abortableGenerator(signal, start, closing) {
   return Object.assign(Object.create(inner), methods);
 }
 
-// src/sdk/client-resources.ts
+// src/client/sdk/client-resources.ts
 var import_node_async_hooks = require("node:async_hooks");
 
 // proto/schemas.ts
@@ -1173,7 +1173,7 @@ function buildFieldDescriptor(field, options) {
 }
 var EMPTY_LIST = [];
 
-// src/client-core/rpcs.ts
+// src/client/core/rpcs.ts
 var SCALAR_FIELD_KINDS = {
   uint32: "number",
   bool: "bool",
@@ -1227,7 +1227,7 @@ function responseRevision({
   return Number(header?.revision ?? 0);
 }
 
-// src/sdk/lease.ts
+// src/client/sdk/lease.ts
 var DEFAULT_TTL_SECONDS = 15;
 var RENEWALS_PER_TTL = 6;
 var LEASE_LOST_AFTER_TTL_FRACTION = 2 / 3;
@@ -1344,12 +1344,12 @@ class HeldLease {
   }
 }
 
-// src/sdk/warning.ts
+// src/client/sdk/warning.ts
 function warn(message) {
   process.emitWarning(message, "RaftKvWarning");
 }
 
-// src/sdk/client-resources.ts
+// src/client/sdk/client-resources.ts
 var LOCK_RELEASE_TIMEOUT_MS = 250;
 var DEFAULT_CLOSE_TIMEOUT_MS = 5000;
 
@@ -1489,7 +1489,7 @@ function isLockQueueKey(suffix, lease, version) {
   return suffix === lease.toString(16) || version > 1 && GRANTED_LEASE_ID_PATTERN.test(suffix);
 }
 
-// src/sdk/reading/pages.ts
+// src/client/sdk/reading/pages.ts
 var FIRST_PAGE_KEY_LIMIT = 32;
 var MAX_PAGE_KEYS = 2048;
 var MAX_PAGE_GROWTH_FACTOR = 4;
@@ -1524,7 +1524,7 @@ function nextPageKeyLimit(kvs, timeFactor) {
   return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_PAGE_GROWTH_FACTOR, wantedBytes / bytes)));
 }
 
-// src/sdk/transaction.ts
+// src/client/sdk/transaction.ts
 var COMPARE_RESULT_BY_OPERATOR = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" };
 var NUMERIC_COMPARE_TARGETS = [
   ["version", "VERSION", "version"],
@@ -1597,7 +1597,7 @@ async function operationToRequestOp(operation, codec) {
   return { request_delete_range: parseRangeArgument(keys) };
 }
 
-// src/sdk/lock-queue.ts
+// src/client/sdk/lock-queue.ts
 var LEASE_REMOVED_MESSAGE = "a write has removed the lease from the key of the lock";
 function keyRangeOfLockQueue(name) {
   return parseRangeArgument({ prefix: `${name}/` });
@@ -1769,7 +1769,7 @@ var ETCD_TEXT_BY_REFUSAL = {
   rootNeeded: "invalid auth management"
 };
 
-// src/client-core/error-names.ts
+// src/client/core/error-names.ts
 var ERROR_TEXTS_SHARED_WITH_ETCD = {
   ...ETCD_TEXT_BY_REFUSAL,
   noLeader: "no leader",
@@ -1821,7 +1821,7 @@ function reasonOf({ reason, message }) {
   return reason === "" ? errorReasonFromMessage(message) : reason;
 }
 
-// src/client-core/classify.ts
+// src/client/core/classify.ts
 var CLASSIFICATION_BY_ERROR_NAME = new Map([
   ["noLeader", ["unavailable", "none", "otherMember"]],
   ["learner", ["unavailable", "none", "otherMember"]],
@@ -1898,7 +1898,7 @@ function isPermissionDenied(error) {
   return classifyError(error)?.code === "permissionDenied" || hasErrorName(error, "userNotFound");
 }
 
-// src/client-core/failure.ts
+// src/client/core/failure.ts
 function toAttemptFailure(cause, { address, isRaftKv }) {
   const ending = errorStatusOf(cause);
   const { code, writeEffect, remedy } = classifyErrorStatus(ending, isRaftKv);
@@ -1913,7 +1913,7 @@ function clusterIdMismatchFailure(address) {
   return { error: new KvError("clusterChanged", why), writeEffect: "unknownEver", remedy: "otherMember" };
 }
 
-// src/sdk/reading/progress.ts
+// src/client/sdk/reading/progress.ts
 var trustsWatchProgressByEndpoint = new WeakMap;
 function etcdSendsProgressAfterEvents(version) {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
@@ -1930,7 +1930,7 @@ async function hasReliableProgressNotify(connection, endpoint, options) {
   return trustsWatchProgressByEndpoint.get(endpoint) === true;
 }
 
-// src/sdk/watch.ts
+// src/client/sdk/watch.ts
 var MAX_QUEUED_BYTES2 = 8 * 1024 * 1024;
 var EVENT_OVERHEAD_BYTES = 400;
 var PROGRESS_REQUEST_INTERVAL_MS = 5000;
@@ -2125,7 +2125,7 @@ function clusterChanged() {
   return new KvError("clusterChanged", "the cluster was restored or replaced, so the watch cannot continue: read the keys again");
 }
 
-// src/sdk/locks.ts
+// src/client/sdk/locks.ts
 var RETRY_DELAY_MS = 100;
 function waitToAcquireLock(contender, budget) {
   return acquireByJoiningQueue(joinQueueAndWait, contender, budget);
@@ -2311,7 +2311,7 @@ function singleCallBudget(connection, { deadline, signal }) {
   return { deadline: Math.min(deadline, connection.newTimeBudget().deadline), signal };
 }
 
-// src/sdk/registration.ts
+// src/client/sdk/registration.ts
 var RETRY_BACKOFF2 = { firstMs: 50, maxMs: 2000 };
 
 class KeptAliveRegistration {
@@ -2438,7 +2438,7 @@ class KeptAliveRegistration {
   }
 }
 
-// src/sdk/values.ts
+// src/client/sdk/values.ts
 var import_node_buffer = require("node:buffer");
 var strictUtf8Decoder2 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 var BYTES_CODEC = {
@@ -2497,7 +2497,7 @@ function entryToJson() {
   return { ...this, lease: this.lease?.toString() };
 }
 
-// src/sdk/reading/changes.ts
+// src/client/sdk/reading/changes.ts
 function watch(connection, options, codec, closing) {
   rejectUnknownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireTypeIfDefined(options.previous, "boolean", "previous");
@@ -2580,7 +2580,7 @@ async function* pastChanges(connection, options, codec) {
   } while (cursor !== "");
 }
 
-// src/sdk/reading/lists.ts
+// src/client/sdk/reading/lists.ts
 var LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "reverse"];
 var UNBOUNDED_RANGE_END = Buffer.from([0]);
 function listEntries(connection, options, codec) {
@@ -2662,7 +2662,7 @@ function paginatedListing(connection, request, options, itemOf) {
   };
 }
 
-// src/sdk/reading/replica.ts
+// src/client/sdk/reading/replica.ts
 var STAGED_DELETION = /* @__PURE__ */ Symbol("absent");
 
 class MirrorEntries {
@@ -2708,7 +2708,7 @@ class MirrorEntries {
   }
 }
 
-// src/sdk/reading/mirror.ts
+// src/client/sdk/reading/mirror.ts
 var FRESHNESS_POLL_MS = 1000;
 var MAX_STALENESS_MS = 5000;
 var RETRY_BACKOFF3 = { firstMs: 10, maxMs: 1000 };
@@ -3061,7 +3061,7 @@ async function callAndWarnOnError(callback) {
   }
 }
 
-// src/sdk/update.ts
+// src/client/sdk/update.ts
 var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
 var MAX_VALUE_BYTES_TO_COMPARE_IN_TXN = 256 * 1024;
 var MAX_VALUE_COMPARISONS_PER_TXN = 63;
@@ -3152,7 +3152,7 @@ async function runWithinBudget(connection, budget, work) {
   }
 }
 
-// src/sdk/store.ts
+// src/client/sdk/store.ts
 function newStore(connection, codec, resources, updateQueues) {
   const store = {
     async get(key, options = {}) {
@@ -3218,7 +3218,7 @@ function newStore(connection, codec, resources, updateQueues) {
   };
 }
 
-// src/sdk/update-queues.ts
+// src/client/sdk/update-queues.ts
 var import_node_async_hooks2 = require("node:async_hooks");
 var MAX_WAIT_BEHIND_SLOW_CALLBACK_MS = 2500;
 
@@ -3268,10 +3268,10 @@ class UpdateQueues {
   }
 }
 
-// src/sdk/json/codec.ts
+// src/client/sdk/json/codec.ts
 var import_node_util = require("node:util");
 
-// src/sdk/json/origin.ts
+// src/client/sdk/json/origin.ts
 function childOrigin(origin, name) {
   const stored = origin.stored.children.get(name);
   if (stored === undefined || origin.stored.kind === "array" && !hasSameShape(origin))
@@ -3292,7 +3292,7 @@ function hidesContent(origin) {
   return [...stored.children].some(([name, child]) => hidesContent({ stored: child, seen: seen?.children.get(name) }));
 }
 
-// src/sdk/json/tree.ts
+// src/client/sdk/json/tree.ts
 var JSON_TOKEN_PATTERN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 var NO_CHILDREN = new Map;
 function parseJsonTree(json) {
@@ -3325,7 +3325,7 @@ function significantDigits(number) {
   return /[1-9](?:\d*[1-9])?/.exec(number.replaceAll(/[eE].*|[-.]/g, ""))?.[0] ?? "";
 }
 
-// src/sdk/json/elements.ts
+// src/client/sdk/json/elements.ts
 function untraceableError(field) {
   return new Error(`${field === "" ? "the stored value" : `the field ${JSON.stringify(field)}`} has content that the function cannot see, ` + "and it is unclear where that belongs now: change objects in place in `update`, or use a schema that keeps all fields");
 }
@@ -3409,7 +3409,7 @@ function groupBy(elements, textOf) {
   return groups;
 }
 
-// src/sdk/json/merge.ts
+// src/client/sdk/json/merge.ts
 function recordOrigins(origins, value, origin) {
   if (typeof value !== "object" || value === null)
     return;
@@ -3502,7 +3502,7 @@ function fieldMark(name, { text }) {
   return `${JSON.stringify(name)}:${text}`;
 }
 
-// src/sdk/json/codec.ts
+// src/client/sdk/json/codec.ts
 function jsonCodec(schema) {
   const parse = async (json) => {
     const value = JSON.parse(json);
@@ -3591,7 +3591,7 @@ function requireExactIntegers(json) {
       throw new Error(`a number cannot hold the integer ${token}`);
 }
 
-// src/sdk/client.ts
+// src/client/sdk/client.ts
 function newClient(connection) {
   const resources = new ClientResources(connection);
   const { closingSignal } = resources;
@@ -3661,7 +3661,7 @@ function newClient(connection) {
   };
 }
 
-// src/client-core/call.ts
+// src/client/core/call.ts
 var MAX_LOGINS_PER_CALL = 3;
 async function callWithRetries(steps) {
   const { loginManager } = steps;
@@ -3688,7 +3688,7 @@ async function callWithRetries(steps) {
   }
 }
 
-// src/client-core/login.ts
+// src/client/core/login.ts
 var MIN_LOGIN_INTERVAL_MS = 1000;
 
 class LoginManager {
@@ -3782,7 +3782,7 @@ function formatRetryIdsHeader({
   return `${secret}/${user}/${callNumber}/${oldestPendingCall}/${sinceRevision ?? ""}`;
 }
 
-// src/client-core/unary.ts
+// src/client/core/unary.ts
 function startUnaryCall(channel, { path, responseDeserialize }, {
   message,
   metadata,
@@ -3822,7 +3822,7 @@ function errorOutcome(status) {
   return { error: Object.assign(new Error(status.details), status) };
 }
 
-// src/client-core/silence.ts
+// src/client/core/silence.ts
 var LIVENESS_CHECK_INTERVAL_MS = 500;
 var SLOW_UPLOAD_THRESHOLD_BYTES = 16 * 1024;
 var HTTP2_OVERHEAD_BYTES_PER_LIVENESS_CHECK = 256;
@@ -3879,7 +3879,7 @@ class SilenceDetector {
   }
 }
 
-// src/client-core/tls-problem.ts
+// src/client/core/tls-problem.ts
 var TLS_ERROR_EXPLANATIONS = [
   [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
   [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],
@@ -3910,7 +3910,7 @@ function explainTlsMisconfiguration(error) {
   return problem === undefined ? null : `${problem} (${code})`;
 }
 
-// src/client-core/endpoint.ts
+// src/client/core/endpoint.ts
 var IDLE_PROBE_AFTER_MS = 2000;
 
 class Endpoint {
@@ -4093,7 +4093,7 @@ class Endpoint {
   }
 }
 
-// src/client-core/endpoint-picker.ts
+// src/client/core/endpoint-picker.ts
 var PROBE_TIMEOUT_BACKOFF = { firstMs: 1000, maxMs: 16000 };
 var MIN_DIAL_INTERVAL_MS = 50;
 
@@ -4164,7 +4164,7 @@ class EndpointPicker {
   }
 }
 
-// src/client-core/replacement.ts
+// src/client/core/replacement.ts
 var ASSUME_REPLACED_AFTER_MS = 5000;
 
 class ClusterReplacementDetector {
@@ -4192,7 +4192,7 @@ class ClusterReplacementDetector {
   }
 }
 
-// src/client-core/write-ids.ts
+// src/client/core/write-ids.ts
 class WriteIdAllocator {
   #sessionSecret = crypto.getRandomValues(Buffer.alloc(16)).toString("hex");
   #pendingWriteNumbers = new Set;
@@ -4218,14 +4218,14 @@ class WriteIdAllocator {
   }
 }
 
-// src/client-core/call-state.ts
+// src/client/core/call-state.ts
 var OVERLOAD_RETRY_POLICY = { factor: 20, minMs: 200, maxMs: 2500 };
 function timeNeededForOverloadRetryMs(lastAttemptMs) {
   const { factor, minMs, maxMs } = OVERLOAD_RETRY_POLICY;
   return Math.min(maxMs, Math.max(minMs, factor * lastAttemptMs));
 }
 
-// src/client-core/connection.ts
+// src/client/core/connection.ts
 var RETRY_BACKOFF4 = { firstMs: 10, maxMs: 250 };
 var REPLACED_CLUSTER_POLL_BACKOFF = { firstMs: 1000, maxMs: 60000 };
 var REPLACED_CLUSTER_POLL_TIMEOUT_MS = 5000;
@@ -4550,7 +4550,7 @@ class FailoverConnection {
   }
 }
 
-// src/sdk/connect.ts
+// src/client/sdk/connect.ts
 var ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
 async function connectThrough(dialing, options) {
   rejectUnknownOptions(options, "endpoints", "tls", "user", "password");
@@ -4602,7 +4602,7 @@ function parseEndpoint(text) {
   throw invalidArgument(`an endpoint must be host:port or a URL with a port, not ${JSON.stringify(text)}`);
 }
 
-// src/sdk/dialing.ts
+// src/client/sdk/dialing.ts
 var import_promises = require("node:dns/promises");
 var import_node_events = require("node:events");
 var import_node_fs2 = require("node:fs");
@@ -4610,7 +4610,7 @@ var import_node_net = require("node:net");
 var import_node_tls = require("node:tls");
 var grpc = __toESM(require("@grpc/grpc-js"), 1);
 
-// src/client-core/channel.ts
+// src/client/core/channel.ts
 var import_node_stream = require("node:stream");
 var RESOLVER_SCHEME = "raftkv";
 var DNS_LOOKUP_CHANNEL_OPTION = "raftkv.resolve";
@@ -4770,7 +4770,7 @@ function credentialsFromConnector(grpc, isSecure, connector) {
   return new Credentials;
 }
 
-// src/sdk/dialing.ts
+// src/client/sdk/dialing.ts
 function dialSettingsFor(tls) {
   const context = tls === null ? null : buildSecureContext(tls);
   return {
@@ -4821,7 +4821,7 @@ async function startTls(plain, host, secureContext) {
   return socket;
 }
 
-// src/sdk/index.ts
+// src/client/sdk/index.ts
 async function connect2(options = {}) {
   return connectThrough(dialSettingsFor, options);
 }

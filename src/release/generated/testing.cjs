@@ -42,7 +42,7 @@ var __export = (target, all) => {
     });
 };
 
-// src/sdk/testing/index.ts
+// src/client/sdk/testing/index.ts
 var exports_index = {};
 __export(exports_index, {
   startCluster: () => startCluster
@@ -51,11 +51,11 @@ module.exports = __toCommonJS(exports_index);
 var import_node_module = require("node:module");
 var import_promises = require("node:timers/promises");
 
-// src/sdk/testing/member.ts
+// src/client/sdk/testing/member.ts
 var import_node_net2 = require("node:net");
 var import_node_path = require("node:path");
 
-// src/sdk/testing/ports.ts
+// src/client/sdk/testing/ports.ts
 var import_node_crypto = require("node:crypto");
 var import_node_dgram = require("node:dgram");
 var import_node_events = require("node:events");
@@ -85,7 +85,7 @@ async function reservePort() {
   }
 }
 
-// src/sdk/testing/member.ts
+// src/client/sdk/testing/member.ts
 var HEALTH_TIMEOUT_MS = 1000;
 async function newMember(sandbox, index) {
   return {
@@ -137,7 +137,7 @@ Connection: close\r
   });
 }
 
-// src/sdk/testing/sandbox.ts
+// src/client/sdk/testing/sandbox.ts
 var import_node_child_process = require("node:child_process");
 var import_node_crypto2 = require("node:crypto");
 var import_node_fs = require("node:fs");
@@ -246,7 +246,7 @@ class Sandbox {
   }
 }
 
-// src/sdk/testing/index.ts
+// src/client/sdk/testing/index.ts
 var MAX_MEMBERS = 9;
 var CLUSTER_POLLING_TIMEOUT_MS = 60000;
 var POLL_INTERVAL_MS = 20;

@@ -4,7 +4,7 @@
  */
 import type { ServerStatus } from "../../../proto/raft.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
+import { MEMBER_STARTING_ERROR_REASON } from "../../routing/calls/server-clients.ts";
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import {

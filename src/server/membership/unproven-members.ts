@@ -7,7 +7,7 @@ import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
-import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
+import { MEMBER_STARTING_ERROR_REASON } from "../../routing/calls/server-clients.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { askStatus } from "../../net/probe.ts";
 import { requiresClientCertificates } from "../../net/tls.ts";

@@ -7,7 +7,7 @@
  */
 import type { Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { WriteRouting } from "../../routing/write-routing.ts";
+import type { WriteRouting } from "../../routing/writes/write-routing.ts";
 import { check } from "./violation.ts";
 
 interface ResendCheckOptions {

@@ -7,7 +7,7 @@ import type {
   LeaderLink,
   NoReplyCause,
   ReplyToLeaderOnlyRequest,
-} from "../../routing/leader-link.ts";
+} from "../../routing/writes/leader-link.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
 import type { SimSocket } from "./os/socket.ts";

@@ -1,8 +1,8 @@
 /** Helpers for the calls of etcd's API that go to both the source and the standby. */
 import { RaftKvError } from "../../base/errors.ts";
-import { hasErrorName } from "../../client-core/classify.ts";
+import { hasErrorName } from "../../client/core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { responseRevision, typedRpc, RPCS } from "../../client-core/rpcs.ts";
+import { responseRevision, typedRpc, RPCS } from "../../client/core/rpcs.ts";
 import { BULK_DATA_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
 export type UnaryRpcClient = Pick<ClusterLink, "call">;

@@ -1,7 +1,7 @@
 /** Reads the revisions of a cluster from one watch of all keys. */
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { isCompacted } from "../../client-core/classify.ts";
+import { isCompacted } from "../../client/core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { encodeCopiedKeyVersion } from "../../engine/kv/standby/items.ts";
 import {
@@ -12,7 +12,7 @@ import {
   WATCH_RESPONSE_FIELDS,
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { findProtoField, readProtoFieldAsId, protoIntegerField } from "../../etcd-files/items.ts";
-import { RPCS } from "../../client-core/rpcs.ts";
+import { RPCS } from "../../client/core/rpcs.ts";
 import { ALL_KEYS_REQUEST, STATUS_RPC, parseEtcdVersion } from "./calls.ts";
 import type { ClusterLink } from "./link.ts";
 

@@ -4,19 +4,19 @@
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
-import { callWithLoginRetry, SingleAttemptTransport } from "../../client-core/direct.ts";
-import { LoginManager, type Account } from "../../client-core/login.ts";
+import { callWithLoginRetry, SingleAttemptTransport } from "../../client/core/direct.ts";
+import { LoginManager, type Account } from "../../client/core/login.ts";
 import {
   classifyErrorStatus,
   findErrorStatus,
   errorStatusOf,
   isPermissionDenied,
   type ErrorClassification,
-} from "../../client-core/classify.ts";
+} from "../../client/core/classify.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { RPCS } from "../../client-core/rpcs.ts";
+import { RPCS } from "../../client/core/rpcs.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { SourceRateLimiter, EtcdRangeBounds } from "./budget.ts";
 import { OWN_URLS_HEADER } from "../../api/etcd/cluster/reachable-urls.ts";

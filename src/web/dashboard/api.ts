@@ -1,5 +1,5 @@
 /** Calls the JSON gateway of the frontend or member that has served the page. */
-import { classifyError } from "../../client-core/classify.ts";
+import { classifyError } from "../../client/core/classify.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";

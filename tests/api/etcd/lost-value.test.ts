@@ -11,7 +11,7 @@ import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
-import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../../../src/routing/calls/current-cluster.ts";
 import type { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../src/engine/watch/watch-hub.ts";
 import { etcdRoutes } from "../../../src/frontend/etcd-routes.ts";

@@ -4,7 +4,7 @@ import { createLegacyCompatibleRouting } from "../../../src/api/legacy/old-leade
 import type { LegacyLeaderReply } from "../../../src/api/legacy/old-leader.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
-import type { LeaderLink } from "../../../src/routing/leader-link.ts";
+import type { LeaderLink } from "../../../src/routing/writes/leader-link.ts";
 import { NodeCluster } from "../../engine/node/node-cluster.ts";
 
 const caller = { connection: null, header: () => null };

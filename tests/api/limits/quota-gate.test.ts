@@ -9,9 +9,9 @@ import { prefixKeyRange, singleKeyRange } from "../../../src/engine/kv/key-range
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { UsageLimit } from "../../../src/engine/kv/limits.ts";
 import type { TxnComparison, KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
-import { ForwardHandler } from "../../../src/routing/forward-handler.ts";
-import { type LeaderLink, QUOTA_ERROR_MEANING_RETRY_LATER } from "../../../src/routing/leader-link.ts";
-import { WriteRouting } from "../../../src/routing/write-routing.ts";
+import { ForwardHandler } from "../../../src/routing/writes/forward-handler.ts";
+import { type LeaderLink, QUOTA_ERROR_MEANING_RETRY_LATER } from "../../../src/routing/writes/leader-link.ts";
+import { WriteRouting } from "../../../src/routing/writes/write-routing.ts";
 import { ledByServer0 } from "../../engine/node/node-cluster.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { longTest } from "../../long-test.ts";

@@ -3,7 +3,7 @@ import { createLoadServiceHandlers } from "../../../src/api/load/load-service.ts
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
-import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
+import { CurrentCluster } from "../../../src/routing/calls/current-cluster.ts";
 import type { ClusterStatus, SeriesReply } from "../../../src/net/wire/wire.ts";
 import { failureLine, runCommand } from "../../cli/command-answer.ts";
 import { freePort } from "../../cli/fake-frontend.ts";

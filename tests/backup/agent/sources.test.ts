@@ -1,7 +1,7 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { RemoteSourceMembers, type AgentLoginOptions } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { SingleAttemptTransport } from "../../../src/client-core/direct.ts";
+import { SingleAttemptTransport } from "../../../src/client/core/direct.ts";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { errorOfStatus } from "../../../src/net/rpc-client.ts";
 import { requireDefined } from "../../../src/base/assert.ts";

@@ -1,7 +1,7 @@
 /** The calls that an undo makes, answered from a list of changes. */
 import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import type { EtcdClient } from "../../../src/cli-client/etcd-client.ts";
+import type { EtcdClient } from "../../../src/client/commands/etcd-client.ts";
 import type {
   HistoryChange,
   ChangesPage,

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
 import { keyTableLines } from "../../../src/cli/shared/key-listing.ts";
-import type { EtcdClient } from "../../../src/cli-client/etcd-client.ts";
-import type { ChangeHistoryApi } from "../../../src/cli-client/history.ts";
+import type { EtcdClient } from "../../../src/client/commands/etcd-client.ts";
+import type { ChangeHistoryApi } from "../../../src/client/commands/history.ts";
 
 /** Returns a cluster whose keys come one on each page, and that changes after each page. `revisions` gets those that are asked for. */
 function clusterOf(keys: readonly string[], revisions: number[]): ClusterHistorySource {

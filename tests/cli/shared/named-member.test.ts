@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { resolveUnambiguousServerId } from "../../../src/cli/shared/named-member.ts";
-import type { FrontendClient } from "../../../src/cli-client/frontend-client.ts";
+import type { FrontendClient } from "../../../src/client/commands/frontend-client.ts";
 
 function clusterWith(...etcdIds: readonly string[]): FrontendClient {
   const members = etcdIds.map((etcdId, id) => ({ id, etcdId, name: `m${id}`, address: `db${id}:2380` }));

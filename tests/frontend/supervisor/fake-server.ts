@@ -5,7 +5,7 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { parsePeersOrBareIds } from "../../../src/base/config/peers.ts";
-import { fillDefaultAddresses } from "../../../src/leader-proxy/cluster.ts";
+import { fillDefaultAddresses } from "../../../src/routing/calls/cluster.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { Cluster } from "../../../src/leader-proxy/cluster.ts";
+import type { Cluster } from "../../../src/routing/calls/cluster.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";

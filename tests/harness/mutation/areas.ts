@@ -49,14 +49,14 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   sessions: {
     sources: [
-      "src/client-core/{call,connection,endpoint,failure,login,classify,replacement,silence,write-ids}.ts",
-      "src/sdk/{client,client-resources,lease,lock-queue,locks,registration,update-queues}.ts",
+      "src/client/core/{call,connection,endpoint,failure,login,classify,replacement,silence,write-ids}.ts",
+      "src/client/sdk/{client,client-resources,lease,lock-queue,locks,registration,update-queues}.ts",
       "src/engine/kv/retries/*.ts",
     ],
     tests: [
-      "client-core/*",
-      "sdk/sessions/*",
-      "sdk/{client,faults,lock-queue,users}",
+      "client/core/*",
+      "client/sdk/sessions/*",
+      "client/sdk/{client,faults,lock-queue,users}",
       "engine/kv/retries/*",
       "engine/kv/state/kv-state-loader",
     ],
@@ -88,7 +88,7 @@ export const AREA_NAMES: readonly string[] = Object.keys(AREAS);
 
 /** Tests that are exhaustive, run many seeds, or start processes. */
 const SLOW =
-  /\/(schedule|partition|bounded-disk|crash|seeded|stories|users-watch)\.test\.ts$|^tests\/(cli\/|sdk\/[^/]+$)/;
+  /\/(schedule|partition|bounded-disk|crash|seeded|stories|users-watch)\.test\.ts$|^tests\/(cli\/|client\/sdk\/[^/]+$)/;
 
 export type TestKind = "quick tests" | "slow tests";
 

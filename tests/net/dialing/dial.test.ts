@@ -1,6 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
 import { pause } from "../../../src/base/clock.ts";
-import { MemberRpcClients } from "../../../src/leader-proxy/server-clients.ts";
+import { MemberRpcClients } from "../../../src/routing/calls/server-clients.ts";
 import * as dialing from "../../../src/net/dialing/network.ts";
 import { openPlaintextSocket } from "../../../src/net/grpc/client/client-socket.ts";
 import { TlsError } from "../../../src/net/grpc/socket-problem.ts";

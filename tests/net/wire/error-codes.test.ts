@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { isVerdict, shouldRetryForwardedCall } from "../../../src/leader-proxy/attempt-outcome.ts";
+import { isVerdict, shouldRetryForwardedCall } from "../../../src/routing/calls/attempt-outcome.ts";
 import { CORRUPT_MEMBER_ERROR, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { errorCodeFromWire, errorCodeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {

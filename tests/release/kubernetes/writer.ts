@@ -1,6 +1,6 @@
 /** Writes new keys with the TypeScript client, and remembers those that were acknowledged. */
-import { hasCode } from "../../../src/client-core/errors.ts";
-import { connect } from "../../../src/sdk/index.ts";
+import { hasCode } from "../../../src/client/core/errors.ts";
+import { connect } from "../../../src/client/sdk/index.ts";
 import { Load } from "../../system/load/load.ts";
 import { Ledger, type Stored } from "../../system/load/ledger.ts";
 import { slowly } from "./node.ts";

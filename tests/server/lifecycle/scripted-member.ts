@@ -5,7 +5,7 @@ import { defaultConfig } from "../../../src/base/config/config.ts";
 import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
-import { MEMBER_STARTING_ERROR_REASON } from "../../../src/leader-proxy/server-clients.ts";
+import { MEMBER_STARTING_ERROR_REASON } from "../../../src/routing/calls/server-clients.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
 import * as files from "../../../src/server/files.ts";

@@ -30,7 +30,7 @@ export const clientMutants: readonly Mutant[] = [
     rule: "C2",
     violates: "Committed before acknowledged",
     what: "A member acknowledges a write when it hands the write to the leader.",
-    file: "src/routing/write-routing.ts",
+    file: "src/routing/writes/write-routing.ts",
     find: "this.#inFlightBatches.push(batch);",
     replace:
       'for (const write of batch) write.settle({ kind: "done", result: { kind: "applied", answer: { revision: 1, response: "" } } });',

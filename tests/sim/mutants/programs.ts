@@ -108,7 +108,7 @@ export const programMutants: readonly Mutant[] = [
     violates: "Leases",
     caughtBy: "relies on lease",
     what: "The TypeScript client counts a lease's TTL from the answer to a renewal, instead of the request.",
-    file: "src/sdk/lease.ts",
+    file: "src/client/sdk/lease.ts",
     find: "TTL > 0n ? sentMs : -Infinity",
     replace: "TTL > 0n ? performance.now() : -Infinity",
     focus: FAILOVERS,

@@ -1,7 +1,7 @@
 import { TRANSFERS } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-const WRITES = "src/routing/write-routing.ts";
+const WRITES = "src/routing/writes/write-routing.ts";
 
 /** Rules C1, C2, C7, C8 and F7: the way of a write from any member to the leader. */
 export const routingMutants: readonly Mutant[] = [

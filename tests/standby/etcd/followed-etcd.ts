@@ -1,8 +1,8 @@
 /** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
 import { join } from "node:path";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
-import { hasErrorName } from "../../../src/client-core/classify.ts";
-import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
+import { hasErrorName } from "../../../src/client/core/classify.ts";
+import { typedRpc, RPCS } from "../../../src/client/core/rpcs.ts";
 import { STATUS_RPC, USER_LIST_RPC, type UnaryRpcClient } from "../../../src/standby/rpc/calls.ts";
 import { ClusterLink } from "../../../src/standby/rpc/link.ts";
 import { Deployment } from "../../harness/deployment.ts";

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { rm } from "node:fs/promises";
-import { RPCS } from "../../../src/client-core/rpcs.ts";
+import { RPCS } from "../../../src/client/core/rpcs.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { realEtcd, type EtcdVersion } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";

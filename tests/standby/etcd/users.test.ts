@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { mkdir, rm } from "node:fs/promises";
-import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
+import { typedRpc, RPCS } from "../../../src/client/core/rpcs.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { needsProgram } from "../../needs.ts";
 import { AUTH, clientOf, FollowedEtcd, linkTo, poll, put, versions } from "./followed-etcd.ts";

@@ -1,6 +1,6 @@
 /** A careless lock holder for sdk.ts: it ignores the lock's signal, and writes until its guard is refused. It ends with its stdin. */
-import { hasCode } from "../../../src/client-core/errors.ts";
-import { connect } from "../../../src/sdk/index.ts";
+import { hasCode } from "../../../src/client/core/errors.ts";
+import { connect } from "../../../src/client/sdk/index.ts";
 
 void Bun.stdin.text().then(() => process.exit(0));
 const kv = await connect({ endpoints: process.argv.slice(2), timeoutMs: Infinity });

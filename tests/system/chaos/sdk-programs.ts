@@ -5,8 +5,8 @@ import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import type { Client } from "../../../src/sdk/index.ts";
-import { examplePrograms } from "../../sdk/examples.ts";
+import type { Client } from "../../../src/client/sdk/index.ts";
+import { examplePrograms } from "../../client/sdk/examples.ts";
 
 const BALANCE = 1_000_000_000;
 

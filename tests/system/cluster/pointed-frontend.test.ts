@@ -7,7 +7,7 @@ import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import type { RaftKvError } from "../../../src/base/errors.ts";
 import type { Metadata } from "../../../src/net/grpc/metadata.ts";
 import type { GenericResponse } from "../../../src/net/wire/wire.ts";
-import { RELAY_HEADER } from "../../../src/routing/call-ids.ts";
+import { RELAY_HEADER } from "../../../src/routing/writes/call-ids.ts";
 import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { PATIENT } from "../../harness/settings.ts";

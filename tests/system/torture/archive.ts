@@ -12,7 +12,7 @@ import { openArchivedState } from "../../../src/backup/archive/archived-state.ts
 import { DirectoryStore } from "../../../src/backup/objects/directory-store.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { Random } from "../../../src/base/random.ts";
-import { EtcdClient } from "../../../src/cli-client/etcd-client.ts";
+import { EtcdClient } from "../../../src/client/commands/etcd-client.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";

@@ -17,7 +17,7 @@ import {
   type OutgoingEtcdMessage,
 } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
-import type { LeaderOnlyRequestHandler } from "../../../routing/forward-handler.ts";
+import type { LeaderOnlyRequestHandler } from "../../../routing/writes/forward-handler.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";

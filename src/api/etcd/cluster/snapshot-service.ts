@@ -22,7 +22,7 @@ import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
 import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
-import { ROUTING_RETRY_DELAY_MS } from "../../../routing/write-routing.ts";
+import { ROUTING_RETRY_DELAY_MS } from "../../../routing/writes/write-routing.ts";
 import { toGrpcErrorIfDamagedValue, waitForValueRepair } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { checkHasLeaderIfRequired } from "../leader-requirement.ts";

@@ -23,7 +23,7 @@ import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type {
   LeaderOnlyRequestHandler,
   HooksToAvoidWaitingForApply,
-} from "../../../routing/forward-handler.ts";
+} from "../../../routing/writes/forward-handler.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { RenewalBatcher } from "./renewal-batcher.ts";

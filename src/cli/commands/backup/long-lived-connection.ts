@@ -3,7 +3,7 @@
  * cluster, and must survive failed members, expired tokens and the replacement of the cluster.
  */
 import type { AgentLoginOptions } from "../../../backup/agent/sources.ts";
-import type { Account } from "../../../client-core/login.ts";
+import type { Account } from "../../../client/core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { resolveConnectionTarget } from "../../shared/connection/destination.ts";
 import { createCommandDialer, type ConnectionFlagDefinitions } from "../../shared/client-command.ts";

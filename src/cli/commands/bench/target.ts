@@ -1,7 +1,7 @@
 /** Sends a benchmark's calls to a cluster, either through a frontend or directly to the servers. */
 import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { BenchmarkOperation } from "./workload.ts";

@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client-core/classify.ts";
+import { isUnimplemented } from "../../../client/core/classify.ts";
 import { highestCommitIndex, assessSafeToStop } from "../../../health/stopping.ts";
 import {
   maxBackupLagMs,
@@ -11,7 +11,7 @@ import {
   type Problem,
 } from "../../../health/problems.ts";
 import { parenthesizedMemberName } from "../../../health/naming.ts";
-import { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";

@@ -3,9 +3,9 @@
  * because it may already have been renewed: an open connection still shows the certificate from its handshake.
  */
 import { raftKvErrorOrRethrow, RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client-core/classify.ts";
+import { isUnimplemented } from "../../../client/core/classify.ts";
 import type { ExpiringClient, MemberStatus } from "../../../net/wire/wire.ts";
-import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import type { FrontendClient } from "../../../client/commands/frontend-client.ts";
 
 export async function clientCertificateWarnings(
   frontend: FrontendClient,

@@ -1,7 +1,7 @@
 /** `raftkv member add NAME --peer-urls URLS`. As in etcd, the member is added first, and started afterwards. */
 import { formatUrl, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import type { EtcdClient } from "../../../cli-client/etcd-client.ts";
+import type { EtcdClient } from "../../../client/commands/etcd-client.ts";
 import { successResult, UsageError, type FinishedCommand } from "../../shared/result.ts";
 import { shellEscape } from "../../../health/command-text.ts";
 

@@ -1,9 +1,9 @@
 import { basename, dirname } from "node:path";
-import { isUnimplemented } from "../../../client-core/classify.ts";
+import { isUnimplemented } from "../../../client/core/classify.ts";
 import { messageSaysClusterIsChanging } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeWtf8 } from "../../../base/text.ts";
-import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import type { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";

@@ -1,8 +1,8 @@
-import { TlsHandshakeError } from "../../../cli-client/frontend-connection.ts";
+import { TlsHandshakeError } from "../../../client/commands/frontend-connection.ts";
 import { maxBackupLagMs, clusterProblems, type Problem } from "../../../health/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { askWhyMemberIsNotServing } from "../../../cli-client/waiting-member.ts";
+import type { FrontendClient } from "../../../client/commands/frontend-client.ts";
+import { askWhyMemberIsNotServing } from "../../../client/commands/waiting-member.ts";
 import { clusterVersionOrDefault } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";

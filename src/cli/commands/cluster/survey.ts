@@ -1,7 +1,7 @@
 /** Asks every address given to `raftkv check` which cluster it serves, because clients may use any of them. */
 import { askAll, successfulAnswers } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import { certificateWarnings } from "../../../health/vital-warnings.ts";
 import { problem, type Problem, type ClusterFoundAtAddress } from "../../../health/problems.ts";
 import type { Dialer } from "../../../net/dialer.ts";

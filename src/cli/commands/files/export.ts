@@ -4,7 +4,7 @@ import { backupSummaryResult, isStdout, writeBackup } from "./backup-output.ts";
 import { exportSnapshotAsJsonLines, exportRevisionAsJsonLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { joinIntoTextChunks } from "../../../backup/text-chunks.ts";
-import { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";

@@ -18,7 +18,7 @@ import { saveSnapshotFromDataDir } from "./directory-snapshot.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreClusterFiles } from "./restore.ts";
 import { REMOTE_RESTORE_OPTIONS, createRemoteRestoreService } from "./restore-to.ts";
-import { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import { integerReader, oneOf } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { countLiveKeys, openSnapshotKeyReader } from "../../../backup/present-keys.ts";

@@ -5,7 +5,7 @@ import { sizeLimitReader } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { readPem } from "../../../net/grpc/tls/tls-pem.ts";
-import type { Account } from "../../../client-core/login.ts";
+import type { Account } from "../../../client/core/login.ts";
 import { fetchBodyOrEmpty } from "../../../net/dialing/http-fetch.ts";
 import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";

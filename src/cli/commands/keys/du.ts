@@ -2,7 +2,7 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
-import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
+import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
 import {
   MAX_KEY_GROUPS_TO_LIST,
   type KeyspaceSize,

@@ -16,8 +16,8 @@ import {
   REVISION_OR_TIME_SYNTAX,
   type RevisionOrTime,
 } from "../../../backup/undo/past-point.ts";
-import { EtcdClient } from "../../../cli-client/etcd-client.ts";
-import { HistoryClient } from "../../../cli-client/history.ts";
+import { EtcdClient } from "../../../client/commands/etcd-client.ts";
+import { HistoryClient } from "../../../client/commands/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";

@@ -9,8 +9,8 @@ import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client-core/classify.ts";
-import { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { isUnimplemented } from "../../../client/core/classify.ts";
+import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";

@@ -1,9 +1,9 @@
 import { collectGarbageIfDue } from "../../../backup/garbage.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyValue } from "../../../../proto/etcd/kv.ts";
-import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
-import { hasCode } from "../../../client-core/errors.ts";
-import { ResumingWatch } from "../../../sdk/watch.ts";
+import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
+import { hasCode } from "../../../client/core/errors.ts";
+import { ResumingWatch } from "../../../client/sdk/watch.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";

@@ -1,6 +1,6 @@
 /** `raftkv limit …`: sets, lists and removes the limits of prefixes and users. */
 import { RaftKvError } from "../../../base/errors.ts";
-import { callLimitsService } from "../../../cli-client/limits.ts";
+import { callLimitsService } from "../../../client/commands/limits.ts";
 import {
   limitValidationError,
   MAX_LIMIT_NAME_BYTES,

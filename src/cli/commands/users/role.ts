@@ -1,6 +1,6 @@
 /** `raftkv role …`: manages roles and their permissions. */
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
-import type { EtcdPermission } from "../../../cli-client/etcd-client.ts";
+import type { EtcdPermission } from "../../../client/commands/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";

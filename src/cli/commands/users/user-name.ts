@@ -1,6 +1,6 @@
 /** Keeps the password of NAME:PASSWORD, which etcdctl accepts in some places, out of names, logs and messages. */
 import { RaftKvError } from "../../../base/errors.ts";
-import type { EtcdClient } from "../../../cli-client/etcd-client.ts";
+import type { EtcdClient } from "../../../client/commands/etcd-client.ts";
 
 /** Returns the name without what follows a colon. */
 export function withoutPossiblePassword(name: string): string {

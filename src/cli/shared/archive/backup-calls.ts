@@ -1,7 +1,7 @@
 /** Lets CLI commands call the Backup service (raft.proto) of a frontend or a member. */
 import type { Dialer } from "../../../net/dialer.ts";
 import { type RequestOf, type ResponseOf, nativeRpcDescriptor } from "../../../net/rpc-client.ts";
-import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
+import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
 
 export interface BackupConnectionSettings {
   readonly address: string;

@@ -1,6 +1,6 @@
 /** Chooses which of the given addresses a command calls. */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
+import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 

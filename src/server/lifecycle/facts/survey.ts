@@ -5,7 +5,7 @@ import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { MemberAddressBook } from "../../../net/member-addresses.ts";
-import { startupWaitReason } from "../../../leader-proxy/server-clients.ts";
+import { startupWaitReason } from "../../../routing/calls/server-clients.ts";
 import { type Configuration, findMemberById } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";

@@ -29,7 +29,7 @@ import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import { type ServerPaths, serverPaths } from "../../../engine/storage/server-files.ts";
 import { methodPathsWhere } from "../../../net/methods.ts";
 import type { Journal } from "../../../api/journal/journal.ts";
-import { MEMBER_STARTING_ERROR_REASON } from "../../../leader-proxy/server-clients.ts";
+import { MEMBER_STARTING_ERROR_REASON } from "../../../routing/calls/server-clients.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 

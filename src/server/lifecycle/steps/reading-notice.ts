@@ -6,7 +6,7 @@
  * to know yet whether authentication is enabled.
  */
 import type { ServerStatus } from "../../../../proto/raft.ts";
-import { MEMBER_READING_COPY_ERROR_REASON } from "../../../leader-proxy/server-clients.ts";
+import { MEMBER_READING_COPY_ERROR_REASON } from "../../../routing/calls/server-clients.ts";
 import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";

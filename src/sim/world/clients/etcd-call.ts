@@ -8,7 +8,7 @@ import type { Metadata } from "../../../net/grpc/metadata.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { pause } from "../../../base/clock.ts";
 import { RPC } from "../../../net/methods.ts";
-import { formatCallIds, FORWARDED_RETRY_IDS_HEADER } from "../../../routing/call-ids.ts";
+import { formatCallIds, FORWARDED_RETRY_IDS_HEADER } from "../../../routing/writes/call-ids.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
 import type { SimFrontend } from "../frontend.ts";

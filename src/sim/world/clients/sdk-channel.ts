@@ -1,10 +1,10 @@
 /**
  * Gives the TypeScript client a connection in virtual time. grpc-js stalls there, so this channel offers the few calls
- * that client-core/endpoint.ts makes on it, on top of our own gRPC client.
+ * that client/core/endpoint.ts makes on it, on top of our own gRPC client.
  */
 import { EventEmitter } from "node:events";
 import * as grpc from "@grpc/grpc-js";
-import type { Channel } from "../../../client-core/channel.ts";
+import type { Channel } from "../../../client/core/channel.ts";
 import type { ClientCall } from "../../../net/grpc/client/client-call.ts";
 import { openPlaintextSocket } from "../../../net/grpc/client/client-socket.ts";
 import { GrpcClient } from "../../../net/grpc/client/client.ts";

@@ -1,7 +1,7 @@
 /** Loads one folder of the key browser, and keeps it up to date. A folder consists of the keys and subfolders under a prefix. */
 import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnimplemented } from "../../../client-core/classify.ts";
+import { isUnimplemented } from "../../../client/core/classify.ts";
 import { intersection, isEmptyRange, prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import type {
   PrefixChild,

@@ -1,6 +1,6 @@
 /** Reads past versions of keys through the History service of raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnimplemented } from "../../../client-core/classify.ts";
+import { isUnimplemented } from "../../../client/core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLeaseId, formatEventTime } from "../format.ts";

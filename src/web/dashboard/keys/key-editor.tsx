@@ -1,7 +1,7 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { hasErrorName } from "../../../client-core/classify.ts";
+import { hasErrorName } from "../../../client/core/classify.ts";
 import { Alert } from "../alert.tsx";
 import {
   capitalizedMessage,

@@ -1,6 +1,6 @@
 /** Reads, writes and watches keys with the API of etcd. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { hasErrorName } from "../../../client-core/classify.ts";
+import { hasErrorName } from "../../../client/core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call, post, sendWriteRequest } from "../api.ts";
 

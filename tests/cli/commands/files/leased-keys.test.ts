@@ -1,6 +1,6 @@
 /** How undo, import and export treat leased keys and a user's rights, with a real member. */
 import { expect } from "bun:test";
-import { connect, type Client } from "../../../../src/sdk/index.ts";
+import { connect, type Client } from "../../../../src/client/sdk/index.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
-import { EtcdClient } from "../../../../src/cli-client/etcd-client.ts";
-import { startCluster } from "../../../../src/sdk/testing/index.ts";
+import { EtcdClient } from "../../../../src/client/commands/etcd-client.ts";
+import { startCluster } from "../../../../src/client/sdk/testing/index.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";

@@ -1,7 +1,7 @@
 /** The commands for keys and values, with a real cluster. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { openArchiveObjectStore } from "../../../../src/cli/shared/archive/archive-options.ts";
-import { EtcdClient } from "../../../../src/cli-client/etcd-client.ts";
+import { EtcdClient } from "../../../../src/client/commands/etcd-client.ts";
 import { tenPuts } from "../../../backup/archive/sample-archive.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";

@@ -1,7 +1,7 @@
 /** How `raftkv lock` runs and ends its command. */
 import { expect } from "bun:test";
 import { listProcesses } from "../../../../src/cli/commands/keys/lock/process-table.ts";
-import { EtcdClient } from "../../../../src/cli-client/etcd-client.ts";
+import { EtcdClient } from "../../../../src/client/commands/etcd-client.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { PATIENT } from "../../../harness/settings.ts";

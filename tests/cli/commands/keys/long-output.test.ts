@@ -1,6 +1,6 @@
 /** Commands whose output is much larger than a pipe, with a real member. */
 import { afterAll, beforeAll, expect } from "bun:test";
-import { EtcdClient } from "../../../../src/cli-client/etcd-client.ts";
+import { EtcdClient } from "../../../../src/client/commands/etcd-client.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { PATIENT } from "../../../harness/settings.ts";

@@ -4,7 +4,7 @@ import * as fc from "fast-check";
 import type { RetryIds } from "../../../../src/engine/kv/commands/command.ts";
 import { RetrySessions, type DuplicateCheckResult } from "../../../../src/engine/kv/retries/sessions.ts";
 import { admit } from "../machines.ts";
-import { RetryIdAllocator } from "../../../../src/routing/call-ids.ts";
+import { RetryIdAllocator } from "../../../../src/routing/writes/call-ids.ts";
 
 const ROUTERS = [0, 1, 2, 3];
 

@@ -1,6 +1,6 @@
 /** The move from an etcd with a password, over plain HTTP, and the renewal of certificates. Both as in docs/kubernetes.md. */
 import { equal, match, ok, rejects } from "node:assert/strict";
-import { connect } from "../../../../src/sdk/index.ts";
+import { connect } from "../../../../src/client/sdk/index.ts";
 import type { Installation } from "../installation.ts";
 import { FOLDER, inNode, slowly, STATE } from "../node.ts";
 import type { Steps } from "../steps.ts";

@@ -1,7 +1,7 @@
 /** Installations with kubectl: the rendered chart, kubernetes.yaml, and that of release 0.4, which the chart adopts. */
 import { $ } from "bun";
 import { deepEqual, ok, rejects } from "node:assert/strict";
-import { connect } from "../../../../src/sdk/index.ts";
+import { connect } from "../../../../src/client/sdk/index.ts";
 import { podNames, type Installation } from "../installation.ts";
 import { buildImage, releasedFile, ROOT, slowly } from "../node.ts";
 import type { Steps } from "../steps.ts";

@@ -1,6 +1,6 @@
 /** A cluster with plain HTTP and a password loses its leader while Kubernetes itself is down. */
 import { ok, rejects } from "node:assert/strict";
-import { connect } from "../../../../src/sdk/index.ts";
+import { connect } from "../../../../src/client/sdk/index.ts";
 import { passesProbe, type Installation } from "../installation.ts";
 import { inNode, slowly, stopProgram } from "../node.ts";
 import type { Steps } from "../steps.ts";

@@ -1,7 +1,7 @@
 /** An installation without any value, and later ones over what it has left. */
 import { equal, match, ok, rejects } from "node:assert/strict";
 import manifest from "../../../../package.json";
-import { connect } from "../../../../src/sdk/index.ts";
+import { connect } from "../../../../src/client/sdk/index.ts";
 import { podNames, type Installation } from "../installation.ts";
 import { inNode, run, slowly } from "../node.ts";
 import type { Steps } from "../steps.ts";

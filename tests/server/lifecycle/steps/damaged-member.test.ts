@@ -8,7 +8,7 @@ import { createServerStorage, openServerStorage } from "../../../../src/engine/s
 import {
   MEMBER_READING_COPY_ERROR_REASON,
   MEMBER_STARTING_ERROR_REASON,
-} from "../../../../src/leader-proxy/server-clients.ts";
+} from "../../../../src/routing/calls/server-clients.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import type { RaftKvError } from "../../../../src/base/errors.ts";
-import { classifyPutReply } from "../../../../src/leader-proxy/attempt-outcome.ts";
+import { classifyPutReply } from "../../../../src/routing/calls/attempt-outcome.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
 import { join as createServer } from "../../../../src/server/lifecycle/steps/joining.ts";

@@ -1,8 +1,8 @@
 import { RaftKvError } from "../../../../base/errors.ts";
-import { FrontendConnection } from "../../../../cli-client/frontend-connection.ts";
-import type { TimeBudget } from "../../../../client-core/budget.ts";
-import { HeldLease } from "../../../../sdk/lease.ts";
-import { waitToAcquireLock, type LockContender, type HeldLock } from "../../../../sdk/locks.ts";
+import { FrontendConnection } from "../../../../client/commands/frontend-connection.ts";
+import type { TimeBudget } from "../../../../client/core/budget.ts";
+import { HeldLease } from "../../../../client/sdk/lease.ts";
+import { waitToAcquireLock, type LockContender, type HeldLock } from "../../../../client/sdk/locks.ts";
 import { defineClientCommand } from "../../../shared/client-command.ts";
 import { argument, option, type CliCommand } from "../../../shared/command.ts";
 import { ProgressLine } from "../../../shared/progress-line.ts";

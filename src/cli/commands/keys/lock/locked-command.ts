@@ -1,9 +1,9 @@
 /** Runs the command of `raftkv lock` as the caller would have run it, for as long as the lock is held. */
 import { constants, fstatSync, readdirSync } from "node:fs";
 import { describeError, RaftKvError } from "../../../../base/errors.ts";
-import { subscribeToAbort } from "../../../../client-core/budget.ts";
-import { hasCode } from "../../../../client-core/errors.ts";
-import type { HeldLock } from "../../../../sdk/locks.ts";
+import { subscribeToAbort } from "../../../../client/core/budget.ts";
+import { hasCode } from "../../../../client/core/errors.ts";
+import type { HeldLock } from "../../../../client/sdk/locks.ts";
 import { isHangupIgnored } from "../../../shared/process/hangup.ts";
 import { CommandProcesses } from "./command-processes.ts";
 import { adoptOrphans } from "./orphans.ts";

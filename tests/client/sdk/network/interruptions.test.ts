@@ -1,0 +1,20 @@
+import { expect } from "bun:test";
+import { Deployment } from "../../../harness/deployment.ts";
+import { longTest } from "../../../long-test.ts";
+import type { Report } from "./interruptions-program.ts";
+import { runProgram, RUNTIMES } from "./runtimes.ts";
+
+const FIRST_SEED = Number(process.env["SEED"] ?? 0);
+
+longTest.each(RUNTIMES.map((runtime, index) => [runtime, FIRST_SEED + index] as const))(
+  "on %s, no abort, close() or dead member leaves a socket, timer, watcher or renewal (seed %d)",
+  async (runtime, seed) => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    await cluster.start(0);
+    const port = Number(cluster.clientAddress(0).split(":")[1]);
+    const { cases, problems } = await runProgram<Report>(cluster, runtime, "interruptions", { port, seed });
+    expect(problems).toEqual([]);
+    expect(cases).toBeGreaterThan(800);
+  },
+  600_000,
+);
