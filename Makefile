@@ -54,7 +54,7 @@ MAKEFLAGS += --no-builtin-rules
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: FORCE help install build release client run generate verify lint fix tools test test-long mutants compiler soak torture chaos outages differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
+.PHONY: FORCE help install build release client run generate verify lint fix tools test test-long mutants compiler soak torture chaos outages differ upgrade compare scale sweep conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -150,7 +150,7 @@ fix: install ## Format the code and fix lint errors where possible
 mutants: install
 	$(BUN) tests/harness/mutation/mutants.ts $(ARGS)
 
-soak: build $(VENV_STAMP) ## Run or continue all tests that CI leaves out, for hours; ARGS names parts, or is --status; needs root
+soak: build $(VENV_STAMP) ## Check a release with new seeds and real faults, for 90 minutes; ARGS names parts; needs root
 	$(BUN) tests/harness/tiers/soak.ts $(ARGS)
 
 # Run the checks that a new version of Bun must pass, for about three hours; needs root.
@@ -189,17 +189,6 @@ scale: build ## Measure large stores beside etcd; needs Go
 # Compare the CPU time of every call with etcd's; ARGS="-only range/"; needs Go.
 sweep: build
 	$(BUN) tests/bench/scale.ts -sweep $(ARGS)
-
-# Measure how many cores etcd needs to keep up with a member's busiest thread; needs Go and h2load.
-ceiling: build
-	$(PYTHON) tests/bench/ceiling/ceiling.py dist/raftkv $(ARGS)
-
-# Only the JIT build can load the code that counts passes.
-# Count the work for an operation, beside etcd; ARGS names further executables; needs Go, h2load and perf.
-cost: build dist/jit/raftkv
-	$(BUN) tests/bench/cost/print-simulated.ts
-	$(PYTHON) tests/bench/cost/cost.py dist/raftkv $(ARGS)
-	$(PYTHON) tests/bench/cost/passes.py dist/jit/raftkv
 
 # Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root.
 conformance: build $(VENV_STAMP)

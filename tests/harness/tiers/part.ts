@@ -31,8 +31,8 @@ export async function runPart({ name, command, minutes, tools = [] }: Part): Pro
   process.stdout.write(`\n== ${name}, about ${minutes} min: ${command}\n`);
   if (!(await provide(tools))) return false;
   const fromMs = performance.now();
-  // The limit only ends a part that hangs. timeout signals the whole process group.
-  const limit = ["timeout", "--verbose", "--kill-after=1m", `${15 + 4 * minutes}m`];
+  // The limit only ends a part that hangs, also one that has waited for CPU time. timeout signals the whole process group.
+  const limit = ["timeout", "--verbose", "--kill-after=1m", `${30 + 4 * minutes}m`];
   const child = Bun.spawn([...limit, "sh", "-c", command], {
     // The ARGS of the tier must not reach the targets that a part makes.
     env: { ...process.env, PATH: TOOLS_PATH, MAKEFLAGS: "", ARGS: "" },

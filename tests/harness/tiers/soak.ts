@@ -1,36 +1,24 @@
 /**
  * Runs the tests that are too long for CI, one after the other, also when one fails.
  *
- *   make soak                          the parts that have not passed on this commit
- *   make soak ARGS="torture chaos"     these parts, also if they have passed
- *   make soak ARGS=--status            only print which part last passed on which commit
+ *   make soak                          the check of a release
+ *   make soak ARGS="torture chaos"     only these parts
+ *   make soak ARGS=planted-bugs        a part that runs only by name
  */
-import { parseArgs } from "node:util";
-import { cleanCommit } from "../mutation/run-directory.ts";
 import { chooseParts, runPart } from "./part.ts";
-import { SOAK_PARTS } from "./parts.ts";
-import { SoakRecord } from "./soak-record.ts";
+import { NAMED_PARTS, SOAK_PARTS } from "./soak-parts.ts";
 
-const { values, positionals: names } = parseArgs({
-  options: { status: { type: "boolean" } },
-  allowPositionals: true,
-});
-const record = new SoakRecord("dist/soak.json");
-// The executable was built from this commit.
-const commit = cleanCommit(".");
-const parts = names.length > 0 ? chooseParts(SOAK_PARTS, names) : record.due(SOAK_PARTS, commit);
+const names = Bun.argv.slice(2);
+const parts = names.length > 0 ? chooseParts([...SOAK_PARTS, ...NAMED_PARTS], names) : SOAK_PARTS;
 const minutes = parts.reduce((sum, part) => sum + part.minutes, 0);
 process.stdout.write(
-  `${parts.length} of ${SOAK_PARTS.length} parts are to run, for about ${minutes} minutes\n`,
+  `These parts take about ${minutes} minutes: ${parts.map(({ name }) => name).join(" ")}\n`,
 );
 
-for (const part of values.status ? [] : parts) {
-  const hasPassed = await runPart(part);
-  record.add(part.name, {
-    commit: cleanCommit(".") === commit ? commit : null,
-    endedMs: Date.now(),
-    hasPassed,
-  });
-  if (!hasPassed) process.exitCode = 1;
+const failed: string[] = [];
+for (const part of parts) if (!(await runPart(part))) failed.push(part.name);
+process.stdout.write(`\n${parts.length - failed.length} of ${parts.length} parts have passed\n`);
+if (failed.length > 0) {
+  process.stdout.write(`After a fix, repeat the others: make soak ARGS="${failed.join(" ")}"\n`);
+  process.exitCode = 1;
 }
-process.stdout.write(`\n${record.table(SOAK_PARTS).join("\n")}\n`);

@@ -2,8 +2,9 @@ import { expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { TESTS as TORTURE_TESTS } from "../../system/torture/all-tests.ts";
-import { LONG_PARTS, SOAK_PARTS } from "./parts.ts";
+import { LONG_PARTS } from "./parts.ts";
 import { unreached, withRecipes } from "./reach.ts";
+import { NAMED_PARTS, SOAK_PARTS } from "./soak-parts.ts";
 
 const ROOT = join(import.meta.dir, "../../..");
 const read = (path: string) => readFileSync(join(ROOT, path), "utf8");
@@ -16,11 +17,15 @@ const RECORDER = /\/record(-\w+)?\.(ts|sh)$/;
 
 const PATHS = filesOf("tests/**/*.{ts,tsx,js,cjs,mjs,py,go,sh}").filter((path) => !path.endsWith(".d.ts"));
 const SOURCES = new Map(PATHS.map((path) => [path, read(path)]));
+/** Benchmarks belong to no tier. The README has the command of each. */
+const BENCHMARKS =
+  /^## Published numbers$.*?^## /ms.exec(read("tests/README.md"))?.[0].match(/(?<=`)(make|bun) [^`]*/g) ?? [];
 const COMMANDS = [
   read(".ci/run"),
   read("bunfig.toml"),
   "make soak",
-  ...[...LONG_PARTS, ...SOAK_PARTS].map(({ command }) => command),
+  ...BENCHMARKS,
+  ...[...LONG_PARTS, ...SOAK_PARTS, ...NAMED_PARTS].map(({ command }) => command),
 ]
   .map((command) => withRecipes(command, read("Makefile")))
   .join("\n");
@@ -46,6 +51,10 @@ test("a driver that only a comment or another target names belongs to no tier", 
 test("each torture test is a part of the soak", () => {
   const names = SOAK_PARTS.flatMap(({ name }) => /^torture\/(.*)/.exec(name)?.[1] ?? []);
   expect(names).toEqual(Object.keys(TORTURE_TESTS));
+});
+
+test("the soak is planned for 90 minutes", () => {
+  expect(SOAK_PARTS.reduce((sum, { minutes }) => sum + minutes, 0)).toBeLessThanOrEqual(90);
 });
 
 test("the files that the tiers name exist", () => {

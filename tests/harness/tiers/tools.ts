@@ -9,13 +9,11 @@ const DEBIAN_PACKAGES = {
   fish: "fish",
   // From version 1.21 on, Go fetches the toolchain that a go.mod names.
   go: "golang-go",
-  h2load: "nghttp2-client",
   haproxy: "haproxy",
   ip: "iproute2",
   mvn: "maven",
   nft: "nftables",
   openssl: "openssl",
-  perf: "linux-perf",
   strace: "strace",
   "systemd-notify": "systemd",
   zsh: "zsh",

@@ -1,4 +1,4 @@
-/** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
+/** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak ARGS=conformance/standby` with all. */
 import { join } from "node:path";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { hasErrorName } from "../../../src/client/core/classify.ts";

@@ -38,7 +38,7 @@ const LIVES: readonly (readonly [name: string, life: Life])[] = [
   ["snapshots, compactions and installs", SNAPSHOT_LIFE],
 ];
 
-/** `make soak` crashes the server at every operation, all other runs at every 23rd. */
+/** `make soak ARGS=storage` crashes the server at every operation, all other runs at every 23rd. */
 const STEP = process.env["SOAK"] === undefined ? 23 : 1;
 
 /** Returns a plan in which the process dies before or after the operation with this number. */

@@ -1,9 +1,5 @@
 /** Seeds with situations that fewer than one run in a thousand has. A change of the simulator may give them other runs. */
-import { expect } from "bun:test";
-import { raftkv } from "../cli/raftkv-process.ts";
-import { longTest } from "../long-test.ts";
-
-const SEEDS = {
+export const RARE_SEEDS: Readonly<Record<number, string>> = {
   31576: "a member rejoins a forced cluster, and loses its log while its snapshot lists only itself",
   31773: "a member with a damaged users file reaches only a peer that has missed AuthEnable",
   31845: "a member that lags lists its leases with the newer users of its peers",
@@ -57,9 +53,3 @@ const SEEDS = {
   4171510380: "one of five copies takes 14 s to read, and the others wait for it",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",
 };
-
-for (const [seed, situation] of Object.entries(SEEDS))
-  longTest(`no property is violated when ${situation}`, async () => {
-    const { exitCode, stdout } = await raftkv(["simulate", "--seed", seed]);
-    expect(exitCode, stdout).toBe(0);
-  });
