@@ -333,12 +333,10 @@ test("only the list of cluster versions names a release by its commit", () => {
   expect(naming.map(({ path }) => path)).toEqual(["engine/kv/cluster-version.ts"]);
 });
 
-test("routing knows no old release, and only the start of a server knows the adapter for old leaders", () => {
+test("routing knows no old release", () => {
   const branching = modules.filter(
     ({ layer, text }) =>
       layer === "routing/writes" && /legacy\/|cluster-version|old ?leader|release \d/i.test(text),
   );
   expect(branching.map(({ path }) => path)).toEqual([]);
-  const users = modules.filter(({ imports }) => imports.some((name) => name.includes("/legacy/old-leader")));
-  expect(users.map(({ path }) => path)).toEqual(["server/engine-parts.ts"]);
 });

@@ -12,8 +12,8 @@
  * - The placeholder's id matches a set-aside directory. Set the current files aside, and restore that directory's
  *   files.
  * - The placeholder's id matches no files. Refuse to start: "member" was copied here without the data files.
- * - There is no id and no placeholder. Do nothing. This is normal at cluster version 1, because release 0.1 refuses to
- *   start if "member" exists.
+ * - There is no id and no placeholder. Do nothing. This is normal before the first start, and in a directory
+ *   that release 0.1 created.
  *
  * Example: with id 42, after "mv member old" the next start moves the data to raftkv-set-aside-42/.
  *
@@ -77,8 +77,7 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
  * Writes a placeholder with `newId` at member/snap/db, the path of etcd's database. Does nothing if the file
  * "raftkv-id" already holds a placeholder's id. The caller must hold the server's lock.
  *
- * A data directory that release 0.1 created gets no placeholder. If it had one and an operator went back to 0.1, that
- * release would complain that "member" exists. This would hide the real obstacle, which is the newer data format.
+ * A data directory with neither "raftkv-id" nor "member", as release 0.1 created it, gets no placeholder.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];

@@ -1,6 +1,4 @@
 /** Builds the engine's dependencies for a real server: clock, network, limits from config.ini, and logging. */
-import { createLegacyCompatibleRouting } from "../api/legacy/old-leader-routing.ts";
-import { createLegacyLeaderConnector } from "../api/legacy/old-leader.ts";
 import type { Config } from "../base/config/config.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { DEFAULT_STORE_TUNING } from "../engine/kv/store/tuning.ts";
@@ -94,11 +92,6 @@ export function createEngineDependencies(
         links,
       ),
     routerId: system.newRouterId(),
-    routingFactory: (parts) =>
-      createLegacyCompatibleRouting(
-        parts,
-        createLegacyLeaderConnector(authenticator, createAddressLookup(parts.node, addresses)),
-      ),
     onEvent: (event) => {
       metrics.recordNodeEvent(event);
       logEvent(log, event);

@@ -19,8 +19,6 @@ export interface EngineDependencies extends Omit<NodeDependencies, "history" | "
   /** Returns the connection to whichever member leads. */
   readonly createLeaderLink: (node: Node) => RoutingDependencies["link"];
   readonly routerId: number;
-  /** Creates the layer that forwards requests to the leader. Default: `createRouting`. */
-  readonly routingFactory?: (parts: RoutingDependencies) => Routing;
 }
 
 export interface Engine {
@@ -34,13 +32,7 @@ export interface Engine {
   readonly start: () => void;
 }
 
-export function createEngine({
-  config,
-  createLeaderLink,
-  routerId,
-  routingFactory = createRouting,
-  ...parts
-}: EngineDependencies): Engine {
+export function createEngine({ config, createLeaderLink, routerId, ...parts }: EngineDependencies): Engine {
   const { machine, clock, limits, raftOptions } = parts;
   const capacity = new StoreCapacity(raftOptions.id, machine, config, {
     propose: (command): Promise<unknown> =>
@@ -61,7 +53,7 @@ export function createEngine({
       for (const listener of listeners) listener();
     },
   });
-  const routing = routingFactory({ node, clock, link: createLeaderLink(node), routerId, limits });
+  const routing = createRouting({ node, clock, link: createLeaderLink(node), routerId, limits });
   return {
     node,
     machine,

@@ -48,7 +48,7 @@ import {
   publishMemberAttributes,
   waitUntilRemoved,
 } from "./publishing.ts";
-import { PlaceholderDb } from "./placeholder-db.ts";
+import { ensurePlaceholderDb } from "./placeholder-db.ts";
 import { SetAsideFileCleaner } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./membership/own-address.ts";
 import { classifyReadError } from "../engine/storage/read-outcome.ts";
@@ -138,11 +138,6 @@ export async function startServer(
   const ports: MemberRpcServers = new MemberRpcServers(server, files, engine, services);
 
   const { node, machine, capacity } = engine;
-  const placeholderDb = options.writesPlaceholderDb
-    ? new PlaceholderDb(files.fs, stateDirectory, machine, log)
-    : null;
-  if (placeholderDb !== null)
-    engine.addAppliedListener(() => void placeholderDb.writeOnceIfClusterVersionAllows());
   warnOnAddressMismatch(server, node);
   const usersWatch = new AuthStatePoller(server, engine, services, files.identity.clusterId);
   server.clientGate.delayCallsUntil(usersWatch.firstPollDone);
@@ -156,7 +151,7 @@ export async function startServer(
     await supervision.confirmSafeToStartNode();
     await keeper.refreshDirectoryList().catch(nullIfRaftKvError);
     await Promise.race([ended.promise, node.replayCommittedLog()]);
-    await placeholderDb?.writeOnceIfClusterVersionAllows();
+    if (options.writesPlaceholderDb) await ensurePlaceholderDb(files.fs, stateDirectory, log);
     refuseClientsUntilRootExists(server, engine);
     refuseClientsUntilClusterIsStandby(server, engine);
     refuseClientsWhileAuthDisabled(server, engine);
@@ -200,7 +195,6 @@ export async function startServer(
         await Promise.race([node.awaitLinearizableRead(), pause(clock, WAIT_FOR_NEW_LEADER_TO_COMMIT_MS)]);
       await ports.drain();
     });
-    await placeholderDb?.writeOnceIfClusterVersionAllows();
     services.stop();
     await Promise.all([ports.close(), services.seriesRecorder.stop(), recorder.close()]);
   };
@@ -290,7 +284,6 @@ export async function startServer(
       await (published ?? waitUntilCaughtUp(membership, stopping.signal));
       if (server.clientGate.isClosed)
         await Promise.race([server.clientGate.waitUntilOpen(), ended.promise.catch(() => {})]);
-      await placeholderDb?.writeOnceIfClusterVersionAllows();
     },
     isJoining: () => node.status().configuration.length === 0,
     async stop() {

@@ -295,11 +295,10 @@ function nativeApiContext(
   members: Members,
   etcd: EtcdServices,
 ): NativeKeyValueServiceContext {
-  const { options, log, addresses, authenticator, clusterSecretPath, metrics, system } = server;
+  const { options, addresses, authenticator, clusterSecretPath, metrics, system } = server;
   const { clock } = system;
   const { config, id, stateDirectory, releaseVersion } = options;
   const startMs = clock.nowMs();
-  const onServerRefused = throttledConnectionLogger(log, "server refused");
   return {
     node,
     access: etcd.access,
@@ -337,7 +336,6 @@ function nativeApiContext(
       ...(node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS && { retryScope: identity.clusterId }),
       ...sourceClusterFieldAfterTakeover(machine),
     }),
-    onPeerVersionTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
       secretPath: requiresClientCertificates(options.peerListenOptions) ? "" : clusterSecretPath,
       // Despite its name, `refusesCaller` is also true if the peers would refuse this server's calls. That is the case

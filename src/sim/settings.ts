@@ -90,7 +90,7 @@ export interface SimulationSettings {
   readonly stepUs: number;
   /** The limits on the revision history that servers keep before they compact it. */
   readonly history: HistoryLimits;
-  /** The auto-compaction policy. From cluster version 2 on, a non-null policy overrides the setting `history`. */
+  /** The auto-compaction policy. A non-null policy overrides the setting `history`. */
   readonly retention: AutoCompactionRetention | null;
   /** The number of clients that watch keys. */
   readonly watchers: number;

@@ -1,6 +1,4 @@
 import { expect, test } from "bun:test";
-import { createLogger } from "../../src/base/observability/logger.ts";
-import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { needsConversion } from "../../src/etcd-files/conversion-files.ts";
 import {
   moveDataFilesToMatchPlaceholder,
@@ -9,7 +7,6 @@ import {
 } from "../../src/etcd-files/member-directory.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
-import { PlaceholderDb } from "../../src/server/placeholder-db.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { longTest } from "../long-test.ts";
 import { etcdDisk } from "./recorded.ts";
@@ -33,16 +30,10 @@ async function clusterIn(fs: FileSystem, directory: string): Promise<string> {
   return recovered.identity.clusterId;
 }
 
-test("files at cluster version 1 get no member/, which 08cada9 refuses, and are not set aside for that", async () => {
+test("files that have no member/ yet are not set aside for that", async () => {
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
   await markPlaceholderDbNeeded(fs, "/d");
-  await new PlaceholderDb(
-    fs,
-    "/d",
-    new KvStateMachine(),
-    createLogger("server"),
-  ).writeOnceIfClusterVersionAllows();
   expect(await moveDataFilesToMatchPlaceholder(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["raftkv-id", "server_0", "server_0.json"]);
 });

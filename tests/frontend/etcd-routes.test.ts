@@ -17,7 +17,6 @@ import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { GUARANTEED_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { argumentError, etcdError } from "../../src/net/wire/etcd-errors.ts";
-import { LegacyLeaderGrpcClient } from "../../src/api/legacy/old-leader.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, EtcdApi, failure, type Response } from "../conformance/any-etcd/etcd-api.ts";
@@ -195,18 +194,6 @@ test("a read gets its refusal also after a lost attempt", async () => {
   let calls = 0;
   serve(0, RANGE, (call) => call.fail(etcdError(++calls === 1 ? "request timed out" : "permission denied")));
   expect(await failure(client.call("KV/Range"))).toContain("permission denied");
-});
-
-test("C7: a follower does not relay the 'leader changed' of an earlier release", async () => {
-  serve(0, PUT, (call) => call.fail(etcdError("leader changed")));
-  const leader = new LegacyLeaderGrpcClient(
-    NO_CREDENTIALS_AUTHENTICATOR,
-    current.connection?.clientForMember(0)?.address ?? "",
-  );
-  const caller = { connection: null, header: () => null, remainingMs: null };
-  const outcome = await leader.call(caller, [PUT, Buffer.alloc(0)], 7000);
-  leader.close();
-  expect(outcome).toBe("lost");
 });
 
 longTest("I4: a put is answered while more than a thousand watches on its connection stay open", async () => {

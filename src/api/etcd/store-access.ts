@@ -168,7 +168,6 @@ export class StoreAccess {
         deadlineMs: this.#beginRaftWaitAndGetDeadline(call),
         changesState: isChange,
         hasPermission: () => this.#authorizer.allows(call, needs),
-        caller: call,
       };
       // Catch up with the leader before checking permissions, because the required permissions may depend on which keys
       // a lease has. An urgent request, such as a lease renewal, skips this wait unless its first attempt is denied.
@@ -357,7 +356,6 @@ interface ClientWrite<R> {
 /** One attempt at a write. It records the caller's user at the start, and is denied if the caller's identity changes. */
 class WriteAttempt<R> implements WriteCaller {
   readonly author: string;
-  readonly caller: StoreCaller;
   readonly deadlineMs: number;
   readonly failsIfNotLeader: boolean;
   readonly #clientWrite: ClientWrite<R>;
@@ -370,7 +368,6 @@ class WriteAttempt<R> implements WriteCaller {
     this.#authorizer = rights;
     this.#user = rights.userOf(call);
     this.author = call.author ?? rights.authorOf(call, this.#user);
-    this.caller = call;
     this.deadlineMs = deadlineMs;
     this.failsIfNotLeader = write.failsIfNotLeader;
   }

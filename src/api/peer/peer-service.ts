@@ -3,11 +3,7 @@ import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
-import {
-  clusterVersionOrDefault,
-  programTooOldError,
-  MIN_VERSION_FOR_INCARNATIONS,
-} from "../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_INCARNATIONS } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
   appendEntriesRequestFromWire,
@@ -38,7 +34,6 @@ export interface PeerContext extends MemberAdmissionContext {
   readonly identity: ServerIdentity;
   readonly authenticator: Authenticator;
   readonly addresses: MemberAddressBook;
-  readonly onPeerVersionTooOld: (call: CallContext, why: string) => void;
   /** Handles the Claim RPC, by which a cluster tells this process: "your address is in my member list". */
   readonly onClaimedAsClusterMember: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
@@ -82,23 +77,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       return { term: reply.term, voteGranted: reply.voteGranted, timeOfDayMs: reply.timeOfDayMs };
     },
 
-    ReadIndex: async (args, call) => {
+    ReadIndex: async (args) => {
       checkRecipient(identity, args);
-      // Reject a server whose release is too old. A joining server of release 0.1 skips the usual version check. But it
-      // cannot join without calling ReadIndex, so the version is checked here too. Clients leave `clusterId` empty, and
-      // are not checked.
-      const refusal =
-        args.clusterId === ""
-          ? null
-          : programTooOldError(
-              node.clusterVersion,
-              clusterVersionOrDefault(args.supportedVersion),
-              "a server",
-            );
-      if (refusal !== null) {
-        context.onPeerVersionTooOld(call, refusal.message);
-        return { error: refusal.message, code: "FAILED_PRECONDITION" };
-      }
       const reply = await node.handleRequest(readIndexRequestFromWire(args));
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
       if (reply.readIndex === null) return notLeaderRefusal(leaderIdUnlessSelf(node));

@@ -72,7 +72,7 @@ export interface MvccHistoryLimits {
   readonly bytes: number;
 }
 
-export const DEFAULT_HISTORY_LIMITS: MvccHistoryLimits = {
+const DEFAULT_HISTORY_LIMITS: MvccHistoryLimits = {
   revisions: Number(CONFIG_INI_SCHEMA.History.revisions.default),
   bytes: Number(CONFIG_INI_SCHEMA.History.bytes.default),
 };

@@ -12,7 +12,7 @@ export interface RequestLimits {
   readonly maxBytes: number;
 }
 
-/** etcd's default limits. Configured limits replace them only from cluster version 2 on. */
+/** etcd's default limits. */
 export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
   maxOperations: DEFAULT_MAX_TXN_OPS,
   maxBytes: MAX_ETCD_REQUEST_BYTES,
@@ -24,8 +24,4 @@ export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
  */
 export function maxOperationsWithNesting({ maxOperations }: RequestLimits): number {
   return 32 * Math.max(maxOperations, DEFAULT_MAX_TXN_OPS);
-}
-
-export function exceedsDefaultLimits({ maxOperations, maxBytes }: RequestLimits): boolean {
-  return maxOperations > DEFAULT_MAX_TXN_OPS || maxBytes > MAX_ETCD_REQUEST_BYTES;
 }

@@ -145,8 +145,7 @@ export class GrpcLeaderLink implements LeaderLink {
     return this.#clients;
   }
 
-  #classifySendError(client: Client, { code, cause }: RaftKvError): NoReplyCause {
-    if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
+  #classifySendError(client: Client, { code }: RaftKvError): NoReplyCause {
     // Reconnect after a denial, so that a new credential is created. A leader that has restarted rejects all
     // credentials from before its restart.
     const isCurrent =

@@ -49,7 +49,7 @@ interface LeaderReplyBase {
 /** A special value of `QuotaBlockedCommand.error`: the quota check cannot decide yet, so the command should be retried. */
 export const QUOTA_ERROR_MEANING_RETRY_LATER = "";
 
-/** A command that the leader did not append because of a quota. Quotas exist from cluster version 3 on. */
+/** A command that the leader did not append because of a quota. */
 export interface QuotaBlockedCommand {
   /** The command's index in the forwarded batch. */
   readonly at: number;
@@ -95,9 +95,7 @@ export type NoReplyCause =
   /** The message has certainly not arrived. */
   | "unseen"
   /** The message may have arrived. */
-  | "lost"
-  /** The receiver does not implement this request, so it had no effect. */
-  | "unimplemented";
+  | "lost";
 
 /**
  * The transport to the leader. Each request calls `settle` once, asynchronously.

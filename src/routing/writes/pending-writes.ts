@@ -1,4 +1,3 @@
-import type { RemoteOrInternalCall } from "../../auth/rights.ts";
 import { CallMap } from "../../engine/kv/retries/call-map.ts";
 import type { RetryIds } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
@@ -30,8 +29,6 @@ export interface WriteCaller {
   readonly deadlineMs: number;
   /** Returns whether the caller has the required permissions in this member's applied state. Called before each attempt. */
   hasPermission(): boolean;
-  /** The client's call. Absent for the member's internal writes. */
-  readonly caller?: RemoteOrInternalCall;
   /** If true, the write is never forwarded, and fails as soon as this member is not the leader. */
   readonly failsIfNotLeader?: boolean;
 }

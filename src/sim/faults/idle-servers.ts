@@ -10,7 +10,6 @@
  */
 import type { AutoCompactionRetention } from "../../base/config/retention.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { MIN_VERSION_FOR_SEGMENTS } from "../../engine/kv/cluster-version.ts";
 import { encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
@@ -54,12 +53,8 @@ export function checkIdleServers(healed: HealedCluster): void {
   checkSnapshotRequestsAreAnswered(healed);
   checkLogLengths(healed);
   checkNoLeakedFiles(healed);
-  const { settings, checks } = healed.cluster;
-  if (
-    settings.retention === null ||
-    checks.stateMachineChecker.model.clusterVersion < MIN_VERSION_FOR_SEGMENTS
-  )
-    checkHistoryLimits(healed);
+  const { settings } = healed.cluster;
+  if (settings.retention === null) checkHistoryLimits(healed);
   else checkRetention(healed, settings.retention);
   checkSpaceReclaimed(healed);
   // Converge again, because the leader may have appended a compaction meanwhile.

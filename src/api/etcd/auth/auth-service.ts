@@ -12,8 +12,6 @@ import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
 import type { OutgoingEtcdMessage, EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
-import { requireHashedPasswordSupport } from "../../legacy/first-version-limits.ts";
-import { rememberAuthRequest } from "../../legacy/old-requests.ts";
 import type { EtcdContext } from "../context.ts";
 import type { PasswordService } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
@@ -57,14 +55,13 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
   changeOf: (request: Request) => AuthChange | Promise<AuthChange>,
 ): ServedMethod {
   const { access } = context;
-  return serveUnary(context, rpc, async (request, call, bytes) => {
+  return serveUnary(context, rpc, async (request, call) => {
     checkUserOrRoleName(request);
     // Authorize the caller before `changeOf` hashes a password, so that unauthorized callers cannot keep this server
     // busy. NO_PERMISSIONS_REQUIRED only skips the checks on keys: the caller must still be allowed to call this
     // method.
     await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
     const content = { kind: "auth", change: await changeOf(request) } as const;
-    rememberAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
     // Wait until the users file is saved. While no server runs, the frontend reads that file to authorize StartRaft
     // calls. After a power failure, an outdated file could still say that authentication is disabled, and the frontend
@@ -223,6 +220,5 @@ async function hashPasswordOrUseGivenHash(
       `hashedPassword must be a bcrypt hash in base64, with a cost of at most ${MAX_BCRYPT_COST}`,
     );
   }
-  requireHashedPasswordSupport(context.machine);
   return hash;
 }

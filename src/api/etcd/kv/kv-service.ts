@@ -8,7 +8,6 @@ import { ZeroCopyPut } from "../../../engine/kv/commands/command-codec.ts";
 import type { CommandContent, EtcdWriteCommand } from "../../../engine/kv/commands/command.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { writeResponseFields } from "../../../engine/kv/txn/result-codec.ts";
-import { decodeDelete, decodePut, decodeTransaction } from "../../../engine/kv/txn/transaction-codec.ts";
 import {
   unconditionalTxn,
   type KvOperation,
@@ -22,10 +21,6 @@ import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
 import type { ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
-import {
-  checkClusterV1TransactionLimits,
-  mustUseClusterV1RequestLimits,
-} from "../../legacy/first-version-limits.ts";
 import { runPinnedSteps, runStepsOnQueue, failChunksOncePinExpires } from "../long-range.ts";
 import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, returnedKeyCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
@@ -60,17 +55,15 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
   return [
     serveUnary(context, Range, (operation, call) => handleRange(context, operation, call)),
     createRangeStreamMethod(context),
-    serveUnary(context, Put, (put, call, bytes) => {
-      if (mustUseClusterV1RequestLimits(context)) decodeWithinLimits(bytes, decodePut);
+    serveUnary(context, Put, (put, call) => {
       const content = put instanceof ZeroCopyPut ? put : toPutCommand(put);
       return content.kind === "operation"
         ? prefetchRequiredValuesThenWrite(context, call, content.operation)
         : commitWrite(context, call, content);
     }),
-    serveUnary(context, DeleteRange, (operation, call, bytes) => {
-      if (mustUseClusterV1RequestLimits(context)) decodeWithinLimits(bytes, decodeDelete);
-      return commitWrite(context, call, { kind: "operation", operation });
-    }),
+    serveUnary(context, DeleteRange, (operation, call) =>
+      commitWrite(context, call, { kind: "operation", operation }),
+    ),
     serveUnary(context, Txn, (operation, call, bytes) => handleTxn(context, operation, call, bytes)),
     createCompactionMethod(context),
   ];
@@ -239,8 +232,6 @@ function handleTxn(
   request: Buffer,
 ): Promise<Buffer | ChunkedMessage> {
   checkOpCountAndDuplicateKeys(operation, context.requestLimits);
-  if (mustUseClusterV1RequestLimits(context) && !isReadOnly(operation))
-    checkOpCountAndDuplicateKeys(decodeWithinLimits(request, (cursor) => decodeTransaction(cursor)));
   return hasConditionOnKeyRange(operation)
     ? authorizeTransaction(context, call, operation).then(() =>
         executeTransaction(context, call, request, operation),
@@ -294,7 +285,6 @@ function executeTransaction(
 ): Promise<Buffer | ChunkedMessage> {
   const { machine, access } = context;
   throwIfTooManyScansCoverOneKey(operation, maxRangeScansCoveringOneKey(context.requestLimits));
-  checkClusterV1TransactionLimits(machine, operation);
   const needs = (): Iterable<RequiredPermission> => permissionsNeededForOperation(operation, machine.store);
   if (!isReadOnly(operation)) return prefetchRequiredValuesThenWrite(context, call, operation);
   const reader = callerToAuthorizeForReadOnlyTxn(context, call, operation);

@@ -2,9 +2,6 @@
  * Limits that a transaction must meet before it is proposed. More are in config.ini and
  * api/etcd/kv/transaction-check.ts. None of them is consulted when a log entry is decoded or applied, so they may
  * differ between members and releases.
- *
- * At cluster version 1, however, no member may propose a transaction of more than 128 operations. Another member may
- * still run release 0.1, which could not decode it.
  */
 import { memoryShares } from "../../../base/process/memory-shares.ts";
 import type { Command } from "./command.ts";

@@ -3,9 +3,8 @@
  * disk space is low. The leader proposes each compaction through the log, so all members discard the same revisions
  * even if their limits differ.
  */
-import { DEFAULT_HISTORY_LIMITS, type Config } from "../../../base/config/config.ts";
+import type { Config } from "../../../base/config/config.ts";
 import type { AutoCompactionRetention } from "../../../base/config/retention.ts";
-import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
 import type { Revision } from "../../kv/key-version.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
@@ -13,12 +12,6 @@ import type { HistoryLimits } from "../node-parts.ts";
 import type { Node } from "../node.ts";
 import type { StoreCapacity } from "./capacity.ts";
 import { HISTORY_BYTES_KEPT_ON_FULL_DISK } from "./disk-policy.ts";
-
-/**
- * The default history limits at cluster version 1. Some members may run an old release that keeps the whole history in
- * memory.
- */
-const VERSION_1_HISTORY_LIMITS: HistoryLimits = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
 /**
  * When the history exceeds its limit, at least this fraction of it is compacted. The fraction is small because freeing
@@ -169,9 +162,6 @@ export class Compactor implements HistoryLimits {
 
   #configuredLimit(limit: "revisions" | "bytes"): number {
     const { history, retention } = this.#config;
-    const hasOldMembers = this.#machine.clusterInfo.version < MIN_VERSION_FOR_SEGMENTS;
-    if (hasOldMembers && history[limit] === DEFAULT_HISTORY_LIMITS[limit])
-      return VERSION_1_HISTORY_LIMITS[limit];
-    return retention === null || hasOldMembers ? history[limit] : Infinity;
+    return retention === null ? history[limit] : Infinity;
   }
 }

@@ -1,8 +1,6 @@
 import { expect, test } from "bun:test";
-import { checkClusterV1TransactionLimits } from "../../../../src/api/legacy/first-version-limits.ts";
 import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { KvOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import {
   checkOpCountAndDuplicateKeys,
@@ -72,36 +70,6 @@ test("a transaction may not have so many operations that a server would stop to 
   expect(refusalOf(full)).toBe("etcdserver: too many operations in txn request");
 });
 
-test("I4: a transaction that compares many ranges of many keys is refused at cluster version 1 only", () => {
-  const machine = new KvStateMachine();
-  const writes = Array.from({ length: 4000 }, (_, n) => ({ key: `k${n}`, value: "" }));
-  machine.apply(1, { kind: "putMany", writes, request: null, routed: null });
-  const all = {
-    range: { start: "k", end: null },
-    field: "version",
-    relation: "greater",
-    operand: 0,
-  } as const;
-  const comparing = (times: number): TxnOperation => {
-    const compare = Array.from({ length: times }, () => all);
-    return transaction([{ ...transaction([]), compare }]);
-  };
-  expect(() => checkClusterV1TransactionLimits(machine, comparing(25))).not.toThrow();
-  expect(() => checkClusterV1TransactionLimits(machine, comparing(26))).toThrow(
-    "too many operations in txn request",
-  );
-  machine.apply(2, {
-    kind: "clusterInfo",
-    change: { kind: "version", version: 2 },
-    request: null,
-    routed: null,
-  });
-  expect(() => checkClusterV1TransactionLimits(machine, comparing(128))).not.toThrow();
-});
-
-const atFirstVersion = (each: TxnOperation): void =>
-  checkClusterV1TransactionLimits(new KvStateMachine(), each);
-
 test.each<[string, KvOperation]>([
   ["deletions", remove("b", "c")],
   ["ranges", EVERY_KEY],
@@ -113,15 +81,12 @@ test.each<[string, KvOperation]>([
       compare: [{ range: EVERY_KEY.range, field: "version", relation: "equal", operand: 0 }],
     },
   ],
-])("I4: a transaction may scan a key 384 times, and 32 times at cluster version 1: %s", (_, scan) => {
-  for (const [times, check] of [
-    [384, throwIfTooManyScansCoverOneKey],
-    [32, atFirstVersion],
-  ] as const) {
-    const most = transaction([...Array<KvOperation>(times).fill(scan), remove("z", "a")]);
-    expect(() => check(most)).not.toThrow();
-    expect(() => check(transaction([most], [scan]))).toThrow("too many operations in txn request");
-  }
+])("I4: a transaction may scan a key 384 times: %s", (_, scan) => {
+  const most = transaction([...Array<KvOperation>(384).fill(scan), remove("z", "a")]);
+  expect(() => throwIfTooManyScansCoverOneKey(most)).not.toThrow();
+  expect(() => throwIfTooManyScansCoverOneKey(transaction([most], [scan]))).toThrow(
+    "too many operations in txn request",
+  );
 });
 
 test("adjacent ranges and single keys do not count as repeated scans", () => {
