@@ -72,11 +72,6 @@ export interface MvccHistoryLimits {
   readonly bytes: number;
 }
 
-const DEFAULT_HISTORY_LIMITS: MvccHistoryLimits = {
-  revisions: Number(CONFIG_INI_SCHEMA.History.revisions.default),
-  bytes: Number(CONFIG_INI_SCHEMA.History.bytes.default),
-};
-
 export interface SnapshotSettings {
   /** A snapshot is due after this many log entries. */
   readonly entries: number;
