@@ -15,8 +15,6 @@ import { getCommand } from "./commands/keys/get.ts";
 import { historyCommand } from "./commands/keys/history.ts";
 import { importCommand } from "./commands/files/import.ts";
 import { inspectCommand } from "./commands/files/inspect.ts";
-import { withLegacyJsonFields } from "./legacy/json-fields.ts";
-import { rewriteLegacyArgs } from "./legacy/spellings.ts";
 import { listCommand } from "./commands/keys/list.ts";
 import { lockCommand } from "./commands/keys/lock/lock.ts";
 import { lockWatchdogCommand } from "./commands/keys/lock/watchdog.ts";
@@ -171,7 +169,7 @@ const ALL_COMMANDS: readonly CliCommand[] = [
 /** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */
 export async function runCommandLine(typed: readonly string[]): Promise<CliResult> {
   const leading = optionsBeforeCommand(typed);
-  const args = rewriteLegacyArgs(typed.slice(leading.length));
+  const args = expandStartCommand(typed.slice(leading.length));
   const [first = ""] = args;
   if (first === "help") return runCommandLine([...args.slice(1), "--help"]);
   if (first === "--version") return runCommandLine(["version", ...args.slice(1)]);
@@ -187,8 +185,7 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
   const command = ALL_COMMANDS.find(({ name }) => name === args.slice(0, name.split(" ").length).join(" "));
   if (command !== undefined) {
     if (wantsHelp) return helpResult(commandHelp(command));
-    const result = await command.run([...leading, ...args.slice(command.name.split(" ").length)]);
-    return hasOption(typed, "--json") ? withLegacyJsonFields(command.name, result) : result;
+    return command.run([...leading, ...args.slice(command.name.split(" ").length)]);
   }
   // The first word may name a group of commands, such as "member".
   const group = ALL_COMMANDS.filter(({ name }) => name.startsWith(`${first} `));
@@ -221,10 +218,19 @@ function optionsBeforeCommand(args: readonly string[]): readonly string[] {
   return [];
 }
 
+/**
+ * Expands "start N" to "new-cluster N". A user who types it may have meant "--start N" or "start-server N", which
+ * destroy nothing. So the old cluster's files are kept unless --erase is given.
+ */
+function expandStartCommand(args: readonly string[]): readonly string[] {
+  if (args[0] !== "start" || args.length === 1) return args;
+  return ["new-cluster", ...(hasOption(args, "--erase") ? [] : ["--set-aside"]), ...args.slice(1)];
+}
+
 function hasServerModeFlag(args: readonly string[]): boolean {
   return args.includes("--mode=server") || args[args.indexOf("--mode") + 1] === "server";
 }
 
 function helpResult(help: string): CliResult {
-  return successResult(help, { help, usage: help });
+  return successResult(help, { help });
 }

@@ -1,6 +1,5 @@
 /** Loads only the code that the arguments need, so that a member does not keep every command and the simulator in memory. */
 import { hasOption } from "./has-option.ts";
-import { rewriteLegacyArgs } from "./legacy/spellings.ts";
 import type { CliResult } from "./shared/result.ts";
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */
@@ -13,7 +12,7 @@ export async function dispatch(args: readonly string[]): Promise<CliResult> {
   }
   if (isPlain && args[0] === "--mode" && args[1] === "server") {
     const { serverCommand } = await import("./commands/serve/server.ts");
-    return serverCommand.run(rewriteLegacyArgs(args));
+    return serverCommand.run(args);
   }
   const { runCommandLine } = await import("./command-line.ts");
   return runCommandLine(args);

@@ -14,7 +14,7 @@ Start \`raftkv etcd\` with the flags of etcd 3.4 to 3.7, with or without the pre
 - **With \`--config-file\`,** etcd's flags and variables are ignored, as in etcd. [RaftKV's own flags](#only-in-raftkv) still apply.
   In the file, a duration without a unit is in nanoseconds.
 - **Unknown flags** are errors. Unknown variables and unknown keys in the file are only logged.
-- **Invalid values** are errors, as in etcd.
+- **Invalid values** are errors, unless the flag is [without meaning here](#without-meaning-here).
 - **\`--max-request-bytes\`** is capped at 64 MiB. Raise \`--election-timeout\` if clients send requests of many megabytes, which can delay heartbeats.
 - **Leases** of two minutes or more keep their remaining time when the leader changes. Shorter leases restart with their full TTL.`;
 

@@ -97,8 +97,8 @@ const imagesOf = (all: readonly Manifest[]): readonly string[] => [
   ...new Set(JSON.stringify(all).match(/(?<="image":")[^"]+/g)),
 ];
 
-// Only a parent chart reads "enabled".
-longTest.each(leavesOf(SCHEMA).filter(([path]) => path !== "enabled"))(
+// Only a parent chart reads "enabled". "chartReference" is only accepted, because stored values can have it.
+longTest.each(leavesOf(SCHEMA).filter(([path]) => path !== "enabled" && path !== "chartReference"))(
   "%s changes the objects, and null leaves no placeholder in them",
   async (path, schema) => {
     const results = await Promise.all(samplesOf(path, schema).map((value) => renderWith(path, value)));

@@ -186,9 +186,8 @@ longTest("a subchart tells its members the path of the value that starts a resto
     JSON.stringify({ apiVersion: "v2", name: "app", version: "1.0.0", dependencies }),
   );
   await cp(CHART, `${parent.path}/charts/raftkv`, { recursive: true });
-  const all = await render("kv.chartReference=./app,kv.recover=a:restore", parent.path);
+  const all = await render("kv.recover=a:restore", parent.path);
   expect(find(all).metadata.annotations).toMatchObject({
-    "raftkv/upgrade-command": expect.stringContaining("helm upgrade raftkv ./app "),
     "raftkv/values-prefix": "kv.",
   });
   expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toContain("--order=a:restore");

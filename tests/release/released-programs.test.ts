@@ -1,4 +1,4 @@
-/** Compiles what each release has itself written against its client, with today's declarations in place of its own. */
+/** Compiles what release 0.7 has itself written against its client, with today's declarations in place of its own. */
 import { $ } from "bun";
 import { expect } from "bun:test";
 import { symlinkSync } from "node:fs";
@@ -33,40 +33,37 @@ function withCurrentImports(code: string): string {
     .replaceAll(/from "(raftkv\/testing|[./]+src\/sdk\/testing(\/index)?\.ts)"/g, `from ${TESTING}`);
 }
 
-longTest.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866"])(
-  "the tests and examples of release %s compile",
-  async (commit) => {
-    await using project = await temporaryDirectory();
-    const fileAt = (path: string): Bun.BunFile => Bun.file(join(project.path, path));
-    await $`git archive ${commit} | tar -x -C ${project.path}`.cwd(ROOT);
-    symlinkSync(join(ROOT, "node_modules"), join(project.path, "node_modules"));
-    const programs = new Map([["inferences.mts", INFERENCES]]);
-    for (const path of new Bun.Glob("tests/**/*.{ts,mts}").scanSync(project.path)) {
-      const code = await fileAt(path).text();
-      if (withCurrentImports(code) !== code) programs.set(path, code);
-    }
-    for (const page of ["README.md", "docs/clients.md"]) {
-      const text = await fileAt(page).text();
-      for (const [at, code] of blocksIn(text, "ts").entries())
-        programs.set(`${page}.${at}.mts`, code.includes("connect(") ? code : PRELUDE + code);
-    }
-    const files = [...programs.keys()];
-    expect(files).toContainValues(["tests/sdk/client.test.ts", "docs/clients.md.0.mts"]);
-    for (const [path, code] of programs) await fileAt(path).write(withCurrentImports(code));
-    // The sources of these releases import a package that this one no longer installs.
-    await fileAt("src/former-packages.d.ts").write('declare module "reflect-metadata";');
-    const compilerOptions = { noUnusedLocals: false };
-    await fileAt("programs.json").write(
-      JSON.stringify({ extends: "./tsconfig.json", compilerOptions, files, include: ["src/**/*.d.ts"] }),
-    );
-    // The tests use library functions that only Bun's checker knows. Users compile the examples with tsc.
-    const examples = files.filter((path) => !path.startsWith("tests/"));
-    for (const command of [
-      [process.execPath, "check", "--project", "programs.json"],
-      ["node", TSC, ...TSC_FLAGS, ...examples],
-    ]) {
-      const { exitCode, stdout, stderr } = await $`${command}`.cwd(project.path).nothrow().quiet();
-      expect(exitCode, `${stdout}${stderr}`).toBe(0);
-    }
-  },
-);
+longTest("the tests and examples of release 0.7 compile", async () => {
+  await using project = await temporaryDirectory();
+  const fileAt = (path: string): Bun.BunFile => Bun.file(join(project.path, path));
+  await $`git archive fe22a866 | tar -x -C ${project.path}`.cwd(ROOT);
+  symlinkSync(join(ROOT, "node_modules"), join(project.path, "node_modules"));
+  const programs = new Map([["inferences.mts", INFERENCES]]);
+  for (const path of new Bun.Glob("tests/**/*.{ts,mts}").scanSync(project.path)) {
+    const code = await fileAt(path).text();
+    if (withCurrentImports(code) !== code) programs.set(path, code);
+  }
+  for (const page of ["README.md", "docs/clients.md"]) {
+    const text = await fileAt(page).text();
+    for (const [at, code] of blocksIn(text, "ts").entries())
+      programs.set(`${page}.${at}.mts`, code.includes("connect(") ? code : PRELUDE + code);
+  }
+  const files = [...programs.keys()];
+  expect(files).toContainValues(["tests/sdk/client.test.ts", "docs/clients.md.0.mts"]);
+  for (const [path, code] of programs) await fileAt(path).write(withCurrentImports(code));
+  // The sources of that release import a package that this one no longer installs.
+  await fileAt("src/former-packages.d.ts").write('declare module "reflect-metadata";');
+  const compilerOptions = { noUnusedLocals: false };
+  await fileAt("programs.json").write(
+    JSON.stringify({ extends: "./tsconfig.json", compilerOptions, files, include: ["src/**/*.d.ts"] }),
+  );
+  // The tests use library functions that only Bun's checker knows. Users compile the examples with tsc.
+  const examples = files.filter((path) => !path.startsWith("tests/"));
+  for (const command of [
+    [process.execPath, "check", "--project", "programs.json"],
+    ["node", TSC, ...TSC_FLAGS, ...examples],
+  ]) {
+    const { exitCode, stdout, stderr } = await $`${command}`.cwd(project.path).nothrow().quiet();
+    expect(exitCode, `${stdout}${stderr}`).toBe(0);
+  }
+});

@@ -7,15 +7,10 @@ import { TSC } from "./try-tools.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 
-const CASES = ["95f98a20", "08ae288b", "fe22a866"].flatMap((commit) => [
-  ["index", commit],
-  ["testing", commit],
-]);
-
-longTest.each(CASES)("%s.d.cts can replace the declarations of release %s", async (name, commit) => {
+longTest.each(["index", "testing"])("%s.d.cts can replace the declarations of release 0.7", async (name) => {
   await using project = await temporaryDirectory();
   const path = `src/release/generated/${name}.d.cts`;
-  const released = await $`git show ${commit}:${path}`.cwd(ROOT).text();
+  const released = await $`git show fe22a866:${path}`.cwd(ROOT).text();
   const exported = Array.from(
     released.matchAll(/^export (?:type )?\{[^}]+\}/gm),
     ([list]) => `${list} from "./current.cjs";`,

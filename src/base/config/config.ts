@@ -5,7 +5,6 @@ import { describeError, errnoOf, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
 import { invalidIniSettingError, findSetting, parseIniText, type IniSetting } from "./ini-file.ts";
-import { settingVariantsWithLegacyTimeouts } from "./legacy/old-times.ts";
 import { retentionOf, type AutoCompactionRetention } from "./retention.ts";
 import { parseIniSettings, CONFIG_INI_SCHEMA, type SettingValues } from "./settings.ts";
 import { tlsConfigOf, type TlsConfig } from "./tls.ts";
@@ -149,19 +148,7 @@ export function parseConfig(text: string, path: string): Config {
   const iniSettings = parseIniText(text, path);
   const values = parseIniSettings(iniSettings, path);
   checkPorts(values, iniSettings, path);
-  return configFromSettings(
-    settingVariantsWithLegacyTimeouts(values, iniSettings).find(hasValidRaftTimeouts) ?? values,
-    path,
-  );
-}
-
-function hasValidRaftTimeouts(values: SettingValues): boolean {
-  try {
-    checkRaftTimeouts(values, "");
-    return true;
-  } catch {
-    return false;
-  }
+  return configFromSettings(values, path);
 }
 
 /** Returns where server `id` is reached, as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". */

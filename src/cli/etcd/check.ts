@@ -20,15 +20,9 @@ import { readEtcdSettings } from "./image/image-settings.ts";
 import { discoverOwnNameAndUrls } from "./peers/own-identity.ts";
 import { readInitialRootPassword, osInterfaceUsingClusterSecret } from "./secrets.ts";
 import { checkFirstStartDiscoveryFlags, memberCreationMethodFromEtcdFlags } from "./initial-cluster.ts";
-import { checkLogOutputs, withInvalidLogFlagsIgnored } from "./log-outputs.ts";
+import { checkLogOutputs } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPortAndDetectAuth } from "./ports.ts";
-import {
-  CLIENT_FLAGS_IGNORED_IF_INVALID,
-  PEER_FLAGS_IGNORED_IF_INVALID,
-  TOKEN_FLAGS_IGNORED_IF_INVALID,
-  withInvalidFlagsIgnored,
-  warnOfIgnoredSettings,
-} from "../legacy/tolerance.ts";
+import { warnOfIgnoredSettings } from "./ignored-settings.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
 import { findServerIdInDirectory } from "../../server/lifecycle/facts/read-local.ts";
 
@@ -77,25 +71,20 @@ async function checkFlagsAndDetectPeerAuth(
   settings: ParsedEtcdSettings,
   findings: ConversionFindings,
 ): Promise<boolean> {
-  const directory = dataDirectoryOf(settings.flags);
+  const { flags } = settings;
+  const directory = dataDirectoryOf(flags);
   warnOfIgnoredSettings(settings);
   for (const step of [
-    () => withInvalidLogFlagsIgnored(settings, checkLogOutputs),
-    () => readInitialRootPassword(settings.flags, process.env),
-    () => revisionBumpFromFlags(settings.flags),
-    () => withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags),
+    () => checkLogOutputs(flags),
+    () => readInitialRootPassword(flags, process.env),
+    () => revisionBumpFromFlags(flags),
+    () => apiOptionsFromFlags(flags),
   ])
     await runCheckAndRecordRefusal<unknown>(findings, step);
   const needsCertificates = await runCheckAndRecordRefusal(findings, () =>
-    withInvalidFlagsIgnored(settings, PEER_FLAGS_IGNORED_IF_INVALID, (flags) =>
-      checkPeerPortAndDetectAuth(flags, directory),
-    ),
+    checkPeerPortAndDetectAuth(flags, directory),
   );
-  await runCheckAndRecordRefusal(findings, () =>
-    withInvalidFlagsIgnored(settings, CLIENT_FLAGS_IGNORED_IF_INVALID, (flags) =>
-      checkClientPorts(flags, directory),
-    ),
-  );
+  await runCheckAndRecordRefusal(findings, () => checkClientPorts(flags, directory));
   return needsCertificates === true;
 }
 

@@ -11,8 +11,6 @@ export interface RawSetting {
   readonly valueText: string;
   /** Where the setting came from, for error messages. */
   readonly originDescription: string;
-  /** If true, an invalid value is logged instead of preventing the start (see legacy/tolerance.ts). */
-  readonly isIgnoredIfInvalid?: boolean;
 }
 
 const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;

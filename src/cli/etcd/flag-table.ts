@@ -33,8 +33,6 @@ export interface ParsedEtcdSettings {
   readonly unknownEnvVariables: readonly string[];
   /** The names of the settings that have no effect, grouped by reason. */
   readonly ignoredFlagsByReason: ReadonlyMap<string, readonly string[]>;
-  /** The names of settings whose invalid values are only logged (legacy/tolerance.ts). */
-  readonly flagsIgnoredIfInvalid: ReadonlySet<string>;
   /** An error that prevents the start only if the member has no data yet; null if there is none. */
   readonly errorIfFirstStart: string | null;
 }

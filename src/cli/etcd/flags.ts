@@ -12,12 +12,6 @@ import {
   type EtcdFlags,
   type ParsedEtcdSettings,
 } from "./flag-table.ts";
-import {
-  FORMERLY_IGNORED_BOOLEAN_FLAGS,
-  isFormerlyIgnoredFlag,
-  isFormerlyIgnoredVariable,
-  countsAsUnsetVariable,
-} from "../legacy/tolerance.ts";
 import { flagsIgnoredByAutoJoin, withImpliedAutoJoinFlags } from "./peers/joining-flags.ts";
 
 export type { NamedPeerUrl as NamedUrl } from "./flag-values.ts";
@@ -79,12 +73,10 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
   ) {
     given.delete("initial-cluster");
   }
-  const unusable = dropInvalidLegacySettings(given);
   const values = parseFlagValues(given);
   const flags = isVersion ? values : withImpliedAutoJoinFlags(values);
   const unused = [
     ...(flags["auto-join"] ? flagsIgnoredByAutoJoin(values) : []),
-    ...unusable,
     ...given.values().flatMap(ignoredSettingsWithReasons),
     ...outer
       .values()
@@ -93,13 +85,7 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
   ];
   const ignored = new Map<string, readonly string[]>();
   for (const [name, reason] of unused) ignored.set(reason, [...(ignored.get(reason) ?? []), name]);
-  const tolerated = new Set(
-    given.values().flatMap(({ name, isIgnoredIfInvalid }) => (isIgnoredIfInvalid ? [name] : [])),
-  );
-  const refusals = given
-    .values()
-    .filter(({ isIgnoredIfInvalid }) => !isIgnoredIfInvalid)
-    .map(unsupportedFlagMessage);
+  const refusals = given.values().map(unsupportedFlagMessage);
   return {
     flags,
     sourceByFlag: new Map(
@@ -111,7 +97,6 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
     ),
     unknownEnvVariables: Object.keys(environment).filter(isUnknownEtcdEnvVariable).toSorted(),
     ignoredFlagsByReason: ignored,
-    flagsIgnoredIfInvalid: tolerated,
     errorIfFirstStart: refusals.find(Boolean) ?? discoverySrvError(flags),
   };
 }
@@ -127,26 +112,6 @@ function discoverySrvError({ "discovery-srv": domain, "initial-cluster": listed 
 
 export function dataDirectoryOf(flags: EtcdFlags): string {
   return resolve(flags["data-dir"] ?? `${flags.name}.etcd`);
-}
-
-/**
- * Removes from `given` each invalid setting that RaftKV 0.1 ignored. A member that ran with such a setting must still
- * start after an upgrade. Returns the name and the error message of each removed setting.
- */
-function dropInvalidLegacySettings(
-  given: Map<string, RawSetting>,
-): readonly (readonly [name: string, reason: string])[] {
-  return [...given.values()].flatMap((setting) => {
-    try {
-      ignoredSettingsWithReasons(setting);
-      parseFlagValues(new Map([[setting.name, setting]]));
-      return [];
-    } catch (error) {
-      if (!(setting.isIgnoredIfInvalid && error instanceof UsageError)) throw error;
-      given.delete(setting.name);
-      return [[setting.name, error.message] as const];
-    }
-  });
 }
 
 /** Indexes settings by name, without the "experimental-" prefix. Later settings win. */
@@ -184,13 +149,8 @@ function isUnknownEtcdEnvVariable(variable: string): boolean {
 function* settingsFromEnvironment(environment: EnvVariables): Generator<RawSetting> {
   for (const [variable, text = ""] of Object.entries(environment)) {
     const name = flagNameForVariable(variable);
-    if (name === null || countsAsUnsetVariable(withoutExperimentalPrefix(name), text)) continue;
-    yield {
-      name,
-      valueText: text,
-      originDescription: variable,
-      isIgnoredIfInvalid: isFormerlyIgnoredVariable(withoutExperimentalPrefix(name)),
-    };
+    if (name === null || text === "") continue;
+    yield { name, valueText: text, originDescription: variable };
   }
 }
 
@@ -204,20 +164,17 @@ function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> 
     if (word === undefined) return;
     const [, name, value] = /^--?([^=-][^=]*)(?:=(.*))?$/s.exec(arg) ?? [];
     if (name === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(word)}`);
-    const isTolerated = isFormerlyIgnoredFlag(withoutExperimentalPrefix(name));
-    if (!KNOWN_FLAGS.has(withoutExperimentalPrefix(name)) && !isTolerated) {
+    if (!KNOWN_FLAGS.has(withoutExperimentalPrefix(name))) {
       const hint = didYouMeanSuffix(
         `--${name}`,
         Array.from(KNOWN_FLAGS, (each) => `--${each}`),
       );
       throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags${hint}`);
     }
-    const isSwitch =
-      BOOLEAN_FLAGS.has(withoutExperimentalPrefix(name)) ||
-      FORMERLY_IGNORED_BOOLEAN_FLAGS.test(withoutExperimentalPrefix(name));
+    const isSwitch = BOOLEAN_FLAGS.has(withoutExperimentalPrefix(name));
     const text = value ?? (isSwitch ? "true" : rest.next().value);
     if (text === undefined) throw new UsageError(`--${name} needs a value`);
-    yield { name, valueText: text, originDescription: `--${name}`, isIgnoredIfInvalid: isTolerated };
+    yield { name, valueText: text, originDescription: `--${name}` };
   }
 }
 

@@ -5,8 +5,7 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
 import { RotatingLogWriter, type RotationPolicy } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
-import { withInvalidFlagsIgnored } from "../legacy/tolerance.ts";
-import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
+import type { EtcdFlags } from "./flag-table.ts";
 import { zod } from "../../base/shapes/lazy-shape.ts";
 import { DAY_MS } from "../../base/time.ts";
 
@@ -24,19 +23,6 @@ const FD_BY_LOG_TARGET: ReadonlyMap<string, number> = new Map([
 ]);
 
 const DEFAULT_ROTATION_SIZE_MIB = 100;
-
-/**
- * Calls `use` with the flags, and retries with the default log flags if it fails. Release 0.1 started even with
- * unusable log flags, so they must not prevent an upgrade.
- */
-export function withInvalidLogFlagsIgnored<T>(
-  settings: ParsedEtcdSettings,
-  use: (flags: EtcdFlags) => T,
-): Promise<T> {
-  return withInvalidFlagsIgnored(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
-    withInvalidFlagsIgnored({ ...settings, flags }, ["enable-log-rotation"], use),
-  );
-}
 
 /** Opens the configured log targets. Throws UsageError or RaftKvError "io". */
 export function openLogOutputs(flags: EtcdFlags): LogOutputs {

@@ -53,17 +53,8 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
   // A member that listens on http still needs its certificate to call peers that have moved to https.
   const hasCertificate =
     flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
-  const withoutTls = (error: unknown): null => {
-    // If no peer URL uses https, invalid peer certificate flags only cause a warning. Release 0.1 tolerated such flags,
-    // and its command lines must keep working.
-    const isRefusal = error instanceof UsageError || error instanceof RaftKvError;
-    if (!isRefusal || [...urls, ...initial].some(hasTls)) throw error;
-    log.warn("the flags for peer certificates have no effect", { reason: error.message });
-    return null;
-  };
   const hosts = (): ReturnType<PeerUrlSelector["hosts"]> => chosen.hosts();
-  const peer =
-    hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, hosts).catch(withoutTls) : null;
+  const peer = hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, hosts) : null;
   const tls = peer?.serverSide ?? null;
   const chosen: PeerUrlSelector = new PeerUrlSelector(
     initial,

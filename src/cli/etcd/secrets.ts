@@ -11,7 +11,7 @@ import { formatAddress, isLocalAddress } from "../../base/config/peers.ts";
 import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { REAL_OPERATING_SYSTEM, type OperatingSystem } from "../../server/system.ts";
-import { warnFlagsHaveNoEffect } from "../legacy/tolerance.ts";
+import { warnFlagsHaveNoEffect } from "./ignored-settings.ts";
 import { UsageError } from "../shared/result.ts";
 import type { EtcdFlags } from "./flag-table.ts";
 import { dataDirectoryOf, type EnvVariables } from "./flags.ts";

@@ -1,7 +1,7 @@
 /**
- * etcd checks that a peer's certificate matches the address that the peer connects from. RaftKV 0.1 did not, and a
- * configuration that worked with 0.1 must still work, even when it creates a new cluster. The check is therefore on by
- * default only if the member was converted from etcd. An empty marker file records that conversion.
+ * etcd checks that a peer's certificate matches the address that the peer connects from. RaftKV does so by default only
+ * if the member was converted from etcd, because the certificates of other clusters may not pass the check. An empty
+ * marker file records that conversion.
  */
 import { join } from "node:path";
 import { createLogger } from "../../base/observability/logger.ts";

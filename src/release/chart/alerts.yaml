@@ -141,14 +141,13 @@ groups:
         labels: { severity: warning }
         annotations:
           description: "An archive of {{ $labels.instance }} has no agent, is behind or is not proven. Run raftkv check."
-      # Members before 0.7 lack raftkv_certificate_warning_seconds.
       - alert: RaftKVCertificateExpires
-        expr: raftkv_certificate_expiry_timestamp_seconds - time() < (raftkv_certificate_warning_seconds or 0 * raftkv_certificate_expiry_timestamp_seconds + 30 * 86400)
+        expr: raftkv_certificate_expiry_timestamp_seconds - time() < raftkv_certificate_warning_seconds
         labels: { severity: warning }
         annotations:
           description: "A certificate of {{ $labels.instance }} has less than 30 days and a fifth of its lifetime left. Replace its file."
       - alert: RaftKVCertificateExpiresSoon
-        expr: raftkv_certificate_expiry_timestamp_seconds - time() < (raftkv_certificate_warning_seconds or 0 * raftkv_certificate_expiry_timestamp_seconds + 30 * 86400) / 10
+        expr: raftkv_certificate_expiry_timestamp_seconds - time() < raftkv_certificate_warning_seconds / 10
         labels: { severity: critical }
         annotations:
           description: "A certificate of {{ $labels.instance }} is about to expire, or has expired. Replace its file."

@@ -7,7 +7,7 @@ global: {}
 #  # Or defaultStorageClass. An existing StatefulSet keeps its class.
 #  storageClass: fast
 
-# If true, the values under "global" have no effect on this chart, as in release 0.5.
+# If true, the values under "global" have no effect on this chart.
 ignoreGlobal: false
 
 # The number of members. An upgrade keeps a size above 0 from "kubectl scale" unless this value changes.
@@ -179,9 +179,6 @@ metrics:
     enabled: false
     labels: {}
     annotations: {}
-
-# How you name this chart to Helm, or its parent if it is a subchart. It appears in the commands that members of release 0.5 print.
-chartReference: ./chart
 
 # Keeps the names and selectors of kubernetes.yaml. See adopt.yaml.
 fromManifests: false

@@ -325,6 +325,8 @@ describe("a bad value", () => {
     ["Raft", "tick_ms", "7"],
     ["Raft", "heartbeat_ms", "101"],
     ["Raft", "heartbeat_ms", "55"],
+    ["Raft", "heartbeat_ms", "30"],
+    ["Raft", "election_timeout_min_ms", "100"],
     ["Raft", "election_timeout_min_ms", "50"],
     ["Raft", "election_timeout_min_ms", "300"],
     ["Raft", "election_timeout_max_ms", "150"],

@@ -61,14 +61,14 @@ test.each([
   expect([exitCode, stdout]).toEqual([code, expect.stringContaining(text)]);
 });
 
-test.each([
-  ["http", 0, "the flags for peer certificates have no effect"],
-  ["https", 1, "refused: missing cannot be used for TLS"],
-])("missing peer certificates with %s give the exit code %d, as in 08cada9", async (scheme, code, text) => {
+test.each(["http", "https"])("missing peer certificates are refused with %s, as in etcd", async (scheme) => {
   const flags = ["cert", "key", "trusted-ca"].map((name) => `--peer-${name}-file=missing`);
   const args = ["etcd", "--check", `--listen-peer-urls=${scheme}://localhost:1`, ...flags];
   const { exitCode, stdout, stderr } = await raftkv(args, { cwd });
-  expect([exitCode, stdout + stderr]).toEqual([code, expect.stringContaining(text)]);
+  expect([exitCode, stdout + stderr]).toEqual([
+    1,
+    expect.stringContaining("refused: missing cannot be used for TLS"),
+  ]);
 });
 
 longTest("damage is a refusal only if the files do not change meanwhile", async () => {

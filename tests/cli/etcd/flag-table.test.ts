@@ -265,9 +265,10 @@ test("discovery is refused only for a member without data", async () => {
   for (const settings of [
     readFlags(["--discovery=https://d.example/x"], {}),
     readFlags([], { ETCD_DISCOVERY: "https://d.example/x" }),
+    readFlags([], { ETCD_DISCOVERY_TOKEN: "t" }),
     await readFile("discovery: https://d.example/x"),
     await readFile("discovery-config: { endpoints: [a] }"),
   ])
     expect(settings.errorIfFirstStart).toContain("is not supported: list the members in --initial-cluster");
-  expect(readFlags(["--discovery="], { ETCD_DISCOVERY_TOKEN: "t" }).errorIfFirstStart).toBeNull();
+  expect(readFlags(["--discovery="], { ETCD_DISCOVERY_TOKEN: "" }).errorIfFirstStart).toBeNull();
 });

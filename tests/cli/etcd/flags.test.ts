@@ -2,12 +2,8 @@ import { expect, test } from "bun:test";
 import { apiOptionsFromFlags } from "../../../src/cli/etcd/client-limits.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { memberCreationMethodFromEtcdFlags } from "../../../src/cli/etcd/initial-cluster.ts";
-import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../../src/cli/etcd/log-outputs.ts";
+import { openLogOutputs } from "../../../src/cli/etcd/log-outputs.ts";
 import { raftTimingFromFlags } from "../../../src/cli/etcd/timing.ts";
-import {
-  TOKEN_FLAGS_IGNORED_IF_INVALID,
-  withInvalidFlagsIgnored,
-} from "../../../src/cli/legacy/tolerance.ts";
 
 test("without flags, a member has the name and the ports of etcd", () => {
   expect(readFlags([], {}).flags).toMatchObject({
@@ -53,6 +49,11 @@ test("flags that only tune etcd are reported as ignored", () => {
 
 test.each([
   [["--proxy=on"], {}, "--proxy is not supported"],
+  [[], { ETCD_PROXY: "on" }, "ETCD_PROXY is not supported"],
+  [[], { ETCD_CORS: "example.com" }, "ETCD_CORS must be"],
+  [[], { ETCD_TLS_MIN_VERSION: "false" }, "ETCD_TLS_MIN_VERSION must be"],
+  [["--max-unheard-of", "1"], {}, "--max-unheard-of is not supported"],
+  [["--socket-reuse-all"], {}, "--socket-reuse-all is not supported"],
   [["--name"], {}, "needs a value"],
   [["--auto-tls", "true"], {}, "unexpected argument"],
   [["--insecure=no"], {}, "must be true or false"],
@@ -93,46 +94,23 @@ test.each([
   ["log-format", "text", "one of json"],
   ["log-outputs", ",", "names"],
   ["max-learners", "-1", "an integer"],
-  ["max-request-bytes", "0", "an integer"],
   ["max-txn-ops", "1e3", "an integer"],
   ["quota-backend-bytes", "8GB", "a number of bytes"],
-])("--%s=%s, with which 08cada9 started, is reported and has the default", (name, text, reason) => {
+])("--%s=%s is refused as in etcd, also in a variable", (name, text, reason) => {
   const variable = `ETCD_${name.toUpperCase().replaceAll("-", "_")}`;
-  for (const { flags, ignoredFlagsByReason } of [
-    readFlags([`--${name}=${text}`], {}),
-    readFlags([], { [variable]: text }),
-  ]) {
-    expect(flags).toEqual(readFlags([], {}).flags);
-    expect([...ignoredFlagsByReason]).toEqual([[expect.stringContaining(reason), [name]]]);
-  }
+  expect(() => readFlags([`--${name}=${text}`], {})).toThrow(reason);
+  expect(() => readFlags([], { [variable]: text })).toThrow(reason);
 });
 
-test("other flags and variables with which 08cada9 started are not refused", () => {
-  const variables = { ETCD_CORS: "example.com", ETCD_PROXY: "on", ETCD_DISCOVERY: "false" };
-  const { flags, ignoredFlagsByReason } = readFlags(
-    ["--max-unheard-of", "1", "--socket-reuse-all"],
-    variables,
-  );
-  expect(flags).toEqual(readFlags([], {}).flags);
-  expect([...ignoredFlagsByReason.values()].flat()).toEqual([
-    "cors",
-    "proxy",
-    "max-unheard-of",
-    "socket-reuse-all",
-  ]);
-});
-
-test("a missing file that 08cada9 did not open gives the default, unless the flag is not tolerated", async () => {
+test("a missing JWT key or log directory is refused", async () => {
   const args = ["--auth-token=jwt,sign-method=RS256,priv-key=/no/such/key", "--log-outputs=/no/such/log"];
-  const settings = readFlags(args, {});
-  expect(
-    (await withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags)).tokens,
-  ).toEqual({});
-  expect((await withInvalidLogFlagsIgnored(settings, openLogOutputs)).fileDescriptors).toEqual([2]);
-  const strict = { ...settings, flagsIgnoredIfInvalid: new Set<string>() };
-  await expect(
-    withInvalidFlagsIgnored(strict, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags),
-  ).rejects.toThrow("/no/such/key");
+  const { flags } = readFlags(args, {});
+  await expect(apiOptionsFromFlags(flags)).rejects.toThrow("/no/such/key");
+  expect(() => openLogOutputs(flags)).toThrow("/no/such/log");
+});
+
+test("an empty variable means the default", () => {
+  expect(readFlags([], { ETCD_QUOTA_BACKEND_BYTES: "", ETCD_PROXY: "" })).toEqual(readFlags([], {}));
 });
 
 test("--log-output of 3.4 counts unless --log-outputs is given", () => {

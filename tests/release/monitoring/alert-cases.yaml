@@ -32,6 +32,7 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'raftkv_certificate_expiry_timestamp_seconds{instance="a"}', values: "2593200x50" }
+      - { series: 'raftkv_certificate_warning_seconds{instance="a"}', values: "2592000x50" }
     promql_expr_test:
       - {
           eval_time: 15m,
@@ -46,6 +47,7 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'raftkv_certificate_expiry_timestamp_seconds{instance="a"}', values: "260400x50" }
+      - { series: 'raftkv_certificate_warning_seconds{instance="a"}', values: "2592000x50" }
     promql_expr_test:
       - {
           eval_time: 15m,

@@ -124,7 +124,7 @@ longTest.each(
     }
     for (const n of peers) expect(await Bun.file(source.logPath(n)).text()).not.toContain("panic:");
     const { output } = await pair.follow("status", "--json").ended;
-    expect(JSON.parse(output)).toMatchObject({ state: "following", loads: 1 });
+    expect(JSON.parse(output)).toMatchObject({ phase: "following", loads: 1 });
     await pair.seal();
     await source.kill(peers);
     expect(await pair.confirmStop().ended).toMatchObject({ code: 0 });

@@ -68,7 +68,7 @@ longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value
   expect(output).not.toMatch(/stack|bug/);
 
   const inspected = JSON.parse((await raftkv(["inspect", stateDirectory, "--json"])).stdout);
-  expect(inspected).toMatchObject({ sound: false, servers: [{ strangers: [] }] });
+  expect(inspected).toMatchObject({ sound: false });
   const directory = join(stateDirectory, "server_0");
   for (const name of ["synced-end", "state-copy.json"])
     expect([name, (await raftkv(["inspect", join(directory, name)])).exitCode]).toEqual([name, 0]);

@@ -35,13 +35,13 @@ longTest(
   120_000,
 );
 
-test("a member becomes ready with the settings for the warm-up of release 0.5", async () => {
+test("a member tells systemd that it is ready", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   const socket = join(cluster.directory, "notify");
   using systemd = notifySocket(socket);
-  await cluster.start(0, { prefix: ["env", "RAFTKV_WARM_UP=1", `NOTIFY_SOCKET=${socket}`] });
+  await cluster.start(0, { prefix: ["env", `NOTIFY_SOCKET=${socket}`] });
   await waitFor("READY=1 has arrived", () => systemd.messages().includes("READY=1"));
-  expect((await fetch(`${cluster.clientUrl(0)}/readyz?exclude=warm_up`)).status).toBe(200);
+  expect((await fetch(`${cluster.clientUrl(0)}/readyz`)).status).toBe(200);
 });
 
 test("a logged stack has the files and lines of the sources", async () => {

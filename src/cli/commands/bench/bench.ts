@@ -4,8 +4,6 @@ import { runBench } from "./run.ts";
 import { FrontendTarget, DirectToServersTarget } from "./target.ts";
 import { discoverClusterFromSeeds, seedAddresses, type SeedServer } from "../../../frontend/seed-search.ts";
 import { integerReader, oneOf } from "../../../base/config/value-reader.ts";
-import { legacyBenchJsonFields } from "../../legacy/bench-fields.ts";
-import { LEGACY_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
@@ -40,7 +38,6 @@ export const benchCommand = defineClientCommand({
       seedAddressListReader,
       "Call the cluster that has servers at these addresses, and no frontend",
     ),
-    ...LEGACY_BENCH_OPTIONS,
   },
   usesEtcdctlVariables: ({ servers }) => servers === null,
   defaultTimeoutSeconds: 5,
@@ -52,8 +49,7 @@ export const benchCommand = defineClientCommand({
   run: async ({ address, servers, consistency, timeout, dialer, reads, clients, keys, ...values }) => ({
     kind: "job",
     async run(signal) {
-      const { count, seed, jobs } = values;
-      const connections = values.connections ?? Math.max(jobs, Math.ceil(clients / CLIENTS_PER_CONNECTION));
+      const connections = Math.ceil(clients / CLIENTS_PER_CONNECTION);
       const calls = { dialer, consistency, timeoutMs: timeout, connections };
       using target =
         servers === null
@@ -66,29 +62,21 @@ export const benchCommand = defineClientCommand({
         keys,
         ratePerSecond: values.rate,
         valueBytes: values["value-size"],
-        count,
-        seed,
-        durationMs: count === null ? values.duration : Infinity,
+        durationMs: values.duration,
         warmUpMs: values["warm-up"],
       };
       const result = await runBench(target, load, signal, (text) => progress.show(text));
-      const workload = ["put", "get"][reads] ?? "mixed";
       const settings = {
         ...(servers === null ? { address } : { servers }),
         ...load,
         ...calls,
-        workload,
-        jobs: 1,
       };
       const json = {
         ...benchJson(result),
-        ...legacyBenchJsonFields(result, values.rate),
         settings,
         interrupted: signal.aborted,
       };
-      const stderr =
-        jobs > 1 ? "--jobs: one process made the load; for more, run several benchmarks at once" : null;
-      const output = { stdout: benchText(result), stderr, json };
+      const output = { stdout: benchText(result), stderr: null, json };
       return { kind: "done", exitCode: result.answered > 0 ? 0 : 1, output };
     },
   }),

@@ -39,7 +39,7 @@ export function benchJson(result: BenchResult): object {
   };
 }
 
-export function successfulCallsPerSecond({ answered, seconds }: BenchResult): number {
+function successfulCallsPerSecond({ answered, seconds }: BenchResult): number {
   return seconds === 0 ? 0 : answered / seconds;
 }
 
@@ -55,12 +55,11 @@ function latencyRow(label: string, cells: readonly string[]): string {
 }
 
 /** Returns the latency statistics in microseconds; null if nothing was measured. */
-export function latencyJson(histogram: RecordableHistogram, suffix = ""): object | null {
+function latencyJson(histogram: RecordableHistogram): object | null {
   if (histogram.count === 0) return null;
   const { count, mean, max } = histogram;
   const [p50, p90, p99, p999] = PERCENTILES.map((percentile) => histogram.percentile(percentile));
-  const times = Object.entries({ mean, p50, p90, p99, p999, max });
-  return { count, ...Object.fromEntries(times.map(([name, us]) => [name + suffix, us])) };
+  return { count, mean, p50, p90, p99, p999, max };
 }
 
 function formatMicrosAsMs(us: number): string {

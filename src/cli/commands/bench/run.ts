@@ -23,8 +23,6 @@ export interface BenchOptions extends WorkloadOptions {
   /** How long the load runs before the measurement starts, so that the servers' JIT compilers can warm up. */
   readonly warmUpMs: number;
   readonly durationMs: number;
-  /** The measurement also ends after this many calls. */
-  readonly count?: number | null;
 }
 
 export interface BenchResult {
@@ -35,17 +33,6 @@ export interface BenchResult {
   /** Latencies, in microseconds, of the successful calls that were scheduled to start during the measurement. */
   readonly putLatenciesUs: RecordableHistogram;
   readonly getLatenciesUs: RecordableHistogram;
-  readonly allLatenciesUs: RecordableHistogram;
-  /** The number of measured gets that found their key. */
-  readonly readHitCount: number;
-  /**
-   * With a target rate, the longest delay between a call's scheduled time and its start. `unsent` counts scheduled
-   * calls that never started.
-   */
-  readonly longestLagMs: number;
-  readonly unsent: number;
-  /** How many calls were still in flight when the benchmark was interrupted, and how long the oldest had waited. */
-  readonly inFlightAtInterruption: { readonly calls: number; readonly longestMs: number };
   /** The failures among the calls that were scheduled to start during the measurement, by error code. */
   readonly errors: ReadonlyMap<string, ErrorCount>;
   /** The number of elections during the benchmark, measured by the growth of the term; null if no server answers at the end. */
@@ -123,13 +110,8 @@ class LoadGenerator {
   readonly #measurementStartsAtMs: number;
   #measurementEndsAtMs: number;
   #sentCallCount = 0;
-  #measuredCallCount = 0;
   #succeededCallCount = 0;
-  #readHitCount = 0;
-  #longestObservedSendDelayMs = 0;
-  /** For each client, the scheduled start time of its in-flight call; null if it has no measured call in flight. */
-  readonly #callStartMsByClient: (number | null)[] = [];
-  readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
+  readonly #latencies = { put: createHistogram(), get: createHistogram() };
   readonly #errorCountsByCode = new Map<string, ErrorCount>();
 
   constructor(target: BenchTarget, options: BenchOptions, workload: BenchWorkload) {
@@ -152,35 +134,23 @@ class LoadGenerator {
     const interrupted = Promise.withResolvers<void>();
     signal.addEventListener("abort", () => interrupted.resolve());
     if (signal.aborted) interrupted.resolve();
-    const clients = Array.from({ length: this.#options.clients }, (_, client) => this.#runClient(client));
+    const clients = Array.from({ length: this.#options.clients }, () => this.#runClient());
     await Promise.race([Promise.all(clients), interrupted.promise]);
     this.#measurementEndsAtMs = Math.min(this.#measurementEndsAtMs, performance.now());
   }
 
   result(): Omit<BenchResult, "cpuShare" | "elections"> {
-    const { ratePerSecond, count } = this.#options;
     const seconds = Math.max(0, this.#measurementEndsAtMs - this.#measurementStartsAtMs) / 1000;
-    const due = Math.min(count ?? Infinity, Math.floor(seconds * (ratePerSecond ?? 0)));
-    const waiting = this.#callStartMsByClient.filter((sinceMs) => sinceMs !== null);
-    const longestMs = waiting.reduce(
-      (longest, sinceMs) => Math.max(longest, this.#measurementEndsAtMs - sinceMs),
-      0,
-    );
     return {
       seconds,
-      readHitCount: this.#readHitCount,
-      longestLagMs: this.#longestObservedSendDelayMs,
-      unsent: Math.max(0, due - this.#measuredCallCount),
-      inFlightAtInterruption: { calls: waiting.length, longestMs },
       answered: this.#succeededCallCount,
       putLatenciesUs: this.#latencies.put,
       getLatenciesUs: this.#latencies.get,
-      allLatenciesUs: this.#latencies.all,
       errors: this.#errorCountsByCode,
     };
   }
 
-  async #runClient(client: number): Promise<void> {
+  async #runClient(): Promise<void> {
     const { ratePerSecond } = this.#options;
     for (;;) {
       const nowMs = performance.now();
@@ -188,19 +158,13 @@ class LoadGenerator {
         ratePerSecond === null ? nowMs : this.#startMs + (this.#sentCallCount / ratePerSecond) * 1000;
       if (dueMs >= this.#measurementEndsAtMs) return;
       const isMeasured = dueMs >= this.#measurementStartsAtMs;
-      if (isMeasured && this.#measuredCallCount === this.#options.count) return;
-      if (isMeasured) this.#measuredCallCount += 1;
       this.#sentCallCount += 1;
       // Timers have a resolution of 1 ms. Round the delay down, so that the call is sent slightly early rather than
       // late.
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
       const operation = this.#workload.nextOperation();
       const fromMs = Math.min(dueMs, performance.now());
-      if (isMeasured)
-        this.#longestObservedSendDelayMs = Math.max(this.#longestObservedSendDelayMs, nowMs - dueMs);
-      this.#callStartMsByClient[client] = isMeasured ? fromMs : null;
       const result = await this.#target.call(operation);
-      this.#callStartMsByClient[client] = null;
       this.#recordReply(operation, result, fromMs, isMeasured);
       if (result.code !== "OK" && ratePerSecond === null) await Bun.sleep(PAUSE_AFTER_FAILURE_MS);
     }
@@ -208,21 +172,17 @@ class LoadGenerator {
 
   #recordReply(
     { kind }: BenchmarkOperation,
-    { code, error, found }: BenchReply,
+    { code, error }: BenchReply,
     fromMs: number,
     isMeasured: boolean,
   ): void {
     const nowMs = performance.now();
-    const counts = this.#options.count
-      ? isMeasured
-      : nowMs >= this.#measurementStartsAtMs && nowMs < this.#measurementEndsAtMs;
+    const counts = nowMs >= this.#measurementStartsAtMs && nowMs < this.#measurementEndsAtMs;
     if (code === "OK" && counts) this.#succeededCallCount += 1;
     if (!isMeasured) return;
     if (code === "OK") {
       const us = Math.max(1, Math.round((nowMs - fromMs) * 1000));
       this.#latencies[kind].record(us);
-      this.#latencies.all.record(us);
-      if (kind === "get" && found === true) this.#readHitCount += 1;
       return;
     }
     const known = this.#errorCountsByCode.get(code);

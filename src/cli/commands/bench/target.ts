@@ -21,8 +21,6 @@ export interface BenchConnectionOptions {
 export interface BenchReply {
   readonly code: string;
   readonly error: string;
-  /** Whether a get found its key. */
-  readonly found?: boolean;
 }
 
 /** The cluster under test. Calls are never retried, because the benchmark counts errors. */

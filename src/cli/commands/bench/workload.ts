@@ -6,7 +6,6 @@ export interface WorkloadOptions {
   /** Operations use the keys bench/0 to bench/<keys - 1>, each as often as any other. */
   readonly keys: number;
   readonly valueBytes: number;
-  readonly seed?: number;
 }
 
 export type BenchmarkOperation =
@@ -17,7 +16,7 @@ export type BenchmarkOperation =
 const DISTINCT_VALUE_COUNT = 65_536;
 const VALUE_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/** Generates the random operations of a benchmark. The same seed gives the same operations. */
+/** Generates the random operations of a benchmark. Every run gets the same operations. */
 export class BenchWorkload {
   readonly #options: WorkloadOptions;
   readonly #random: Random;
@@ -25,7 +24,7 @@ export class BenchWorkload {
 
   constructor(options: WorkloadOptions) {
     this.#options = options;
-    this.#random = new Random(options.seed ?? 1);
+    this.#random = new Random(1);
     const length = options.valueBytes + DISTINCT_VALUE_COUNT;
     this.#randomValuePool = Buffer.from(
       Array.from({ length }, () => VALUE_ALPHABET.charCodeAt(this.#random.int(0, 63))),

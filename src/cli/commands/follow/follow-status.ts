@@ -17,19 +17,6 @@ import { verdictResult } from "../../shared/result.ts";
 import { probeFormerSourceAddresses } from "./former-source.ts";
 import { standbyLinkOptionsFromFlags } from "./sides.ts";
 
-/**
- * Maps each phase of a standby to the `state` field of the --json output. For compatibility, that field has only the
- * values that release 0.4 printed.
- */
-const LEGACY_STATE_BY_PHASE = {
-  loading: "loading",
-  following: "following",
-  held: "following",
-  fenced: "takingOver",
-  sealed: "takingOver",
-  open: "open",
-} as const;
-
 export const followStatusCommand = defineCommand({
   name: "follow status",
   summary: "Show the phase and lag of a standby, and its cost to the source",
@@ -68,7 +55,7 @@ function standbyStatusLines(state: StandbyState): readonly string[] {
     `lag:           ${lagMs === null ? "unknown" : `${(lagMs / 1000).toFixed(2)} s`}`,
     `proven equal:  ${equalMs === 0 ? "not yet" : `${isoTimeText(equalMs)}, at revision ${equalRevision}`}`,
     `loads:         ${loads}${loads === 0 ? "" : `; the last because ${loadReason}`}`,
-    `asked for:     ${cost ? formatLoadOnSource(cost) : "not counted: the agent or this member runs release 0.4"}`,
+    `asked for:     ${cost ? formatLoadOnSource(cost) : "not counted yet"}`,
   ];
 }
 
@@ -76,10 +63,8 @@ function standbyStatusJson(state: StandbyState): object {
   const { revision, loads, isOpen } = state;
   const { source, sourceRevision, equalMs, equalRevision, loadReason, cost, awaitsUsers, hasFrozenUsers } =
     storedNotesOrDefaults(state);
-  const phase = standbyPhaseOf(state).name;
   return {
-    state: LEGACY_STATE_BY_PHASE[phase],
-    phase,
+    phase: standbyPhaseOf(state).name,
     heldBecause: replicationHaltReason(state),
     source,
     revision,

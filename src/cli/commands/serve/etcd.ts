@@ -32,18 +32,12 @@ import {
   intentFromFlagsWithoutAutoJoin,
 } from "../../etcd/initial-cluster.ts";
 import { buildClientPorts, buildPeerPortOptions } from "../../etcd/ports.ts";
-import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../etcd/log-outputs.ts";
+import { openLogOutputs } from "../../etcd/log-outputs.ts";
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { reexecUnlessBunTuned } from "../../shared/execute-again.ts";
 import { verifiesPeerAddressesByDefault, persistPeerAddressCheckSetting } from "../../etcd/source-check.ts";
 import { raftTimingFromFlags } from "../../etcd/timing.ts";
-import {
-  CLIENT_FLAGS_IGNORED_IF_INVALID,
-  PEER_FLAGS_IGNORED_IF_INVALID,
-  TOKEN_FLAGS_IGNORED_IF_INVALID,
-  withInvalidFlagsIgnored,
-  warnOfIgnoredSettings,
-} from "../../legacy/tolerance.ts";
+import { warnOfIgnoredSettings } from "../../etcd/ignored-settings.ts";
 import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
 import { successResult } from "../../shared/result.ts";
@@ -72,9 +66,7 @@ export const etcdCommand: CliCommand = {
       return successResult(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${RAFTKV_VERSION}`, {});
     reexecUnlessBunTuned(MEMBER_BUN_TUNING);
     dropRootIfBitnamiDataDirectory(flags);
-    await withInvalidLogFlagsIgnored(settings, (usable) =>
-      configureLogging(flags["log-level"], openLogOutputs(usable)),
-    );
+    configureLogging(flags["log-level"], openLogOutputs(flags));
     if (flags["wal-dir"] !== null) {
       createLogger("server").warn(
         "nothing is written to --wal-dir: the log is in --data-dir, which needs the fast disk",
@@ -99,7 +91,7 @@ async function startAsEtcd(settings: ParsedEtcdSettings, stop: AbortSignal): Pro
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const identity = await waitForOwnNameAndUrls(settings, stop);
   const flags = { ...identity.flags, "peer-skip-client-san-verification": skips };
-  const options = await buildMemberOptions({ ...settings, flags }, identity, stateDirectory, stop);
+  const options = await buildMemberOptions(flags, identity, stateDirectory, stop);
   const intent =
     buildAutoJoinIntent(identity) ?? (await intentFromFlagsWithoutAutoJoin(flags, stateDirectory, stop));
   const server = await startMember({
@@ -112,17 +104,14 @@ async function startAsEtcd(settings: ParsedEtcdSettings, stop: AbortSignal): Pro
 }
 
 async function buildMemberOptions(
-  settings: ParsedEtcdSettings,
+  flags: EtcdFlags,
   identity: DiscoveredIdentity,
   stateDirectory: string,
   stop: AbortSignal,
 ): Promise<ServerOptionsWithoutId> {
-  const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
-  const limits = await withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags);
-  const peers = await withInvalidFlagsIgnored(settings, PEER_FLAGS_IGNORED_IF_INVALID, (usable) =>
-    buildPeerPortOptions(usable, stateDirectory),
-  );
+  const limits = await apiOptionsFromFlags(flags);
+  const peers = await buildPeerPortOptions(flags, stateDirectory);
   return {
     ...DEFAULT_OPTIONS,
     system: osInterfaceUsingClusterSecret(identity, process.env) ?? DEFAULT_OPTIONS.system,
@@ -133,9 +122,7 @@ async function buildMemberOptions(
     hasEtcdFlags: true,
     ...limits,
     ...peers,
-    clientPorts: await withInvalidFlagsIgnored(settings, CLIENT_FLAGS_IGNORED_IF_INVALID, (usable) =>
-      buildClientPorts(usable, stateDirectory),
-    ),
+    clientPorts: await buildClientPorts(flags, stateDirectory),
     peerAddressesFromFlags: initialPeerAddresses(flags),
     config: configFromEtcdFlags(flags),
     stateDirectory,

@@ -21,7 +21,6 @@ import {
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
-import { LEGACY_SERVER_OPTIONS } from "../../legacy/spellings.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { RESTORE_OPTIONS, detectArchiveToRestore } from "../../shared/archive/restore-options.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
@@ -124,7 +123,6 @@ export const serverCommand = defineCommand({
     secret: SECRET_FILE_OPTION,
     insecure: INSECURE_FLAG,
     "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
-    ...LEGACY_SERVER_OPTIONS,
   },
   examples: [
     "--mode server --id 0 --tls server --bootstrap --peers 0=db1:9001,1=db2:9001,2=db3:9001",
@@ -208,9 +206,7 @@ export const serverCommand = defineCommand({
         const server = await startMember(options).catch((error: unknown) => {
           throw error instanceof MemberIdMismatchError ? new UsageError(error.message) : error;
         });
-        const announcement = server.isJoining()
-          ? memberAddInstructions(id, config, values.listen, values.advertise)
-          : null;
+        const announcement = server.isJoining() ? memberAddInstructions(id, config, values.listen) : null;
         // A joining server reports that it is ready before it has joined. Otherwise, a script that waits for readiness
         // before it runs `member add` would wait forever.
         const untilReady = async (): Promise<void> =>
@@ -236,7 +232,6 @@ interface FirstStartFlags {
   readonly restore: string | null;
   readonly archive: ArchiveSource | null;
   readonly revisionBump: RevisionBump;
-  readonly "new-cluster-id": string | null;
 }
 
 /** Returns how a server without files becomes a member: by bootstrap, join or rejoin. Returns null if no flag chooses one. */
@@ -250,7 +245,6 @@ function memberCreationMethodFromFlags({
   restore,
   archive,
   revisionBump,
-  "new-cluster-id": name,
 }: FirstStartFlags): MemberCreationMethod | null {
   if ([bootstrap, rejoin, join !== null].filter((isGiven) => isGiven).length > 1) {
     throw new UsageError("--bootstrap, --rejoin and --join exclude each other");
@@ -272,7 +266,6 @@ function memberCreationMethodFromFlags({
       id,
       members: voters,
       origin: { token: null, backupPath: restore, archive, revisionBump },
-      ...(name === null ? {} : { clusterId: name }),
       flagNamesForMismatchError: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
     };
   }
@@ -330,14 +323,9 @@ function clientPortOptions(
 }
 
 /** Returns the message that shows the `member add` command for a joining server. */
-function memberAddInstructions(
-  id: number,
-  config: Config,
-  listen: HostAndPort | null,
-  advertise: string | null,
-): Output {
+function memberAddInstructions(id: number, config: Config, listen: HostAndPort | null): Output {
   const isSpecific = listen !== null && !LOCALHOST_AND_WILDCARD_HOSTS.has(listen.host);
-  const address = advertise ?? (isSpecific ? formatAddress(listen) : serverAddress(config, id));
+  const address = isSpecific ? formatAddress(listen) : serverAddress(config, id);
   const stdout = `server ${id} waits to be added to the cluster: raftkv member add ${id} --at ${address}`;
   return { stdout, stderr: null, json: { ok: true, id, waits: true, address } };
 }

@@ -104,12 +104,6 @@ The first three pods are the last ones to be removed.
 {{- end -}}
 {{- end }}
 
-{{/* Helm 4 refuses to change a size that "kubectl scale" has set, unless it has --force-conflicts. */}}
-{{- define "raftkv.upgradeCommand" -}}
-helm upgrade {{ .Release.Name }} {{ .Values.chartReference }} -n {{ .Release.Namespace }} --reuse-values
-{{- if not (regexMatch "^v?3[.]" .Capabilities.HelmVersion.Version) }} --force-conflicts{{ end }}
-{{- end }}
-
 {{/* The path of a subchart's values. Its templates are in PARENT/charts/NAME/templates. */}}
 {{- define "raftkv.valuesPrefix" -}}
 {{ range .Template.BasePath | dir | splitList "/charts/" | rest }}{{ . }}.{{ end }}

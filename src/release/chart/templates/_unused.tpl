@@ -1,4 +1,4 @@
-{{/* Lists the values that have no effect, with the reason, for the notes. Release 0.5 accepts them, so a refusal would fail upgrades. */}}
+{{/* Lists the values that have no effect, with the reason, for the notes. The stored values of an installation can have them, so a refusal would fail upgrades. */}}
 {{- define "raftkv.unusedValues" -}}
 {{- $values := .Values -}}
 {{- if eq (toString $values.enabled) "false" }}

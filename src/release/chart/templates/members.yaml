@@ -14,8 +14,7 @@ kind: StatefulSet
     raftkv/recover-value: {{ quote .Values.recover }}
     {{- end }}
     raftkv/archive: {{ include "raftkv.archiveArguments" . | quote }}
-    {{- /* Members of release 0.5 read these two. "raftkv.checkRename" reads the second. */}}
-    raftkv/upgrade-command: {{ include "raftkv.upgradeCommand" . | quote }}
+    {{- /* "raftkv.checkRename" reads this. */}}
     raftkv/values-prefix: {{ include "raftkv.valuesPrefix" . | quote }}
     raftkv/replica-count: {{ quote .Values.replicaCount }}
     raftkv/last-size: {{ quote $sizes.last }}

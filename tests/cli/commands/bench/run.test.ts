@@ -102,19 +102,3 @@ test("an interrupted run ends at once with what was measured", async () => {
   expect(putLatenciesUs.count).toBe(8);
   expect(seconds).toBeLessThan(60);
 });
-
-test("an interrupted run counts the gets that found their key, and the calls in flight", async () => {
-  const controller = new AbortController();
-  const fake = fakeTarget(async (): Promise<BenchReply> => {
-    if (fake.calls() <= 10) return { ...OK, found: fake.calls() <= 7 };
-    if (fake.calls() === 14) controller.abort();
-    return new Promise(() => {});
-  });
-  const result = await run(fake.target, { reads: 1, durationMs: 3_600_000 }, controller.signal);
-  expect(result).toMatchObject({
-    readHitCount: 7,
-    inFlightAtInterruption: { calls: 4 },
-    longestLagMs: 0,
-    unsent: 0,
-  });
-});

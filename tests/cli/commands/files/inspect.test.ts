@@ -191,14 +191,14 @@ test.each([
 });
 
 test.each([LAST_KNOWN_PEERS_FILE, EVENTS_FILE, METRIC_SERIES_FILE])(
-  "a member's %s is printed, and is no stranger",
+  "a member's %s is printed, and is no damage",
   async (name) => {
     await using directory = await temporaryDirectory();
     await writeInspectedServer(fs, directory.path);
     const path = join(directory.path, "server_1", name);
     await Bun.write(path, encodeTextRecord('{"a":1}'));
     const { output } = await runCommand(["inspect", directory.path, "--json"]);
-    expect(output.json).toMatchObject({ servers: [{ strangers: [] }] });
+    expect(output.json).toMatchObject({ sound: true });
     expect(await raftkv(["inspect", path])).toEqual({ exitCode: 0, stdout: '{"a":1}\n', stderr: "" });
   },
 );

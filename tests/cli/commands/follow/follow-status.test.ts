@@ -43,7 +43,6 @@ longTest("a standby that history has filled under release 0.4 goes on after the 
   const status = async () => JSON.parse((await raftkv("follow", "status", "--json")).stdout);
   await waitFor("the last revision", async () => (await status()).revision === revision);
   expect(await status()).toMatchObject({
-    state: "following",
     phase: "following",
     loads: 1,
     cost: { logEntries: 0 },
