@@ -2,7 +2,10 @@
 import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
 import { onBlockingWorkProgress } from "../../base/long-work.ts";
-import { fallbackSystemdNotifier, type SendSystemdNotification } from "./notify-without-jit.ts";
+import { UsageError } from "./result.ts";
+
+/** Sends one notification to systemd, and returns whether the send succeeded. */
+type SendSystemdNotification = (text: string) => boolean;
 
 /** Linux's socket constants. */
 const AF_UNIX = 1;
@@ -36,14 +39,18 @@ export function lacksJit(): boolean {
  * Returns a function that sends messages to systemd's NOTIFY_SOCKET, or null if that variable is not set or the
  * platform is not Linux. Unsets the variable, so that child processes cannot notify systemd.
  *
- * The socket is opened through the C library, which Bun can call only with a JIT. Without one, this function may
- * re-execute the program (see notify-without-jit.ts).
+ * Throws UsageError if the C library cannot be called, because systemd would wait for READY=1 for ever.
  */
 export function takeSystemdNotifierFromEnv(): SendSystemdNotification | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;
   delete process.env["NOTIFY_SOCKET"];
   if (socket === null || process.platform !== "linux") return null;
-  return lacksJit() ? fallbackSystemdNotifier(socket) : unixDatagramSender(socket);
+  if (lacksJit()) {
+    throw new UsageError(
+      "cannot notify systemd, because the JIT build needs executable memory: remove MemoryDenyWriteExecute=yes from the unit, or use the aot build",
+    );
+  }
+  return unixDatagramSender(socket);
 }
 
 /** Tells systemd that the service is ready. Rejects if the message cannot be sent. */

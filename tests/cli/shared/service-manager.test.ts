@@ -1,5 +1,4 @@
 import { expect, test } from "bun:test";
-import { symlink } from "node:fs/promises";
 import { join } from "node:path";
 import {
   extendStartTimeout,
@@ -16,7 +15,7 @@ import { notifySocket } from "../../harness/notify-socket.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { builtWith } from "../../harness/programs.ts";
-import { needs } from "../../needs.ts";
+import { longTest } from "../../long-test.ts";
 
 test.each(["", "@"])("READY=1 reaches the socket %sPATH", async (prefix) => {
   await using directory = await temporaryDirectory();
@@ -46,25 +45,35 @@ test("the timeout is extended while etcd's data is read, during which no timer f
   await reading;
 });
 
-// As with MemoryDenyWriteExecute=yes.
-for (const program of ["perl", "python3", "systemd-notify"]) {
-  const path = Bun.which(program, { PATH: "/usr/bin:/bin" });
-  needs(program, path !== null).longTest(
-    `without executable memory, the JIT build sends READY=1 with ${program}, and warns`,
-    async () => {
-      await using deployment = await Deployment.create();
-      const { directory } = deployment;
-      await symlink(path ?? "", join(directory, program));
-      const name = `@${directory}`;
-      using systemd = notifySocket(name);
-      const env = { PATH: directory, NOTIFY_SOCKET: name, BUN_JSC_useJIT: "0" };
-      await using frontend = spawnRaftkv([], { cwd: directory, env, program: [builtWith("jit")] });
-      await waitFor("READY=1 has arrived", () => systemd.messages().includes("READY=1"));
-      frontend.kill();
-      const log = await frontend.stderr.text();
-      expect(log).toContain("triples the CPU time");
-      expect(log.includes("NotifyAccess=all")).toBe(program === "systemd-notify");
-    },
-    120_000,
-  );
-}
+/** Has the effect of MemoryDenyWriteExecute=yes. */
+const NO_JIT = { BUN_JSC_useJIT: "0" };
+
+longTest(
+  "without executable memory, the JIT build does not leave systemd waiting",
+  async () => {
+    await using deployment = await Deployment.create();
+    const env = { ...NO_JIT, NOTIFY_SOCKET: `@${deployment.directory}` };
+    await using frontend = spawnRaftkv([], { cwd: deployment.directory, env, program: [builtWith("jit")] });
+    expect(await frontend.stderr.text()).toContain("remove MemoryDenyWriteExecute=yes");
+    expect(await frontend.exited).toBe(2);
+  },
+  120_000,
+);
+
+longTest(
+  "without executable memory, the JIT build runs and warns if systemd does not wait for it",
+  async () => {
+    await using deployment = await Deployment.create();
+    const options = { cwd: deployment.directory, env: NO_JIT, program: [builtWith("jit")] };
+    await using frontend = spawnRaftkv([], options);
+    await waitFor("the frontend listens", () =>
+      fetch(`http://${deployment.frontendAddress}/livez`).then(
+        () => true,
+        () => false,
+      ),
+    );
+    frontend.kill();
+    expect(await frontend.stderr.text()).toContain("triples the CPU time");
+  },
+  120_000,
+);
