@@ -10,7 +10,7 @@ import { Dialer } from "../../net/dialer.ts";
 import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
 import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
 import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../../net/grpc/socket-problem.ts";
-import { lacksDigitalSignatureUsage } from "../../net/grpc/tls/tls-der.ts";
+import { lacksDigitalSignatureUsage } from "../../net/grpc/tls/x509-fields.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { certificateMatchesRemoteAddress } from "../../net/grpc/tls/tls-source.ts";
 import { PeerUrlSelector } from "../../net/peer-urls.ts";

@@ -8,7 +8,7 @@ import { needs } from "../../needs.ts";
 
 const ALLOW = "--allow-weak-certificates";
 const SHA_1 = { leaf: { signature: "-sha1" } };
-const REFUSAL = /signed with SHA-1.*--allow-weak-certificates/;
+const REFUSAL = /signed with \S*sha1.*--allow-weak-certificates/i;
 
 function run(directory: string, address: string, ...args: readonly string[]): Promise<string> {
   return $`${EXECUTABLE} ${args} --address ${address} --tls ${directory} --timeout 60 2>&1`.nothrow().text();

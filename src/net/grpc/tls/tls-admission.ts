@@ -7,9 +7,10 @@ import type { CertificateList } from "./tls-chain.ts";
 import {
   parseCertificateFields,
   parseRevocationLists,
+  normalizeIssuerName,
   normalizeSerialNumber,
   type RevokedSerials,
-} from "./tls-der.ts";
+} from "./x509-fields.ts";
 
 const MAX_NAMES_IN_ERROR = 16;
 
@@ -102,7 +103,7 @@ function isRevoked(
   if (isLeaf) return true;
   try {
     const isRoot = certificate.subject === certificate.issuer && certificate.verify(certificate.publicKey);
-    return !isRoot && parseCertificateFields(certificate).issuer === issuer;
+    return !isRoot && normalizeIssuerName(parseCertificateFields(certificate).issuer) === issuer;
   } catch {
     return true;
   }

@@ -14,16 +14,17 @@
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
+import type { TBSCertificate } from "@peculiar/asn1-x509";
 import { MISSING_SIGNATURE_USAGE_MESSAGE, UNTRUSTED_CA_MESSAGE } from "../socket-problem.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
 import { hasIpNameConstraints, findNameConstraintViolation } from "./tls-constraints.ts";
 import {
-  parseDerChildren,
+  asn1,
   EXTENSION_OID,
   parseCertificateFields,
   lacksDigitalSignatureUsage,
-  type CertificateFields,
-} from "./tls-der.ts";
+  parseExtension,
+} from "./x509-fields.ts";
 
 /** The role for which the other side's certificate must be valid. */
 export type CertificatePurpose = "server" | "client";
@@ -46,18 +47,17 @@ export interface CertificateChainPolicy {
   readonly allowsWeak: boolean;
 }
 
-/** Object identifiers in hexadecimal DER. */
 const EXTENDED_KEY_USAGE_OIDS: Readonly<Record<CertificatePurpose, string>> = {
-  server: "2b06010505070301",
-  client: "2b06010505070302",
+  server: "1.3.6.1.5.5.7.3.1",
+  client: "1.3.6.1.5.5.7.3.2",
 };
-const ANY_KEY_USAGE_OID = "551d2500";
+const ANY_KEY_USAGE_OID = "2.5.29.37.0";
 const KNOWN_X509_EXTENSION_OIDS: ReadonlySet<string> = new Set(Object.values(EXTENSION_OID));
 /**
  * The extensions policyMappings, policyConstraints and inhibitAnyPolicy. They restrict a chain even if they are not
  * marked critical.
  */
-const POLICY_EXTENSION_OIDS: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
+const POLICY_EXTENSION_OIDS: ReadonlySet<string> = new Set(["2.5.29.33", "2.5.29.36", "2.5.29.54"]);
 /** The errors that the TLS library may report when two CAs have the same name and it picks the wrong one. */
 const ERROR_CODES_A_WRONG_CA_MAY_CAUSE: ReadonlySet<string> = new Set([
   "CERT_SIGNATURE_FAILURE",
@@ -192,7 +192,7 @@ function isWronglyRejectedByTlsLibrary(
 ): boolean {
   if (libraryError === "INVALID_PURPOSE")
     return chain.some(
-      (each) => extendedKeyUsages(parseCertificateFields(each))?.has(ANY_KEY_USAGE_OID) === true,
+      (each) => extendedKeyUsages(parseCertificateFields(each))?.includes(ANY_KEY_USAGE_OID) === true,
     );
   // The TLS library reports a violation of name constraints as "UNSPECIFIED".
   if (libraryError === "UNSPECIFIED") return chain.map(parseCertificateFields).some(hasIpNameConstraints);
@@ -205,7 +205,7 @@ function isWronglyRejectedByTlsLibrary(
 function chainProblem(chain: CertificateList, purpose: CertificatePurpose): string | null {
   const all = chain.map(parseCertificateFields);
   for (const [at, certificate] of chain.entries()) {
-    const fields = parseCertificateFields(certificate);
+    const fields = all[at] as TBSCertificate;
     if (at === 0 && lacksDigitalSignatureUsage(certificate)) return MISSING_SIGNATURE_USAGE_MESSAGE;
     const problem =
       validityPeriodProblem(certificate) ??
@@ -224,35 +224,27 @@ function validityPeriodProblem({ validFrom, validTo }: X509Certificate): string 
   return Date.now() <= Date.parse(validTo) ? null : "certificate has expired";
 }
 
-function extensionProblem({ extensions }: CertificateFields, purpose: CertificatePurpose): string | null {
-  for (const [id, { isCritical }] of extensions) {
+function extensionProblem(fields: TBSCertificate, purpose: CertificatePurpose): string | null {
+  for (const { extnID: id, critical: isCritical } of fields.extensions ?? []) {
     if (POLICY_EXTENSION_OIDS.has(id) || (isCritical && !KNOWN_X509_EXTENSION_OIDS.has(id)))
       return "a certificate has policy constraints or an unknown critical extension: issue it again without them";
   }
-  const ids = extendedKeyUsages({ extensions });
-  if (ids === null || ids.has(EXTENDED_KEY_USAGE_OIDS[purpose]) || ids.has(ANY_KEY_USAGE_OID)) return null;
+  const ids = extendedKeyUsages(fields);
+  if (ids === null || ids.includes(EXTENDED_KEY_USAGE_OIDS[purpose]) || ids.includes(ANY_KEY_USAGE_OID))
+    return null;
   return `unsupported certificate purpose: the extended key usage lacks ${purpose}Auth`;
 }
 
 /** Returns the OIDs of the extended key usages, or null if the certificate does not restrict its usage. */
-function extendedKeyUsages({
-  extensions,
-}: Pick<CertificateFields, "extensions">): ReadonlySet<string> | null {
-  const usages = extensions.get(EXTENSION_OID.extendedKeyUsage);
-  return usages === undefined
-    ? null
-    : new Set(parseDerChildren(usages.value).map(({ content }) => content.toString("hex")));
+function extendedKeyUsages(fields: TBSCertificate): readonly string[] | null {
+  return parseExtension(fields, EXTENSION_OID.extendedKeyUsage, asn1().ExtendedKeyUsage);
 }
 
 /** Checks that an issuer is a CA and allows this path length. `casBelow` counts the CAs between it and the leaf. */
-function issuerProblem(
-  { ca }: X509Certificate,
-  { extensions }: CertificateFields,
-  casBelow: number,
-): string | null {
-  const [, length] = parseDerChildren(extensions.get(EXTENSION_OID.basicConstraints)?.value);
+function issuerProblem({ ca }: X509Certificate, fields: TBSCertificate, casBelow: number): string | null {
+  const constraints = parseExtension(fields, EXTENSION_OID.basicConstraints, asn1().BasicConstraints);
   // `ca` is true only if the certificate is marked as a CA and its key usage allows keyCertSign.
   if (!ca) return "a certificate is signed by one that is no CA";
-  const isTooLong = length !== undefined && length.content.readIntBE(0, length.content.length) < casBelow;
+  const isTooLong = (constraints?.pathLenConstraint ?? Infinity) < casBelow;
   return isTooLong ? "path length constraint exceeded" : null;
 }

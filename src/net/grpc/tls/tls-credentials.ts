@@ -5,7 +5,6 @@ import { readPem } from "./tls-pem.ts";
 import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../socket-problem.ts";
 import { HANDSHAKE_SIGNATURE_ALGORITHMS } from "./tls-algorithms.ts";
 import type { CertificateList, CertificateChainPolicy } from "./tls-chain.ts";
-import { lacksDigitalSignatureUsage } from "./tls-der.ts";
 import { expiryTimesOf, type ExpiryTimes } from "./certificate-warning.ts";
 
 /** The paths of PEM files. */
@@ -173,17 +172,6 @@ function buildSecureContext(
   if (!certificate.checkPrivateKey(privateKey)) {
     throw new RaftKvError("failedPrecondition", `${files.key} is not the key of ${files.cert}`);
   }
-  // Unless the key is RSA, the TLS library cannot serve a certificate that lacks the digitalSignature usage. Report
-  // that now, rather than at a handshake.
-  if (
-    privateKey.asymmetricKeyType !== "rsa" &&
-    wrapTlsFileErrors(files.cert, () => lacksDigitalSignatureUsage(certificate))
-  ) {
-    throw new RaftKvError(
-      "failedPrecondition",
-      `${files.cert} cannot be used: ${MISSING_SIGNATURE_USAGE_MESSAGE}`,
-    );
-  }
   return wrapTlsFileErrors(files.cert, () => createSecureContext({ ...options, cert, key }));
 }
 
@@ -207,7 +195,10 @@ function wrapTlsFileErrors<T>(path: string, use: () => T): T {
   try {
     return use();
   } catch (error) {
-    const what = `${path} cannot be used for TLS: ${describeError(error)}`;
+    const why = describeError(error);
+    const what = why.includes("KEY_USAGE_BIT_INCORRECT")
+      ? `${path} cannot be used: ${MISSING_SIGNATURE_USAGE_MESSAGE}`
+      : `${path} cannot be used for TLS: ${why}`;
     throw new RaftKvError("failedPrecondition", what, { cause: error });
   }
 }

@@ -37,9 +37,9 @@ needs("OpenSSL 3", HAS_OPENSSL).describe.each([
   });
 
   longTest.each<[string, ChainProfile]>([
-    ['"CN=leaf" is signed with SHA-1', { branch: RSA, leaf: SHA_1 }],
-    ['"CN=branch" is signed with SHA-1', { branch: SHA_1 }],
-    ['"CN=leaf" is signed with SHA-224', { leaf: { signature: "-sha224" } }],
+    ['"CN=leaf" is signed with sha1WithRSAEncryption', { branch: RSA, leaf: SHA_1 }],
+    ['"CN=branch" is signed with ecdsa-with-SHA1', { branch: SHA_1 }],
+    ['"CN=leaf" is signed with ecdsa-with-SHA224', { leaf: { signature: "-sha224" } }],
     ['"CN=root" has an RSA key of 512 bits', { root: { key: rsa(512) } }],
     ['"CN=branch" has an RSA key of 1016 bits', { branch: { key: rsa(1016) } }],
     ['"CN=leaf" has an RSA key of 1016 bits', { leaf: { key: rsa(1016) } }],
@@ -53,10 +53,10 @@ needs("OpenSSL 3", HAS_OPENSSL).describe.each([
   });
 
   longTest.each<[string, ChainProfile]>([
-    ["MD5", { branch: RSA, leaf: { signature: "-md5" } }],
+    ["md5WithRSAEncryption", { branch: RSA, leaf: { signature: "-md5" } }],
     ["RSA-PSS", { branch: RSA, leaf: { signature: pss("sha256", "max") } }],
-    ["DSA", { root: { key: "DSA" } }],
-    ["Ed448", { root: { key: "ED448" } }],
+    ["dsa_with_SHA256", { root: { key: "DSA" } }],
+    ["ED448", { root: { key: "ED448" } }],
     ["curve", { branch: { key: curve("secp256k1") } }],
     ["curve", { root: { key: curve("P-192") } }],
   ])("is refused with and without the setting: %s", async (cause, profile) => {
