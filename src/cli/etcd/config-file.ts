@@ -1,8 +1,10 @@
 /** Turns etcd's configuration file, in YAML or JSON, into the equivalent flags. */
+import { readFileSync } from "node:fs";
+import type * as Yaml from "yaml";
+import { decodeTextFile } from "../../base/text-encoding.ts";
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { SUPPORTED_FLAGS } from "./flag-table.ts";
-import { readYamlFile } from "./yaml-file.ts";
 
 export interface RawSetting {
   /** The flag's name, without leading dashes. */
@@ -48,9 +50,17 @@ export function settingsInFile(path: string): readonly RawSetting[] {
   return all.filter(({ valueText }) => valueText !== "");
 }
 
+/** Returns the file's first document, as etcd does. Of two equal keys, the last one counts. */
 function parseConfigFile(path: string): unknown {
+  // Load the parser lazily, because most members have no such file.
+  const { parseAllDocuments } = require("yaml") as typeof Yaml;
   try {
-    return readYamlFile(path);
+    const text = decodeTextFile(readFileSync(path)).replaceAll(/\r\n?/g, "\n");
+    const [document] = parseAllDocuments(text, { merge: true, uniqueKeys: false });
+    const [error] = document?.errors ?? [];
+    // The message goes on to quote the file, which may hold a password.
+    if (error !== undefined) throw new Error(error.message.replace(/:\n.*/s, ""));
+    return document?.toJS();
   } catch (error) {
     throw new UsageError(
       `cannot read --config-file ${path}: ${error instanceof Error ? error.message : error}`,

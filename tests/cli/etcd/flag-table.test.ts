@@ -158,8 +158,9 @@ test.each<[string | Buffer]>([
   ["---\r\nname: a\r\n---"],
   ["\uFEFF%YAML 1.1\n# first\n--- # second\nname: a\n...\nnot: [yaml"],
   ["name: a\n---\nname: b\n"],
-  ['name: "a"# comment\n'],
-  ['cipher-suites: [\nA,\nB\n]\nlisten-client-urls: "http://a:1,\nhttp://b:2"\nname: a\n'],
+  ["name: b\nname: a\n"],
+  ["name: a\rdata-dir: /d\r"],
+  ['cipher-suites: [\n  A,\n  B\n]\nlisten-client-urls: "http://a:1,\n  http://b:2"\nname: a\n'],
   [Buffer.from("\uFEFFname: a\r\n", "utf16le")],
   [Buffer.from("\uFEFFname: a\r\n", "utf16le").swap16()],
 ])("the file %j is read as etcd reads it", async (yaml) => {
