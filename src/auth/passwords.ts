@@ -22,7 +22,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 export const DEFAULT_BCRYPT_COST = 10;
 /** bcrypt ignores the bytes of a password beyond this length. */
 const MAX_BCRYPT_PASSWORD_BYTES = 72;
-/** OWASP's recommended parameters, for passwords too long for bcrypt. Release 0.1 used Argon2 for all passwords. */
+/** OWASP's recommended parameters, for passwords too long for bcrypt. */
 const ARGON2_OPTIONS = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
 /**

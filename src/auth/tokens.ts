@@ -48,14 +48,14 @@ interface TokenClaims {
   expiresMs: number;
   /** How much later than its signed expiry the token expires, because it has been used. */
   extensionMs?: number;
-  /** When the token was issued or renewed. Null in tokens from release 0.3. */
+  /** When the token was issued or renewed. Null if the token does not say. */
   issuedMs: number | null;
   /**
    * Set once the token has been rejected for an issue time in the future. It keeps the token invalid even after that
    * time arrives.
    */
   isRejectedForClockSkew?: boolean;
-  /** Null if the token was issued by release 0.3 or by an external JWT issuer. */
+  /** Null if the token does not say, like one from an external JWT issuer. */
   readonly loginRevisionAndTime: StoreRevisionAndTimeAtLogin | null;
   /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the first write after the login. */
   wasCheckedForClockSetBack?: boolean;

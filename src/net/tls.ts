@@ -9,7 +9,7 @@ export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" |
   readonly protocol?: TlsProtocolOptions;
   /** Allow plaintext connections, both incoming and outgoing, with processes that do not use TLS. */
   readonly allowsPlain: boolean;
-  /** Also accept the weak certificates that releases up to 0.3 accepted. */
+  /** Also accept certificates with weak keys or signatures. */
   readonly allowsWeak?: boolean;
   /** Called when the files have changed and cannot be used any more. */
   readonly onReloadFailed: (problem: string) => void;

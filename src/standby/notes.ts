@@ -97,7 +97,7 @@ interface AgentNotes {
   readonly lastConnectionError: string;
   /** When the notes were stored. */
   readonly reportedAtMs: number;
-  /** The state of the rate limiter for calls to the source, at `reportedAtMs`. Members of release 0.4 do not return it. */
+  /** The state of the rate limiter for calls to the source, at `reportedAtMs`. Null if the notes lack it. */
   readonly rateLimiterState: SourceCost | null;
 }
 

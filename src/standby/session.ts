@@ -216,9 +216,8 @@ export class StandbySyncSession implements StandbySyncContext {
     if (this.#backlog.batchCount === 0 || this.#lastReceivedSourceRevision <= writer.state.revision) return;
     if (this.#usersMayBeStale || writer.notes.users.isCopyPending) {
       if (!(await hasAuthEnabled(writer.standby))) return;
-      // The write below marks the standby's users as stale (`isCopyPending`). The next agent must clear that mark, but
-      // an agent of release 0.5 does so only after downloading the users. So also invalidate the auth status in the
-      // notes, which makes the next agent download them.
+      // The write below marks the standby's users as stale (`isCopyPending`). The next agent must clear that mark. Also
+      // invalidate the auth status in the notes, which makes the next agent download the users.
       forceRecheckOfUsers(this);
       // While `isCopyPending` is set, only root may read keys. Store the flag in a separate write, before the
       // revisions. In a combined write, members would apply the revisions first, so other users could briefly read

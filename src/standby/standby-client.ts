@@ -107,8 +107,7 @@ export class StandbyClient implements Disposable {
     this.#link = link;
     const { clusterId } = await link.call(READ_STANDBY_RPC, {}).catch((error: unknown) => {
       if (!isUnimplemented(error)) throw error;
-      const why =
-        "is not RaftKV 0.4 or later: --address names the standby, and SOURCE the cluster that it follows";
+      const why = "is not RaftKV: --address names the standby, and SOURCE the cluster that it follows";
       throw new RaftKvError("failedPrecondition", `the standby at ${link.address} ${why}`);
     });
     if ((this.clusterId ||= clusterId) !== clusterId)

@@ -26,7 +26,7 @@ export interface TlsConfig {
   readonly allowsPlaintext: boolean;
   /** Whether ports without TLS may be open to other machines. */
   readonly allowsInsecureRemoteAccess: boolean;
-  /** Also accept the weak certificates that releases up to 0.3 accepted. */
+  /** Also accept certificates with weak keys or signatures. */
   readonly allowsWeakCertificates: boolean;
 }
 

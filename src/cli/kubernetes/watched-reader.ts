@@ -2,8 +2,8 @@
  * A cache for a value that is read from Kubernetes objects. Watches on those objects invalidate it. The content of
  * watch events is never used, so a watch that lags or repeats events cannot bring an older state back.
  *
- * The cache is bypassed while a watch is not open. A watch may never open: the RBAC Role from RaftKV 0.5's Helm chart,
- * for example, does not allow watches.
+ * The cache is bypassed while a watch is not open. A watch may never open, for example if the pod's RBAC Role does
+ * not allow watches.
  */
 import type { Backoff } from "../../base/backoff.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";

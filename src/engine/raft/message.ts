@@ -48,7 +48,7 @@ export interface RequestVote extends RequestFieldsAddedByDriver {
   readonly lastLogTerm: Term;
   /** Asks whether the receiver would vote in `term`. It changes nothing at the receiver (dissertation §9.6). */
   readonly preVote: boolean;
-  /** The candidate's minimum election timeout. Releases before 0.6 send none. */
+  /** The candidate's minimum election timeout. A caller that knows only the original RequestVote sends none. */
   readonly electionTimeoutMs?: number | undefined;
 }
 

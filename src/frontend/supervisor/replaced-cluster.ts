@@ -88,7 +88,7 @@ export async function settleLeavingCluster(local: LocalServers): Promise<void> {
   if (!fs.exists(leaving)) return;
   const aside = replacedClusterPath(stateDirectory, new Date());
   if (await isClusterStarting(fs, stateDirectory)) return setOldClusterAside(local, aside);
-  // An earlier release, or an operator, may have created a cluster since the interruption.
+  // An operator may have created a cluster since the interruption.
   if ((await serversWithFiles(fs, leaving)).length > 0) return moveFile(fs, leaving, aside);
   await deleteOldCluster(fs, leaving);
 }

@@ -87,6 +87,6 @@ export interface RevisionTimeLookupResult {
   readonly timeMs: number;
   /** Set if the outcome is "ambiguous": the revision at the queried time lies between `revision` and this one. */
   readonly lastCandidate?: Revision;
-  /** The server's wall-clock time when it answered. Only queries by time return it, and release 0.3 never does. */
+  /** The server's wall-clock time when it answered. Only queries by time return it. */
   readonly clockMs?: number;
 }

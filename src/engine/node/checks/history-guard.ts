@@ -10,8 +10,6 @@
  *      The sender's core never sees the rejection, and does not count the member towards a quorum.
  *   3. The rejected leader proposes a CORRUPT alarm. If the alarm commits, a majority shares the leader's log.
  *   4. Only then does the leader notify the diverged member, which exits.
- *
- * Earlier releases neither send nor read `history` and `runId`.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { CORRUPT_ALARM } from "../../kv/cluster-info.ts";

@@ -70,7 +70,7 @@ export class ClusterWallClock {
     return nowEpochMs === undefined ? undefined : Math.floor(nowEpochMs());
   }
 
-  /** Records a peer's wall-clock time. Peers of earlier releases send none. */
+  /** Records a peer's wall-clock time, if its message has one. */
   recordPeerTime(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#dependencies.clock.nowMs();

@@ -1,7 +1,6 @@
 /**
  * Keeps the files that a checkpoint has made obsolete, until the retention policy allows their deletion. The state file
- * does not list them, so startup does not replay them, and damage to them never stops a member. Earlier releases delete
- * them at startup.
+ * does not list them, so startup does not replay them, and damage to them never stops a member.
  */
 import { isDiskFull, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { LogIndex } from "../../raft/entry.ts";

@@ -1,6 +1,6 @@
 /** The dashboard imports this file in the browser, so the file must not use Bun's APIs. */
 
-/** No certificate is warned about earlier. Releases before 0.7 warn this early about every certificate. */
+/** No certificate is warned about earlier. */
 export const WARN_SECONDS_BEFORE_CERT_EXPIRY: number = 30 * 86_400;
 
 /** cert-manager and ACME clients renew when a third of the lifetime is left. A fifth leaves them time to retry. */

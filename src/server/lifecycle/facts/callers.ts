@@ -24,8 +24,7 @@ import type { StartupIntent } from "../model/intent.ts";
 
 /**
  * A Raft message from an unknown cluster blocks a bootstrap for this long. That gives the cluster time to claim this
- * server as its member, with the Claim RPC. A leader sends a Claim every five seconds, but releases before 0.4 never
- * send one.
+ * server as its member, with the Claim RPC. A leader sends a Claim every five seconds.
  */
 const MAX_WAIT_FOR_CLAIM_RPC_MS = 12_000;
 
