@@ -7,9 +7,10 @@
  *
  * Functions that take a BoltReader also throw the reader's errors.
  */
+import { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import { CORRUPT_ALARM } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import { readProtoFieldAsId, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { readProtoFieldAsId, type HexMemberOrClusterId } from "./items.ts";
 import type { WalChange } from "./logged-change.ts";
 import { BUCKETS } from "./schema.ts";
 import type { EtcdLog } from "./wal.ts";
@@ -20,10 +21,9 @@ const KINDS_BLOCKED_BY_FENCE: ReadonlySet<WalChange["kind"]> = new Set(["keys", 
 
 /** Returns the member ids of the CORRUPT alarms in the database. */
 export function readMemberIdsOfCorruptionAlarms(bolt: BoltReader): readonly HexMemberOrClusterId[] {
-  const alarms = [...bolt.items(BUCKETS.alarm)].filter(
-    ({ key }) => protoIntegerField(key, 2) === CORRUPT_ALARM,
-  );
-  return alarms.map(({ key }) => readProtoFieldAsId(key, 1));
+  return Array.from(bolt.items(BUCKETS.alarm), ({ key }) => new ProtoFields(key))
+    .filter((alarm) => alarm.integerField(2) === CORRUPT_ALARM)
+    .map((alarm) => readProtoFieldAsId(alarm, 1));
 }
 
 /**

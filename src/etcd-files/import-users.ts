@@ -1,7 +1,7 @@
 /** Reads etcd's users and roles. */
 import { createHash } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
-import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import { AuthLoader, authSectionItems } from "../engine/kv/auth/auth-sections.ts";
 import { AuthState, DUMMY_TOKEN_SIGNING_KEY, type User } from "../engine/kv/auth/auth-state.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
@@ -67,44 +67,31 @@ function deriveTokenSigningKey(users: ReadonlyMap<ByteString, User>): string {
 function decodeNamedItems<T>(
   bolt: BoltReader,
   bucket: string,
-  decode: (cursor: MessageCursor) => readonly [name: ByteString, content: T] | null,
+  decode: (message: ProtoFields) => readonly [name: ByteString, content: T] | null,
 ): readonly (readonly [name: ByteString, content: T])[] {
   return Array.from(bolt.items(bucket), (item) => {
-    const decoded = decodeBoltItemValue(bolt, item, decode);
+    const decoded = decodeBoltItemValue(bolt, item, (cursor) => decode(new ProtoFields(cursor)));
     if (decoded?.[0] === item.key.toString("latin1")) return decoded;
     throw bolt.corruptionError(item.valueFileOffset, `this item of ${bucket} is damaged`);
   });
 }
 
 function decodeUser(
-  cursor: MessageCursor,
+  user: ProtoFields,
 ): readonly [ByteString, { readonly passwordHash: string | null; readonly granted: readonly ByteString[] }] {
-  let [name, hash, hasPassword] = ["", "", true];
-  const granted: ByteString[] = [];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) name = cursor.readByteString();
-    else if (tag === bytesTag(2)) hash = cursor.readByteString();
-    else if (tag === bytesTag(3)) granted.push(cursor.readByteString());
-    else if (tag === bytesTag(4)) {
-      const options = cursor.readMessage();
-      hasPassword = !options.seekToTag(integerTag(1)) || options.readInteger() === 0;
-    } else cursor.skip(tag & 7);
-  }
+  const hash = user.byteStringField(2);
+  const granted = user.repeatedByteStringField(3);
+  const hasPassword = user.messageField(4).integerField(1) === 0;
   // If the hash is not bcrypt, import the user without a password. etcd could not have verified that hash either.
-  return [name, { passwordHash: hasPassword && bcryptCost(hash) !== null ? hash : null, granted }];
+  return [
+    user.byteStringField(1),
+    { passwordHash: hasPassword && bcryptCost(hash) !== null ? hash : null, granted },
+  ];
 }
 
-function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permission[]] | null {
-  let name = "";
-  const granted: Permission[] = [];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) name = cursor.readByteString();
-    else if (tag === bytesTag(2)) {
-      const permission = decodePermission(cursor.readMessage());
-      if (permission === null) return null;
-      granted.push(permission);
-    } else cursor.skip(tag & 7);
-  }
+function decodeRole(role: ProtoFields): readonly [ByteString, readonly Permission[]] | null {
+  const granted = role.repeatedMessageField(2).map(decodePermission);
+  if (!granted.every((permission) => permission !== null)) return null;
   // Merge duplicate ranges. If a role lists a range once for reading and once for writing, etcd grants both.
   const permissions: Permission[] = [];
   for (const next of granted.toSorted(comparePermissionRanges)) {
@@ -112,18 +99,13 @@ function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permi
     if (last === undefined || comparePermissionRanges(last, next) !== 0) permissions.push(next);
     else if (last.access !== next.access) permissions.splice(-1, 1, { ...next, access: "readWrite" });
   }
-  return [name, permissions];
+  return [role.byteStringField(1), permissions];
 }
 
-function decodePermission(cursor: MessageCursor): Permission | null {
-  let [type, start, end] = [0, "", ""];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) type = cursor.readInteger();
-    else if (tag === bytesTag(2)) start = cursor.readByteString();
-    else if (tag === bytesTag(3)) end = cursor.readByteString();
-    else cursor.skip(tag & 7);
-  }
-  const access = ACCESS_TYPES[type];
+function decodePermission(permission: ProtoFields): Permission | null {
+  const access = ACCESS_TYPES[permission.integerField(1)];
+  const start = permission.byteStringField(2);
+  const end = permission.byteStringField(3);
   if (access === undefined) return null;
   return { range: end === "" ? singleKeyRange(start) : { start, end: end === "\0" ? null : end }, access };
 }

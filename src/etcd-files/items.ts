@@ -1,6 +1,7 @@
 /** Decodes the values in etcd's files. Errors from a BoltReader are passed on to the caller. */
 import { RaftKvError } from "../base/errors.ts";
-import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { MessageCursor } from "../base/protobuf/message-cursor.ts";
+import type { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
 import {
@@ -73,20 +74,9 @@ function readSafeUint64(bytes: Buffer, at: number): number | null {
 /** The id of a member or a cluster, in hexadecimal, as etcd prints it. */
 export type HexMemberOrClusterId = string;
 
-/** Returns a cursor at a field's value, or null if the field is absent. Throws if the message is malformed. */
-export function findProtoField(message: Buffer, tag: number): MessageCursor | null {
-  const cursor = new MessageCursor(message);
-  return cursor.seekToTag(tag) ? cursor : null;
-}
-
-/** Returns an integer field, or 0 if it is absent. Throws if the message is malformed. */
-export function protoIntegerField(message: Buffer, field: number): number {
-  return findProtoField(message, integerTag(field))?.readInteger() ?? 0;
-}
-
 /** Returns a field as a member or cluster id. Throws if the message is malformed. */
-export function readProtoFieldAsId(message: Buffer, field: number): HexMemberOrClusterId {
-  return formatEtcdId(findProtoField(message, integerTag(field))?.readBigInt() ?? 0n);
+export function readProtoFieldAsId(message: ProtoFields, field: number): HexMemberOrClusterId {
+  return formatEtcdId(message.bigIntegerField(field));
 }
 
 export function formatEtcdId(id: bigint): HexMemberOrClusterId {

@@ -1,8 +1,9 @@
 /** Classifies the entries of etcd's WAL by what they change, for the conversion of a data directory. */
-import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { LeaseId, Revision } from "../engine/kv/key-version.ts";
-import { findProtoField, readProtoFieldAsId, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { readProtoFieldAsId, type HexMemberOrClusterId } from "./items.ts";
 import { isPromotion, parseMember } from "./member-json.ts";
 
 /** The types of membership change, indexed by their values in raftpb.ConfChangeType. */
@@ -68,13 +69,13 @@ const ALARM_ACTION = { list: 0, raise: 1 } as const;
 const ENTRY_TYPES = { normal: 0, configuration: 1 } as const;
 
 /** Classifies a WAL entry. Returns null if it changes nothing, and throws if it is malformed. */
-export function classifyWalEntry(entry: Buffer): WalChange | null {
-  const type = protoIntegerField(entry, 1);
-  const data = findProtoField(entry, bytesTag(4))?.readBytes() ?? Buffer.alloc(0);
+export function classifyWalEntry(entry: ProtoFields): WalChange | null {
+  const type = entry.integerField(1);
+  const data = entry.messageField(4);
   if (type === ENTRY_TYPES.normal) return classifyRaftRequest(data);
-  const how = type === ENTRY_TYPES.configuration ? CONF_CHANGE_TYPES[protoIntegerField(data, 2)] : undefined;
+  const how = type === ENTRY_TYPES.configuration ? CONF_CHANGE_TYPES[data.integerField(2)] : undefined;
   if (how === undefined) return { kind: "write" };
-  const json = findProtoField(data, bytesTag(4))?.readBytes().toString() ?? "";
+  const json = data.messageField(4).encoded.toString();
   return {
     kind: "member",
     changeType: isPromotion(json) ? "promote" : how,
@@ -83,20 +84,20 @@ export function classifyWalEntry(entry: Buffer): WalChange | null {
   };
 }
 
-function classifyRaftRequest(data: Buffer): WalChange | null {
-  const cursor = new MessageCursor(data);
+function classifyRaftRequest(data: ProtoFields): WalChange | null {
+  const cursor = new MessageCursor(data.encoded);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const field = Math.floor(tag / 8);
     if (IGNORED_REQUEST_FIELDS.has(field)) {
       cursor.skip(tag & 7);
       continue;
     }
-    const request = cursor.readBytes();
+    const request = new ProtoFields(cursor.readMessage());
     switch (field) {
       case REQUEST_FIELD_NUMBERS.v2:
         // Field 2 is ambiguous. If `data` is an InternalRaftRequest, field 2 is a nested v2 request. If `data` is
         // itself a v2 request, field 2 is its method. Only in the second case is there also a field 3, the path.
-        return classifyV2Request(findProtoField(data, bytesTag(3)) === null ? request : data);
+        return classifyV2Request(data.repeatedMessageField(3).length === 0 ? request : data);
       case REQUEST_FIELD_NUMBERS.put:
       case REQUEST_FIELD_NUMBERS.deleteRange:
       case REQUEST_FIELD_NUMBERS.transaction:
@@ -104,14 +105,14 @@ function classifyRaftRequest(data: Buffer): WalChange | null {
       case REQUEST_FIELD_NUMBERS.alarm:
         return classifyAlarmRequest(request);
       case REQUEST_FIELD_NUMBERS.compaction:
-        return { kind: "compaction", revision: protoIntegerField(request, 1) };
+        return { kind: "compaction", revision: request.integerField(1) };
       case REQUEST_FIELD_NUMBERS.leaseGrant:
       case REQUEST_FIELD_NUMBERS.leaseRevoke: {
         const isGrant = field === REQUEST_FIELD_NUMBERS.leaseGrant;
         return {
           kind: "lease",
           isGrant,
-          id: findProtoField(request, integerTag(isGrant ? 2 : 1))?.readBigInt() ?? 0n,
+          id: request.bigIntegerField(isGrant ? 2 : 1),
         };
       }
       case REQUEST_FIELD_NUMBERS.enableAuth:
@@ -125,35 +126,32 @@ function classifyRaftRequest(data: Buffer): WalChange | null {
   return null;
 }
 
-function classifyAlarmRequest(request: Buffer): WalChange | null {
-  const action = protoIntegerField(request, 1);
+function classifyAlarmRequest(request: ProtoFields): WalChange | null {
+  const action = request.integerField(1);
   if (action === ALARM_ACTION.list) return null;
   const isRaised = action === ALARM_ACTION.raise;
-  return { kind: "alarm", type: protoIntegerField(request, 3), id: readProtoFieldAsId(request, 2), isRaised };
+  return { kind: "alarm", type: request.integerField(3), id: readProtoFieldAsId(request, 2), isRaised };
 }
 
-function decodeMemberAttributesRequest(request: Buffer): WalChange {
-  const cursor = new MessageCursor(findProtoField(request, bytesTag(2))?.readBytes() ?? Buffer.alloc(0));
-  const clientUrls: string[] = [];
-  let name = "";
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) name = cursor.readByteString();
-    else if (tag === bytesTag(2)) clientUrls.push(cursor.readByteString());
-    else cursor.skip(tag & 7);
-  }
-  return { kind: "published", id: readProtoFieldAsId(request, 1), name, clientUrls };
+function decodeMemberAttributesRequest(request: ProtoFields): WalChange {
+  const attributes = request.messageField(2);
+  return {
+    kind: "published",
+    id: readProtoFieldAsId(request, 1),
+    name: attributes.byteStringField(1),
+    clientUrls: attributes.repeatedByteStringField(2),
+  };
 }
 
 /** Classifies a v2 request. Client keys are under /1. Up to etcd 3.5, members publish their attributes under /0. */
-function classifyV2Request(request: Buffer): WalChange | null {
-  const [method, path] = [2, 3].map(
-    (field) => findProtoField(request, bytesTag(field))?.readByteString() ?? "",
-  );
-  const id = /^\/0\/members\/(\w+)\/attributes$/.exec(path ?? "")?.[1];
+function classifyV2Request(request: ProtoFields): WalChange | null {
+  const method = request.byteStringField(2);
+  const path = request.byteStringField(3);
+  const id = /^\/0\/members\/(\w+)\/attributes$/.exec(path)?.[1];
   if (method === "PUT" && id !== undefined) {
     const { name, clientUrls } =
-      parseMember(`${findProtoField(request, bytesTag(4))?.readBytes()}`) ?? EMPTY_MEMBER_ATTRIBUTES;
+      parseMember(request.messageField(4).encoded.toString()) ?? EMPTY_MEMBER_ATTRIBUTES;
     return { kind: "published", id, name, clientUrls };
   }
-  return (method === "PUT" || method === "POST") && path?.startsWith("/1/") === true ? { kind: "v2" } : null;
+  return (method === "PUT" || method === "POST") && path.startsWith("/1/") ? { kind: "v2" } : null;
 }

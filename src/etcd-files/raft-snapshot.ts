@@ -13,10 +13,11 @@
 import { parseJsonOrNull } from "../base/json-bytes.ts";
 import { crc32c } from "../base/crc/crc32c.ts";
 import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
-import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { formatEtcdId, findProtoField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { formatEtcdId, type HexMemberOrClusterId } from "./items.ts";
 import { parseMember } from "./member-json.ts";
 import type { EtcdLog } from "./wal.ts";
 import { lazyZodSchema, zod } from "../base/shapes/lazy-shape.ts";
@@ -48,10 +49,8 @@ export async function readRaftSnapshot(
   { latestSnapshotRecord }: EtcdLog,
   needsFile: boolean,
 ): Promise<RaftSnapshot> {
-  const [index, term] = [
-    protoIntegerField(latestSnapshotRecord, 1),
-    protoIntegerField(latestSnapshotRecord, 2),
-  ];
+  const index = latestSnapshotRecord.integerField(1);
+  const term = latestSnapshotRecord.integerField(2);
   if (index === 0)
     return {
       index,
@@ -61,20 +60,20 @@ export async function readRaftSnapshot(
       hasV2Keys: false,
     };
   const path = `${directory}/${[term, index].map((number) => number.toString(16).padStart(16, "0")).join("-")}.snap`;
-  const content = payloadIfChecksumValid(Buffer.from((await fs.readFile(path)) ?? []));
+  const content = payloadIfChecksumValid(new ProtoFields(Buffer.from((await fs.readFile(path)) ?? [])));
   // From etcd 3.5 on, the WAL's snapshot record also has the ConfState, so it can stand in for a missing snapshot file.
   const configuration =
-    nestedMessage(nestedMessage(content, 2), 1) ??
-    (needsFile ? null : nestedMessage(latestSnapshotRecord, 3));
-  if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);
+    content?.messageField(2).repeatedMessageField(1).at(-1) ??
+    (needsFile ? undefined : latestSnapshotRecord.repeatedMessageField(3).at(-1));
+  if (configuration === undefined) throw new RaftKvError("corruption", `${path} is missing or damaged`);
   const root = zod()
     .object({ Root: zod().unknown() })
-    .safeParse(parseJsonOrNull(`${nestedMessage(content, 1)}`)).data?.Root;
+    .safeParse(parseJsonOrNull(content?.messageField(1).encoded.toString() ?? "")).data?.Root;
   const { 0: cluster, 1: keys } = childrenOf(root);
   const { members, removed_members: removed } = childrenOf(cluster);
   return {
     index,
-    learnerFlagsByMemberId: decodeConfState(configuration),
+    learnerFlagsByMemberId: decodeConfState(configuration.encoded),
     members: parseV2StoreMembers(members),
     removedMemberIds: Object.keys(childrenOf(removed)),
     hasV2Keys: Object.keys(childrenOf(keys)).length > 0,
@@ -82,10 +81,10 @@ export async function readRaftSnapshot(
 }
 
 /** Returns the payload of a .snap file, or null if the file is malformed or fails its CRC. */
-function payloadIfChecksumValid(file: Buffer): Buffer | null {
+function payloadIfChecksumValid(file: ProtoFields): ProtoFields | null {
   try {
-    const content = nestedMessage(file, 2);
-    return content !== null && crc32c(content) === protoIntegerField(file, 1) ? content : null;
+    const content = file.messageField(2);
+    return crc32c(content.encoded) === file.integerField(1) ? content : null;
   } catch (error) {
     return nullIfRaftKvError(error);
   }
@@ -116,8 +115,4 @@ function parseV2StoreMembers(directory: unknown): RaftSnapshot["members"] {
 
 function childrenOf(node: unknown): Readonly<Record<string, unknown>> {
   return v2StoreNodeSchema().safeParse(node).data?.Children ?? {};
-}
-
-function nestedMessage(message: Buffer | null, field: number): Buffer | null {
-  return message === null ? null : (findProtoField(message, bytesTag(field))?.readBytes() ?? null);
 }

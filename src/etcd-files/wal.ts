@@ -12,10 +12,10 @@
  */
 import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
-import { bytesTag, integerTag } from "../base/protobuf/message-cursor.ts";
+import { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import type { FileSystem, ReadableFile } from "../engine/storage/fs/file-system.ts";
 import { SEGMENT_CHUNK_BYTES } from "../engine/storage/values/segment-reading.ts";
-import { findProtoField, readProtoFieldAsId, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { readProtoFieldAsId, type HexMemberOrClusterId } from "./items.ts";
 import { classifyWalEntry, type WalChange } from "./logged-change.ts";
 
 const WAL_FILE_PATTERN = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
@@ -31,7 +31,7 @@ export interface EtcdLog {
   readonly memberId: HexMemberOrClusterId;
   readonly clusterId: HexMemberOrClusterId;
   /** The newest walpb.Snapshot. It holds an index and a term. In etcd 3.5 and later, it also lists the members. */
-  readonly latestSnapshotRecord: Buffer;
+  readonly latestSnapshotRecord: ProtoFields;
   /** The highest log index that is known to be committed. */
   readonly commitIndex: number;
   /**
@@ -98,8 +98,8 @@ function corruptionError(path: string, offset: number, what: string): RaftKvErro
 }
 
 class EtcdWalReader {
-  metadataRecord: Buffer | null = null;
-  latestSnapshotRecord: Buffer | null = null;
+  metadataRecord: ProtoFields | null = null;
+  latestSnapshotRecord: ProtoFields | null = null;
   readonly changes: (WalChange & { readonly index: number })[] = [];
   hasV2Keys = false;
   commitIndex: number;
@@ -128,7 +128,7 @@ class EtcdWalReader {
       const frameBytes = FRAME_HEADER_BYTES + length + (last & 7);
       if (offset + frameBytes > start + chunk.length) await load(offset, frameBytes);
       const at = offset - start + FRAME_HEADER_BYTES;
-      if (!this.#tryAddRecord(chunk.subarray(at, at + length), checks))
+      if (!this.#tryAddRecord(new ProtoFields(chunk.subarray(at, at + length)), checks))
         throw corruptionError(path, offset, "this record is damaged or incomplete");
       offset += frameBytes;
     }
@@ -136,20 +136,21 @@ class EtcdWalReader {
   }
 
   /** Processes one WAL record. Returns false if it is damaged. */
-  #tryAddRecord(record: Buffer, checks: boolean): boolean {
+  #tryAddRecord(record: ProtoFields, checks: boolean): boolean {
     try {
-      const type = findProtoField(record, integerTag(1))?.readInteger();
-      const checksum = findProtoField(record, integerTag(2))?.readInteger() ?? 0;
-      const data = findProtoField(record, bytesTag(3))?.readBytes() ?? Buffer.alloc(0);
+      const type = record.integerField(1);
+      const checksum = record.integerField(2);
+      const data = record.messageField(3);
       if (checks) {
-        this.#runningChecksum = crc32c(data, this.#runningChecksum ?? checksum);
+        this.#runningChecksum = crc32c(data.encoded, this.#runningChecksum ?? checksum);
         if (this.#runningChecksum !== checksum) return false;
       }
-      if (type === WAL_RECORD_TYPES.metadata) this.metadataRecord = Buffer.from(data);
+      if (type === WAL_RECORD_TYPES.metadata)
+        this.metadataRecord = new ProtoFields(Buffer.from(data.encoded));
       else if (type === WAL_RECORD_TYPES.snapshot) this.#keepSnapshotIfLatest(data);
       else if (type === WAL_RECORD_TYPES.entry) this.#addEntry(data);
       else if (type === WAL_RECORD_TYPES.hardState)
-        this.commitIndex = Math.max(this.commitIndex, protoIntegerField(data, 3));
+        this.commitIndex = Math.max(this.commitIndex, data.integerField(3));
       else return type === WAL_RECORD_TYPES.checksum;
       return true;
     } catch (error) {
@@ -162,16 +163,16 @@ class EtcdWalReader {
    * Keeps the snapshot record with the highest index. That is not always the last record in the WAL, because etcd can
    * log a local snapshot after a newer one from the leader.
    */
-  #keepSnapshotIfLatest(snapshot: Buffer): void {
+  #keepSnapshotIfLatest(snapshot: ProtoFields): void {
     if (
       this.latestSnapshotRecord === null ||
-      protoIntegerField(snapshot, 1) >= protoIntegerField(this.latestSnapshotRecord, 1)
+      snapshot.integerField(1) >= this.latestSnapshotRecord.integerField(1)
     )
-      this.latestSnapshotRecord = Buffer.from(snapshot);
+      this.latestSnapshotRecord = new ProtoFields(Buffer.from(snapshot.encoded));
   }
 
-  #addEntry(entry: Buffer): void {
-    const index = protoIntegerField(entry, 3);
+  #addEntry(entry: ProtoFields): void {
+    const index = entry.integerField(3);
     // A repeated index means that a new leader overwrote the log from there on.
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
     const change = classifyWalEntry(entry);

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { requireDefined } from "../../src/base/assert.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { ProtoFields } from "../../src/base/protobuf/proto-fields.ts";
 import { Random } from "../../src/base/random.ts";
 import { META_OFFSETS, metaChecksum, PAGE_HEADER_BYTES } from "../../src/etcd-files/bbolt/page.ts";
 import { needsConversion, replaceEtcdFiles } from "../../src/etcd-files/conversion-files.ts";
@@ -264,15 +265,17 @@ describe("a conversion", async () => {
 /** Returns what an entry changes whose request has this field. */
 function of(field: number, request: Buffer): unknown {
   return classifyWalEntry(
-    encodeMessage([
-      [
-        4,
-        encodeMessage([
-          [1, 9],
-          [field, request],
-        ]),
-      ],
-    ]),
+    new ProtoFields(
+      encodeMessage([
+        [
+          4,
+          encodeMessage([
+            [1, 9],
+            [field, request],
+          ]),
+        ],
+      ]),
+    ),
   );
 }
 
@@ -291,11 +294,11 @@ test("an entry of etcd's log counts as a write unless it is known to be somethin
   expect([4, 5, 6, 1100, 12_345].map((field) => of(field, message))).toEqual(
     ["keys", "keys", "keys", "write", "write"].map((kind) => ({ kind })),
   );
-  expect([of(1012, message), of(2, v2Put("/0/version")), classifyWalEntry(Buffer.alloc(0))]).toEqual([
-    null,
-    null,
-    null,
-  ]);
+  expect([
+    of(1012, message),
+    of(2, v2Put("/0/version")),
+    classifyWalEntry(new ProtoFields(Buffer.alloc(0))),
+  ]).toEqual([null, null, null]);
   expect([of(7, message), of(8, message), of(9, message), of(2, v2Put("/1/key"))]).toEqual([
     { kind: "compaction", revision: 5 },
     { kind: "lease", id: 7n, isGrant: true },

@@ -1,8 +1,7 @@
 /** Adds requests to a recorded log of etcd. */
-import { integerTag } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { ProtoFields } from "../../src/base/protobuf/proto-fields.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { findProtoField } from "../../src/etcd-files/items.ts";
 import { bytesOf } from "./recorded.ts";
 
 export const LOG = "wal/0000000000000000-0000000000000000.wal";
@@ -28,7 +27,7 @@ export async function appendToLog(
   let [end, checksum] = [0, 0];
   while (end < log.length && log.readUInt32LE(end) > 0) {
     const record = log.subarray(end + 8, end + 8 + log.readUInt32LE(end));
-    checksum = findProtoField(record, integerTag(2))?.readInteger() ?? 0;
+    checksum = new ProtoFields(record).integerField(2);
     end += 8 + record.length + (log.readUInt8(end + 7) & 7);
   }
   const frames = requests.flatMap((request, at) => {

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { hash } from "node:crypto";
 import * as fc from "fast-check";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { bytesTag, integerTag } from "../../src/base/protobuf/message-cursor.ts";
+import { ProtoFields } from "../../src/base/protobuf/proto-fields.ts";
 import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import type { Command, CommandContent } from "../../src/engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../src/engine/kv/key-range.ts";
@@ -21,7 +21,6 @@ import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { BUCKETS, KEYS_IN_CLUSTER_BUCKET } from "../../src/etcd-files/schema.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
-import { findProtoField } from "../../src/etcd-files/items.ts";
 import { streamEtcdSnapshot } from "../../src/etcd-files/snapshot-export.ts";
 import { inspectSnapshot } from "../../src/backup/inspection.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
@@ -220,8 +219,7 @@ test("an inspection names the users who need a new password for etcd", async () 
 test("only a user without a password has etcd's option no_password", async () => {
   const bolt = await readerOf(exported(machineAfter(USERS)));
   const options = Array.from(bolt.items(BUCKETS.users), ({ key, value }) => {
-    const fields = findProtoField(value, bytesTag(4))?.readBytes() ?? Buffer.alloc(0);
-    return `${key} ${findProtoField(fields, integerTag(1))?.readInteger() ?? 0}`;
+    return `${key} ${new ProtoFields(value).messageField(4).integerField(1)}`;
   });
   expect(options).toEqual(["ann 1", "root 0"]);
 });

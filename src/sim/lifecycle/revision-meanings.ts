@@ -1,7 +1,8 @@
 /** Checks at the clients that a revision keeps its one meaning across restores and forced starts (rule B2). */
+import type { ProtoFields } from "../../base/protobuf/proto-fields.ts";
 import { check } from "../checks/violation.ts";
 import { COMPACTED_MESSAGE } from "../model/evaluation.ts";
-import { etcdRequest, parseResponseHeader, type ProtoFields } from "../world/clients/etcd-messages.ts";
+import { etcdRequest, parseResponseHeader } from "../world/clients/etcd-messages.ts";
 import type { SimMachine } from "./machine.ts";
 import { etcdClusterIdOfResponse, type ClusterSite } from "./site.ts";
 

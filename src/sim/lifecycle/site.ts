@@ -5,6 +5,7 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
+import { ProtoFields } from "../../base/protobuf/proto-fields.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
@@ -13,12 +14,7 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
-import {
-  ProtoFields,
-  nestedField,
-  etcdRequest,
-  type SimEtcdRequest,
-} from "../world/clients/etcd-messages.ts";
+import { nestedField, etcdRequest, type SimEtcdRequest } from "../world/clients/etcd-messages.ts";
 import { range } from "../world/cluster.ts";
 import type { HostProcess } from "../world/os/host-process.ts";
 import { simulatedAuthenticator } from "../world/os/system.ts";
@@ -229,5 +225,5 @@ export class ClusterSite {
 }
 
 export function etcdClusterIdOfResponse(response: ProtoFields): bigint {
-  return response.repeatedMessageField(1)[0]?.bigIntegerField(1) ?? 0n;
+  return response.messageField(1).bigIntegerField(1);
 }

@@ -2,10 +2,10 @@
  * Checks that agents put only a bounded load on the source (rule Y6), by observing the calls that arrive there. The
  * check shares no code with the agent.
  */
+import { ProtoFields } from "../../base/protobuf/proto-fields.ts";
 import { RPC } from "../../net/methods.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
-import { ProtoFields } from "../world/clients/etcd-messages.ts";
 import type { ArrivedCall } from "../world/os/host-process.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";

@@ -1,6 +1,6 @@
 /** Reads the revisions of a cluster from one watch of all keys. */
 import { RaftKvError } from "../../base/errors.ts";
-import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { ProtoFields } from "../../base/protobuf/proto-fields.ts";
 import { isCompacted } from "../../client/core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { encodeCopiedKeyVersion } from "../../engine/kv/standby/items.ts";
@@ -11,7 +11,7 @@ import {
   RESPONSE_HEADER_FIELDS,
   WATCH_RESPONSE_FIELDS,
 } from "../../engine/kv/txn/etcd-fields.ts";
-import { findProtoField, readProtoFieldAsId, protoIntegerField } from "../../etcd-files/items.ts";
+import { readProtoFieldAsId } from "../../etcd-files/items.ts";
 import { RPCS } from "../../client/core/rpcs.ts";
 import { ALL_KEYS_REQUEST, STATUS_RPC, parseEtcdVersion } from "./calls.ts";
 import type { ClusterLink } from "./link.ts";
@@ -48,22 +48,19 @@ export async function* changesAfter(
     create_request: { ...ALL_KEYS_REQUEST, start_revision: last + 1, fragment: inFragments },
   };
   let open = null as RevisionChanges | null;
-  for await (const response of link.stream(RPCS.watch, request)) {
+  for await (const message of link.stream(RPCS.watch, request)) {
+    const response = new ProtoFields(message);
     const latest = watchResponseRevision(link, response);
-    for (
-      const cursor = new MessageCursor(response);
-      cursor.seekToTag(bytesTag(WATCH_RESPONSE_FIELDS.events));
-    ) {
-      const version =
-        findProtoField(cursor.readBytes(), bytesTag(EVENT_FIELDS.kv))?.readBytes() ?? Buffer.alloc(0);
-      const revision = protoIntegerField(version, KEY_VALUE_FIELDS.mod_revision);
+    for (const event of response.repeatedMessageField(WATCH_RESPONSE_FIELDS.events)) {
+      const version = event.messageField(EVENT_FIELDS.kv);
+      const revision = version.integerField(KEY_VALUE_FIELDS.mod_revision);
       if (open === null && isLossy && (revision === last + 1 || revision < latest))
         await requireUncompacted(link, revision);
       if (open !== null && open.revision !== revision) yield open;
       if (open?.revision !== revision) open = { revision, encodedKeyVersions: [] };
-      open.encodedKeyVersions.push(encodeCopiedKeyVersion(version));
+      open.encodedKeyVersions.push(encodeCopiedKeyVersion(version.encoded));
     }
-    if (open === null || protoIntegerField(response, WATCH_RESPONSE_FIELDS.fragment) !== 0) continue;
+    if (open === null || response.integerField(WATCH_RESPONSE_FIELDS.fragment) !== 0) continue;
     yield open;
     open = null;
   }
@@ -71,12 +68,14 @@ export async function* changesAfter(
 }
 
 /** Returns the revision in the header. Throws if the response ends the watch. */
-function watchResponseRevision(link: ClusterLink, response: Buffer): Revision {
-  const header = findProtoField(response, bytesTag(RESPONSE_HEADER_FIELD))?.readBytes() ?? Buffer.alloc(0);
+function watchResponseRevision(link: ClusterLink, response: ProtoFields): Revision {
+  const header = response.messageField(RESPONSE_HEADER_FIELD);
   link.requireSameCluster(BigInt(`0x${readProtoFieldAsId(header, RESPONSE_HEADER_FIELDS.cluster_id)}`));
-  if (protoIntegerField(response, WATCH_RESPONSE_FIELDS.canceled) === 0)
-    return protoIntegerField(header, RESPONSE_HEADER_FIELDS.revision);
-  const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(response);
+  if (response.integerField(WATCH_RESPONSE_FIELDS.canceled) === 0)
+    return header.integerField(RESPONSE_HEADER_FIELDS.revision);
+  const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(
+    response.encoded,
+  );
   throw compacted > 0
     ? new WatchCompactedError(Number(compacted))
     : link.unavailableError(`the watch has ended: ${why}`);

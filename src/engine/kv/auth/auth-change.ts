@@ -1,8 +1,9 @@
 /** Changes of users and roles, and how the log encodes them. */
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import type { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ACCESS_TYPES, type Access } from "./permission.ts";
@@ -73,23 +74,19 @@ function tokenKeyOrPasswordHash(change: AuthChange): string {
 
 /** Decodes a change of users or roles. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function decodeAuthChange(cursor: MessageCursor): AuthChange {
-  let [kindAt, user, role, secret] = [0, "", "", ""];
-  let [start, end, hasNoEnd, accessAt] = ["", "", false, 0];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(KIND_FIELD)) kindAt = cursor.readInteger();
-    else if (tag === bytesTag(USER_FIELD)) user = cursor.readByteString();
-    else if (tag === bytesTag(ROLE_FIELD)) role = cursor.readByteString();
-    else if (tag === bytesTag(TOKEN_KEY_OR_PASSWORD_HASH_FIELD)) secret = cursor.readByteString();
-    else if (tag === bytesTag(RANGE_START_FIELD)) start = cursor.readByteString();
-    else if (tag === bytesTag(RANGE_END_FIELD)) end = cursor.readByteString();
-    else if (tag === integerTag(RANGE_HAS_NO_END_FIELD)) hasNoEnd = cursor.readInteger() !== 0;
-    else if (tag === integerTag(ACCESS_FIELD)) accessAt = cursor.readInteger();
-    else cursor.skip(tag & 7);
-  }
+  const fields = new ProtoFields(cursor);
+  const kindAt = fields.integerField(KIND_FIELD);
+  const user = fields.byteStringField(USER_FIELD);
+  const role = fields.byteStringField(ROLE_FIELD);
+  const secret = fields.byteStringField(TOKEN_KEY_OR_PASSWORD_HASH_FIELD);
+  const accessAt = fields.integerField(ACCESS_FIELD);
   const [kind, access] = [CHANGE_KINDS[kindAt], ACCESS_TYPES[accessAt]];
   if (kind === undefined)
     throw invalidArgumentError(`change ${kindAt} of users and roles is not known to this version`);
-  const range = { start, end: hasNoEnd ? null : end };
+  const range = {
+    start: fields.byteStringField(RANGE_START_FIELD),
+    end: fields.integerField(RANGE_HAS_NO_END_FIELD) === 0 ? fields.byteStringField(RANGE_END_FIELD) : null,
+  };
   const passwordHash = secret === "" ? null : secret;
   switch (kind) {
     case "enable":

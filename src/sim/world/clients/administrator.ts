@@ -1,3 +1,4 @@
+import { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ACCESS_TYPES } from "../../../engine/kv/auth/permission.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
@@ -7,7 +8,7 @@ import { NOSPACE_ALARM } from "../../model/store-model.ts";
 import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelAuthState } from "../../model/users.ts";
 import type { DirectToServerClient } from "./direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
-import { ProtoFields, etcdRequest } from "./etcd-messages.ts";
+import { etcdRequest } from "./etcd-messages.ts";
 import { sendAndCheckWrite } from "./checked-calls.ts";
 
 const MAX_THINK_TIME_US = 400_000;

@@ -2,6 +2,7 @@
  * Makes etcd calls and checks them against the reference model. Each response or error must be one that the model would
  * have returned at some moment during the call.
  */
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import type { KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
@@ -25,7 +26,6 @@ import {
   parseResponseHeader,
   leaseRevokeRequest,
   type SimEtcdRequest,
-  type ProtoFields,
 } from "./etcd-messages.ts";
 import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 

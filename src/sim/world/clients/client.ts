@@ -2,6 +2,7 @@
  * A simulated client that reads and writes keys through RaftKV's own API or etcd's API, with timeouts and retries. It
  * records every operation and its outcome for the linearizability check.
  */
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { ClientAssignedRequestId, KeyValueToPut } from "../../../engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../engine/kv/key-range.ts";
 import {
@@ -23,7 +24,7 @@ import {
 } from "./key-calls.ts";
 import type { SimCluster } from "../cluster.ts";
 import { callEtcdApiWithoutRetry, type SimEndpoint } from "./etcd-call.ts";
-import type { ProtoFields, SimEtcdRequest } from "./etcd-messages.ts";
+import type { SimEtcdRequest } from "./etcd-messages.ts";
 import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 import { rangeOperationWithDefaults } from "../../../net/requests/request-format.ts";
 import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";

@@ -2,6 +2,7 @@
  * Clients of the Lock and Election services. Each contender has a key under one prefix, and the oldest key holds the
  * lock or leads. Every response is checked against the model's oldest key at the response's revision.
  */
+import { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
@@ -15,7 +16,6 @@ import {
   type SingleCallOptions,
 } from "./etcd-call.ts";
 import {
-  ProtoFields,
   parseResponseHeader,
   parseKeyValueFields,
   nestedField,

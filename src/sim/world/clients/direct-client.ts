@@ -1,7 +1,8 @@
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import type { SimCluster } from "../cluster.ts";
 import { callEtcdApiWithoutRetry, type SimEndpoint, type SingleCallOptions } from "./etcd-call.ts";
-import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
+import type { SimEtcdRequest } from "./etcd-messages.ts";
 import { SimServer } from "../server.ts";
 
 const DEFAULT_CALL_TIMEOUT_US = 1_000_000;

@@ -1,4 +1,5 @@
 /** The calls of simulated clients. They use our gRPC client, and reach a member or a frontend over the simulated TCP. */
+import { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { legacyMemberId } from "../../../engine/storage/member-ids.ts";
 import type { RetryIds } from "../../../engine/kv/commands/command.ts";
 import type { GrpcClient } from "../../../net/grpc/client/client.ts";
@@ -15,7 +16,7 @@ import type { SimFrontend } from "../frontend.ts";
 import type { HostProcess } from "../os/host-process.ts";
 import { SimDialer } from "../os/sim-dialer.ts";
 import { SimServer } from "../server.ts";
-import { ProtoFields, parseResponseHeader, type SimEtcdRequest } from "./etcd-messages.ts";
+import { parseResponseHeader, type SimEtcdRequest } from "./etcd-messages.ts";
 
 /** The possible flow-control windows of a response. With the small one, a server must wait for most clients. */
 const STREAM_WINDOW_BYTES_CHOICES = [256, 65_535] as const;

@@ -2,8 +2,8 @@
  * Encodes the etcd requests of simulated clients, and decodes the responses. The field numbers come from
  * proto/etcd/rpc.proto.
  */
-import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyValue } from "../../model/key-history.ts";
@@ -56,60 +56,12 @@ export function leaseRevokeRequest(lease: LeaseId): SimEtcdRequest {
   return etcdRequest("Lease/LeaseRevoke", [1, lease]);
 }
 
-/** Reads the fields of a protobuf message by number. An absent field reads as 0 or "". */
-export class ProtoFields {
-  readonly #cursor: MessageCursor;
-
-  constructor(message: Buffer | MessageCursor) {
-    this.#cursor = message instanceof MessageCursor ? message : new MessageCursor(message);
-  }
-
-  get encoded(): Buffer {
-    const { bytes, offset, end } = this.#cursor;
-    return bytes.subarray(offset, end);
-  }
-
-  integerField(field: number): number {
-    const cursor = this.#newCursor();
-    return cursor.seekToTag(integerTag(field)) ? cursor.readInteger() : 0;
-  }
-
-  bigIntegerField(field: number): bigint {
-    const cursor = this.#newCursor();
-    return cursor.seekToTag(integerTag(field)) ? cursor.readBigInt() : 0n;
-  }
-
-  byteStringField(field: number): string {
-    const cursor = this.#newCursor();
-    return cursor.seekToTag(bytesTag(field)) ? cursor.readByteString() : "";
-  }
-
-  repeatedByteStringField(field: number): readonly string[] {
-    const found: string[] = [];
-    for (const cursor = this.#newCursor(); cursor.seekToTag(bytesTag(field));)
-      found.push(cursor.readByteString());
-    return found;
-  }
-
-  repeatedMessageField(field: number): readonly ProtoFields[] {
-    const found: ProtoFields[] = [];
-    for (const cursor = this.#newCursor(); cursor.seekToTag(bytesTag(field));)
-      found.push(new ProtoFields(cursor.readMessage()));
-    return found;
-  }
-
-  #newCursor(): MessageCursor {
-    const { bytes, offset, end } = this.#cursor;
-    return new MessageCursor(bytes, offset, end);
-  }
-}
-
 export function parseResponseHeader(response: ProtoFields): {
   readonly memberId: number;
   readonly revision: Revision;
 } {
-  const [header] = response.repeatedMessageField(1);
-  return { memberId: header?.integerField(2) ?? 0, revision: header?.integerField(3) ?? 0 };
+  const header = response.messageField(1);
+  return { memberId: header.integerField(2), revision: header.integerField(3) };
 }
 
 export function parseKeyValueFields(pair: ProtoFields): KeyValue {

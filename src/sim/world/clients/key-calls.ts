@@ -1,10 +1,11 @@
 /** Single attempts at reading and writing keys with raft.proto or etcd's API, and what their answers say about their effect. */
 import type { Field } from "../../../base/protobuf/message-writer.ts";
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { ClientAssignedRequestId, KeyValueToPut } from "../../../engine/kv/commands/command.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { isUnknownOutcome } from "./etcd-call.ts";
-import { etcdRequest, nestedField, type ProtoFields, type SimEtcdRequest } from "./etcd-messages.ts";
+import { etcdRequest, nestedField, type SimEtcdRequest } from "./etcd-messages.ts";
 
 export type ClientAnswer =
   /** `response` is null if the state machine has refused the write. */

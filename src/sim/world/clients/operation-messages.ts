@@ -2,6 +2,7 @@
 import { byteStringOf } from "../../../base/byte-string.ts";
 import { unreachable } from "../../../base/assert.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { EMPTY_RESPONSE, type ModelResponse } from "../../model/evaluation.ts";
 import {
@@ -10,7 +11,6 @@ import {
   nestedField,
   keyRangeFields,
   type SimEtcdRequest,
-  type ProtoFields,
 } from "./etcd-messages.ts";
 
 /** The kinds of operations, ordered by their field numbers in RequestOp and ResponseOp, from 1. */

@@ -1,14 +1,9 @@
 /** Encodes requests to etcd's Watch service, and decodes its responses (proto/etcd/rpc.proto). */
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { ReceivedWatchEvent, WatchFilter } from "../../checks/expected-events.ts";
-import {
-  parseResponseHeader,
-  parseKeyValueFields,
-  nestedField,
-  keyRangeFields,
-  type ProtoFields,
-} from "./etcd-messages.ts";
+import { parseResponseHeader, parseKeyValueFields, nestedField, keyRangeFields } from "./etcd-messages.ts";
 
 export interface SimWatchOptions extends WatchFilter {
   readonly wantsProgress: boolean;

@@ -1,9 +1,9 @@
+import { ProtoFields } from "../../../../base/protobuf/proto-fields.ts";
 import { NO_LEASE, type LeaseId } from "../../../../engine/kv/key-version.ts";
 import { unconditionalTxn } from "../../../../engine/kv/txn/transaction.ts";
 import { check } from "../../../checks/violation.ts";
 import type { DirectToServerClient } from "../direct-client.ts";
 import {
-  ProtoFields,
   leaseGrantRequest,
   parseResponseHeader,
   leaseKeepAliveRequest,

@@ -1,4 +1,5 @@
 /** Simulated client calls that set and list quotas and rate limits, and that exceed them on purpose. */
+import { ProtoFields } from "../../../../base/protobuf/proto-fields.ts";
 import { prefixKeyRange, singleKeyRange } from "../../../../engine/kv/key-range.ts";
 import { isQuota, LIMIT_KINDS, type UsageLimit } from "../../../../engine/kv/limits.ts";
 import { LIST_LIMITS_RPC, REMOVE_LIMIT_RPC, SET_LIMIT_RPC } from "../../../../net/wire/limit-codec.ts";
@@ -7,7 +8,7 @@ import { permissionsForOperation, expectedAuthVerdict } from "../../../model/rig
 import { plainPut } from "../../../model/store-model.ts";
 import { range } from "../../cluster.ts";
 import type { DirectToServerClient } from "../direct-client.ts";
-import { ProtoFields, nativeRequest } from "../etcd-messages.ts";
+import { nativeRequest } from "../etcd-messages.ts";
 import { operationRequest } from "../operation-messages.ts";
 import { RANGE_WORKLOAD_KEYS } from "../random-operations.ts";
 import { quotaUsageAt } from "./limit-check.ts";

@@ -1,10 +1,11 @@
 /** The permissions that each request needs. This duplicates the table in net/methods.ts on purpose, to catch mistakes in it. */
+import { ProtoFields } from "../../../../base/protobuf/proto-fields.ts";
 import { intersection, prefixKeyRange } from "../../../../engine/kv/key-range.ts";
 import { HISTORY_CHANGES_RPC } from "../../../../net/wire/history-codec.ts";
 import { SIZES_UNDER_PREFIX_RPC } from "../../../../net/wire/sizes-codec.ts";
 import { isSerializable } from "../../../model/evaluation.ts";
 import { permissionsForOperation, permissionForKey, type ModelPermission } from "../../../model/rights.ts";
-import { ProtoFields, type SimEtcdRequest } from "../etcd-messages.ts";
+import { type SimEtcdRequest } from "../etcd-messages.ts";
 
 const ROOT_ROLE_REQUIRED: readonly ModelPermission[] = [{ kind: "role", name: "root" }];
 

@@ -2,12 +2,13 @@
  * A program that logs in once, as many etcd clients do. Its token must stay valid while it is used, also when the leader
  * changes. A second token is left unused, and must expire (rule W11).
  */
+import { ProtoFields } from "../../../../base/protobuf/proto-fields.ts";
 import { check } from "../../../checks/violation.ts";
 import { TOKEN_LIFETIME_MS } from "../../../model/rights.ts";
 import type { DirectToServerClient } from "../direct-client.ts";
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import type { SimEndpoint } from "../etcd-call.ts";
-import { etcdRequest, ProtoFields } from "../etcd-messages.ts";
+import { etcdRequest } from "../etcd-messages.ts";
 import type { SimProgram } from "../program.ts";
 import { hasLostSigningKey } from "./tenant-call.ts";
 

@@ -1,9 +1,10 @@
+import type { ProtoFields } from "../../../../base/protobuf/proto-fields.ts";
 import { isEmptyRange, prefixKeyRange, type KeyRange } from "../../../../engine/kv/key-range.ts";
 import { check } from "../../../checks/violation.ts";
 import { expectedAuthVerdict } from "../../../model/rights.ts";
 import type { ModelSnapshot } from "../../../model/store-model.ts";
 import { EtcdCall } from "../etcd-call.ts";
-import { parseResponseHeader, etcdRequest, type ProtoFields } from "../etcd-messages.ts";
+import { parseResponseHeader, etcdRequest } from "../etcd-messages.ts";
 import { watchCreateMessage, parseWatchMessage } from "../watch-messages.ts";
 import { authVerdictFromError, type Tenant } from "./tenant.ts";
 import { hasLostSigningKey, TenantCall } from "./tenant-call.ts";

@@ -3,13 +3,14 @@
  * Permissions and limits can change during a call, so the response must match at least one of the states that the model
  * passed through.
  */
+import { ProtoFields } from "../../../../base/protobuf/proto-fields.ts";
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
 import type { AuthVerdict } from "../../../model/rights.ts";
 import { withLaterUsers, type StoreModel } from "../../../model/store-model.ts";
 import { DirectToServerClient } from "../direct-client.ts";
 import { errorMessageUnlessFaultInduced, type SimEndpoint, type SingleCallOptions } from "../etcd-call.ts";
-import { ProtoFields, etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
+import { etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { LimitChecker } from "./limit-check.ts";
 import { usesLocalAuthState, requiredRights } from "./required-rights.ts";
 import { type LoginSession, TenantCall } from "./tenant-call.ts";
