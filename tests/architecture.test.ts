@@ -205,7 +205,7 @@ test("src/README.md lists every folder, each after the folders that it imports",
 });
 
 test("P15: only one module removes, cuts or replaces the files of a member", () => {
-  const allowed = ["os-file-system", "pinned-file-system", "removal", "retrying-file-system"];
+  const allowed = ["os-file-system", "removal", "retrying-file-system", "wrapped-file-system"];
   const removes =
     /\.(?:removeFile|rename)\(|(?<!\blog|\bdiskLog)\.truncate\(|\b(?:rm|unlink|rename|f?truncate)Sync\(|(?<![.\w])(?:rm|unlink)\(/;
   const found = modules

@@ -12,7 +12,7 @@ export function callerRights(call: CallWithCallerInfo, guard: AuthGuard, auth: A
   const mayUseKeys = guard.mayCallMethod(call, RPC.FrontEnd.Get.path);
   const identity = cachedIdentityOf(call);
   const user = identity.kind === "user" ? identity.name : "";
-  const rolePermissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
+  const rolePermissions = auth.permissionsGrantedTo(user);
   const granted = mayManage || !auth.isEnabled ? [FULL_ACCESS] : rolePermissions;
   const permissions = (mayUseKeys ? granted : []).map(({ range, access }) => {
     return { start: Buffer.from(range.start, "latin1"), end: Buffer.from(range.end ?? "", "latin1"), access };

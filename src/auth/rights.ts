@@ -181,8 +181,8 @@ export class Authorizer {
     if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_VISIBILITY;
     if (this.#areReadsRootOnly) throw etcdError(STANDBY_STALE_AUTH_ERROR_TEXT);
     if (auth.permits(user, "read", range)) return { readableRanges: null, showsClientAddresses: false };
-    const ranges = [...(auth.users.get(user)?.roles ?? [])]
-      .flatMap((role) => auth.roles.get(role) ?? [])
+    const ranges = auth
+      .permissionsGrantedTo(user)
       .filter((each) => each.access !== "write" && !isEmptyRange(intersection(each.range, range)))
       .map((each) => each.range);
     if (ranges.length === 0) throw this.reportRefusal(call, permissionDeniedError(call, identity));
@@ -199,7 +199,7 @@ export class Authorizer {
     if (within === undefined) return this.allows(call, this.lazyPermissionsNeededForKeys(keys));
     const { auth } = this.#authSource;
     return this.allows(call, (user) => {
-      const permissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
+      const permissions = auth.permissionsGrantedTo(user);
       const granted = permissions.filter(({ range }) => !isEmptyRange(intersection(range, within)));
       return granted.some(({ access }) => access !== "read") &&
         granted.some(({ access }) => access !== "write")

@@ -1,6 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { readSync, writeSync } from "node:fs";
 import { open, rename, rm } from "node:fs/promises";
+import { binarySearchFirst } from "../../base/bisect.ts";
 import { describeError, errnoOf, RaftKvError } from "../../base/errors.ts";
 import type { SegmentSet } from "../../engine/kv/store/segment-set.ts";
 import type { BufferedAppendFile, BackingFileReader } from "../../engine/kv/store/spool.ts";
@@ -139,13 +140,9 @@ export class ScratchFile implements ReadableFile {
 
 /** Returns the array index of the last extent that begins before the segment offset `end`. */
 function lastExtentIndexBefore(extents: readonly ExtentStart[], end: number): number {
-  let [low, high] = [0, extents.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if ((extents[middle] as ExtentStart).offsetInSegment < end) low = middle + 1;
-    else high = middle;
-  }
-  return low - 1;
+  return (
+    binarySearchFirst(0, extents.length, (at) => (extents[at] as ExtentStart).offsetInSegment >= end) - 1
+  );
 }
 
 function scratchFileError(directory: string, cause: unknown): RaftKvError {

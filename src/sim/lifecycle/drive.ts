@@ -3,7 +3,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { DelayedFileSystem } from "../world/disk.ts";
+import { delayedFileSystem } from "../world/disk.ts";
 import { MemoryDirectory, type MemoryFile } from "../world/memory-disk.ts";
 import { MemoryDisk, type FileOperation } from "../world/memory-file-system.ts";
 import type { SimProcess } from "../world/process.ts";
@@ -102,7 +102,7 @@ export class Drive {
         );
       return null;
     });
-    return new DelayedFileSystem(
+    return delayedFileSystem(
       files,
       (operation) => operation().finally(latency),
       (_, sync) => latency().then(sync),

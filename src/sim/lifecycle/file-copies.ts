@@ -60,10 +60,7 @@ export async function restoreFileCopies(site: ClusterSite, clients: WorkloadClie
   faultCounter.increment("fileCopies");
   if (copied.length >= majority(machines.length)) await killClusterAndResetExpectations(site, kept);
   for (const [machine, copy] of copies) restoreMemberFilesFromCopy(site, machine, copy);
-  for (const machine of random.shuffle(machines)) {
-    machine.start();
-    await site.sleep(random.pick([0, DELAY_BETWEEN_MEMBER_STARTS_MS]));
-  }
+  await site.startInRandomOrder(DELAY_BETWEEN_MEMBER_STARTS_MS);
   await site.learnClusterIdFromEach(machines);
   await requireAllWritesServed(site, clients);
 }

@@ -35,10 +35,7 @@ export async function testRecoveryFromDamageAndLag(
   destroyStateFile(site, complete);
   for (const machine of damaged) truncateLastLogFile(site, machine);
   for (const machine of [...damaged, ...behind]) if (random.chance(0.5)) destroyStateFile(site, machine);
-  for (const machine of random.shuffle(machines)) {
-    machine.start();
-    await site.sleep(random.pick([0, 3000]));
-  }
+  await site.startInRandomOrder(3000);
   await requireAllWritesServed(site, clients);
   site.ledgerOfWrites.markAllVolumesRepaired();
   clients.shouldWrite = true;

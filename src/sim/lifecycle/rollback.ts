@@ -53,10 +53,7 @@ export async function restartMajorityOnStaleVolumes(
   if (random.chance(0.5))
     await checkDivergedMembersElectNoLeader(site, [...witnesses, ...rolledBack].slice(0, rolledBack.length));
   for (const machine of witnesses) machine.lastExitError = "";
-  for (const machine of random.shuffle(machines)) {
-    machine.start();
-    await site.sleep(random.pick([0, 2000]));
-  }
+  await site.startInRandomOrder(2000);
   if (whileForked !== undefined) await whileForked();
   await site.requireEventually("the members with the lost writes stop", () =>
     witnesses.every(({ lastExitError }) => lastExitError.includes("another history")),

@@ -14,6 +14,7 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
+import type { LifecycleFault } from "../faults/fault-kinds.ts";
 import { nestedField, etcdRequest, type SimEtcdRequest } from "../world/clients/etcd-messages.ts";
 import { range } from "../world/cluster.ts";
 import type { HostProcess } from "../world/os/host-process.ts";
@@ -212,6 +213,27 @@ export class ClusterSite {
 
   sleep(ms: number): Promise<void> {
     return pause(this.clock, ms);
+  }
+
+  /** Starts all machines in random order. Some starts are followed by a pause of `delayMs`. */
+  async startInRandomOrder(delayMs: number): Promise<void> {
+    const { random } = this.environment;
+    for (const machine of random.shuffle(this.machines)) {
+      machine.start();
+      await this.sleep(random.pick([0, delayMs]));
+    }
+  }
+
+  /**
+   * Returns true with the given probability, provided that the settings enable this kind of fault. A chosen fault is
+   * also traced and counted.
+   */
+  decideWhetherToInjectFault(kind: LifecycleFault, probability: number): boolean {
+    const { settings, random, faultCounter } = this.environment;
+    if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
+    this.traceOperatorAction(kind);
+    faultCounter.increment(kind);
+    return true;
   }
 
   traceOperatorAction(what: string): void {

@@ -1,7 +1,6 @@
 /** A simulated StatefulSet with its clients, its transient faults, and the checks that run after each recovery. */
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { check } from "../checks/violation.ts";
-import type { ResizingFault } from "../faults/fault-kinds.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
@@ -33,18 +32,6 @@ export class StatefulSetInstallation {
     this.clients.run().catch(site.environment.fail);
   }
 
-  /**
-   * Returns true with the given probability, provided that the settings enable this kind of fault. A chosen fault is
-   * also traced and counted.
-   */
-  decideWhetherToInjectFault(kind: ResizingFault, probability: number): boolean {
-    const { settings, random, faultCounter } = this.site.environment;
-    if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
-    this.site.traceOperatorAction(kind);
-    faultCounter.increment(kind);
-    return true;
-  }
-
   /** Cuts the pod's power at a random upcoming file operation, or at the next update of the cluster record in Kubernetes. */
   crashAtRandomUpcomingWrite(pod: SimMachine): void {
     const { random, timeline } = this.site.environment;
@@ -69,12 +56,12 @@ export class StatefulSetInstallation {
     if (random.chance(0.3)) return;
     const pod = statefulSet.randomPod();
     await site.sleep(random.intSkewedToMin(0, 3000));
-    statefulSet.platform.isDown = this.decideWhetherToInjectFault("platformDown", 0.3);
-    if (this.decideWhetherToInjectFault("podCrashed", 0.3)) this.crashAtRandomUpcomingWrite(pod);
-    if (this.decideWhetherToInjectFault("lookupsFail", 0.3))
+    statefulSet.platform.isDown = site.decideWhetherToInjectFault("platformDown", 0.3);
+    if (site.decideWhetherToInjectFault("podCrashed", 0.3)) this.crashAtRandomUpcomingWrite(pod);
+    if (site.decideWhetherToInjectFault("lookupsFail", 0.3))
       for (const { host } of random.subset(site.machines, 0.7))
         simDns.dnsFaultByHost.set(host, random.pick(["silent", "slow", "unknown"]));
-    if (this.decideWhetherToInjectFault("nameMisleads", 0.3))
+    if (site.decideWhetherToInjectFault("nameMisleads", 0.3))
       simDns.dnsOverrides.set(pod.host, [random.pick(site.machines).host]);
     await site.sleep(random.int(500, MAX_FAULT_DURATION_MS));
     statefulSet.platform.isDown = false;

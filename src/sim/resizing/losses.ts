@@ -66,7 +66,7 @@ export async function loseMajority(installation: StatefulSetInstallation): Promi
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
   const kept = await awaitWritesDurableAt(installation, survivors);
-  if (installation.decideWhetherToInjectFault("orderOutdated", 0.3))
+  if (site.decideWhetherToInjectFault("orderOutdated", 0.3))
     await issueOutdatedRecoveryOrder(installation, lost);
   // Sometimes one lost pod never starts, as if its Kubernetes node were gone. The recovery would wait for that pod's
   // answer, so the recovery order (`recover=…`) must list the pod as lost.
@@ -87,7 +87,7 @@ export async function loseAllVolumes(installation: StatefulSetInstallation): Pro
   const [first] = site.machines;
   const kept = [...site.ledgerOfWrites.acknowledgedWriteIds];
   const backup = random.chance(0.7) ? await takeBackup(site, first).catch(nullIfRaftKvError) : null;
-  if (installation.decideWhetherToInjectFault("orderOutdated", 0.3))
+  if (site.decideWhetherToInjectFault("orderOutdated", 0.3))
     await issueOutdatedRecoveryOrder(installation, statefulSet.pods);
   await loseVolumes(installation, statefulSet.pods, backup === null ? [] : kept);
   await applySuggestedRecovery(installation, [first], (order) => {
@@ -162,7 +162,7 @@ async function applySuggestedRecovery(
     );
     site.traceOperatorAction(`orders ${platform.recoveryOrder}`);
     clients.expectsNewCluster = true;
-    if (installation.decideWhetherToInjectFault("founderCrashed", 0.4))
+    if (site.decideWhetherToInjectFault("founderCrashed", 0.4))
       for (const pod of bootstrapPods) installation.crashAtRandomUpcomingWrite(pod);
     await installation.injectTransientFault();
     return site.pollUntil(() => platform.clusterRecord?.clusterId !== former, RECOVERY_WAIT_MS);

@@ -129,9 +129,8 @@ export async function runResizingRounds(
   const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_POSSIBLE_WITHOUT_PLATFORM).filter((kind) =>
     settings.lifecycle?.includes(kind),
   );
-  if (installation.decideWhetherToInjectFault("answersLost", 0.5))
-    statefulSet.platform.responseLossChance = 0.2;
-  if (installation.decideWhetherToInjectFault("founderCrashed", 0.6))
+  if (site.decideWhetherToInjectFault("answersLost", 0.5)) statefulSet.platform.responseLossChance = 0.2;
+  if (site.decideWhetherToInjectFault("founderCrashed", 0.6))
     installation.crashAtRandomUpcomingWrite(site.machines[0]);
   await statefulSet.scale(
     Math.min(site.machines.length, hasPlatform ? random.pick([1, 1, 2, 3, 3, 5]) : random.pick([3, 5])),

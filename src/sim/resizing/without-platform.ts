@@ -64,7 +64,7 @@ async function restartWithReplaceClusterFlag(
   clients.expectsNewCluster = true;
   await site.requireEventually("an order has replaced the cluster", async () => {
     order = await awaitPatternInPodLogs(installation, REPLACE_FLAG_PATTERN);
-    if (installation.decideWhetherToInjectFault("orderForSome", 0.5)) {
+    if (site.decideWhetherToInjectFault("orderForSome", 0.5)) {
       await give(random.subset(statefulSet.pods, 0.5));
       if (await site.pollUntil(serves, random.int(0, RECOVERY_WAIT_MS))) return true;
     }

@@ -373,11 +373,6 @@ export class TakeoverScenarios {
   }
 
   #decideWhetherToInjectFault(kind: TakeoverFault, probability: number = 0.4): boolean {
-    const { source } = this.#clusters;
-    const { random, settings, faultCounter } = source.environment;
-    if (!settings.lifecycle?.includes(kind) || !random.chance(probability)) return false;
-    source.traceOperatorAction(kind);
-    faultCounter.increment(kind);
-    return true;
+    return this.#clusters.source.decideWhetherToInjectFault(kind, probability);
   }
 }

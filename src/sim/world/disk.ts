@@ -1,11 +1,5 @@
-import {
-  toBufferList,
-  type AppendableFile,
-  type FileSystem,
-  type FileLock,
-  type ReadableFile,
-  type FileMetadata,
-} from "../../engine/storage/fs/file-system.ts";
+import { toBufferList, type FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { wrapFileSystem, type OperationWrapper } from "../../engine/storage/fs/wrapped-file-system.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
 import { MemoryDisk, type FileFaultChooser, type FileOperation } from "./memory-file-system.ts";
@@ -76,7 +70,7 @@ export class SimDisk {
         : new Promise((resolve) => {
             clock.scheduleIoCallback(this.syncLatencyUs, () => resolve(this.#fsyncWrapper(path, sync)));
           });
-    return new DelayedFileSystem(this.#disk.mount(this.#chooseFault), delayed, slowFsync, onOpen, onRead);
+    return delayedFileSystem(this.#disk.mount(this.#chooseFault), delayed, slowFsync, onOpen, onRead);
   }
 
   /** Direct access to the files, without latency or faults, for setup and for injecting damage. */
@@ -228,109 +222,55 @@ function isNeededForRecovery(name: string): boolean {
  */
 const MAX_APPEND_BYTES_WITHOUT_DELAY = 512;
 
-type DelayWrapper = <T>(operation: () => Promise<T>) => Promise<T>;
 /** Called when a file was opened. Returns the function to call when it is closed. */
 type FileOpenAndCloseListener = () => () => void;
 type FsyncWrapper = (path: string, sync: () => Promise<void>) => Promise<void>;
 
-/** A file system wrapper that adds latency. Each operation takes effect atomically when its delay ends. */
-export class DelayedFileSystem implements FileSystem {
-  readonly #inner: FileSystem;
-  readonly #withLatency: DelayWrapper;
-  readonly #fsyncWrapper: FsyncWrapper;
-  readonly #onFileOpened: FileOpenAndCloseListener;
-  readonly #onRead: (path: string) => void;
+/** Returns a view of `fs` that adds latency. Each operation takes effect atomically when its delay ends. */
+export function delayedFileSystem(
+  fs: FileSystem,
+  delayed: OperationWrapper,
+  fsync: FsyncWrapper,
+  onOpen: FileOpenAndCloseListener,
+  onRead: (path: string) => void,
+): FileSystem {
+  return {
+    ...wrapFileSystem(fs, delayed),
+    syncFile: (path) => delayed(() => fsync(path, () => fs.syncFile(path))),
+    syncDirectory: (path) => delayed(() => fsync(path, () => fs.syncDirectory(path))),
 
-  constructor(
-    inner: FileSystem,
-    delayed: DelayWrapper,
-    sync: FsyncWrapper,
-    onOpen: FileOpenAndCloseListener,
-    onRead: (path: string) => void,
-  ) {
-    this.#inner = inner;
-    this.#withLatency = delayed;
-    this.#fsyncWrapper = sync;
-    this.#onFileOpened = onOpen;
-    this.#onRead = onRead;
-  }
+    async openRead(path) {
+      const file = await delayed(() => fs.openRead(path));
+      if (file === null) return null;
+      const onClose = onOpen();
+      return {
+        size: file.size,
+        read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
+        readInto: (target, at, maxBytes, offset) => {
+          onRead(path);
+          return file.readInto(target, at, maxBytes, offset);
+        },
+        close: () => delayed(() => file.close()).finally(onClose),
+      };
+    },
 
-  bootId(): string {
-    return this.#inner.bootId();
-  }
-  exists(path: string): boolean {
-    return this.#inner.exists(path);
-  }
-  metadataOf(path: string): FileMetadata | null {
-    return this.#inner.metadataOf(path);
-  }
-  uniqueFileIdOf(path: string): string | null {
-    return this.#inner.uniqueFileIdOf(path);
-  }
-  readFile(path: string): Promise<Uint8Array | null> {
-    return this.#withLatency(() => this.#inner.readFile(path));
-  }
-  writeFile(path: string, data: Uint8Array): Promise<void> {
-    return this.#withLatency(() => this.#inner.writeFile(path, data));
-  }
-  syncFile(path: string): Promise<void> {
-    return this.#withLatency(() => this.#fsyncWrapper(path, () => this.#inner.syncFile(path)));
-  }
-  rename(from: string, to: string): Promise<void> {
-    return this.#withLatency(() => this.#inner.rename(from, to));
-  }
-  removeFile(path: string): Promise<void> {
-    return this.#withLatency(() => this.#inner.removeFile(path));
-  }
-  removeDirectory(path: string): Promise<void> {
-    return this.#withLatency(() => this.#inner.removeDirectory(path));
-  }
-  makeDirectory(path: string): Promise<void> {
-    return this.#withLatency(() => this.#inner.makeDirectory(path));
-  }
-  listDirectory(path: string): Promise<readonly string[] | null> {
-    return this.#withLatency(() => this.#inner.listDirectory(path));
-  }
-  syncDirectory(path: string): Promise<void> {
-    return this.#withLatency(() => this.#fsyncWrapper(path, () => this.#inner.syncDirectory(path)));
-  }
-  lock(path: string): Promise<FileLock | null> {
-    return this.#withLatency(() => this.#inner.lock(path));
-  }
-
-  async openRead(path: string): Promise<ReadableFile | null> {
-    const delayed = this.#withLatency;
-    const file = await delayed(() => this.#inner.openRead(path));
-    if (file === null) return null;
-    const onClose = this.#onFileOpened();
-    return {
-      size: file.size,
-      read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
-      readInto: (target, at, maxBytes, offset) => {
-        this.#onRead(path);
-        return file.readInto(target, at, maxBytes, offset);
-      },
-      close: () => delayed(() => file.close()).finally(onClose),
-    };
-  }
-
-  async openAppend(path: string, paddingBytes?: number): Promise<AppendableFile> {
-    const delayed = this.#withLatency;
-    const file = await delayed(() => this.#inner.openAppend(path, paddingBytes));
-    const onClose = this.#onFileOpened();
-    return {
-      get size() {
-        return file.size;
-      },
-      append: (data) =>
-        toBufferList(data).reduce((sum, { length }) => sum + length, 0) <= MAX_APPEND_BYTES_WITHOUT_DELAY
-          ? file.append(data)
-          : delayed(() => file.append(data)),
-      pad: (byteLength) => file.pad(byteLength),
-      overwrite: (data) => file.overwrite(data),
-      sync: () => delayed(() => this.#fsyncWrapper(path, () => file.sync())),
-      truncate: (size) => delayed(() => file.truncate(size)),
-      close: () => delayed(() => file.close()).finally(onClose),
-    };
-  }
+    async openAppend(path, paddingBytes) {
+      const file = await delayed(() => fs.openAppend(path, paddingBytes));
+      const onClose = onOpen();
+      return {
+        get size() {
+          return file.size;
+        },
+        append: (data) =>
+          toBufferList(data).reduce((sum, { length }) => sum + length, 0) <= MAX_APPEND_BYTES_WITHOUT_DELAY
+            ? file.append(data)
+            : delayed(() => file.append(data)),
+        pad: (byteLength) => file.pad(byteLength),
+        overwrite: (data) => file.overwrite(data),
+        sync: () => delayed(() => fsync(path, () => file.sync())),
+        truncate: (size) => delayed(() => file.truncate(size)),
+        close: () => delayed(() => file.close()).finally(onClose),
+      };
+    },
+  };
 }

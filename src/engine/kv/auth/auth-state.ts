@@ -206,6 +206,11 @@ export class AuthState implements AuthContent {
     return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
   }
 
+  /** Returns the permissions of all roles of a user. */
+  permissionsGrantedTo(user: ByteString): readonly Permission[] {
+    return this.users.get(user)?.roles.flatMap((role) => this.roles.get(role) ?? []) ?? [];
+  }
+
   #permissionsOf(user: ByteString): EffectivePermissions {
     let rights = this.#permissionsByUser.get(user);
     if (rights === undefined) {

@@ -3,7 +3,7 @@ import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
-import { NO_LEASE, type LeaseId, type KeyVersionWithValue } from "../key-version.ts";
+import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { EncodableVersion } from "../store/store-reader.ts";
 import type { IncludedFields, VersionList } from "../store/version-list.ts";
 import {
@@ -124,13 +124,6 @@ function writeVersions(out: MessageWriter, field: number, versions: VersionList,
       versions.includedFields,
       isAlone && versions.length === 1,
     );
-}
-
-/** Encodes a version as an etcd KeyValue in the protobuf field `field`. */
-export function encodeKeyValueField(field: number, version: KeyVersionWithValue): Buffer {
-  writer.clear();
-  writeKeyValueField(writer, field, version);
-  return writer.toBuffer(0);
 }
 
 /** Writes a version as an etcd KeyValue in the protobuf field `field`. */

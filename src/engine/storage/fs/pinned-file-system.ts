@@ -1,5 +1,6 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "./file-system.ts";
+import { wrapFileSystem } from "./wrapped-file-system.ts";
 
 /** A member's directory was deleted, moved or replaced while the member ran. Any files now at that path must not be used. */
 export class ReplacedDirectoryError extends RaftKvError {
@@ -45,22 +46,8 @@ export function guardAgainstReplacedDirectories(
     return result;
   };
   return {
+    ...wrapFileSystem(fs, checked),
     throwIfDirectoryReplaced: requireInPlace,
-    bootId: () => fs.bootId(),
-    exists: (path) => fs.exists(path),
-    uniqueFileIdOf: (path) => fs.uniqueFileIdOf(path),
-    metadataOf: (path) => fs.metadataOf(path),
-    readFile: (path) => checked(() => fs.readFile(path)),
-    writeFile: (path, data) => checked(() => fs.writeFile(path, data)),
-    syncFile: (path) => checked(() => fs.syncFile(path)),
-    rename: (from, to) => checked(() => fs.rename(from, to)),
-    removeFile: (path) => checked(() => fs.removeFile(path)),
     removeDirectory: (path) => checked(() => fs.removeDirectory(path).then(() => void pinned.delete(path))),
-    makeDirectory: (path) => checked(() => fs.makeDirectory(path)),
-    listDirectory: (path) => checked(() => fs.listDirectory(path)),
-    syncDirectory: (path) => checked(() => fs.syncDirectory(path)),
-    openRead: (path, staysOnDisk) => checked(() => fs.openRead(path, staysOnDisk)),
-    openAppend: (path, paddingBytes) => checked(() => fs.openAppend(path, paddingBytes)),
-    lock: (path) => checked(() => fs.lock(path)),
   };
 }

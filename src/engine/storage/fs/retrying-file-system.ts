@@ -1,5 +1,6 @@
 import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendableFile, FileSystem } from "./file-system.ts";
+import { wrapFileSystem } from "./wrapped-file-system.ts";
 
 /** Handles a file operation's "diskFull" error. Resolves when the operation should be retried, or rejects to give up. */
 export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
@@ -26,23 +27,9 @@ export function retryingFileSystem(
 ): FileSystem {
   const repeat: RunWithRetries = (call, undo) => retryWhileDiskFull(whenFull, source, call, undo);
   return {
-    bootId: () => fs.bootId(),
-    exists: (path) => fs.exists(path),
-    uniqueFileIdOf: (path) => fs.uniqueFileIdOf(path),
-    metadataOf: (path) => fs.metadataOf(path),
-    readFile: (path) => repeat(() => fs.readFile(path)),
-    writeFile: (path, data) => repeat(() => fs.writeFile(path, data)),
-    syncFile: (path) => repeat(() => fs.syncFile(path)),
-    rename: (from, to) => repeat(() => fs.rename(from, to)),
-    removeFile: (path) => repeat(() => fs.removeFile(path)),
-    removeDirectory: (path) => repeat(() => fs.removeDirectory(path)),
-    makeDirectory: (path) => repeat(() => fs.makeDirectory(path)),
-    listDirectory: (path) => repeat(() => fs.listDirectory(path)),
-    syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
-    openRead: (path, staysOnDisk) => repeat(() => fs.openRead(path, staysOnDisk)),
+    ...wrapFileSystem(fs, repeat),
     openAppend: async (path, paddingBytes) =>
       retryingFile(await repeat(() => fs.openAppend(path, paddingBytes)), repeat),
-    lock: (path) => repeat(() => fs.lock(path)),
   };
 }
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { loadSync } from "protobufjs";
 import { MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
-import { encodeMessage, type Field } from "../../../../src/base/protobuf/message-writer.ts";
+import { MessageWriter, encodeMessage, type Field } from "../../../../src/base/protobuf/message-writer.ts";
 import {
   validateEncodedCommand,
   decodeCommand,
@@ -10,7 +10,7 @@ import {
   revokedLeaseOf,
 } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { encodeResult, encodeKeyValueField } from "../../../../src/engine/kv/txn/result-codec.ts";
+import { encodeResult, writeKeyValueField } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { decodeOperation } from "../../../../src/engine/kv/txn/transaction-codec.ts";
 import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { routedCall } from "../command-arbitrary.ts";
@@ -114,7 +114,13 @@ test("the versions of a range keep their order, and are the same bytes when they
     })),
   );
   expect(encodeResult({ kind: "range", revision: 2, versions, more: false, count: 0 })).toEqual(
-    Buffer.concat(Array.from(versions, (version) => encodeKeyValueField(2, version))),
+    Buffer.concat(
+      Array.from(versions, (version) => {
+        const writer = new MessageWriter();
+        writeKeyValueField(writer, 2, version);
+        return writer.toBuffer(0);
+      }),
+    ),
   );
 });
 
