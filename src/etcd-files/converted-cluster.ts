@@ -102,7 +102,8 @@ export function convertedCluster(
     retryWindow: new RetryWindow(imported.retryWindow.maxRememberedRequests),
   };
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
-  const origin = `revision ${state.store.revision}, hash ${hashStateIgnoringPasswords(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
+  // The hash omits the cluster version. Name it, so that a release which begins at another one takes no part.
+  const origin = `revision ${state.store.revision}, hash ${hashStateIgnoringPasswords(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}, at cluster version ${state.clusterInfo.version}`;
   const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
   return { sourceDescription: origin, identity: { clusterId, serverId, members, longIds }, state };
 }

@@ -11,7 +11,6 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { clusterInfoAfter, type MemberAttributes } from "../engine/kv/cluster-info.ts";
-import { MIN_VERSION_FOR_USAGE_LIMITS } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
@@ -165,10 +164,7 @@ export async function inspectEtcdDirectory(
           // etcdutl may have created this directory from a RaftKV snapshot. The bucket "raftkv" then has passwords and
           // limits that etcd's own buckets cannot hold.
           const { auth, clusterInfo } = (await mergeRaftkvBucket(bolt, imported)).state;
-          const version =
-            clusterInfo.limits.length === 0
-              ? imported.state.clusterInfo.version
-              : MIN_VERSION_FOR_USAGE_LIMITS;
+          const { version } = imported.state.clusterInfo;
           return {
             ...imported.state,
             auth,

@@ -2,7 +2,6 @@
  * Builds recovery advice for operators: which command to run, and which data it would lose. `raftkv check`, the
  * dashboard and members that refuse to start all use it. Text in double quotes can be pasted into a shell.
  */
-import { MIN_VERSION_FOR_INCARNATIONS, clusterVersionOrDefault } from "../engine/kv/cluster-version.ts";
 import { majority } from "../engine/raft/quorum.ts";
 import {
   offlineCommandText,
@@ -89,10 +88,8 @@ export function adviceOnReplacingMemberFiles(
   const others = voters.filter((each) => each.id !== id);
   const latest = mostUpToDateStatus(others);
   if (latest === undefined || others.filter(canVote).length < majority(voters.length)) return null;
-  const needsAll =
-    supervised || clusterVersionOrDefault(latest.clusterVersion) < MIN_VERSION_FOR_INCARNATIONS;
   const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? parenthesizedMemberName(members, id) !== "";
-  if (voters.length >= MIN_VOTERS_FOR_REJOIN && (!needsAll || others.every(canVote))) {
+  if (voters.length >= MIN_VOTERS_FOR_REJOIN && (!supervised || others.every(canVote))) {
     if (supervised) return `run ${raftkvCommandText(connectionFlags, "replace", id)}. ${loss}`;
     if (latest.vitals?.recoveryAdvice !== undefined) return `start it with an empty volume. ${loss}`;
     // Advise --auto-rejoin, because --rejoin would fail for a member whose --initial-cluster lists only itself.

@@ -62,6 +62,7 @@ import { JournalRecorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
 import { IncidentTracker } from "./recording/incidents.ts";
 import { ClientGate } from "./client-gate.ts";
+import { refuseClientsUntilVersionIsRaised } from "./membership/old-cluster.ts";
 import { refuseClientsUntilClusterIsStandby } from "./membership/awaited-standby.ts";
 import {
   setUpRootAuth,
@@ -152,6 +153,7 @@ export async function startServer(
     await keeper.refreshDirectoryList().catch(nullIfRaftKvError);
     await Promise.race([ended.promise, node.replayCommittedLog()]);
     if (options.writesPlaceholderDb) await ensurePlaceholderDb(files.fs, stateDirectory, log);
+    refuseClientsUntilVersionIsRaised(server, engine);
     refuseClientsUntilRootExists(server, engine);
     refuseClientsUntilClusterIsStandby(server, engine);
     refuseClientsWhileAuthDisabled(server, engine);

@@ -39,7 +39,6 @@ import { portAccessRules } from "./access/port-guard.ts";
 import { createClaimRpcHandler } from "./lifecycle/facts/callers.ts";
 import { TimeSeriesRecorder } from "../api/series/series-recorder.ts";
 import { methodPathsWhere } from "../net/methods.ts";
-import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts";
 import { sourceClusterFieldAfterTakeover } from "../api/native/standby-service.ts";
 import { TokenSecrets } from "../auth/token-secrets.ts";
 import { TokenSecretExchange } from "./membership/token-secret-exchange.ts";
@@ -333,7 +332,7 @@ function nativeApiContext(
     getValueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => ({
       ...callerRights(call, authGuard, users.auth),
-      ...(node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS && { retryScope: identity.clusterId }),
+      retryScope: identity.clusterId,
       ...sourceClusterFieldAfterTakeover(machine),
     }),
     checkPeer: (call) => ({

@@ -4,7 +4,11 @@
  */
 import type { AutoCompactionRetention } from "../base/config/retention.ts";
 import { Random } from "../base/random.ts";
-import { MAX_SUPPORTED_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
+import {
+  FIRST_CLUSTER_VERSION,
+  MIN_SERVING_CLUSTER_VERSION,
+  MAX_SUPPORTED_CLUSTER_VERSION,
+} from "../engine/kv/cluster-version.ts";
 import type { StoreTuning } from "../engine/kv/store/tuning.ts";
 import type { HistoryLimits } from "../engine/node/node-parts.ts";
 import {
@@ -124,10 +128,9 @@ export interface SimulationSettings {
    * client's own request id, and separately this many writes with a frontend's retry ids.
    */
   readonly retryWindow: number;
-  /**
-   * The time by which all servers have been upgraded from cluster version 1. With 0, the cluster starts at the latest
-   * version.
-   */
+  /** The cluster version before the first entry of the log. */
+  readonly firstVersion: number;
+  /** The time by which all servers support the latest cluster version. Until then, some act as the previous release. */
   readonly upgradeAtUs: number;
 }
 
@@ -172,8 +175,17 @@ interface SnapshotSettings {
 /** A retry window larger than the number of calls in any run, so that servers never evict a call's result. */
 export const NEVER_EVICTING_RETRY_WINDOW_SIZE = 65_536;
 
-/** A time that no run reaches. */
-export const NEVER_US = 3_600_000_000;
+const LATEST_VERSION = { firstVersion: MAX_SUPPORTED_CLUSTER_VERSION, upgradeAtUs: 0 };
+
+/** Most runs begin at the latest cluster version. The others are a rolling upgrade, or the start of an old cluster (rule V5). */
+const VERSION_CHOICES = [
+  LATEST_VERSION,
+  LATEST_VERSION,
+  LATEST_VERSION,
+  { firstVersion: FIRST_CLUSTER_VERSION, upgradeAtUs: 0 },
+  { firstVersion: MIN_SERVING_CLUSTER_VERSION, upgradeAtUs: 5_000_000 },
+  LATEST_VERSION,
+] as const;
 
 /** The smallest cluster in which a server can be replaced, because the others form a majority without it. */
 export const MIN_CLUSTER_SIZE_TO_REPLACE_SERVER = 3;
@@ -270,7 +282,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
     historians: random.pick([0, 0, 1]),
     administrators: random.pick([0, 0, 0, 1]),
     touchShare: random.pick([0, 0.2]),
-    upgradeAtUs: random.pick([0, 0, 0, 2_000_000, 5_000_000, NEVER_US]),
+    ...random.pick(VERSION_CHOICES),
     store: {
       segmentBytes: random.pick([300, 1000, 4000, 100_000]),
       chunkBytes: random.pick([64, 256, 4096]),
@@ -292,16 +304,6 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
 }
 
 /**
- * Returns the option that bootstraps the cluster at the latest version. If the run simulates an upgrade, the option is
- * left out, so the cluster starts at version 1.
- */
-export function initialClusterVersionOption({ upgradeAtUs }: SimulationSettings): {
-  readonly firstVersion?: number;
-} {
-  return upgradeAtUs === 0 ? { firstVersion: MAX_SUPPORTED_CLUSTER_VERSION } : {};
-}
-
-/**
  * Returns the faults and rare events that these settings make possible. This feeds a coverage check, which fails if
  * many seeds enable a fault but none triggers it.
  */
@@ -310,7 +312,6 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
   const { network, disk, faults, clockDrift, servers, snapshot } = settings;
   const membership = faults.includes("membership");
   const transfer = faults.includes("transfer");
-  const hasCheckpoints = settings.upgradeAtUs < NEVER_US;
   const many = servers > 1;
   const others: Readonly<Record<Exclude<FaultKind, RandomFault | LifecycleEventKind>, boolean>> = {
     messageLost: network.loss > 0 && many,
@@ -326,9 +327,9 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     snapshotInstalled: snapshot.everyEntries > 0 && many,
     appliedInSteps: settings.rangeClients > 0 && settings.store.stepKeys < 10,
     segmentDeleted: true,
-    checkpointRepeated: hasCheckpoints,
-    segmentReused: hasCheckpoints && snapshot.everyEntries > 0 && many,
-    oldEntriesSent: hasCheckpoints && snapshot.everyEntries > 0 && many,
+    checkpointRepeated: true,
+    segmentReused: snapshot.everyEntries > 0 && many,
+    oldEntriesSent: snapshot.everyEntries > 0 && many,
     damageFound: faults.includes("segmentDamage") && servers >= MIN_CLUSTER_SIZE_TO_REPLACE_SERVER,
     memberAdded: membership,
     memberPromoted: membership,
@@ -342,8 +343,8 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     transferDone: transfer && many,
     transferFailed: transfer && many,
     transferOnStop: many,
-    refusedByQuota: hasCheckpoints,
-    refusedByRate: hasCheckpoints,
+    refusedByQuota: true,
+    refusedByRate: true,
   };
   const enabled: Readonly<Partial<Record<FaultKind, boolean>>> = others;
   const random: ReadonlySet<FaultKind> = new Set(faults);

@@ -15,7 +15,6 @@ const textOf = (all: readonly MemberStatus[]): string =>
 test.each<[string, string, readonly MemberStatus[]]>([
   ["one of three", "--rejoin", members(NEW, NEW, null)],
   ["two of five", "--rejoin", members(NEW, NEW, NEW, null, null)],
-  ["two of five, before incarnations", "member remove", members({}, {}, {}, null, null)],
   ["one of two", "--force", members(FOLLOWER, null)],
   ["two of three", "--force", members(FOLLOWER, null, null)],
   ["one of three, beside one that abstains", "--force", members(FOLLOWER, { ...NEW, abstains: true }, null)],

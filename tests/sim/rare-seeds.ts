@@ -4,7 +4,6 @@ export const RARE_SEEDS: Readonly<Record<number, string>> = {
   31773: "a member with a damaged users file reaches only a peer that has missed AuthEnable",
   31845: "a member that lags lists its leases with the newer users of its peers",
   140228550: "a frontend asks a leader that is gone for a token's proof, and the next one fails too",
-  193666575: "two damaged members block each other for good, below cluster version 4",
   331249395: "a damaged member that waits for its peers gets a call after AuthDisable",
   331249405: "a new frontend is asked for its health while it waits for a silent seed",
   512537457: "clients write as fast as a follower that is behind can store single entries",

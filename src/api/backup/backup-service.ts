@@ -21,7 +21,6 @@ import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapsho
 import type { Members } from "../members.ts";
 import type { OpenSnapshotCache } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { MIN_VERSION_FOR_LINEAGE } from "../../engine/kv/cluster-version.ts";
 import {
   NEVER_MATCHING_LINEAGE_CHECKSUM,
   checksumOfSampleAtOrBefore,
@@ -122,11 +121,6 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 
     ForgetArchive: async (args, call) => {
       checkTarget(args);
-      if (node.clusterVersion < MIN_VERSION_FOR_LINEAGE)
-        throw new RaftKvError(
-          "failedPrecondition",
-          "until all members are upgraded, each forgets its archives when it restarts",
-        );
       if (node.logFeed.archiveProgress.statuses().some(({ lostHistory }) => lostHistory === args.archive)) {
         await expectArchive(
           ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS + args.archive,
@@ -172,10 +166,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
         throw invalidArgumentError(
           `a cluster has at most ${MAX_ARCHIVES} archives: see "raftkv backup forget"`,
         );
-      const isNew =
-        archive !== "" &&
-        !node.logFeed.archiveProgress.isRegistered(archive) &&
-        node.clusterVersion >= MIN_VERSION_FOR_LINEAGE;
+      const isNew = archive !== "" && !node.logFeed.archiveProgress.isRegistered(archive);
       if (isNew && !isAdding && node.status().role === "leader") {
         isAdding = true;
         void expectArchive(archive, true).then(() => (isAdding = false));

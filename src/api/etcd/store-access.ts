@@ -38,7 +38,6 @@ import { waitUntilCaughtUpAfterRestart } from "./resumed.ts";
 import { writeResponseFields } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { AccessedKeys } from "../../net/requests/request-format.ts";
-import { FIRST_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 import type { CachedResponse } from "../../engine/kv/retries/remembered-calls.ts";
 import type { ByteString } from "../../base/byte-string.ts";
@@ -278,16 +277,14 @@ export class StoreAccess {
   #write<R>(write: ClientWrite<R>): Promise<R> {
     const deadlineMs = this.#beginRaftWaitAndGetDeadline(write.call);
     const { command } = write;
-    const declaration = declarationOf(command);
-    return declaration.minClusterVersion(command) > FIRST_CLUSTER_VERSION ||
-      (this.#authorizer.isAuthEnabled && declaration.authDependsOnLeaseKeys(command))
+    return this.#authorizer.isAuthEnabled && declarationOf(command).authDependsOnLeaseKeys(command)
       ? this.#catchUpAndAttemptWrite(write, deadlineMs)
       : this.#attemptWrite(write, deadlineMs);
   }
 
   /**
    * Catches up with the leader, and then attempts the write. A lagging member may have a stale view of the users, their
-   * permissions, the keys attached to a lease, or the cluster version.
+   * permissions, or the keys attached to a lease.
    */
   #catchUpAndAttemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
     return this.runLinearizableRead(write.call, write.getRequiredPermissions, () => {
@@ -401,8 +398,6 @@ export function errorForWriteOutcome(
       return NOT_PROPOSED_ERROR;
     case "overloaded":
       return etcdError("too many requests");
-    case "unsupported":
-      return grpcErrorWithReason("other", STATUS.failedPrecondition, `etcdserver: ${outcome.error}`);
     case "overQuota":
       return grpcErrorWithReason("other", STATUS.resourceExhausted, `etcdserver: ${outcome.error}`);
     case "diskFull":

@@ -2,7 +2,6 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import type { GetRequiredPermissions } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { MIN_VERSION_FOR_USAGE_LIMITS } from "../../engine/kv/cluster-version.ts";
 import {
   isSamePrefixOrUser,
   limitValidationError,
@@ -63,11 +62,7 @@ async function setLimit(
 ): Promise<LimitChange> {
   const problem = limitValidationError(limit);
   if (problem !== null) throw new RaftKvError("invalidArgument", problem);
-  const { version, limits } = machine.clusterInfo;
-  if (version < MIN_VERSION_FOR_USAGE_LIMITS) {
-    const why = `limits need cluster version ${MIN_VERSION_FOR_USAGE_LIMITS}, and this cluster has ${version}: upgrade all members`;
-    throw new RaftKvError("failedPrecondition", why);
-  }
+  const { limits } = machine.clusterInfo;
   const former = limits.find((each) => isSamePrefixOrUser(each, limit)) ?? null;
   if (former === null && limits.length >= MAX_USAGE_LIMIT_COUNT)
     throw new RaftKvError(

@@ -10,11 +10,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { ADDRESS_SYNTAX_HINT, parseAddress } from "../../base/config/peers.ts";
 import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
-import {
-  clusterVersionOrDefault,
-  programTooOldError,
-  MIN_VERSION_FOR_INCARNATIONS,
-} from "../../engine/kv/cluster-version.ts";
+import { clusterVersionOrDefault, programTooOldError } from "../../engine/kv/cluster-version.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
@@ -184,9 +180,7 @@ async function probeNewServer(
       `server ${id}`,
     );
     if (refusal !== null) return { error: refusal.message, code: "FAILED_PRECONDITION" };
-    return node.clusterVersion < MIN_VERSION_FOR_INCARNATIONS
-      ? {}
-      : incarnationField(found.status.incarnation);
+    return incarnationField(found.status.incarnation);
   }
   const error =
     found.kind === "other"

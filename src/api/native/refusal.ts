@@ -84,8 +84,6 @@ export function refusalForPut(outcome: CommandOutcome): Refusal | null {
         error: `outcome unknown: ${outcome.why}; the write may still take effect`,
         code: "UNKNOWN_OUTCOME",
       };
-    case "unsupported":
-      return { error: outcome.error, code: "FAILED_PRECONDITION" };
     default:
       return unreachable(outcome);
   }

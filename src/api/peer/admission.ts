@@ -8,7 +8,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 import {
-  MIN_VERSION_FOR_INCARNATIONS,
+  MIN_SERVING_CLUSTER_VERSION,
   clusterVersionOrDefault,
   programTooOldError,
 } from "../../engine/kv/cluster-version.ts";
@@ -77,8 +77,7 @@ async function whyCannotJoin(
   { node, authenticator }: MemberAdmissionContext,
   address: string,
 ): Promise<string | null> {
-  if (node.clusterVersion < MIN_VERSION_FOR_INCARNATIONS)
-    return "the cluster is being upgraded: upgrade all members";
+  if (node.clusterVersion < MIN_SERVING_CLUSTER_VERSION) return "the cluster is being upgraded: try again";
   const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
   if (status instanceof RaftKvError) return `the leader cannot reach ${address}: ${status.message}`;
   if (status.waitingAt !== address) return `the leader reaches another server at ${address}`;

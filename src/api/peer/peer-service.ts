@@ -3,7 +3,7 @@ import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
-import { MIN_VERSION_FOR_INCARNATIONS } from "../../engine/kv/cluster-version.ts";
+import { MIN_SERVING_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
   appendEntriesRequestFromWire,
@@ -132,11 +132,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     Reincarnate: async ({ clusterId, id }) => {
       checkRecipient(identity, { clusterId });
       if (clusterId === "") throw invalidArgumentError("the request names no cluster");
-      if (node.clusterVersion < MIN_VERSION_FOR_INCARNATIONS)
-        throw new RaftKvError(
-          "failedPrecondition",
-          `cluster version ${node.clusterVersion} has no incarnations`,
-        );
+      if (node.clusterVersion < MIN_SERVING_CLUSTER_VERSION)
+        throw new RaftKvError("failedPrecondition", "the cluster is being upgraded: try again");
       await requireMemberReachable(context, id);
       const outcome = node.changeConfiguration({ kind: "reincarnate", id });
       // The reply must describe the new configuration entry. A configuration takes effect when it is appended, so

@@ -56,7 +56,7 @@ export type ClusterInfoChange =
   /** Sets some attributes of server `id`, and keeps the others. */
   | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
   | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
-  /** Sets or replaces the quota or rate limit of a key prefix or user. "limit" and "noLimit" need cluster version 3. */
+  /** Sets or replaces the quota or rate limit of a key prefix or user. */
   | { readonly kind: "limit"; readonly limit: UsageLimit }
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
   /** Registers or unregisters a backup archive. Needs cluster version 4. */

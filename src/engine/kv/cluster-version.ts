@@ -13,35 +13,25 @@
  *       revision timestamps go back if the clock does; the cluster remembers its backup archives, and can be
  *       a standby
  *   5   release 0.8: tokens are signed with a secret that is not part of the replicated state
+ *
+ * Nothing serves below version 4. The earlier versions only decide how old files are read, and old entries applied.
  */
 import { RaftKvError } from "../../base/errors.ts";
 
 /** The version assumed when a cluster's log or a peer reports none. */
 export const FIRST_CLUSTER_VERSION = 1;
 
+/**
+ * The lowest version at which a member serves clients or takes snapshots, and at which a new cluster begins. The leader
+ * of an older cluster raises it to this version at once (rule V5).
+ */
+export const MIN_SERVING_CLUSTER_VERSION = 4;
+
 /** The first version whose snapshots are checkpoints, which list segments instead of containing keys. */
 export const MIN_VERSION_FOR_SEGMENTS = 2;
 
-/** The first version in which leaders save the remaining TTL of leases. */
-export const MIN_VERSION_FOR_SAVED_TTLS = 2;
-
-/** The first version that supports long member ids (storage/member-ids.ts). */
-export const MIN_VERSION_FOR_64_BIT_MEMBER_IDS = 3;
-
-/** The first version in which HashKV returns the same hash as etcd. */
-export const MIN_VERSION_FOR_ETCD_HASH = 3;
-
 /** The first version that stores the time and author of a command. Earlier versions ignore these fields. */
 export const MIN_VERSION_FOR_STAMPS = 3;
-
-/** The first version in which log entries can set quotas and rate limits (limits.ts). */
-export const MIN_VERSION_FOR_USAGE_LIMITS = 3;
-
-/** The first version in which one request to the leader can renew several leases. */
-export const MIN_VERSION_FOR_BATCHED_RENEWALS = 3;
-
-/** The first version whose Raft configurations record each member's incarnation. */
-export const MIN_VERSION_FOR_INCARNATIONS = 4;
 
 /**
  * The first version in which the state machine keeps a running checksum of the applied log (state/lineage.ts), and a
@@ -57,9 +47,6 @@ export const MIN_VERSION_FOR_DECREASING_TIMESTAMPS = 4;
  * old client session is evicted in preference to a frontend's or a member's.
  */
 export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
-
-/** The first version in which a cluster can be a standby (standby/). */
-export const MIN_VERSION_FOR_STANDBY = 4;
 
 /** The first version in which tokens are signed with secrets that no backup holds (auth/token-secrets.ts). */
 export const MIN_VERSION_FOR_TOKEN_SECRETS = 5;

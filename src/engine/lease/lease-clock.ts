@@ -1,4 +1,3 @@
-import { FIRST_CLUSTER_VERSION } from "../kv/cluster-version.ts";
 import type { LeaseId } from "../kv/key-version.ts";
 import type { LeaseRecord } from "../kv/leases.ts";
 import type { StateReader } from "../kv/state-reader.ts";
@@ -137,8 +136,7 @@ export class LeaseExpiryManager {
       const hasMore =
         isLeader && this.#currentDeadlines().startTimersOfExistingLeases(LOAD_THRESHOLDS.leaseTimersPerBatch);
       this.#revokeExpired();
-      const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_CLUSTER_VERSION;
-      const isSaving = savesTimes && this.#ttlSaver.saveDueTtls(this.#currentDeadlines());
+      const isSaving = isLeader && this.#ttlSaver.saveDueTtls(this.#currentDeadlines());
       this.#scheduleCheck(
         hasMore || isSaving ? BACKLOGGED_EXPIRY_CHECK_INTERVAL_MS : EXPIRY_CHECK_INTERVAL_MS,
       );

@@ -33,10 +33,7 @@ export interface HistoryLimits {
 }
 
 export interface SnapshotOptions {
-  /**
-   * A snapshot is due after this many new log entries. At cluster version 1, the threshold is at least half the number
-   * of keys.
-   */
+  /** A snapshot is due after this many new log entries. */
   readonly entries: number;
   /**
    * A snapshot is due when the log has grown by this many bytes, or by half the size of the last snapshot file,

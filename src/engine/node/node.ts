@@ -267,8 +267,7 @@ export class Node {
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
   execute(command: Command): Promise<CommandOutcome> {
-    const proposal = encodeProposal(command, this.clusterVersion);
-    if ("error" in proposal) return Promise.resolve(proposal);
+    const proposal = encodeProposal(command);
     return new Promise((settle) => {
       const proposed = this.propose(proposal.bytes, proposal.changesAuth, settle);
       if (proposed.kind !== "accepted") settle(proposed);

@@ -80,7 +80,7 @@ export interface ReadIndexReply {
   readonly indexTerm?: Term;
 }
 
-/** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). Requires cluster version 2. */
+/** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). */
 export interface HashStateRequest {
   readonly kind: "hashState";
   readonly index: LogIndex;

@@ -3,10 +3,9 @@ import type { ApplyResult } from "../kv/state-machine.ts";
 import type { MembershipChangeRefusal } from "../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { ProposeResult } from "../raft/raft.ts";
-import type { UnsupportedCommand } from "../kv/commands/proposal.ts";
 
 /** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
-export type CommandOutcome = OutcomeOfAppendedProposal | ProposalRefusal | UnsupportedCommand;
+export type CommandOutcome = OutcomeOfAppendedProposal | ProposalRefusal;
 
 export type OutcomeOfAppendedProposal =
   /** The write is committed and applied on this server, possibly by an earlier attempt of the same request. */

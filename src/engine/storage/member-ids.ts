@@ -79,16 +79,6 @@ export function etcdClusterIdOf({ clusterId, longIds }: EtcdIdSettings): bigint 
   return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hash64(clusterId) | 1n;
 }
 
-/**
- * Returns `{ longIds }` if the cluster uses 64-bit ids, and `{}` if not. Used to build the `ServerIdentity` of a
- * joining server.
- */
-export function longIdsField({ longIds }: Pick<EtcdIdSettings, "longIds">): {
-  readonly longIds?: InheritedEtcdIds;
-} {
-  return longIds ? { longIds } : {};
-}
-
 /** Returns the ids after --force-new-cluster. As in etcd, `survivor` keeps its member id. Later members get new ones. */
 export function etcdIdsAfterForceNewCluster(
   former: EtcdIdSettings,

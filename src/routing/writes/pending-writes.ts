@@ -2,7 +2,7 @@ import { CallMap } from "../../engine/kv/retries/call-map.ts";
 import type { RetryIds } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { LeaderRefusal } from "./leader-link.ts";
-import type { Proposal, UnsupportedCommand } from "../../engine/kv/commands/proposal.ts";
+import type { Proposal } from "../../engine/kv/commands/proposal.ts";
 
 /** The result of a routed write. Except for "done" and "unknown", the write has not taken effect and never will. */
 export type WriteOutcome =
@@ -14,7 +14,6 @@ export type WriteOutcome =
   | { readonly kind: "denied" }
   /** No leader accepted the write before its deadline. `refusal` is the leader's last refusal, or null if there was none. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
-  | UnsupportedCommand
   | { readonly kind: "overloaded" }
   /** A quota rejected the write. `error` names the limit. */
   | { readonly kind: "overQuota"; readonly error: string }

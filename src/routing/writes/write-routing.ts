@@ -121,12 +121,7 @@ export class WriteRouting {
       return Promise.resolve({ kind: "overloaded" });
     }
     const ids = command.routed ?? this.#retryIdAllocator.next();
-    const proposal = encodeProposal(command, node.clusterVersion, ids, writer.author);
-    if ("error" in proposal) {
-      this.#retryIdAllocator.markFinished(ids);
-      return Promise.resolve(proposal);
-    }
-    const { bytes, changesAuth } = proposal;
+    const { bytes, changesAuth } = encodeProposal(command, ids, writer.author);
     const { promise, resolve: settle } = Promise.withResolvers<WriteOutcome>();
     const write = {
       bytes,

@@ -22,7 +22,7 @@ export function damageValues(healed: HealedCluster): void {
   const { random, timeline } = healed.cluster;
   healed.beginPhase("values are damaged at all members at once: they must repair each other");
   const servers = healed.runningMemberServers;
-  if (servers.length < 2 || healed.runningMembers.some(({ node }) => node.clusterVersion === 1)) return;
+  if (servers.length < 2) return;
   const keys = servers.map(({ id }) => `spared at ${id}`);
   for (const key of keys)
     if (!executeAtLeader(healed, { kind: "put", key, value: expectedValueFor(key) })) return;

@@ -106,8 +106,7 @@ export class HealedCluster {
 
   /**
    * Repairs each member that has refused to start because its files are damaged. The member either rebuilds its files
-   * or rejoins. Success is required only if all other voters are running, because below cluster version 4 two damaged
-   * members block each other.
+   * or rejoins. Success is required only if all other voters are running.
    */
   repairDamagedMembers(): void {
     for (const { id } of this.configuration) {

@@ -27,7 +27,7 @@ const LONG_TTL_SECONDS = 120;
 const LEASE_RENEWAL_INTERVAL_US = 400_000;
 /** How long the slow write takes to apply: longer than a short lease's TTL plus the expiry delay. */
 const SLOW_TXN_DURATION_US = 3_500_000;
-/** The number of range scans in the slow write. It is just below the most that cluster version 1 allows in a transaction. */
+/** The number of range scans in the slow write. */
 const RANGE_SCANS_IN_SLOW_TXN = 30;
 /** A frontend id that no simulated frontend uses. */
 const UNUSED_ROUTER_ID = 1_000_004;
@@ -37,7 +37,7 @@ export function runLeaseOrLockScenario(healed: HealedCluster): void {
   const { random, settings, checks } = healed.cluster;
   if (healed.leader === null) return;
   const hasLeases = settings.leaseholders > 0;
-  const savesTimes = settings.leaseSpeed > 1 && checks.stateMachineChecker.model.clusterVersion > 1;
+  const savesTimes = settings.leaseSpeed > 1;
   const [scenario] = random.shuffle([
     ...(settings.contenders > 0 ? [checkLockHandover] : []),
     ...(hasLeases ? [checkLeasesExpireOnTime] : []),

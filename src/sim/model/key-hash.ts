@@ -1,20 +1,10 @@
 /** Computes the hashes that HashKV must return. */
-import { crc32 } from "node:zlib";
 import { crc32c } from "../../base/crc/crc32c.ts";
 import { encodeMessage } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { KeyspaceHistory, KeyValue } from "./key-history.ts";
 
 const ALL_KEYS = { start: "", end: null };
-
-/** Returns the hash that is used below cluster version 3: a CRC of the key-value pairs at `revision`. */
-export function legacyHashKv(history: KeyspaceHistory, revision: Revision): number {
-  const texts = history.keyValuesInRangeAt(ALL_KEYS, revision).map((pair) => {
-    const { key, value, lease, version, createRevision, modRevision } = pair;
-    return `${key.length} ${value.length} ${lease} ${version} ${createRevision} ${modRevision} ${key}${value}`;
-  });
-  return crc32(`${revision}${texts.join("")}`) || 1;
-}
 
 /**
  * Returns etcd's hash of the key versions up to `revision`. It includes all versions newer than `compacted`. Any other

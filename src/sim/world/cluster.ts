@@ -1,7 +1,6 @@
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { InvariantCheckers } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { initialClusterVersionOption } from "../settings.ts";
 import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { SimFrontend } from "./frontend.ts";
@@ -42,7 +41,7 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
     initialConfiguration: members,
     maxCallsInRetryWindow: retryWindow,
     leaseClockSpeedup: leaseSpeed,
-    ...initialClusterVersionOption(settings),
+    firstVersion: settings.firstVersion,
   });
   const history = { ...settings.history };
   const space = { quotaBytes: null, maxIndexBytes: null };

@@ -1,6 +1,5 @@
 import {
-  FIRST_CLUSTER_VERSION,
-  MIN_VERSION_FOR_SEGMENTS,
+  MIN_SERVING_CLUSTER_VERSION,
   MAX_SUPPORTED_CLUSTER_VERSION,
 } from "../../engine/kv/cluster-version.ts";
 import { TARGET_SECTION_CHARS } from "../../engine/kv/state/sections.ts";
@@ -8,7 +7,7 @@ import type { NodeLimits } from "../../engine/node/node-parts.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { EngineDependencies } from "../../server/engine.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { NEVER_US, type SimulationSettings } from "../settings.ts";
+import type { SimulationSettings } from "../settings.ts";
 import { SIMULATED_CONFIG } from "./member-process.ts";
 
 /** The rate limit of snapshot transfers, high enough that the pauses between chunks hardly matter. */
@@ -19,8 +18,6 @@ const MAX_APPEND_ENTRIES_BYTES = 10_000;
 
 /** Some members get this minimum election timeout, so that the others are preferred as leaders. */
 const LONGER_ELECTION_TIMEOUT_MIN_MS = 225;
-
-const MIN_TIME_FOR_TWO_UPGRADES_US = 5_000_000;
 
 /** Queue limits that are low enough for a simulated run to reach. */
 export const SIM_QUEUE_LIMITS: NodeLimits = {
@@ -52,9 +49,6 @@ export function nodeOptions(
   const upgradedUs = isRolling
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
     : upgradeAtUs;
-  // A slow upgrade goes through an intermediate release, so the cluster version can rise twice.
-  const isSlow = upgradeAtUs >= MIN_TIME_FOR_TWO_UPGRADES_US && upgradeAtUs < NEVER_US;
-  const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
   // In some runs, give members 0, 3 and 6 a longer election timeout. `maxInflight === 1` serves only to select a third
   // of the runs.
   const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = SIMULATED_CONFIG.raft;
@@ -80,10 +74,8 @@ export function nodeOptions(
     fileRetentionOptions: { heldFileBudgetBytes: settings.heldBytes, keepForExternalDirCopyMs: 0 },
     config,
     corruptionCheckIntervalMs: 2000,
-    maxSupportedClusterVersion: () => {
-      if (timeline.nowUs >= upgradedUs) return MAX_SUPPORTED_CLUSTER_VERSION;
-      return timeline.nowUs < secondUs ? FIRST_CLUSTER_VERSION : MIN_VERSION_FOR_SEGMENTS;
-    },
+    maxSupportedClusterVersion: () =>
+      timeline.nowUs >= upgradedUs ? MAX_SUPPORTED_CLUSTER_VERSION : MIN_SERVING_CLUSTER_VERSION,
     snapshots: {
       entries: snapshot.everyEntries || Infinity,
       bytes: Infinity,

@@ -32,7 +32,6 @@ async function limited(...limits: readonly (Partial<UsageLimit> & Pick<UsageLimi
     close: () => {},
   };
   const members = [0, 1, 2].map((id) => {
-    cluster.versions.set(id, 3);
     const node = cluster.node(id);
     const machine = requireDefined(cluster.machines.get(id), "a machine");
     const usage = new QuotaUsage(machine);
@@ -274,10 +273,4 @@ test("Q2: an overwrite waits for the entries of earlier terms, but not for every
   expect(behind.hasAnyQuota && busy.hasAnyQuota).toBe(true);
   expect(busy.reserveQuotaOrRefuse(encodedPut("a/1"))).toBeFunction();
   expect(behind.reserveQuotaOrRefuse(encodedPut("a/1"))).toBe(QUOTA_ERROR_MEANING_RETRY_LATER);
-});
-
-test("V1: no member routes a command that needs a higher cluster version", async () => {
-  const { write } = await limited();
-  const archive = { kind: "clusterInfo", change: { kind: "archive", name: "a", isExpected: true } } as const;
-  expect(await write(archive, archive, archive)).toEqual(["unsupported", "unsupported", "unsupported"]);
 });

@@ -40,8 +40,7 @@ test("D1: reads of single keys do not count against the result limit", () => {
 
 test("D1: entries carry their result limit from cluster version 2 on", () => {
   const command = transaction([ALL_KEYS]);
-  expect(withMaxResultKeys(command, 1)).toEqual(command);
-  expect(withMaxResultKeys(command, 2)).toEqual({ ...command, maxResultKeys: MAX_RESULT_KEYS });
+  expect(withMaxResultKeys(command)).toEqual({ ...command, maxResultKeys: MAX_RESULT_KEYS });
 });
 
 test("a transaction that is nested deeper than any server proposes is no entry", () => {

@@ -20,12 +20,12 @@ class Leader {
   #term = 1;
   #noopIndex = 0;
 
-  constructor(version = 2) {
+  constructor() {
     const node = {
       status: () => ({ role: "leader", currentTerm: this.#term, noopIndex: this.#noopIndex }),
       execute: (command: Command) => (this.proposed.push(command), this.put(command)),
     };
-    if (version > 1) void this.put({ kind: "clusterInfo", change: { kind: "version", version }, ...NO_IDS });
+    void this.put({ kind: "clusterInfo", change: { kind: "version", version: 4 }, ...NO_IDS });
     this.leases = new LeaseExpiryManager(node as unknown as Node, this.machine, this.clock);
     this.leases.start();
   }
@@ -76,12 +76,9 @@ test("W6: a long lease ends although the leader changes every minute, and not ea
   expect(seconds).toBeLessThan(960);
 });
 
-test.each([
-  ["at cluster version 1", 1, 900],
-  ["for a short lease", 2, 119],
-])("nothing is saved %s", async (_, version, ttlSeconds) => {
-  const leader = new Leader(version);
-  leader.grant(7n, ttlSeconds);
+test("nothing is saved for a short lease", async () => {
+  const leader = new Leader();
+  leader.grant(7n, 119);
   await leader.clock.advance(100_000);
   expect([await leader.renew(7n), leader.proposed]).toEqual([true, []]);
 });

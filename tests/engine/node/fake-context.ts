@@ -1,5 +1,6 @@
 import { setImmediate } from "node:timers/promises";
 import { RaftKvError } from "../../../src/base/errors.ts";
+import { MIN_SERVING_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
@@ -20,6 +21,10 @@ export class FakeContext {
   readonly onEvent = ({ kind }: NodeEvent): void => void this.events.push(kind);
   readonly fail = (error: unknown): void => void this.failures.push(error);
   readonly wake = (): void => void (this.wakes += 1);
+
+  constructor() {
+    this.machine.setInitialClusterVersion(MIN_SERVING_CLUSTER_VERSION);
+  }
 
   get context(): NodeContext {
     return this as unknown as NodeContext;

@@ -1,3 +1,4 @@
+import { MIN_SERVING_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { assert, requireDefined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
@@ -109,11 +110,15 @@ export class FakeStorage implements Storage {
   }
 
   /** Returns what a starting server finds. */
-  recovered(serverId: MemberId, members: Configuration): RecoveredStorage {
+  recovered(
+    serverId: MemberId,
+    members: Configuration,
+    firstVersion = MIN_SERVING_CLUSTER_VERSION,
+  ): RecoveredStorage {
     [this.prepared, this.received, this.openSources] = [null, null, 0];
     const { hardState, snapshot, base, entries } = this;
     return {
-      identity: { clusterId: "test", serverId, members },
+      identity: { clusterId: "test", serverId, members, firstVersion },
       hardState,
       snapshot: snapshot === null ? null : load(snapshot),
       log: { base, entries: [...entries] },

@@ -1,6 +1,6 @@
 import type { Clock } from "../../../src/base/clock.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
-import { FIRST_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { MIN_SERVING_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { StoreCapacity } from "../../../src/engine/node/maintenance/capacity.ts";
@@ -46,8 +46,10 @@ export class NodeCluster {
   latencyMs = 1;
   /** For servers that start from now on. */
   corruptCheckMs = 0;
-  /** What the programs support, if not the first cluster version. */
+  /** What the programs support, if not cluster version 4. */
   readonly versions = new Map<MemberId, number>();
+  /** For servers that start from now on without a snapshot. */
+  firstVersion = MIN_SERVING_CLUSTER_VERSION;
   readonly machines = new Map<MemberId, KvStateMachine>();
   readonly closedTransports = new Set<MemberId>();
   readonly failures: unknown[] = [];
@@ -115,12 +117,12 @@ export class NodeCluster {
       snapshots: this.#snapshots,
       history: this.history,
       corruptionCheckIntervalMs: this.corruptCheckMs,
-      maxSupportedClusterVersion: () => this.versions.get(id) ?? FIRST_CLUSTER_VERSION,
+      maxSupportedClusterVersion: () => this.versions.get(id) ?? MIN_SERVING_CLUSTER_VERSION,
       clock: this.ownClocks.get(id) ?? this.clock,
       transport: this.#transportOf(id, process),
       storage,
       diskSpace,
-      recovered: storage.recovered(id, this.#created.get(id) ?? []),
+      recovered: storage.recovered(id, this.#created.get(id) ?? [], this.firstVersion),
       machine,
       onEvent: (event) => !process.isDead && this.events.push({ id, event }),
       onApplied: () => this.onApplied(id),

@@ -5,6 +5,7 @@ import type { Mutant } from "./mutant.ts";
 /** No value stays in memory. */
 const ON_DISK: Partial<SimulationSettings> = {
   ...targeting("rotFiles"),
+  firstVersion: 5,
   upgradeAtUs: 0,
   store: { segmentBytes: 100_000, chunkBytes: 16, stepKeys: 2048 },
 };

@@ -67,6 +67,6 @@ export const fullDiskMutants: readonly Mutant[] = [
     file: "src/engine/storage/fs/reserve.ts",
     find: "      if (file.size === 0) return;\n",
     replace: "      if (file.size >= 0) return;\n",
-    focus: { ...targeting("fillWithStore"), upgradeAtUs: 0 },
+    focus: { ...targeting("fillWithStore"), firstVersion: 5, upgradeAtUs: 0 },
   },
 ];

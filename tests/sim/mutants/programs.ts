@@ -8,6 +8,7 @@ const FAILOVERS: Mutant["focus"] = {
   faultPhaseUs: 1,
   frontends: 1,
   leaseSpeed: 1,
+  firstVersion: 5,
   upgradeAtUs: 0,
   retention: null,
   history: { revisions: 1000, bytes: 1_000_000 },

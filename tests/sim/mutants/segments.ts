@@ -6,6 +6,7 @@ import type { Mutant } from "./mutant.ts";
 const TINY_STORE: Partial<SimulationSettings> = {
   store: { segmentBytes: 300, chunkBytes: 64, stepKeys: 1 },
   history: { revisions: 30, bytes: 1_000_000 },
+  firstVersion: 5,
   upgradeAtUs: 0,
   rangeClients: 2,
   faultPhaseUs: 6_000_000,

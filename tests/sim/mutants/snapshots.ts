@@ -1,4 +1,3 @@
-import { NEVER_US } from "../../../src/sim/settings.ts";
 import { LEFT_BEHIND, SNAPSHOT_CRASHES, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
@@ -15,17 +14,6 @@ export const snapshotMutants: readonly Mutant[] = [
     replace:
       "    await diskLog.compact(through, (names) => stateFile.save({ log: names }));\n    await diskLog.compact(through,",
     focus: SNAPSHOT_CRASHES,
-  },
-  {
-    name: "frozen-data-changes",
-    seed: 4681,
-    rule: "S4",
-    violates: "State Machine Safety",
-    what: "A snapshot contains values that were written while it was taken.",
-    file: "src/engine/kv/store/frozen-store.ts",
-    find: "this.#store.history.versionIdsInRevisionRange(this.compactedRevision, this.revision)",
-    replace: "this.#store.history.versionIdsInRevisionRange(this.compactedRevision, Infinity)",
-    focus: { upgradeAtUs: NEVER_US },
   },
   {
     name: "install-acknowledged-early",

@@ -8,7 +8,6 @@
  * earlier HashKV call for that revision, if there was one.
  */
 import { nullIfRaftKvError } from "../../../base/errors.ts";
-import { MIN_VERSION_FOR_LINEAGE } from "../../../engine/kv/cluster-version.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { FifoMap } from "../../../engine/kv/retries/fifo-map.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
@@ -63,11 +62,7 @@ export class CompactedRevisionHashes {
    * hash is computed only if `mayCompute` is true and the store is small.
    */
   saveHashBeforeCompaction(revision: Revision, mayCompute: boolean): void {
-    const { store, clusterInfo } = this.#machine;
-    // If the cluster version has no lineage checksums, `raftkv check` may compare the members' HashKV results instead.
-    // The results must all have the same `compactedRevision`. A saved hash would report the `compactedRevision` from
-    // before this compaction, and break the comparison.
-    if (clusterInfo.version < MIN_VERSION_FOR_LINEAGE) return;
+    const { store } = this.#machine;
     const { cachedHashKvResults, compactionHashes } = this.#hashesOf(store);
     const answer = cachedHashKvResults.get(revision);
     if (answer?.compactedRevision === store.compactedRevision)

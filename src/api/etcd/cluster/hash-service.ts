@@ -12,8 +12,6 @@ import type { EtcdContext } from "../context.ts";
 import type { EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
 import { WorkBudget } from "../../../engine/kv/steps.ts";
-import { MIN_VERSION_FOR_ETCD_HASH } from "../../../engine/kv/cluster-version.ts";
-import { legacyHashOfKeysAndValues } from "../../../engine/kv/legacy/key-hash.ts";
 import { keyIndexHash } from "../../../engine/kv/state/index-hash.ts";
 import { computeEtcdHashKv } from "../../../etcd-files/key-hash.ts";
 import { HEADER_REQUESTING_KEY_INDEX_HASH, NON_KEY_STATE_HASH_HEADER } from "../../../health/member-calls.ts";
@@ -79,12 +77,11 @@ function hashKvHandler(
     const compute = async (): Promise<RevisionHash> => {
       const { store } = machine;
       const { compactedRevision } = store;
-      const isEtcdHash = !isOfIndex && machine.clusterInfo.version >= MIN_VERSION_FOR_ETCD_HASH;
       const computed = {
         hash: await hashKeysAtRevision(context, revision, call, isOfIndex ? keyIndexHash : computeEtcdHashKv),
         compactedRevision,
       };
-      if (isEtcdHash) kept.cacheHashKvResult(store, revision, computed);
+      if (!isOfIndex) kept.cacheHashKvResult(store, revision, computed);
       return computed;
     };
     const found = earlier === undefined ? await compute() : ((await earlier) ?? (await compute()));
@@ -112,11 +109,9 @@ function hashKeysAtRevision(
 ): Promise<number> {
   const refusal = revisionRefusal(machine.store, revision);
   if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
-  const agreed =
-    machine.clusterInfo.version >= MIN_VERSION_FOR_ETCD_HASH ? hashOf : legacyHashOfKeysAndValues;
   return runStepsOnQueue(
     queue,
     call,
-    agreed(machine, revision, new WorkBudget(KEYS_PER_STEP, () => queue.clock.nowMs())),
+    hashOf(machine, revision, new WorkBudget(KEYS_PER_STEP, () => queue.clock.nowMs())),
   );
 }

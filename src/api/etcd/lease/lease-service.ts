@@ -4,7 +4,6 @@ import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { GrpcMethodImplementation, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { streamingMethodAnsweringInOrder } from "../../../net/grpc/server/answering-method.ts";
-import { MIN_VERSION_FOR_BATCHED_RENEWALS } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { MAX_TTL_SECONDS } from "../../../engine/kv/leases.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
@@ -237,9 +236,7 @@ function createKeepAliveMethod(context: EtcdContext): GrpcMethodImplementation {
     const renewOne = batcher.createRenewFunctionForStream({
       renew: (ids) => renew(call, ids),
       mayBatchRenewal: (id) =>
-        machine.clusterInfo.version >= MIN_VERSION_FOR_BATCHED_RENEWALS &&
-        machine.store.leases.has(id) &&
-        (!authorizer.isAuthEnabled || authorizer.allows(call, needsOf([id]))),
+        machine.store.leases.has(id) && (!authorizer.isAuthEnabled || authorizer.allows(call, needsOf([id]))),
     });
     return (request) => {
       let id = NO_LEASE;

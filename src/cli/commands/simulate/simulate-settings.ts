@@ -2,6 +2,7 @@
  * Parses --settings, such as '{"servers":3,"network":{"loss":0}}', which overrides some of the settings derived from
  * the seed.
  */
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { ZodType } from "zod";
 import {
   BACKUP_FAULTS,
@@ -100,6 +101,7 @@ const settingsSchema = lazyZodSchema((z) => {
     contenders: z.int().min(0).max(100),
     frontends: positive(100),
     frontendRestart: probability,
+    firstVersion: positive(MAX_SUPPORTED_CLUSTER_VERSION),
     upgradeAtUs: z.int().min(0),
     retryWindow: positive(65_536),
   }) satisfies ZodType<SimulationSettings>;

@@ -21,12 +21,9 @@ export function maxResultKeysInMemory(): number {
   return Math.min(MAX_RESULT_KEYS, Math.floor(memoryShares.get().trafficBytes / BYTES_PER_RESULT_KEY));
 }
 
-/**
- * Adds `maxResultKeys` to a command that returns keys, so that all members enforce the same limit. Adds nothing at
- * cluster version 1, whose members would ignore the field.
- */
-export function withMaxResultKeys(command: Command, clusterVersion: number): Command {
-  if (command.kind !== "operation" || clusterVersion < 2) return command;
+/** Adds `maxResultKeys` to a command that returns keys, so that all members enforce the same limit. */
+export function withMaxResultKeys(command: Command): Command {
+  if (command.kind !== "operation") return command;
   const { operation, maxResultKeys = maxResultKeysInMemory(), request, routed } = command;
   const returnsKeys = operation.kind === "transaction" || operation.wantsFormer;
   return returnsKeys ? { kind: "operation", operation, maxResultKeys, request, routed } : command;

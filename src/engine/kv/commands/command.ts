@@ -91,7 +91,7 @@ export interface RevokeLeaseCommand extends DeduplicationIds {
   readonly lease: LeaseId;
 }
 
-/** Saves or clears the remaining TTL of leases, like etcd's lease checkpoint. Leaders propose it from cluster version 2 on. */
+/** Saves or clears the remaining TTL of leases, like etcd's lease checkpoint. */
 export interface SaveLeaseTtlsCommand extends DeduplicationIds {
   readonly kind: "leaseTimes";
   /** The TTLs to save. A TTL is skipped if its lease has since been revoked or granted again. */

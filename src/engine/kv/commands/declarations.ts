@@ -6,20 +6,13 @@ import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/mess
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange } from "../auth/auth-change.ts";
-import { parseClusterInfoChange, type ClusterInfoChange } from "../cluster-info.ts";
+import { parseClusterInfoChange } from "../cluster-info.ts";
 import type { Command, PutCommand, KeyValueToPut, CommandContent, DeduplicationIds } from "./command.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
 import { isRequestFingerprint } from "../retries/retry-window.ts";
 import { putsOf, type PutOperation } from "../txn/transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
-import {
-  FIRST_CLUSTER_VERSION,
-  MIN_VERSION_FOR_USAGE_LIMITS,
-  MIN_VERSION_FOR_LINEAGE,
-  MIN_VERSION_FOR_SAVED_TTLS,
-  MIN_VERSION_FOR_STANDBY,
-} from "../cluster-version.ts";
 import {
   permissionsNeededForOperation,
   permissionsNeededForLease,
@@ -41,8 +34,6 @@ interface CommandDeclaration<C extends CommandContent> {
    * frequent command.
    */
   readonly codec: C["kind"] extends "put" | "operation" ? "inline" : Codec<C>;
-  /** Returns the cluster version from which the command may be proposed. */
-  minClusterVersion(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
   requiredPermissions(command: C, store: LeaseOnlyStoreReader): Iterable<RequiredPermission>;
   /**
@@ -95,17 +86,6 @@ const STANDBY_UPDATE_FIELD = 43;
 
 const METRIC_LABEL_BY_OPERATION = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
 
-const MIN_VERSION_BY_CHANGE_KIND: Readonly<Record<ClusterInfoChange["kind"], number>> = {
-  member: FIRST_CLUSTER_VERSION,
-  alarm: FIRST_CLUSTER_VERSION,
-  // Raising the version is always allowed, because the leader first checks that all members support the new one.
-  version: FIRST_CLUSTER_VERSION,
-  limit: MIN_VERSION_FOR_USAGE_LIMITS,
-  noLimit: MIN_VERSION_FOR_USAGE_LIMITS,
-  archive: MIN_VERSION_FOR_LINEAGE,
-  standby: MIN_VERSION_FOR_STANDBY,
-};
-
 const alwaysTrue = (): boolean => true;
 const alwaysFalse = (): boolean => false;
 const alwaysEmpty = (): readonly never[] => [];
@@ -114,7 +94,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
   put: {
     kindNumberInLog: 0,
     codec: "inline",
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: (put) => [permissionNeededForPut(put)],
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "store",
@@ -133,7 +112,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         return { kind: "putMany", writes };
       },
     },
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ writes }) => writes.map(permissionNeededForPut),
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "store",
@@ -145,7 +123,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
   operation: {
     kindNumberInLog: 4,
     codec: "inline",
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ operation }, store) => permissionsNeededForOperation(operation, store),
     authDependsOnLeaseKeys: ({ operation }) =>
       putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
@@ -168,7 +145,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         ttlSeconds: findLastField(entry, integerTag(TTL_SECONDS_FIELD))?.readInteger() ?? 0,
       }),
     },
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: alwaysEmpty,
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "store",
@@ -183,7 +159,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ lease }) => [[LEASE_FIELD, lease]],
       decode: (entry) => ({ kind: "revokeLease", lease: decodeLeaseId(entry) }),
     },
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ lease }, store) => permissionsNeededForLease(lease, store),
     authDependsOnLeaseKeys: ({ lease }) => lease !== NO_LEASE,
     modifiedPartOfState: "store",
@@ -201,7 +176,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         revision: findLastField(entry, integerTag(REVISION_FIELD))?.readInteger() ?? 0,
       }),
     },
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: alwaysEmpty,
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "store",
@@ -220,7 +194,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         return { kind: "auth", change: decodeAuthChange(message) };
       },
     },
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: alwaysEmpty,
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "rights",
@@ -241,7 +214,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         return { kind: "clusterInfo", change };
       },
     },
-    minClusterVersion: ({ change }) => MIN_VERSION_BY_CHANGE_KIND[change.kind],
     requiredPermissions: () => ["root"],
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "metadata",
@@ -261,7 +233,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         ),
       }),
     },
-    minClusterVersion: () => MIN_VERSION_FOR_SAVED_TTLS,
     requiredPermissions: () => ["root"],
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "metadata",
@@ -280,7 +251,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         return { kind: "standby", step: decodeStandbyUpdate(message) };
       },
     },
-    minClusterVersion: () => MIN_VERSION_FOR_STANDBY,
     requiredPermissions: () => ["root"],
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "store",
@@ -303,7 +273,6 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         return { kind: "baseWrites", writes: decodeBatchOfPuts(entry), fingerprint };
       },
     },
-    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ writes }) => writes.map(permissionNeededForPut),
     authDependsOnLeaseKeys: alwaysFalse,
     modifiedPartOfState: "store",

@@ -1,4 +1,4 @@
-/** Checks and encodes a command for the log. Every command that a member proposes or routes goes through this module. */
+/** Encodes a command for the log. Every command that a member proposes or routes goes through this module. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { withMaxResultKeys } from "./admission.ts";
 import { validateEncodedCommand, encodeCommand } from "./command-codec.ts";
@@ -10,30 +10,10 @@ export interface Proposal {
   readonly changesAuth: boolean;
 }
 
-/** The cluster version is too low for a command. */
-export interface UnsupportedCommand {
-  readonly kind: "unsupported";
-  readonly error: string;
-}
-
-/**
- * Encodes a command, or returns UnsupportedCommand if the cluster version is too low for it. `routed` and `author`
- * override the command's own fields.
- */
-export function encodeProposal(
-  command: Command,
-  clusterVersion: number,
-  routed?: RetryIds,
-  author?: ByteString,
-): Proposal | UnsupportedCommand {
-  const declaration = declarationOf(command);
-  const version = declaration.minClusterVersion(command);
-  if (clusterVersion < version) {
-    const error = `the request needs cluster version ${version}, and this cluster has ${clusterVersion}: upgrade all members`;
-    return { kind: "unsupported", error };
-  }
-  const bytes = encodeCommand(withMaxResultKeys(command, clusterVersion), routed, author);
-  return { bytes, changesAuth: declaration.modifiedPartOfState === "rights" };
+/** Encodes a command. `routed` and `author` override the command's own fields. */
+export function encodeProposal(command: Command, routed?: RetryIds, author?: ByteString): Proposal {
+  const bytes = encodeCommand(withMaxResultKeys(command), routed, author);
+  return { bytes, changesAuth: declarationOf(command).modifiedPartOfState === "rights" };
 }
 
 /** Validates a command that another member has encoded. Throws RaftKvError "invalidArgument" if it is malformed. */

@@ -80,10 +80,10 @@ export class CorruptionCheck {
   }
 
   #startOrAdvanceRound(): void {
-    const { raft, machine, clock } = this.#node;
+    const { raft, clock } = this.#node;
     const { role, currentTerm } = raft.status();
     if (role !== "leader" || this.#round?.term !== currentTerm) this.#round = null;
-    if (role !== "leader" || machine.clusterInfo.version < 2) return;
+    if (role !== "leader") return;
     const round = this.#round;
     if (round === null) {
       if (clock.nowMs() >= this.#nextCheckAtMs) this.#beginRound();

@@ -4,11 +4,18 @@
  * A leader that supports a higher version repeatedly polls all members for the version that they support. It never
  * reuses answers from an earlier poll, because a member may have been downgraded since (rule V2).
  *
+ * Below MIN_SERVING_CLUSTER_VERSION the leader does not poll. No member serves there, so it must not wait for a missing
+ * one (rule V5).
+ *
  * A follower asks the leader for the cluster version, because it might be unable to decode the entry or snapshot that
  * carries the version (rule V4). The follower needs only one answer, because any later raise requires the support of
  * every member, including this follower.
  */
-import { MAX_SUPPORTED_CLUSTER_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
+import {
+  MIN_SERVING_CLUSTER_VERSION,
+  MAX_SUPPORTED_CLUSTER_VERSION,
+  programTooOldError,
+} from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/status.ts";
@@ -77,7 +84,11 @@ export class ClusterVersionMonitor {
       noopIndex !== null &&
       machine.appliedIndex >= noopIndex
     ) {
-      this.#runPollIfDue(() => this.#tryRaiseVersion(status, noopIndex));
+      this.#runPollIfDue(() =>
+        version < MIN_SERVING_CLUSTER_VERSION
+          ? this.#proposeVersion(MIN_SERVING_CLUSTER_VERSION)
+          : this.#tryRaiseVersion(status, noopIndex),
+      );
     }
   }
 
@@ -117,6 +128,10 @@ export class ClusterVersionMonitor {
     if (now.currentTerm !== currentTerm || now.configurationIndex !== configurationIndex) return;
     if (clock.nowMs() - sinceMs > MAX_VERSION_POLL_DURATION_MS || version <= machine.clusterInfo.version)
       return;
+    await this.#proposeVersion(version);
+  }
+
+  async #proposeVersion(version: number): Promise<void> {
     await this.#propose({
       kind: "clusterInfo",
       change: { kind: "version", version },

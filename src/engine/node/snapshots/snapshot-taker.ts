@@ -10,7 +10,7 @@
  */
 import { assert } from "../../../base/assert.ts";
 import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
-import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
+import { MIN_SERVING_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import type { FrozenState } from "../../kv/state/kv-state.ts";
 import { DamagedValueError } from "../../kv/damaged-values.ts";
 import type { Configuration } from "../../raft/configuration.ts";
@@ -121,10 +121,7 @@ export class SnapshotTaker {
 
   /** Whether garbage-collected segments still occupy the disk. Their files can be deleted only after the next checkpoint. */
   get needsCheckpointAfterGc(): boolean {
-    return (
-      this.#takesCheckpoints &&
-      this.#node.machine.store.segments.garbageCollectedBytes > this.#collectedBytesAtLastSnapshot
-    );
+    return this.#node.machine.store.segments.garbageCollectedBytes > this.#collectedBytesAtLastSnapshot;
   }
 
   /** Begins a snapshot if one is due or requested. Called during housekeeping, after entries are applied. */
@@ -145,6 +142,7 @@ export class SnapshotTaker {
       : null;
     if (this.#waits.isCancelled || this.#snapshotInProgress !== null || diskSpace.isFull) return;
     if (nowMs < this.#retryAtMs || machine.isApplying || machine.appliedIndex === 0) return;
+    if (machine.clusterInfo.version < MIN_SERVING_CLUSTER_VERSION) return;
     // Wait until a large range deletion has written its tombstones. Freezing the state now would write them all at
     // once, and block the event loop.
     if (machine.store.keyDeleter.hasDeferredTombstones) return;
@@ -250,9 +248,8 @@ export class SnapshotTaker {
     const newEntries = appliedIndex - status.snapshotIndex;
     const newBytes = this.#appliedBytes - this.#appliedBytesAtSnapshot;
     const lastBytes = storage.snapshotFile?.size ?? 0;
-    const writtenKeys = this.#takesCheckpoints ? 0 : machine.keyCount;
     const progress = Math.max(
-      newEntries / Math.max(snapshots.entries, writtenKeys * share),
+      newEntries / snapshots.entries,
       newBytes / Math.max(snapshots.bytes, lastBytes * share),
     );
     return (
@@ -266,10 +263,6 @@ export class SnapshotTaker {
     );
   }
 
-  get #takesCheckpoints(): boolean {
-    return this.#node.machine.clusterInfo.version >= MIN_VERSION_FOR_SEGMENTS;
-  }
-
   /**
    * Returns whether to take a checkpoint now so that files can be deleted: garbage-collected segments, or a full
    * snapshot in the format of an earlier cluster version.
@@ -277,7 +270,7 @@ export class SnapshotTaker {
   #isDueForSpaceReclaim(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
     const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : MIN_GC_CHECKPOINT_INTERVAL_MS;
-    if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
+    if (nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
     if (!this.needsCheckpointAfterGc && storage.snapshotFile?.hasKeys !== true) return false;
     // Stagger the checkpoints, because after a compaction all members garbage-collect segments at the same time.
     const isBusy = nowMs < this.#lastApplyAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS;
@@ -292,7 +285,7 @@ export class SnapshotTaker {
   /** Returns whether low disk space calls for trimming the log. Even an unchanged log can shrink once followers catch up. */
   #shouldTrimLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
-    if (!diskSpace.isLowOnSpace || !this.#takesCheckpoints) return false;
+    if (!diskSpace.isLowOnSpace) return false;
     const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : LOG_DROP_DELAY_MS;
     return (
       nowMs >= this.#lastSnapshotAtMs + pauseMs &&
@@ -308,9 +301,6 @@ export class SnapshotTaker {
       nowMs < this.#lastSnapshotAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS
     )
       return false;
-    // Release 0.1 does not support a second snapshot at the same index.
-    if (!this.#takesCheckpoints && machine.appliedIndex === storage.snapshotInfo?.position.index)
-      return false;
     return this.#compactionIndexForRepair(machine.appliedIndex) !== null;
   }
 
@@ -319,7 +309,6 @@ export class SnapshotTaker {
    * other segments. A new checkpoint fixes both.
    */
   get #isCheckpointDamaged(): boolean {
-    if (!this.#takesCheckpoints) return false;
     const namesDamagedSegment = this.#segmentRepairCount > this.#segmentRepairsAtSnapshot;
     return namesDamagedSegment || this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
   }
@@ -335,11 +324,7 @@ export class SnapshotTaker {
   #shouldDropLogIfQuiet({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsEntriesWhenIdle === true) return false;
-    if (
-      !this.#takesCheckpoints ||
-      nowMs < Math.max(this.#fewWritesSinceMs, this.#lastSnapshotAtMs) + LOG_DROP_DELAY_MS
-    )
-      return false;
+    if (nowMs < Math.max(this.#fewWritesSinceMs, this.#lastSnapshotAtMs) + LOG_DROP_DELAY_MS) return false;
     const { totalBytes, tuning } = machine.store.segments;
     return (
       storage.logBytes > MAX_LOG_TO_STORE_RATIO_IF_QUIET * Math.max(totalBytes, tuning.segmentBytes) &&
@@ -453,16 +438,14 @@ export class SnapshotTaker {
    * Returns the index up to which the log may be discarded after a snapshot. Two ranges are kept, even on a full disk:
    *
    *   - For followers that reconnect soon: the last `keepEntries` entries, limited to half of `snapshots.bytes`.
-   *   - For reachable followers: the entries that they lack, limited to `snapshots.bytes`. If the cluster still takes
-   *     full snapshots instead of checkpoints, this limit is at least the snapshot's size.
+   *   - For reachable followers: the entries that they lack, limited to `snapshots.bytes`.
    */
   #lastDiscardableIndex(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;
-    const totalBytes = this.#takesCheckpoints ? 0 : (storage.snapshotInfo?.totalBytes ?? 0);
     const before = (bytes: number): LogIndex => storage.oldestIndexWithinBytesOf(snapshotIndex, bytes) - 1;
     return Math.min(
       Math.max(snapshotIndex - this.#entryCountToKeep, before(snapshots.bytes / 2)),
-      Math.max(raft.minReachableMatchIndex, before(Math.max(snapshots.bytes, totalBytes))),
+      Math.max(raft.minReachableMatchIndex, before(snapshots.bytes)),
     );
   }
 

@@ -11,7 +11,7 @@
  * messages.
  */
 import { clusterInfoAfter, type Alarm } from "../../kv/cluster-info.ts";
-import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
+import { MIN_SERVING_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import { firstRevisionOfNewCluster, type RevisionBump } from "../../kv/revision-jump.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import { findMemberById, type Configuration } from "../../raft/configuration.ts";
@@ -230,7 +230,7 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string): KvSt
     auth: withDerivedTokenKey(old.auth, clusterId),
     clusterInfo: clusterInfoAfter("force", old.clusterInfo, {
       members,
-      version: Math.max(MIN_VERSION_FOR_SEGMENTS, old.clusterInfo.version),
+      version: Math.max(MIN_SERVING_CLUSTER_VERSION, old.clusterInfo.version),
     }),
   };
 }

@@ -2,12 +2,7 @@
 import { createHmac } from "node:crypto";
 import { AuthState, DUMMY_TOKEN_SIGNING_KEY } from "../../kv/auth/auth-state.ts";
 import { clusterInfoAfter } from "../../kv/cluster-info.ts";
-import {
-  MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
-  MIN_VERSION_FOR_SEGMENTS,
-  MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
-  MIN_VERSION_FOR_LINEAGE,
-} from "../../kv/cluster-version.ts";
+import { MIN_SERVING_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import type { InitialServerState } from "../server-storage.ts";
 import type { ServerIdentity } from "../identity.ts";
@@ -16,27 +11,13 @@ import type { SnapshotInfo } from "../snapshot/snapshot-stream.ts";
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
 export function restoredInitialState(
   { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },
-  {
-    clusterId,
-    members,
-    longIds,
-    firstVersion = 0,
-  }: Pick<ServerIdentity, "clusterId" | "members" | "longIds" | "firstVersion">,
+  { clusterId, members, firstVersion = 0 }: Pick<ServerIdentity, "clusterId" | "members" | "firstVersion">,
 ): Required<InitialServerState> {
   const auth = withDerivedTokenKey(state.auth, clusterId);
   // A standby's backup may contain a partly received copy of its source. Drop that, because the restored cluster is not
   // a standby.
   state.store.stagedStandbyChunks.clear();
-  // Choose a cluster version that is high enough for every feature that the state uses, so that releases without those
-  // features are refused.
-  const { limits } = state.clusterInfo;
-  const isNew = longIds || state.store.stamps.clusterTimeMs > 0 || limits.length > 0;
-  const version = Math.max(
-    firstVersion,
-    isNew ? MIN_VERSION_FOR_64_BIT_MEMBER_IDS : MIN_VERSION_FOR_SEGMENTS,
-    state.lineage?.checksum ? MIN_VERSION_FOR_LINEAGE : 0,
-    state.store.stamps.lastBackwardJump === null ? 0 : MIN_VERSION_FOR_DECREASING_TIMESTAMPS,
-  );
+  const version = Math.max(firstVersion, MIN_SERVING_CLUSTER_VERSION);
   const clusterInfo = clusterInfoAfter("restore", state.clusterInfo, { version });
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },

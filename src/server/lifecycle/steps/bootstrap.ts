@@ -44,9 +44,9 @@ import {
 } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import {
+  MIN_SERVING_CLUSTER_VERSION,
   MAX_SUPPORTED_CLUSTER_VERSION,
   clusterVersionOrDefault,
-  MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
 } from "../../../engine/kv/cluster-version.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { firstRevisionOfNewCluster } from "../../../engine/kv/revision-jump.ts";
@@ -239,12 +239,14 @@ class BootstrappingServer {
         const versions = successfulAnswers(outcomes).map((status) =>
           clusterVersionOrDefault(status.supportedVersion),
         );
-        const firstVersion = Math.min(MAX_SUPPORTED_CLUSTER_VERSION, ...versions);
-        const hasLongIds = firstVersion >= MIN_VERSION_FOR_64_BIT_MEMBER_IDS;
+        const firstVersion = Math.max(
+          MIN_SERVING_CLUSTER_VERSION,
+          Math.min(MAX_SUPPORTED_CLUSTER_VERSION, ...versions),
+        );
         return this.#createCluster(polled, {
           clusterId,
-          hasLongIds,
-          ...(hasLongIds ? { firstVersion } : {}),
+          hasLongIds: true,
+          firstVersion,
           revision: this.#chooseFirstRevision(),
         });
       }
@@ -384,8 +386,7 @@ class BootstrappingServer {
 
   #createOwnFiles({
     clusterId,
-    hasLongIds,
-    firstVersion = MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
+    firstVersion = MIN_SERVING_CLUSTER_VERSION,
     revision,
   }: NewClusterIdentity): Promise<void> {
     this.#backup?.state.store.jumpToRevision(revision);
@@ -395,7 +396,8 @@ class BootstrappingServer {
       clusterId,
       serverId: id,
       members: this.#members,
-      ...(hasLongIds ? { ...NEW_CLUSTER_IDENTITY_DEFAULTS, firstVersion } : {}),
+      ...NEW_CLUSTER_IDENTITY_DEFAULTS,
+      firstVersion,
       ...(this.#willStopIfListedByOtherCluster ? { yieldsToClaims: true } : {}),
     };
     this.#filesCreatedPromise = fetchSecret(this.#setupContext, addresses.addressToDial(lowest)).then(() =>

@@ -44,12 +44,11 @@ import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { decodeAuthState, copyUsersFromPeer } from "./first-users.ts";
 import { createImportProgressLogger } from "./import-progress.ts";
-import { whileHoldingPort, usesEtcdStyleMemberIds, type MemberSetupContext } from "./new-server.ts";
+import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { systemClock } from "../../system.ts";
 import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../engine/kv/cluster-version.ts";
-import { longIdsField } from "../../../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import type { PendingEtcdConversion } from "../../options.ts";
 
@@ -98,7 +97,6 @@ class ServerConvertingFromEtcd {
   readonly #voters: readonly Member[];
   /** The converted cluster; null while etcd's files are being read. */
   #convertedCluster: ConvertedCluster | null = null;
-  #keepsEtcdIds = true;
 
   constructor(server: MemberSetupContext, conversion: PendingEtcdConversion, log: Logger, stop: AbortSignal) {
     this.#setupContext = server;
@@ -151,7 +149,6 @@ class ServerConvertingFromEtcd {
     await this.#pollVotersUntil(
       "run RaftKV; until then, etcd still starts on its files",
       async (status, member) => {
-        this.#keepsEtcdIds &&= usesEtcdStyleMemberIds(status);
         isLate ||= status.commitIndex > LOG_POSITION_AFTER_CONVERSION.index;
         this.hasClientUrlsInCluster ||= status.names?.find((each) => each.id === id)?.hasClientUrls === true;
         if (member !== this.#firstVoter()) return true;
@@ -269,8 +266,7 @@ class ServerConvertingFromEtcd {
   }
 
   #identity(): ServerIdentity {
-    const { longIds, ...identity } = requireDefined(this.#convertedCluster, "the files were read").identity;
-    return { ...identity, ...longIdsField({ longIds: this.#keepsEtcdIds ? longIds : null }) };
+    return requireDefined(this.#convertedCluster, "the files were read").identity;
   }
 
   #firstVoter(): Member {

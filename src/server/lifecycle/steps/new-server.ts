@@ -15,10 +15,6 @@ import { EMPTY_SITE_ALLOWLIST } from "../../../api/http/other-sites.ts";
 import { NO_LEADER_PROBLEM } from "../../../health/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
 import type { ClientPort, MemberComponents, PeerListenOptions, ServerOptions } from "../../options.ts";
-import {
-  MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
-  clusterVersionOrDefault,
-} from "../../../engine/kv/cluster-version.ts";
 import { ListeningPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
 import type { IncidentTracker } from "../../recording/incidents.ts";
@@ -31,7 +27,6 @@ import { methodPathsWhere } from "../../../net/methods.ts";
 import type { Journal } from "../../../api/journal/journal.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../../routing/calls/server-clients.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const STATUS_URL_PATH = "/v3/raftkv/Status";
 
@@ -225,17 +220,6 @@ export async function checkDiskIsWritable({ fs, stateDirectory, id }: MemberSetu
   await fs.writeFile(temporaryStateFile, Buffer.alloc(4096));
   await fs.syncFile(temporaryStateFile);
   await removeFile(fs, temporaryStateFile, "noData");
-}
-
-/**
- * Returns whether a server uses 64-bit member ids, as etcd does. For a server without a cluster yet, returns whether
- * its release supports them. All members must use the same kind of id. So if any initial member lacks support, the
- * whole cluster uses small ids: etcd's API shows server 0 as member 1, server 1 as member 2, and so on.
- */
-export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
-  return clusterId === ""
-    ? clusterVersionOrDefault(supportedVersion) >= MIN_VERSION_FOR_64_BIT_MEMBER_IDS
-    : Boolean(longIds);
 }
 
 /**

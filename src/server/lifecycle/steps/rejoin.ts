@@ -19,12 +19,8 @@
  * Step 3 creates the state file last, and atomically. An earlier crash may leave a log without a state file, which the
  * next start treats as damage (rebuilding.ts).
  */
-import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
-import {
-  clusterVersionOrDefault,
-  programTooOldError,
-  MIN_VERSION_FOR_INCARNATIONS,
-} from "../../../engine/kv/cluster-version.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { clusterVersionOrDefault, programTooOldError } from "../../../engine/kv/cluster-version.ts";
 import { findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateAfterRejoin } from "../../../engine/raft/hard-state.ts";
@@ -37,7 +33,6 @@ import { whileHoldingPort, type MemberSetupContext, checkDiskIsWritable } from "
 import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { pause } from "../../../base/clock.ts";
-import { legacyRejoinState } from "../../legacy/rejoin-by-term.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
 import { fetchValuesHandler } from "../../../api/peer/member-files.ts";
 import { serverPaths } from "../../../engine/storage/server-files.ts";
@@ -117,11 +112,6 @@ export async function planRejoin(
     const version = Math.max(...voters.map((status) => clusterVersionOrDefault(status.clusterVersion)));
     const unsupported = programTooOldError(version);
     if (unsupported !== null) throw cannotRejoinError(id, unsupported.message);
-    if (voters.length > 0 && version < MIN_VERSION_FOR_INCARNATIONS) {
-      if (absent.length > 0)
-        throw cannotRejoinError(id, `${absent.join("; ")}; all other members must be running`);
-      return planLegacyRejoin(server, cluster, voters);
-    }
     if (voters.length < majority(cluster.members.length))
       throw tooFewVotersError(
         id,
@@ -202,45 +192,6 @@ async function requestNewIncarnation(
     if (error instanceof RaftKvError) return error.message;
     throw error;
   }
-}
-
-/** Plans a rejoin at a cluster version without incarnations (legacy/rejoin-by-term.ts). */
-async function planLegacyRejoin(
-  server: MemberSetupContext,
-  { clusterId, members: named }: ClusterToRejoin,
-  voters: readonly RespondingVoter[],
-): Promise<RejoinedServerState> {
-  const { id, addresses, authenticator } = server;
-  const plan = legacyRejoinState(id, voters);
-  if (typeof plan === "string") throw cannotRejoinError(id, plan);
-  const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
-  const members = latest.members.map((member) => ({
-    ...member,
-    address: addresses.addressToStoreInRaftConfig(member),
-  }));
-  checkVotersAllowRejoin(id, members, named);
-  for (const { address } of voters) await fetchSecret(server, address);
-  await copyUsersFromPeer(server, clusterId, latest.address);
-  // If the voters' highest term is 7, this member rejoins in term 8, so that it cannot vote twice in a term
-  // (legacy/rejoin-by-term.ts). Term 8 would depose the leader, and stop writes for an election timeout. A leadership
-  // transfer moves the cluster to term 8 beforehand, without that pause.
-  const [leader, successor] = [true, false].map((leads) =>
-    voters.find(({ role }) => (role === "leader") === leads),
-  );
-  if (leader !== undefined && successor !== undefined)
-    await callMemberOnce(
-      authenticator.privilegedDialer,
-      leader.address,
-      "TransferLeadership",
-      { to: successor.id },
-      PEER_ANSWER_TIMEOUT_MS,
-    ).catch(nullIfRaftKvError);
-  const { hardState, membersFrom } = plan;
-  const since = membersFrom === 0 ? {} : { membersFrom };
-  return {
-    identity: { clusterId, serverId: id, members, ...since, ...clusterWideIdentityFields(latest) },
-    hardState,
-  };
 }
 
 /**

@@ -19,9 +19,7 @@ export function injectBitRot(healed: HealedCluster): void {
   healed.beginPhase("a file of every member is damaged while it runs: each must replace it by itself");
   const { runningMembers } = healed;
   for (const { server } of runningMembers) flipBitInLiveFile(healed, server);
-  // At cluster version 1, the repair needs ongoing writes. A repair takes a snapshot, and version 1 takes snapshots
-  // only after a new entry.
-  const writes = runningMembers.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
+  const writes = random.chance(0.5);
   const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.maxCatchUpUs;
   for (let damaged = runningMembers; damaged.length > 0;) {
     check("Damage is repaired", timeline.nowUs < endUs, () => {

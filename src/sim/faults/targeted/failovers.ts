@@ -11,7 +11,6 @@ import { SimWatcher } from "../../world/clients/watcher.ts";
 import { range } from "../../world/cluster.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
 import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
-import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../../../engine/kv/cluster-version.ts";
 import type { SimServer } from "../../world/server.ts";
 import { runMonitor } from "../../world/clients/monitor.ts";
 import { runSingleLoginUser } from "../../world/clients/tenants/single-login.ts";
@@ -64,9 +63,7 @@ export function serveThroughFailovers(healed: HealedCluster): void {
     startWorkload("monitor", cluster, runMonitor, endpoints),
     startWorkload("bulk client", cluster, runBulkWorkload, endpoints),
   ];
-  const recogniseRetries =
-    settings.retryWindow >= NEVER_EVICTING_RETRY_WINDOW_SIZE &&
-    healed.leader.node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS;
+  const recogniseRetries = settings.retryWindow >= NEVER_EVICTING_RETRY_WINDOW_SIZE;
   checks.availabilityChecker.promise([...endpoints, ...programs], recogniseRetries);
   for (let left = FAILURES_PER_RUN; left > 0; left--) {
     healed.runFor(random.int(50_000, 300_000));

@@ -2,7 +2,6 @@
  * Puts keys until all disks are nearly full, and then takes away the remaining free space, as another program might.
  * Deleting the keys and compacting must still free space (rule I8).
  */
-import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
@@ -27,12 +26,7 @@ const KEY_PREFIX = "store ";
 export function fillDisksWithKeys(healed: HealedCluster): void {
   const { cluster } = healed;
   const { model } = cluster.checks.stateMachineChecker;
-  // Skip older cluster versions: without value segments, each checkpoint needs space for a copy of all data.
-  if (
-    healed.leader?.node.clusterVersion !== MAX_SUPPORTED_CLUSTER_VERSION ||
-    healed.runningMembers.length > MAX_TESTED_CLUSTER_SIZE
-  )
-    return;
+  if (healed.leader === null || healed.runningMembers.length > MAX_TESTED_CLUSTER_SIZE) return;
   healed.beginPhase("the store fills all disks: deleting and compacting must make room again");
   const servers = healed.runningMemberServers;
   for (const server of servers) {

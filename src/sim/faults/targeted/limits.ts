@@ -2,7 +2,6 @@
  * Clients exceed first the quota and then the rate limit of a key prefix. The limits must hold whichever member the
  * clients call, and even if the leader fails (rules Q1 to Q3).
  */
-import { MIN_VERSION_FOR_USAGE_LIMITS } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent, RetryIds } from "../../../engine/kv/commands/command.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { LIMIT_KINDS, type UsageLimit } from "../../../engine/kv/limits.ts";
@@ -46,7 +45,7 @@ interface PutOptions {
 }
 
 export function hitQuotaAndRateLimits(healed: HealedCluster): void {
-  if ((healed.leader?.node.clusterVersion ?? 0) < MIN_VERSION_FOR_USAGE_LIMITS) return;
+  if (healed.leader === null) return;
   healed.beginPhase("clients reach the quota and the rate of a prefix");
   const first = healed.runUntilSettled(put(healed, "limited first", { retryIds: RETRIED_CALL_IDS }));
   const operation = {

@@ -2,7 +2,7 @@ import type { Revision } from "../../../engine/kv/key-version.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { COMPACTED_MESSAGE, FUTURE_REVISION_MESSAGE } from "../../model/evaluation.ts";
-import { etcdHashKv, legacyHashKv } from "../../model/key-hash.ts";
+import { etcdHashKv } from "../../model/key-hash.ts";
 import type { DirectToServerClient } from "./direct-client.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { parseResponseHeader, etcdRequest } from "./etcd-messages.ts";
@@ -54,14 +54,12 @@ async function checkHashKv(client: DirectToServerClient, wanted: Revision): Prom
     Math.max(0, answer.integerField(3)),
     answer.integerField(4),
   ];
-  const { history, clusterVersion } = model;
+  const { history } = model;
   const isReadable =
     revision === (wanted || revision) &&
     compacted <= revision &&
     revision <= parseResponseHeader(answer).revision;
-  const isRight =
-    (clusterVersion >= 3 && found === etcdHashKv(history, revision, compacted)) ||
-    found === legacyHashKv(history, revision);
+  const isRight = found === etcdHashKv(history, revision, compacted);
   check("Equal hashes", isReadable && isRight, () => {
     return `HashKV of ${wanted} gets ${found} for revision ${revision}, compacted at ${compacted}, which is not the model's number`;
   });

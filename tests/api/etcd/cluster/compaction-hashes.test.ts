@@ -6,9 +6,9 @@ import { put } from "../../../engine/kv/command-arbitrary.ts";
 import { applyAll } from "../../../engine/kv/machines.ts";
 import { tidy } from "../../../engine/kv/stores.ts";
 
-function member(value: string = "v", clusterVersion: number = 4) {
+function member(value: string = "v") {
   const machine = new KvStateMachine();
-  machine.setInitialClusterVersion(clusterVersion);
+  machine.setInitialClusterVersion(4);
   const hashes = new CompactedRevisionHashes(machine, new FairScheduler());
   machine.onBeforeCompaction = (revision) => hashes.saveHashBeforeCompaction(revision, true);
   applyAll(
@@ -55,10 +55,4 @@ test("a large store reads nothing, and keeps an answer that was valid until the 
   compact(4, 6);
   expect(store.usage.pinCount).toBe(0);
   expect([await hashes.savedHashAt(4), await hashes.savedHashAt(6)]).toEqual([answer, undefined]);
-});
-
-test("no hash is kept while a member may be of release 0.3", () => {
-  const { hashes, compact } = member("v", 3);
-  compact(4);
-  expect(hashes.savedHashAt(4)).toBeUndefined();
 });

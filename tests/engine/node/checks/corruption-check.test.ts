@@ -18,7 +18,6 @@ import { longTest } from "../../../long-test.ts";
 async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
   const cluster = new NodeCluster(3);
   cluster.corruptCheckMs = 500;
-  for (const id of [0, 1, 2]) cluster.versions.set(id, 2);
   for (const id of [0, 1, 2]) cluster.killAndStart(id);
   await cluster.until(() => cluster.isReady(0));
   await cluster.finish(cluster.node(0).execute(put("a", "right")));

@@ -21,8 +21,7 @@ async function write(cluster: NodeCluster, { terms, writes }: History, first: nu
 /** Member 2 is cut off, and has the `lost` history. The others were rolled back, and have the `next` one. */
 async function forked(lost: History, next: History): Promise<NodeCluster> {
   const cluster = new NodeCluster(3, { entries: 50 });
-  for (const id of [0, 1, 2]) cluster.versions.set(id, 4);
-  await cluster.until(() => cluster.node(2).clusterVersion >= 4);
+  await cluster.until(() => cluster.node(2).appliedIndex === 1);
   await write(cluster, { terms: 0, writes: 3 }, 0);
   const copies = [0, 1].map((id) => cluster.storage(id).copy());
   await write(cluster, lost, 1000);

@@ -26,10 +26,8 @@ function member(settings: string) {
   return { machine, apply, capacity, compactor: new Compactor(machine, config, capacity) };
 }
 
-test("the default history grows at cluster version 2, and shrinks for a small disk", () => {
-  const { capacity, compactor, apply } = member("");
-  expect([compactor.revisions, compactor.bytes]).toEqual([1_000_000, 256 * MIB]);
-  void apply(RAISE);
+test("the default history shrinks for a small disk", () => {
+  const { capacity, compactor } = member("");
   expect([compactor.revisions, compactor.bytes]).toEqual([2_000_000, 8 * GIB]);
   capacity.recordResources({ memoryLimitBytes: 4 * GIB + 256 * MIB, freeDiskBytes: GIB });
   expect([compactor.bytes, capacity.quotaBytes, capacity.maxIndexBytes]).toEqual([GIB / 2, GIB, 2 * GIB]);

@@ -177,11 +177,7 @@ test.each([1, 3])(
 
 test("G6: a backup right after a repair does not get the checkpoint that names the damaged segment", async () => {
   const cluster = new NodeCluster(3);
-  for (const id of [0, 1, 2]) {
-    cluster.versions.set(id, 2);
-    cluster.killAndStart(id);
-  }
-  await cluster.until(() => cluster.nodes.values().every(({ clusterVersion }) => clusterVersion === 2));
+  await cluster.until(() => cluster.isReady(0));
   const leader = cluster.node(0).status().leaderId ?? expect.unreachable();
   await fill(cluster, leader, 3);
   const takeSnapshot = () => cluster.finish(cluster.node(leader).maintenance.takeSnapshot());

@@ -66,11 +66,7 @@ longTest("S8: three members take their snapshots at different entries, before th
 async function checkpointTimes(hasDamagedValues: boolean): Promise<readonly number[]> {
   const cluster = new NodeCluster(3);
   const ids = [0, 1, 2];
-  for (const id of ids) {
-    cluster.versions.set(id, 2);
-    cluster.killAndStart(id);
-  }
-  await cluster.until(() => ids.every((id) => cluster.machines.get(id)?.clusterInfo.version === 2));
+  await cluster.until(() => ids.every((id) => cluster.node(id).appliedIndex > 0));
   const leader = ids.findIndex((id) => cluster.node(id).status().role === "leader");
   for (const { store } of cluster.machines.values())
     Object.defineProperty(store.segments, "garbageCollectedBytes", { value: 1 });

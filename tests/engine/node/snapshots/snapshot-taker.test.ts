@@ -13,6 +13,12 @@ async function singleServer(snapshots: Partial<SnapshotOptions>): Promise<NodeCl
   return cluster;
 }
 
+/** Takes a snapshot, whose file counts as 400 kB from then on. */
+async function takeLargeSnapshot(cluster: NodeCluster): Promise<void> {
+  await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
+  Object.defineProperty(cluster.storage(0), "snapshotFile", { value: { size: 400_000, hasKeys: false } });
+}
+
 describe("a snapshot is due when the log has grown", () => {
   test("by `entries` entries since the last one", async () => {
     const cluster = await singleServer({ entries: 100 });
@@ -41,30 +47,9 @@ describe("a snapshot is due when the log has grown", () => {
     await cluster.until(() => cluster.count("snapshotTaken") === 1);
   });
 
-  test("by half the number of keys, if that is more", async () => {
-    const cluster = await singleServer({ entries: 100 });
-    await fill(cluster, 0, 1000);
-    await cluster.until(
-      () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
-    );
-    const taken = cluster.count("snapshotTaken");
-    const { snapshotIndex, lastLogIndex } = cluster.node(0).status();
-    // There are 1,000 keys.
-    const dueIndex = snapshotIndex + 500;
-    await fill(cluster, 0, dueIndex - 1 - lastLogIndex);
-    await cluster.clock.advance(100);
-    expect(cluster.count("snapshotTaken")).toBe(taken);
-    await fill(cluster, 0, 1);
-    await cluster.until(() => cluster.count("snapshotTaken") === taken + 1);
-  });
-
   test("by half the size of the last snapshot, if that is more", async () => {
     const cluster = await singleServer({ bytes: 100_000 });
-    await fill(cluster, 0, 40, { valueLength: 10_000 });
-    await cluster.until(
-      () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
-    );
-    await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
+    await takeLargeSnapshot(cluster);
     const before = cluster.count("snapshotTaken");
     await fill(cluster, 0, 19, { valueLength: 10_000 });
     await cluster.clock.advance(100);
@@ -75,11 +60,7 @@ describe("a snapshot is due when the log has grown", () => {
 
   test("by an eighth of the last snapshot, if nothing was written for ten seconds", async () => {
     const cluster = await singleServer({ bytes: 10_000 });
-    await fill(cluster, 0, 40, { valueLength: 10_000 });
-    await cluster.until(
-      () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
-    );
-    await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
+    await takeLargeSnapshot(cluster);
     const before = cluster.count("snapshotTaken");
     await fill(cluster, 0, 4, { valueLength: 10_000 });
     await cluster.clock.advance(20_000);
@@ -274,10 +255,8 @@ test("P5: the server stops before it deletes the unfinished snapshot, so that no
 
 test("while segments are collected, a checkpoint is taken once a second", async () => {
   const cluster = new NodeCluster(1);
-  cluster.versions.set(0, 2);
-  cluster.killAndStart(0);
   const machine = requireDefined(cluster.machines.get(0), "it runs");
-  await cluster.until(() => machine.clusterInfo.version === 2);
+  await cluster.until(() => cluster.isReady(0));
   Object.defineProperty(machine.store.segments, "garbageCollectedBytes", {
     get: () => cluster.clock.nowMs(),
   });
@@ -288,7 +267,6 @@ test("while segments are collected, a checkpoint is taken once a second", async 
 test("a new cluster that cannot elect a leader takes no snapshot of nothing", async () => {
   const cluster = new NodeCluster(2);
   cluster.isolate(0);
-  cluster.machines.get(0)?.setInitialClusterVersion(3);
   Object.defineProperty(cluster.storage(0), "logBytes", { value: 2 ** 30 });
   await cluster.clock.advance(6000);
   expect([cluster.storage(0).prepared, cluster.count("snapshotTaken"), cluster.failures]).toEqual([

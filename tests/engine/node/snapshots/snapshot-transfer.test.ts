@@ -65,7 +65,7 @@ describe("a snapshot transfer", () => {
   longTest("S5: leaves a snapshot from which the follower can restart", async () => {
     const cluster = await withLaggard();
     cluster.heal();
-    await cluster.until(() => isCaughtUp(cluster));
+    await cluster.until(() => isCaughtUp(cluster) && cluster.storage(2).snapshotInfo !== null);
     cluster.isolate(2);
     cluster.killAndStart(2);
     expect(cluster.node(2).appliedIndex).toBe(cluster.storage(2).snapshotInfo?.position.index ?? -1);
@@ -133,8 +133,8 @@ describe("a snapshot transfer", () => {
     expect(cluster.count("installed", 2)).toBe(1);
   });
 
-  longTest("S2, S6: keeps no more of the log than the size of the snapshot", async () => {
-    const cluster = await withLaggard(300, { transferBytesPerSecond: 2000, bytes: 10_000 });
+  longTest("S2, S6: keeps no more of the log than `bytes`", async () => {
+    const cluster = await withLaggard(300, { transferBytesPerSecond: 2000, bytes: 20_000 });
     cluster.heal();
     await cluster.until(() => cluster.storage(2).received !== null);
     const sentIndex = cluster.node(0).status().snapshotIndex;
@@ -146,7 +146,7 @@ describe("a snapshot transfer", () => {
       const kept = cluster.storage(0).entries.filter(({ index }) => index <= snapshotIndex);
       keptCounts.push(kept.length);
       const keptBytes = kept.reduce((sum, entry) => sum + entryByteLength(entry), 0);
-      expect(keptBytes).toBeLessThanOrEqual(cluster.storage(0).snapshotInfo?.totalBytes ?? 0);
+      expect(keptBytes).toBeLessThanOrEqual(20_000);
     }
     expect(Math.max(...keptCounts)).toBeGreaterThan(100);
     expect(cluster.storage(2).received).toBe("unfinished");
@@ -229,7 +229,9 @@ describe("a disturbed transfer", () => {
     };
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster), 60_000);
-    expect(cluster.storage(0).openSources).toBe(0);
+    // The reply to the last chunk waits until the snapshot is durable.
+    await cluster.until(() => cluster.storage(0).openSources === 0);
+    expect(cluster.count("installed", 2)).toBeGreaterThan(0);
   });
 
   test("S4: is replaced by a transfer from the next leader", async () => {
@@ -396,6 +398,8 @@ describe("a chunk", () => {
 
   test("I3: is refused when too many others wait", async () => {
     const { cluster, last } = await afterTransfer();
+    // The last chunk waits until its snapshot is durable.
+    await cluster.clock.advance(100);
     const position = { index: cluster.node(2).appliedIndex + 1000, term: last.info.position.term };
     const chunk = { ...last, info: { ...last.info, position }, offset: 0 };
     const answers = Array.from({ length: 10 }, () =>

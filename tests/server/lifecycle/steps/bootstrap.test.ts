@@ -151,12 +151,12 @@ for (const lost of [0, 1]) {
   });
 }
 
-test("V1: a cluster begins at version 1 if one of its first members runs an earlier release", async () => {
-  await fake(1, { ...waitingStatus(), supportedVersion: 3 });
-  await fake(2, { ...waitingStatus(), supportedVersion: 2 });
+test("V1: a cluster begins at version 4 if one of its first members runs release 0.7", async () => {
+  await fake(1, { ...waitingStatus(), supportedVersion: 5 });
+  await fake(2, { ...waitingStatus(), supportedVersion: 4 });
   const server = newServer(basePort, 0);
   await bootstrap(server);
-  expect((await recover(server)).identity).not.toHaveProperty("firstVersion");
+  expect((await recover(server)).identity.firstVersion).toBe(4);
 });
 
 test("P9: the id of a new cluster is sent once, also to a server that does not confirm it", async () => {

@@ -91,28 +91,21 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
   };
 }
 
-longTest.each([MAX_SUPPORTED_CLUSTER_VERSION, 2])(
-  "a member takes the secret and the users of the first voter, and etcd's ids if version %d has them",
-  async (supportedVersion) => {
-    await using member = await converting("b");
-    const fetchSecret = spyOn(secrets, "fetchSecret");
-    member.peers.set(2, { supportedVersion });
-    expect(await member.run()).toBe("converted");
-    const { snapshot, identity } = await member.recovered();
-    expect([snapshot?.state.auth.users.has("first"), "longIds" in identity]).toEqual([
-      true,
-      supportedVersion > 2,
-    ]);
-    expect([
-      fetchSecret.mock.calls.map((call) => call[1]),
-      fs.exists(member.server.clusterSecretPath),
-    ]).toEqual([["m1:2380"], false]);
-    expect(member.lines.filter((line) => !/waiting until|the data of etcd/.test(line))).toEqual([
-      expect.stringContaining("converting"),
-      expect.stringContaining("converted"),
-    ]);
-  },
-);
+longTest("a member takes the secret and the users of the first voter, and keeps etcd's ids", async () => {
+  await using member = await converting("b");
+  const fetchSecret = spyOn(secrets, "fetchSecret");
+  member.peers.set(2, { supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION });
+  expect(await member.run()).toBe("converted");
+  const { snapshot, identity } = await member.recovered();
+  expect([snapshot?.state.auth.users.has("first"), "longIds" in identity]).toEqual([true, true]);
+  expect([fetchSecret.mock.calls.map((call) => call[1]), fs.exists(member.server.clusterSecretPath)]).toEqual(
+    [["m1:2380"], false],
+  );
+  expect(member.lines.filter((line) => !/waiting until|the data of etcd/.test(line))).toEqual([
+    expect.stringContaining("converting"),
+    expect.stringContaining("converted"),
+  ]);
+});
 
 longTest("what a conversion drops is logged", async () => {
   await using member = await converting("b");

@@ -18,7 +18,7 @@ import {
 } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
-import { etcdClusterIdOf, hexMemberIdOf, longIdsField } from "../../../../src/engine/storage/member-ids.ts";
+import { etcdClusterIdOf, hexMemberIdOf } from "../../../../src/engine/storage/member-ids.ts";
 import { authDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 import { longTest } from "../../../long-test.ts";
@@ -89,7 +89,6 @@ longTest(
       const status = {
         id: server.id,
         clusterId: recovered.identity.clusterId,
-        ...longIdsField(recovered.identity),
       };
       await whileHoldingPort(server, () => first, { Status: async () => status });
       return recovered;

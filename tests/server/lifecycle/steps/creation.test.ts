@@ -48,7 +48,6 @@ test.each<[string, Creation, Partial<ServerStatus>, object]>([
     {},
     { identity: { incarnation: 20 }, hardState: { currentTerm: 3, abstainsUntil: { index: 20, term: 3 } } },
   ],
-  ["rejoins a cluster of release 0.3", REJOIN, { clusterVersion: 3 }, { hardState: { currentTerm: 4 } }],
   ["joins", JOIN, { unstarted: voters(0) }, { identity: { members: [] } }],
 ])("P9: a server that %s copies the secret, and then gets the users", async (_, creation, status, state) => {
   using fetchSecret = spyOn(secrets, "fetchSecret");
@@ -63,9 +62,6 @@ test.each<[string, Creation, Partial<ServerStatus>, object]>([
   const { recovered } = await openServerStorage(peers.server.fs, "/state", 0);
   expect(recovered).toMatchObject(state);
   expect((await loadSavedUsers(peers.server.fs, "/state", recovered.identity)).isEnabled).toBe(true);
-  expect(peers.requestsOf("TransferLeadership")).toMatchObject(
-    status.clusterVersion === 3 ? [{ host: 1, to: 2 }] : [],
-  );
 });
 
 const ELSEWHERE = [{ id: 0, address: "m5:2380", voter: true }, ...voters(1, 2)];
@@ -172,7 +168,7 @@ test.each([
     const peers = new ScriptedPeers();
     peers.answers.Status = (_, id) => {
       if (id === 2) peers.down(2);
-      return { ...WAITING, id, supportedVersion: 3 };
+      return { ...WAITING, id, supportedVersion: 4 };
     };
     peers.clock.setTimer(downMs, () => peers.set(2, {}));
     expect(await create(peers, BOOTSTRAP, 10_200)).toBeUndefined();
@@ -180,7 +176,7 @@ test.each([
       2 - missed,
       missed,
     ]);
-    expect((await openServerStorage(peers.server.fs, "/state", 0)).recovered.identity.firstVersion).toBe(3);
+    expect((await openServerStorage(peers.server.fs, "/state", 0)).recovered.identity.firstVersion).toBe(4);
   },
 );
 

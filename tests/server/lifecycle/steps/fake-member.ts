@@ -11,6 +11,9 @@ import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 
 export const STATE_DIR = "/state";
 
+/** The log index at which a fake leader gives a member its new incarnation. */
+export const INCARNATION = 20;
+
 /** A server that reports the status that a test gives it. */
 export class FakeMember {
   status: Partial<ServerStatus>;
@@ -71,7 +74,11 @@ export class FakeMember {
       Restore: refuse,
       Publish: refuse,
       Announce: refuse,
-      Reincarnate: refuse,
+      Reincarnate: async () => ({
+        index: INCARNATION,
+        term: this.status.term ?? 0,
+        members: this.status.members ?? [],
+      }),
       Admit: refuse,
       Claim: refuse,
       CountErrors: refuse,

@@ -1,7 +1,6 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createServer } from "node:net";
 import { nullIfRaftKvError } from "../../../../src/base/errors.ts";
-import { MIN_VERSION_FOR_INCARNATIONS } from "../../../../src/engine/kv/cluster-version.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import type { MemberSetupContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { rejoin } from "../../../../src/server/lifecycle/steps/rejoin.ts";
@@ -15,11 +14,12 @@ import { RpcClient } from "../../../../src/net/rpc-client.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
-import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
+import { FakeMember, INCARNATION, newServer, STATE_DIR } from "./fake-member.ts";
 
 const CLUSTER_ID = "c";
 const CLUSTER = { clusterId: CLUSTER_ID, members: initialConfiguration([0, 1, 2]) };
 const IDENTITY = { clusterId: CLUSTER_ID, serverId: 1, members: CLUSTER.members };
+const ABSTAINING = { currentTerm: 9, votedFor: 1, abstainsUntil: { index: INCARNATION, term: 9 } };
 
 /** Servers 0, 1 and 2 are the cluster. Server 1 has lost its disk and is not running. */
 let basePort: number;
@@ -30,7 +30,13 @@ beforeEach(async () => {
   basePort = await freePorts(5);
   const members = initialConfiguration([0, 1, 2], (id) => `127.0.0.1:${basePort + id}`);
   zero = await FakeMember.start(basePort, { id: 0, clusterId: CLUSTER_ID, term: 7, members });
-  two = await FakeMember.start(basePort + 2, { id: 2, clusterId: CLUSTER_ID, term: 9, members });
+  two = await FakeMember.start(basePort + 2, {
+    id: 2,
+    clusterId: CLUSTER_ID,
+    term: 9,
+    role: "leader",
+    members,
+  });
 });
 
 afterEach(async () => {
@@ -69,49 +75,22 @@ function configure(voters: readonly number[], nonVoters: readonly number[] = [])
   for (const fake of [zero, two]) fake.status = { ...fake.status, members, configurationIndex: 9 };
 }
 
-test("P9, E1: a replaced server has voted for itself in a term after all others, and abstains through theirs", async () => {
+test("P9, E1: a replaced server has voted for itself in the leader's term, and abstains until it has its incarnation", async () => {
   const server = lostServer();
   await rejoin(server, CLUSTER);
   expect(await recover(server)).toMatchObject({
-    identity: IDENTITY,
-    hardState: { currentTerm: 10, votedFor: 1, abstainsUntil: { index: 1, term: 10 } },
+    identity: { clusterId: CLUSTER_ID, serverId: 1, incarnation: INCARNATION },
+    hardState: ABSTAINING,
     snapshot: null,
     log: { base: { index: 0, term: 0 }, entries: [] },
   });
 });
 
-test("P9: a server that is replaced twice asks for the terms twice", async () => {
-  const server = lostServer();
-  await rejoin(server, CLUSTER);
-  await eraseServer(server.fs, STATE_DIR, 1);
-  zero.status = { ...zero.status, term: 30 };
-  await rejoin(server, CLUSTER);
-  expect((await recover(server)).hardState).toMatchObject({
-    currentTerm: 31,
-    abstainsUntil: { index: 1, term: 31 },
-  });
-});
-
-test("P9: a replaced server does not abstain if no server has left term 0, because no vote was given", async () => {
-  for (const fake of [zero, two]) fake.status = { ...fake.status, term: 0 };
-  const server = lostServer();
-  await rejoin(server, CLUSTER);
-  expect((await recover(server)).hardState).toEqual({ currentTerm: 1, votedFor: 1, abstainsUntil: null });
-});
-
-test("P9: every other member has to respond, and the error names the one that does not", async () => {
+test("P9: a majority has to respond, and the error names a member that does not", async () => {
   await two.close();
   const message =
-    /^server 1 cannot rejoin: server 2 does not respond at 127\.0\.0\.1:\d+; all other members must be running$/;
+    /^server 1 cannot rejoin: server 2 does not respond at 127\.0\.0\.1:\d+; a majority of the voters must be running without this server/;
   await expectRefusal(lostServer(), "failedPrecondition", message);
-});
-
-test("P9: only one server is replaced at a time", async () => {
-  two.status = { ...two.status, abstains: true };
-  const message = /^server 1 cannot rejoin: server 2 was replaced and is still catching up: try again later$/;
-  await expectRefusal(lostServer(), "failedPrecondition", message);
-  two.status = { ...two.status, abstains: false };
-  await rejoin(lostServer(), CLUSTER);
 });
 
 test("P10: a server of another cluster, or of another id, at a member's address is refused", async () => {
@@ -156,7 +135,7 @@ longTest(
   async () => {
     const measured = new MemoryDisk().mount();
     await rejoin(lostServer(measured), CLUSTER);
-    const replaced = { hardState: { currentTerm: 10, votedFor: 1, abstainsUntil: { index: 1, term: 10 } } };
+    const replaced = { hardState: ABSTAINING };
     let refusals = 0;
     for (let number = 0; number < measured.operationCount; number++) {
       const disk = new MemoryDisk();
@@ -187,13 +166,7 @@ test("P9, M5: a replaced server gets the current configuration; non-voters in it
   const server = lostServer();
   await rejoin(server, CLUSTER);
   const { identity } = await recover(server);
-  expect(identity.members).toEqual([...CLUSTER.members, { id: 4, address: "", voter: false }]);
-});
-
-test("P9: every voter has to be named, because it may be in a later term than the others", async () => {
-  configure([0, 1, 2, 3]);
-  const message = /^server 1 cannot rejoin: server 3 is a voter, too: add it to --peers$/;
-  await expectRefusal(lostServer(), "failedPrecondition", message);
+  expect(identity.members).toMatchObject([0, 1, 2, 4].map((id) => ({ id, voter: id !== 4 })));
 });
 
 test("P9, M4: a server that was removed from the cluster cannot be replaced", async () => {
@@ -208,16 +181,8 @@ test("P9, M4: a server that was removed from the cluster cannot be replaced", as
   }
 });
 
-test("M2, P9: a server cannot be replaced during a membership change", async () => {
-  const { members } = two.status;
-  configure([0, 1, 2], [4]);
-  two.status = { ...two.status, ...(members === undefined ? {} : { members }) };
-  await expectRefusal(lostServer(), "failedPrecondition", /a membership change is in progress/);
-});
-
 test("G11: a server that waits to rejoin answers a request for values", async () => {
-  for (const fake of [zero, two])
-    fake.status = { ...fake.status, role: "follower", clusterVersion: MIN_VERSION_FOR_INCARNATIONS };
+  for (const fake of [zero, two]) fake.status = { ...fake.status, role: "follower" };
   const server = lostServer();
   const waiting = rejoin(server, CLUSTER).catch(String);
   const client = new RpcClient(
