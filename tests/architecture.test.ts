@@ -120,6 +120,7 @@ const TIMELESS_MODULES: Readonly<Record<string, string>> = {
   "node:zlib": "crc32",
   zod: "checks shapes",
   "bun:jsc": "drainMicrotasks makes what was promised happen within the event that is simulated",
+  "@exodus/bytes/encoding-lite.js": "decodes text",
 };
 
 interface Module {

@@ -7,7 +7,7 @@
  *   RECORD                                      as jq prints it
  */
 import { RaftKvError } from "../base/errors.ts";
-import { encodingOf } from "../base/text-encoding.ts";
+import { getBOMEncoding } from "../base/text-encoding.ts";
 import { JsonCursor } from "./json-cursor.ts";
 import { readJsonLines } from "./json-lines.ts";
 import { decodeImportRecord, type ImportLine } from "./records.ts";
@@ -16,7 +16,7 @@ import { decodeImportRecord, type ImportLine } from "./records.ts";
 const FORMAT_DETECTION_BYTES = 128;
 const ETCD_RESPONSE_START_PATTERN = /^\s*\{\s*"(?:header|kvs|count|more)"/;
 const JSON_DOCUMENT_START_PATTERN = /^\s*(?:\[|\{\s*\n)/;
-const BYTE_ORDER_MARK = Buffer.from("\uFEFF");
+const UTF8_BOM_BYTES = 3;
 
 /**
  * Yields the file's records in order, in batches. At the end, calls `warn` about data that could not be imported, such
@@ -93,11 +93,10 @@ async function readRecord(cursor: JsonCursor, path?: string): Promise<ImportLine
 /** Yields the file in UTF-8, without a byte order mark. */
 async function* transcodeToUtf8(file: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const { head, chunks } = await peekStreamStart(file);
-  const encoding = encodingOf(head);
-  if (encoding === "utf-8") {
-    let skipped = head.subarray(0, BYTE_ORDER_MARK.length).equals(BYTE_ORDER_MARK)
-      ? BYTE_ORDER_MARK.length
-      : 0;
+  const encoding = getBOMEncoding(head);
+  // UTF-8 is validated record by record, so that an error can name its line.
+  if (encoding === null || encoding === "utf-8") {
+    let skipped = encoding === null ? 0 : UTF8_BOM_BYTES;
     for await (const chunk of chunks) {
       yield chunk.subarray(skipped);
       skipped = 0;

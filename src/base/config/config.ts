@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import { isIPv6 } from "node:net";
 import { describeError, errnoOf, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
-import { encodingOf } from "../text-encoding.ts";
+import { getBOMEncoding } from "../text-encoding.ts";
 import { invalidIniSettingError, findSetting, parseIniText, type IniSetting } from "./ini-file.ts";
 import { retentionOf, type AutoCompactionRetention } from "./retention.ts";
 import { parseIniSettings, CONFIG_INI_SCHEMA, type SettingValues } from "./settings.ts";
@@ -167,7 +167,7 @@ export function serverPort(config: Config, id: number): number {
 
 function decodeText(bytes: Uint8Array, path: string): string {
   try {
-    return new TextDecoder(encodingOf(bytes), { fatal: true }).decode(bytes);
+    return new TextDecoder(getBOMEncoding(bytes) ?? "utf-8", { fatal: true }).decode(bytes);
   } catch (cause) {
     throw new RaftKvError("invalidArgument", `${path}: is not UTF-8 text`, { cause });
   }

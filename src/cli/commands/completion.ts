@@ -2,6 +2,7 @@
 import { oneOf } from "../../base/config/value-reader.ts";
 import { argument, defineCommand, type CliCommand } from "../shared/command.ts";
 import { successResult } from "../shared/result.ts";
+import { shellEscape } from "../../health/command-text.ts";
 
 /**
  * The completions for a command line that matches `precedingArgsGlob`. The first matching rule wins. Without a match, file names
@@ -78,13 +79,13 @@ function zshScript(rules: readonly CompletionRule[]): string {
   local word typed= choices=()
   for word in $words[2,CURRENT-1]; do typed+="$word "; done
   [[ $PREFIX == -* ]] && typed+=-
-${caseStatement(rules, (word, description) => shellQuote(`${word}:${description}`))}
+${caseStatement(rules, (word, description) => shellEscape(`${word}:${description}`))}
   _describe raftkv choices || _files`;
 }
 
 function fishScript(rules: readonly CompletionRule[]): string {
   const cases = rules.map(({ precedingArgsGlob, choices }) => {
-    return `    case '${precedingArgsGlob}'; printf '%s\\t%s\\n' ${choices.flat().map(shellQuote).join(" ")}`;
+    return `    case '${precedingArgsGlob}'; printf '%s\\t%s\\n' ${choices.flat().map(shellEscape).join(" ")}`;
   });
   return `function __raftkv_choices
   set -l typed ''
@@ -105,11 +106,7 @@ function caseStatement(
 ): string {
   const cases = rules.map(({ precedingArgsGlob, choices }) => {
     const words = choices.map((choice) => format(...choice));
-    return `    ${precedingArgsGlob.split("*").map(shellQuote).join("*")}) choices=(${words.join(" ")}) ;;`;
+    return `    ${precedingArgsGlob.split("*").map(shellEscape).join("*")}) choices=(${words.join(" ")}) ;;`;
   });
   return ["  case $typed in", ...cases, "  esac"].join("\n");
-}
-
-function shellQuote(text: string): string {
-  return `'${text.replaceAll("'", "'\\''")}'`;
 }

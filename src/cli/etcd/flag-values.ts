@@ -1,4 +1,5 @@
 /** Parsers for the values of etcd's flags. They accept every spelling that etcd accepts. */
+import { unescape } from "node:querystring";
 import { formatUrl, parseUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { JWT_SIGNING_ALGORITHMS, type AuthTokenSettings } from "../../base/config/token-kind.ts";
 import {
@@ -57,10 +58,7 @@ function parsePeerUrl(text: string): ServerUrl | null {
 function parseSocketUrl(text: string): ServerUrl | null {
   const [, secure, path] = /^unix(s?):(?:\/\/|(?!\/\/))([^\0]+)$/i.exec(text) ?? [];
   if (path === undefined) return null;
-  const socketPath = path.replaceAll(/(?:%[\da-f]{2})+/gi, (escaped) =>
-    Buffer.from(escaped.replaceAll("%", ""), "hex").toString(),
-  );
-  return { host: "localhost", port: 0, isTls: secure !== "", socketPath };
+  return { host: "localhost", port: 0, isTls: secure !== "", socketPath: unescape(path) };
 }
 
 export const clientUrlsReader: ValueReader<NonEmptyList<ServerUrl>> = commaListReader(

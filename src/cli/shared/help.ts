@@ -124,5 +124,5 @@ function formatTwoColumns(rows: readonly Row[]): readonly string[] {
 
 /** Breaks the text into lines of at most `width` characters, at spaces. */
 function wrap(text: string, width: number): readonly string[] {
-  return text.match(new RegExp(`\\S.{0,${width - 1}}(?=\\s|$)`, "g")) ?? [text];
+  return Bun.wrapAnsi(text, width).split("\n");
 }

@@ -86,22 +86,8 @@ const MAX_STATUS_MESSAGE_LENGTH = 1024;
 /** Encodes a status message for a header: printable ASCII except "%" stays, other UTF-8 bytes become %XX. */
 export function encodeStatusMessage(message: string): string {
   const isShort = message.length <= MAX_STATUS_MESSAGE_LENGTH;
-  if (isShort && /^[ -$&-~]*$/.test(message)) return message;
-  const bytes = Buffer.from(isShort ? message : `${message.slice(0, MAX_STATUS_MESSAGE_LENGTH)}...`);
-  return Array.from(bytes, (byte) =>
-    byte >= 0x20 && byte <= 0x7e && byte !== 0x25
-      ? String.fromCharCode(byte)
-      : `%${byte.toString(16).toUpperCase().padStart(2, "0")}`,
-  ).join("");
-}
-
-/** Decodes a percent-encoded status message. Invalid escapes are left unchanged. */
-export function decodeStatusMessage(text: string): string {
-  if (!text.includes("%")) return text;
-  const bytes = text.replaceAll(/%([0-9a-fA-F]{2})/g, (_, hex: string) =>
-    String.fromCharCode(Number.parseInt(hex, 16)),
-  );
-  return Buffer.from(bytes, "latin1").toString("utf8");
+  const text = isShort ? message : `${message.slice(0, MAX_STATUS_MESSAGE_LENGTH)}...`;
+  return text.toWellFormed().replaceAll(/[^ -$&-~]+/g, encodeURIComponent);
 }
 
 /** The error for HTTP status 505, with which RaftKV answers a gRPC call that a proxy has downgraded to HTTP/1. */

@@ -1,4 +1,5 @@
 /** The client's end of one gRPC call. */
+import { unescape } from "node:querystring";
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import { MAX_TIMER_MS } from "../../../base/time.ts";
 import type { Http2Connection } from "../http2/connection.ts";
@@ -10,14 +11,7 @@ import { headerValue } from "../http2/request-head.ts";
 import type { OutgoingContent, Stream, StreamEndReason, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import {
-  DATA_LOSS_TRAILER,
-  decodeStatusMessage,
-  GrpcError,
-  HTTP2_REQUIRED_ERROR,
-  REASON_TRAILER,
-  STATUS,
-} from "../status.ts";
+import { DATA_LOSS_TRAILER, GrpcError, HTTP2_REQUIRED_ERROR, REASON_TRAILER, STATUS } from "../status.ts";
 import { formatTimeout } from "../timeout.ts";
 
 export interface GrpcCallOptions {
@@ -296,7 +290,7 @@ function errorFromTrailers(trailers: readonly HeaderField[]): GrpcError | null {
   const status = headerValue(trailers, "grpc-status");
   if (status === "0") return null;
   if (status === null) return errorFromHttpStatus(headerValue(trailers, ":status") ?? "missing");
-  const message = decodeStatusMessage(headerValue(trailers, "grpc-message") ?? "");
+  const message = unescape(headerValue(trailers, "grpc-message") ?? "");
   const kept = trailers.filter(({ name }) => name === DATA_LOSS_TRAILER);
   return new GrpcError(parseStatus(status), message, kept, headerValue(trailers, REASON_TRAILER) ?? "");
 }
