@@ -27,8 +27,8 @@ ifeq ($(filter $(COMPILER),$(COMPILERS)),)
 $(error RAFTKV_COMPILER must be aot, jit or hardened, not "$(COMPILER)")
 endif
 
-# The releases that can be upgraded while they run, the oldest first.
-RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c 95f98a20 08ae288b fe22a866
+# The release from which a running cluster can be upgraded.
+LAST_RELEASE := fe22a866
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 SYSTEM = $(shell uname -sm | tr 'A-Z ' 'a-z-' | sed 's/x86_64/x64/; s/aarch64/arm64/')
@@ -175,9 +175,9 @@ outages: build
 differ: build
 	$(BUN) tests/conformance/differ.ts $(ARGS)
 
-# Upgrade clusters of earlier releases under load, for a minute each; needs the git history.
-upgrade: build $(RELEASES:%=dist/raftkv-%)
-	for release in $(RELEASES); do $(BUN) tests/system/upgrade/upgrade.ts dist/raftkv-$$release || exit 1; done
+# Upgrade a cluster of the last release under load, for a minute; needs the git history.
+upgrade: build dist/raftkv-$(LAST_RELEASE)
+	$(BUN) tests/system/upgrade/upgrade.ts dist/raftkv-$(LAST_RELEASE)
 
 # Run the steps of make scale for small calls, with the files in memory; needs Go.
 compare: build

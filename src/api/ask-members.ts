@@ -18,8 +18,6 @@ export interface AskMembersRequest<Reply> {
   readonly method: readonly [ServiceName, string];
   /** The request. If it has `to`, only that member is called. */
   readonly args: Recipient;
-  /** The words that follow "its release is too old" in the error for a member that lacks the method. */
-  readonly releaseTooOldErrorSuffix: string;
   /**
    * The member that this process runs, or null in a frontend. Its reply comes from `read` instead of an RPC. `read` may
    * throw RaftKvError.
@@ -46,7 +44,7 @@ export async function askMembers<Reply>(
   request: AskMembersRequest<Reply>,
   merge: (answers: readonly MemberAnswer<Reply>[]) => Reply,
 ): Promise<Reply> {
-  const { currentCluster, args, localMember, releaseTooOldErrorSuffix } = request;
+  const { currentCluster, args, localMember } = request;
   if (args.to !== undefined && localMember !== null) {
     const { serverId, clusterId } = localMember.identity;
     if (args.to === serverId && (args.clusterId === "" || args.clusterId === clusterId))
@@ -73,10 +71,7 @@ export async function askMembers<Reply>(
       return {
         id,
         reply: null,
-        error: memberErrorText(
-          error instanceof GrpcError ? error : raftKvErrorOrRethrow(error),
-          releaseTooOldErrorSuffix,
-        ),
+        error: memberErrorText(error instanceof GrpcError ? error : raftKvErrorOrRethrow(error)),
       };
     }
   });
@@ -101,8 +96,7 @@ function isAuthError(error: unknown): boolean {
   return error instanceof GrpcError && refusals.includes(error.status);
 }
 
-function memberErrorText(error: Error, purpose: string): string {
+function memberErrorText(error: Error): string {
   const status = error instanceof GrpcError ? error.status : null;
-  if (status === STATUS.unimplemented) return `its release is too old ${purpose}: upgrade it`;
   return status === STATUS.deadlineExceeded ? "it did not answer in time" : describeError(error);
 }

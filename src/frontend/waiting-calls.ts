@@ -148,7 +148,6 @@ class BlockingCall {
   /**
    * A leader removes a client's key from the lock's queue when it sees the call cancelled. This call has ended while
    * there was no leader, so its key may remain. To get the key removed, repeat the call at the next leader and cancel it.
-   * A member of 0.6 or earlier ignores the header, and joins the queue until it sees the cancellation.
    */
   #leaveQueueAtNextLeader(): void {
     if (this.#attempts === 0 || this.#isKeyRemoved) return;

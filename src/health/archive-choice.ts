@@ -2,10 +2,7 @@
  * After a loss of quorum, an operator can use --force-new-cluster or restore an archive. This module compares how much
  * data each choice would keep.
  */
-import {
-  ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS,
-  type ArchiveStatus,
-} from "../engine/node/feed/archive-progress.ts";
+import { type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 
 /** A backup agent counts as absent after this long without a report. It normally reports four times a second. */
 const AGENT_REPORT_TIMEOUT_MS = 5000;
@@ -45,9 +42,8 @@ export function adviceOnBestRecoverySource(
   reports: readonly ArchiveProgressReport[],
   stepsFor: (location: string) => ArchiveRestoreInstructions,
 ): string {
-  const real = reports.filter(({ name }) => !name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS));
   const texts = Array.from(
-    Map.groupBy(real, ({ name }) => name),
+    Map.groupBy(reports, ({ name }) => name),
     ([name, all]) => {
       const latest = all.reduce((a, b) =>
         (b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a,

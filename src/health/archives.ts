@@ -2,13 +2,8 @@
  * Derives the health of continuous-backup archives from the members' reports. If the state of an archive is unknown,
  * that is reported as a problem too.
  */
-import {
-  ADVICE_FOR_FULL_ARCHIVE,
-  ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS,
-  type ArchiveStatus,
-} from "../engine/node/feed/archive-progress.ts";
+import { ADVICE_FOR_FULL_ARCHIVE, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
-import { MIN_VERSION_FOR_LINEAGE } from "../engine/kv/cluster-version.ts";
 import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
 import { adviceForClusterThatStartedEmpty } from "./advice.ts";
 import { isAgentSilent } from "./archive-choice.ts";
@@ -18,7 +13,6 @@ import { isAgentSilent } from "./archive-choice.ts";
  * interval by a second or two at most.
  */
 const LAG_WARNING_MS = 10_000;
-const OUTDATED_AGENT_MESSAGE = "is not proven until its agent is upgraded from release 0.3";
 
 type ArchiveWarning = readonly [
   kind: "backupAmbiguous" | "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
@@ -29,20 +23,12 @@ type ArchiveWarning = readonly [
 export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
   const servers = members.flatMap(({ server }) => server ?? []);
   const reports = filterUnlessNoneMatch(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
-    ({ archives = [], backupLagMs }) =>
-      archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
+    ({ archives = [] }) => archives,
   );
-  // The cluster's list of archives also has entries that are not archives: each records that an operator has accepted a
-  // data loss. Members of release 0.4 include those entries in their reports, so filter them out.
-  const real = reports.filter(({ name }) => !name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS));
-  // A backup agent from an old release counts as a fault only once all members are upgraded. Operators upgrade agents
-  // last, and `raftkv check` should not fail in the middle of a rolling upgrade.
-  const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= MIN_VERSION_FOR_LINEAGE);
-  return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
+  return Array.from(Map.groupBy(reports, ({ name }) => name).values(), (all) => {
     const withAgent = filterUnlessNoneMatch(all, (each) => !isAgentSilent(each));
     const withExactLag = filterUnlessNoneMatch(withAgent, ({ mayLagMore }) => !mayLagMore);
-    // Members of release 0.5 do not report an archive's gaps (periods that cannot be restored), so take the gaps from
-    // any member that does.
+    // A member without recent reports may still know a gap that has ended.
     const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
     // The lag and the age of the last test restore are taken from one member's report, so that they describe the same
@@ -58,7 +44,6 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
       mayLagMore,
       ...(proofAgeMs !== undefined && { proofAgeMs }),
       ...(gaps !== undefined && { gaps }),
-      ...(isUpgraded && latest.name === "" && { fault: OUTDATED_AGENT_MESSAGE }),
     };
   });
 }
@@ -68,7 +53,7 @@ export function archiveWarnings(
   flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
 ): readonly ArchiveWarning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
-  const subject = `The archive ${name}`.trim();
+  const subject = `The archive ${name}`;
   // The advice does not spell out the command that starts the backup agent, because members do not know the agent's
   // flags. An operator who copied an incomplete command would run the agent without its encryption keys and retention
   // settings.
@@ -80,10 +65,7 @@ export function archiveWarnings(
   const warnings: ArchiveWarning[] = [];
   if (isAgentSilent(archive)) {
     const since = reportAgeMs === undefined ? "since the members started" : `for ${secondsText(reportAgeMs)}`;
-    const end =
-      name === ""
-        ? "restart the members"
-        : `run ${raftkvCommandText(flags, "backup", "forget", name)}, which deletes nothing`;
+    const end = `run ${raftkvCommandText(flags, "backup", "forget", name)}, which deletes nothing`;
     warnings.push([
       "backupSilent",
       `${subject} has had no agent ${since}.${advice} If it is given up, ${end}.`,
@@ -126,7 +108,7 @@ export function describeArchiveGaps(members: readonly MemberStatus[]): readonly 
 export function archiveSummaryLine(archive: ArchiveStatus): string {
   const { name, proofAgeMs } = archive;
   const proof = proofAgeMs === undefined ? "no proof is known" : `proven ${secondsText(proofAgeMs)} ago`;
-  return `${lagText(archive)} (${name || "reported by release 0.3"}, ${proof})`;
+  return `${lagText(archive)} (${name}, ${proof})`;
 }
 
 function lagText(archive: ArchiveStatus): string {
@@ -140,11 +122,6 @@ function lagText(archive: ArchiveStatus): string {
 /** Returns whether the newest state in the archive is known to be restorable. That state may still lag behind the cluster. */
 function isNewestStateKnownRestorable(archive: ArchiveStatus): boolean {
   return !archive.mayLagMore && archive.fault === "" && !isAgentSilent(archive);
-}
-
-/** Returns an archive status for a release 0.3 member, which reports only the lag. */
-function legacyArchiveStatus(lagMs: number): ArchiveStatus {
-  return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
 }
 
 function filterUnlessNoneMatch<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {

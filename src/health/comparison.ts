@@ -39,7 +39,7 @@ export interface DataComparisonRpcs {
   /** Makes a linearizable read at the member, and then resolves to the member's current revision. */
   readLinearizableRevision(id: number): Promise<number>;
   hashKeysAt(id: number, revision: number): Promise<MemberDataHash>;
-  /** The calls for comparing non-key state, such as users and leases. Absent if a member runs release 0.3 or earlier. */
+  /** The calls for comparing non-key state, such as users and leases. */
   readonly rest?: {
     appliedIndex(id: number): Promise<number>;
     /**

@@ -1,7 +1,6 @@
-/** The RPCs with which comparison.ts reads and hashes members' state. Members of earlier releases support them too. */
+/** The RPCs with which comparison.ts reads and hashes members' state. */
 import { RaftKvError } from "../base/errors.ts";
 import { MessageCursor } from "../base/protobuf/message-cursor.ts";
-import { MIN_VERSION_FOR_LINEAGE } from "../engine/kv/cluster-version.ts";
 import type { Clock } from "../base/clock.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { frameMessage } from "../net/grpc/message.ts";
@@ -35,11 +34,6 @@ interface MemberClient {
 
 export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
 
-/** Returns whether the member's release supports the CompareMembers RPC and HEADER_REQUESTING_KEY_INDEX_HASH. */
-export function supportsCompareMembers({ server }: ComparedMember): boolean {
-  return (server?.supportedVersion ?? 0) >= MIN_VERSION_FOR_LINEAGE;
-}
-
 /** Compares the data of the members that have reported their status. `dialer` must have root permissions. */
 export async function dialAndCompareMembers(
   members: readonly ComparedMember[],
@@ -61,16 +55,13 @@ export async function dialAndCompareMembers(
     appliedIndex: async (id) => Number((await fetchStatus(at(id))).raftAppliedIndex),
     hashAt: (id, index) => fetchNonKeyStateHash(at(id), index),
   };
-  const usesIndex = running.every(supportsCompareMembers);
-  // Hashing the non-key state, such as users and leases, requires cluster version 2 or later.
-  const hasRest = usesIndex && running.every(({ server }) => (server?.clusterVersion ?? 0) >= 2);
   try {
     return await compareDataAcrossMembers(
       [...clients.keys()],
       {
         readLinearizableRevision: (id) => readLinearizableRevision(at(id)),
-        hashKeysAt: (id, revision) => fetchKeyspaceHash(at(id), revision, usesIndex),
-        ...(hasRest && { rest }),
+        hashKeysAt: (id, revision) => fetchKeyspaceHash(at(id), revision),
+        rest,
       },
       clock,
       timeoutMs,
@@ -93,21 +84,13 @@ async function readLinearizableRevision(client: MemberClient): Promise<number> {
   return Number((await fetchStatus(client)).header?.revision ?? 0);
 }
 
-async function fetchKeyspaceHash(
-  client: MemberClient,
-  revision: number,
-  usesIndex: boolean,
-): Promise<MemberDataHash> {
+async function fetchKeyspaceHash(client: MemberClient, revision: number): Promise<MemberDataHash> {
   const request = encodeFields("HashKVRequest", { revision });
-  const answer = await callMaintenance(
-    client,
-    "HashKV",
-    request,
-    HASH_TIMEOUT_MS,
-    usesIndex ? [[HEADER_REQUESTING_KEY_INDEX_HASH, "1"]] : [],
-  );
+  const answer = await callMaintenance(client, "HashKV", request, HASH_TIMEOUT_MS, [
+    [HEADER_REQUESTING_KEY_INDEX_HASH, "1"],
+  ]);
   const fields = messageDecoder("HashKVResponse")(answer);
-  return { hash: fields.hash, compactedRevisionOrLogIndex: usesIndex ? 0 : Number(fields.compact_revision) };
+  return { hash: fields.hash, compactedRevisionOrLogIndex: 0 };
 }
 
 async function fetchNonKeyStateHash(client: MemberClient, index: number): Promise<MemberDataHash> {

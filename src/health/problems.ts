@@ -4,6 +4,7 @@
  */
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
+import { OLD_RELEASE_ADVICE, whyReleaseIsTooOld } from "../net/old-release.ts";
 import { clockWarnings } from "./clocks.ts";
 import { peerConnectionWarnings } from "./connections.ts";
 import { resourceWarnings } from "./vital-warnings.ts";
@@ -30,6 +31,7 @@ import { createLabelerShowingIds, type MemberLabeler } from "./naming.ts";
 
 /** All problem kinds, the most severe first. "error" means that writes fail on one server or on all. */
 const PROBLEM_KINDS = {
+  oldRelease: { severity: "error", title: "Release too old" },
   noMajority: { severity: "error", title: "No majority" },
   corrupt: { severity: "error", title: "Alarm CORRUPT" },
   noSpace: { severity: "error", title: "Alarm NOSPACE" },
@@ -95,7 +97,7 @@ export interface Problem {
   readonly text: string;
 }
 
-/** The fields of a server's status from which its problems are derived. Servers of earlier releases report no alarms. */
+/** The fields of a server's status from which its problems are derived. */
 export type ServerHealth = Pick<
   ServerStatus,
   | "id"
@@ -171,6 +173,9 @@ export function clusterProblems(
 ): readonly Problem[] {
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
+  // A refused member looks as if it were down or cut off, and the advice for that, such as a force, would do harm.
+  const tooOld = members.flatMap((member) => oldReleaseProblems(member, naming));
+  if (tooOld.length > 0) return tooOld;
   const successor = memberWhoseAddressHasSuccessor(members);
   if (successor !== undefined) return [replacedClusterProblem(successor)];
   // Take alarms from the most up-to-date server, because a lagging one may still show a disarmed alarm.
@@ -229,6 +234,16 @@ export function clusterProblems(
   if (first === undefined) return problems;
   const text = `${first.text} ${freeSpaceAdvice(flags, latest?.vitals?.revision)}`;
   return problems.with(problems.indexOf(first), { ...first, text });
+}
+
+function oldReleaseProblems(
+  { id, address, server, failure }: MemberStatus,
+  naming: MemberLabeler,
+): readonly Problem[] {
+  const why = failure?.cause === "oldRelease" ? failure.detail : whyReleaseIsTooOld(server?.version ?? "");
+  if (why === null) return [];
+  const text = `${naming.labelAtSentenceStart(id)} at ${address} is too old: ${why}. ${OLD_RELEASE_ADVICE}.`;
+  return [problem("oldRelease", id, text)];
 }
 
 /**

@@ -25,7 +25,7 @@ const WARN_AT_FRACTION_OF_LIMIT = 0.9;
  */
 const WARN_AT_FRACTION_OF_KEY_INDEX_LIMIT = 0.95;
 
-/** Returns a member's resource warnings. Members of earlier releases report only their free disk space. */
+/** Returns a member's resource warnings. */
 export function resourceWarnings(server: ServerStatus): readonly Warning[] {
   const { vitals } = server;
   if (!vitals) return diskWarnings(server);

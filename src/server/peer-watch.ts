@@ -6,6 +6,7 @@ import { findMemberById } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerDialFailure } from "../net/dialing/outcome.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
+import { OLD_RELEASE_ADVICE } from "../net/old-release.ts";
 import { callMemberOnce, probeMember } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { MemberComponents } from "./options.ts";
@@ -31,6 +32,7 @@ const DNS_RECOVERY_LOG_DELAY_MS = 30_000;
 const LOGGING_DELAY_MS_BY_FAILURE_CAUSE: Readonly<Record<PeerDialFailure["cause"], number>> = {
   noAddress: 1000,
   wrongMember: 1000,
+  oldRelease: 0,
   tls: 1000,
   refused: 10_000,
   silent: 10_000,
@@ -128,7 +130,9 @@ export class PeerConnectionMonitor {
     )
       return;
     seen.loggedFailureCauses.add(cause);
-    log.warn("cannot connect to a member", { to, address, cause, detail });
+    if (cause === "oldRelease")
+      log.error(`a member is refused: ${detail}. ${OLD_RELEASE_ADVICE}`, { to, address });
+    else log.warn("cannot connect to a member", { to, address, cause, detail });
   }
 
   #reportDnsFailures(to: MemberId, host: string, seen: PeerConnectivityState): void {
@@ -154,7 +158,7 @@ export class PeerConnectionMonitor {
 
   /**
    * Tells a peer this member's IP address. The peer opens its own connections to this member, so after an address
-   * change it would otherwise have to wait for a DNS update. Earlier releases do not implement the Announce RPC.
+   * change it would otherwise have to wait for a DNS update.
    */
   async #announceOwnIp(address: string): Promise<void> {
     const { authenticator, addresses, processId } = this.#dependencies;

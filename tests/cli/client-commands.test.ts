@@ -129,10 +129,10 @@ test("check exits with 1 if something needs attention, or a member must keep run
     const { exitCode, output } = await runCommand(["check", "--address", frontend.address, ...flags]);
     return { exitCode, json: output.json };
   };
-  expect(await check()).toMatchObject({ exitCode: 0, json: { ok: true, problems: [], unchecked: [] } });
+  expect(await check()).toMatchObject({ exitCode: 0, json: { ok: true, problems: [] } });
   status = { ...quiet, members: members(vitals({ slowSyncMs: 1200 }), {}, null) };
   const problems = [{ kind: "unreachable" }, { kind: "diskSlow" }];
-  expect(await check()).toMatchObject({ exitCode: 1, json: { ok: false, problems, unchecked: [1] } });
+  expect(await check()).toMatchObject({ exitCode: 1, json: { ok: false, problems } });
   expect(await check("--stop", "1")).toMatchObject({ exitCode: 1, json: { ok: false, id: 1 } });
   expect(await check("--stop", "2")).toMatchObject({ exitCode: 0, json: { ok: true, id: 2 } });
 });

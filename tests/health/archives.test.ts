@@ -1,20 +1,7 @@
 import { expect, test } from "bun:test";
 import { mergeArchiveStatuses, archiveSummaryLine, archiveWarnings } from "../../src/health/archives.ts";
 import { informationalClusterNotices, clusterProblems } from "../../src/health/problems.ts";
-import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import { members } from "./fake-members.ts";
-
-test.each([
-  [3, ""],
-  [4, "backupFailing"],
-])(
-  "K7: at cluster version %d, an agent that makes no proofs causes the warning %p",
-  (clusterVersion, kind) => {
-    const member = { server: { clusterVersion, backupLagMs: 0 } } as MemberStatus;
-    const warnings = mergeArchiveStatuses([member]).flatMap((each) => archiveWarnings(each));
-    expect(warnings.map(([each]) => each).join()).toBe(kind);
-  },
-);
 
 test.each([[{ proofAgeMs: 9000 }], [{}]])(
   "K7: the proof is that of the member whose lag is shown: %j",
@@ -27,12 +14,6 @@ test.each([[{ proofAgeMs: 9000 }], [{}]])(
     ]);
   },
 );
-
-test("K7: an accepted loss that a member of release 0.4 lists is no archive", () => {
-  const archive = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault: "" };
-  const archives = [archive, { ...archive, name: "accepted-loss:c.1" }];
-  expect(mergeArchiveStatuses(members({ archives: [archive] }, { archives }))).toEqual([archive]);
-});
 
 const HEALTHY = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 400, fault: "", reportAgeMs: 10 };
 const GAPPED = { ...HEALTHY, gaps: "has a gap: G", reportAgeMs: 200 };
@@ -65,7 +46,7 @@ test("K10: the warnings about a full archive point to the agent's log only if th
   expect(texts({ fault: "F" })).toEqual([pointsToLog, pointsToLog]);
 });
 
-test("K2: a member of release 0.5 hides no gap, and a member without recent reports prolongs none", () => {
+test("K2: a member that knows no gap hides no gap, and a member without recent reports prolongs none", () => {
   const gapsWith = (other: typeof GAPPED) =>
     mergeArchiveStatuses(members({ archives: [HEALTHY] }, { archives: [other] }))[0]?.gaps;
   expect([gapsWith(GAPPED), gapsWith({ ...GAPPED, reportAgeMs: 9000 })]).toEqual([GAPPED.gaps, undefined]);

@@ -119,24 +119,6 @@ longTest("a binary value of a megabyte is compared, and restored byte for byte",
   await page.close();
 });
 
-longTest("keys can be edited while the leader is of a release without the history", async (page, errors) => {
-  await using site = await deploy(1);
-  await site.cluster.put("key", "old");
-  await page.route("**/raftkv/{Changes,Children}", (route) =>
-    route.fulfill({ status: 501, json: { code: 12 } }),
-  );
-  await page.goto(`${site.url}#keys`);
-  await shows(page, "Folders, sizes and the search within keys need");
-  await button(page, /^key/).click();
-  await shows(page, "The leader runs an earlier release");
-  await page.getByLabel("Value").fill("new");
-  await button(page, "Save").click();
-  await shows(page, "Version 2");
-  expect(await site.cluster.get("key")).toBe("new");
-  await page.close();
-  forgetFailedRequests(errors);
-});
-
 longTest(
   "the cluster's page shows how far the archive is behind, once an agent has reported",
   async (page) => {

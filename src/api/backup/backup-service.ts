@@ -145,6 +145,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       if (args.agentId.length > MAX_AGENT_ID_LENGTH)
         throw invalidArgumentError(`agentId has more than ${MAX_AGENT_ID_LENGTH} characters`);
       const { archive = "", fault = "", lostHistory = "" } = args;
+      if (archive === "") throw invalidArgumentError("the report names no archive: upgrade the agent");
       if (archive.length > MAX_REPORT_TEXT_LENGTH)
         throw invalidArgumentError(
           `the name of the archive has more than ${MAX_REPORT_TEXT_LENGTH} characters`,

@@ -65,7 +65,6 @@ export function journalService(current: CurrentCluster, own: LocalJournalSource 
         incomingCall: call,
         args,
         method: ["Journal", method],
-        releaseTooOldErrorSuffix: "to record events",
         localMember: own && { identity: own.identity, read: () => readLocalEvents(own, method, args, call) },
         ...(method === "Timeline" && { timeoutMs: TIMELINE_RPC_TIMEOUT_MS }),
       },
@@ -146,7 +145,7 @@ function redactEvent(event: JournalEvent): JournalEvent {
   return { ...event, text: eventKindTraits(event.kind).redactedText ?? event.text, user: "", address: "" };
 }
 
-/** Converts journal events to the `events` field of a Status reply, which supports only the event kinds of release 0.1. */
+/** Converts journal events to the `events` field of a Status reply, which has fewer kinds of events. */
 export function toStatusReplyEvents(
   events: readonly JournalEvent[],
   silentSince: ReadonlyMap<MemberId, number>,

@@ -54,14 +54,12 @@ export function createLoadServiceHandlers(
         incomingCall: call,
         method: ["Load", "Top"],
         args: { ...args, seconds, limit },
-        releaseTooOldErrorSuffix: "to count load",
         localMember: own && {
           identity: own.identity,
           read: (): TopReply => buildLocalLoadReply(own, seconds, atMs),
         },
       } as const;
-      return askMembers(request, (all) => {
-        const answers = all.map((answer) => toErrorIfReplyIsForWrongTime(atMs, answer));
+      return askMembers(request, (answers) => {
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
           const reasons = answers.map(
             ({ id, error }) => `${memberName(own?.memberNames() ?? [], id)}: ${error}`,
@@ -83,7 +81,6 @@ export function createLoadServiceHandlers(
         incomingCall: call,
         method: ["Load", "Series"],
         args,
-        releaseTooOldErrorSuffix: "to keep series",
         localMember: own && {
           identity: own.identity,
           read: (): SeriesReply => localReplyToSeriesRpc(own, rangeMs),
@@ -92,18 +89,6 @@ export function createLoadServiceHandlers(
       return askMembers(request, (answers) => mergeSeriesReplies(answers, rangeMs, own?.memberNames() ?? []));
     },
   };
-}
-
-/**
- * Replaces a member's reply with an error unless the reply describes the load at `atMs`. A member of release 0.3
- * ignores `atMs` and returns its current load.
- */
-function toErrorIfReplyIsForWrongTime(
-  atMs: number | undefined,
-  answer: MemberAnswer<TopReply>,
-): MemberAnswer<TopReply> {
-  if (answer.reply === null || answer.reply.atMs === atMs) return answer;
-  return { ...answer, reply: null, error: "its release is too old to record its load: upgrade it" };
 }
 
 function mergeLoadRepliesOfMembers(

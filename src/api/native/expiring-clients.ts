@@ -27,7 +27,6 @@ export function createExpiringClientCertsHandler(
         method,
         args,
         localMember: own,
-        releaseTooOldErrorSuffix: "to list them",
       },
       (answers) => {
         const replies = answers.flatMap(({ reply }) => reply ?? []);

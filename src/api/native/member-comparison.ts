@@ -6,7 +6,6 @@
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import {
-  supportsCompareMembers,
   dialAndCompareMembers,
   MEMBER_COMPARISON_TIMEOUT_MS,
   type ComparedMember,
@@ -41,7 +40,7 @@ export function createCompareMembersHandler(
     if (node?.status().configuration.length === 1 && (await node.awaitLinearizableRead()).kind === "ready")
       return { verdicts: [{ id: node.status().id, state: "equal", why: "" }] };
     const members = await fetchMembersToCompare(current);
-    const asked = node === null ? members.find(supportsCompareMembers) : undefined;
+    const asked = node === null ? members.find(({ server }) => server !== null) : undefined;
     const answer = asked && (await callCompareMembersRpc(current, asked));
     return (
       answer ?? {

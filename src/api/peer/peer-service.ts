@@ -12,6 +12,8 @@ import {
   requestVoteFromWire,
   timeoutNowRequestFromWire,
 } from "../../net/wire/codec.ts";
+import { socketsWithOldClientSettings } from "../../net/grpc/http2/stream-limit.ts";
+import { OLD_RELEASE_ADVICE } from "../../net/old-release.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
 import { leaderReplyToWire, leaderOnlyRequestFromWire } from "../../routing/writes/grpc-link.ts";
@@ -62,7 +64,7 @@ type PeerMethod =
 
 export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore">, PeerMethod> {
   const { node, identity } = context;
-  return {
+  return refusingOldMembers<Pick<Handlers<"KeyValueStore">, PeerMethod>>({
     AppendEntries: async (args) => {
       checkRecipient(identity, args);
       const reply = await node.handleRequest(appendEntriesRequestFromWire(args));
@@ -187,7 +189,21 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     },
 
     CheckPeer: async (_, call) => context.checkPeer(call),
-  };
+  });
+}
+
+type PeerHandler = (request: never, call: CallContext) => Promise<unknown>;
+
+/** Makes each handler refuse a member of release 0.6 or earlier. Only members name a cluster in these requests. */
+function refusingOldMembers<T extends Record<PeerMethod, PeerHandler>>(handlers: T): T {
+  const refusal = `a member of release 0.6 or earlier cannot work with 0.8 or later. ${OLD_RELEASE_ADVICE}`;
+  const guarded =
+    (handler: PeerHandler): PeerHandler =>
+    (request, call) =>
+      socketsWithOldClientSettings.has(call.connection) && (request as Partial<Recipient>).clusterId
+        ? Promise.reject(new RaftKvError("failedPrecondition", refusal))
+        : handler(request, call);
+  return Object.fromEntries(Object.entries(handlers).map(([name, handler]) => [name, guarded(handler)])) as T;
 }
 
 /**

@@ -1,11 +1,10 @@
 /** Finds the members that a backup agent can read from: at the configured addresses, behind a frontend, or in a member list. */
 import { askAll } from "../../base/ask-all.ts";
 import { requireDefined } from "../../base/assert.ts";
-import { nullIfRaftKvError, RaftKvError, raftKvErrorOrRethrow } from "../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow } from "../../base/errors.ts";
 import { callWithLoginRetry, SingleAttemptTransport } from "../../client/core/direct.ts";
 import { type Account, type Authenticate, LoginManager } from "../../client/core/login.ts";
 import { isUnimplemented } from "../../client/core/classify.ts";
-import { clusterVersionOrDefault, MIN_VERSION_FOR_STAMPS } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { NO_CREDENTIALS } from "../../net/credentials.ts";
 import type { Dialer } from "../../net/dialer.ts";
@@ -165,18 +164,6 @@ export class RemoteSourceMembers implements SourceMembers {
     ]);
   }
 
-  /** Resolves to the error for a member without the Backup service: it is either too old or still starting. */
-  async #missingServiceError(address: string): Promise<RaftKvError> {
-    const status = await this.#callOnNewConnection(
-      address,
-      nativeRpcDescriptor("KeyValueStore", "Status"),
-    ).catch(nullIfRaftKvError);
-    const tooOld = "runs a release that is too old for a continuous backup";
-    return status !== null && clusterVersionOrDefault(status.supportedVersion) < MIN_VERSION_FOR_STAMPS
-      ? new RaftKvError("failedPrecondition", `${address} ${tooOld}: upgrade the cluster`)
-      : new RaftKvError("unavailable", `${address} is still starting, or ${tooOld}`);
-  }
-
   #updateMemberList(): void {
     const sources = new Map<string, SourceMember>();
     const add = (address: string, to: MemberId | null): void => {
@@ -245,7 +232,8 @@ export class RemoteSourceMembers implements SourceMembers {
         this.#authenticate(address, account),
       );
     } catch (error) {
-      throw isUnimplemented(error) ? await this.#missingServiceError(address) : error;
+      if (!isUnimplemented(error)) throw error;
+      throw new RaftKvError("unavailable", `${address} is still starting, or offers no continuous backup`);
     }
   }
 

@@ -63,7 +63,7 @@ export class ClusterHistorySource implements RevisionHistorySource {
       return await this.#historyClient.lookUpRevisionTime(query);
     } catch (error) {
       if (!isUnimplemented(error) || !("revision" in query)) throw error;
-      // Older servers lack the Moment RPC, which maps between revisions and times. For them, only check that the
+      // etcd lacks the Moment RPC, which maps between revisions and times. For etcd, only check that the
       // revision is not in the future. If the revision is compacted, the caller finds that out when it reads the keys.
       const revision = Math.min(query.revision, await this.#latestRevision());
       return { outcome: revision === query.revision ? "found" : "future", revision, timeMs: 0 };

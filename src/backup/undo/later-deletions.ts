@@ -15,7 +15,7 @@ export class ConcurrentDeletionTracker {
   /** The revisions that the undo itself wrote. To save memory, deletions in these revisions are not tracked. */
   readonly #revisionsWrittenByUndo: ReadonlySet<Revision>;
   /**
-   * A range that covers all keys that the undo will recreate. null if there are none, or if the cluster is too old to
+   * A range that covers all keys that the undo will recreate. null if there are none, or if the cluster is etcd, which cannot
    * list past changes.
    */
   #recreatedKeysRange: KeyRange | null = null;

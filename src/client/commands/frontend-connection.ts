@@ -100,24 +100,6 @@ export class FrontendConnection implements Disposable {
   }
 
   /**
-   * Calls a method that earlier releases lack. If the server lacks it, the error reads "the cluster is too old",
-   * followed by `purpose`. Rejects with RaftKvError.
-   */
-  async callOrAdviseUpgrade<Request extends object, Answer extends object>(
-    rpc: Rpc<Request, Answer>,
-    request: Request,
-    purpose: string,
-  ): Promise<Answer> {
-    try {
-      return await this.call(rpc, request);
-    } catch (error) {
-      if (!isUnimplemented(error)) throw error;
-      const why = `the cluster at ${this.#lastDialedAddress} is too old ${purpose}: upgrade its members and frontends`;
-      throw new RaftKvError("failedPrecondition", why, { cause: (error as Error).cause });
-    }
-  }
-
-  /**
    * Resolves when one of the addresses has accepted a connection, and otherwise rejects with RaftKvError. If nothing
    * listens at any address, it rejects without waiting for the timeout.
    */

@@ -9,8 +9,6 @@ import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../../net/dialer.ts";
 import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../../net/wire/history-codec.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
-const REASON_TO_UPGRADE_TEXT = "to show its history";
-
 /** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
 export interface ChangeHistoryApi {
   /**
@@ -33,11 +31,11 @@ export class HistoryClient implements ChangeHistoryApi, Disposable {
   }
 
   changes(query: ChangesQuery): Promise<ChangesPage> {
-    return this.#connection.callOrAdviseUpgrade(HISTORY_CHANGES_RPC, query, REASON_TO_UPGRADE_TEXT);
+    return this.#connection.call(HISTORY_CHANGES_RPC, query);
   }
 
   lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult> {
-    return this.#connection.callOrAdviseUpgrade(REVISION_TIME_RPC, query, REASON_TO_UPGRADE_TEXT);
+    return this.#connection.call(REVISION_TIME_RPC, query);
   }
 
   [Symbol.dispose](): void {

@@ -14,5 +14,5 @@ export async function callLimitsService<Request extends object, Answer extends o
   request: Request,
 ): Promise<Answer> {
   using connection = new FrontendConnection(address, timeout, dialer);
-  return await connection.callOrAdviseUpgrade(rpc, request, "for limits");
+  return await connection.call(rpc, request);
 }

@@ -7,6 +7,7 @@ import { ClientCall, type CallEnd } from "../grpc/client/client-call.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
 import { UnaryResponseHandler } from "../grpc/client/unary-call.ts";
 import { HTTP2_REQUIRED_ERROR, STATUS } from "../grpc/status.ts";
+import { whyReleaseIsTooOld } from "../old-release.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";
 import type { PeerDialFailure, IdentityCheckResult, ClusterAndMemberId } from "./outcome.ts";
@@ -39,11 +40,14 @@ export function verifyPeerIdentity(
 }
 
 function checkReportedIdentity(
-  { clusterId, id, processId = "" }: ServerStatus,
+  { clusterId, id, version, processId = "" }: ServerStatus,
   wanted: ClusterAndMemberId,
 ): IdentityCheckResult | PeerDialFailure {
   if (clusterId === "") return { processId: null };
-  if (clusterId === wanted.clusterId && id === wanted.id) return { processId };
+  if (clusterId === wanted.clusterId && id === wanted.id) {
+    const detail = whyReleaseIsTooOld(version);
+    return detail === null ? { processId } : { cause: "oldRelease", detail };
+  }
   const cluster = clusterId === wanted.clusterId ? "this cluster" : `cluster ${clusterId}`;
   return {
     cause: "wrongMember",

@@ -8,17 +8,14 @@ export interface ClusterAndMemberId {
 }
 
 export interface PeerDialFailure {
-  readonly cause: ConnectFailure["cause"] | "noAddress" | "wrongMember";
+  readonly cause: ConnectFailure["cause"] | "noAddress" | "wrongMember" | "oldRelease";
   readonly detail: string;
   /** The member that answered instead of the expected one. */
   readonly actualMember?: ClusterAndMemberId;
 }
 
 export interface IdentityCheckResult {
-  /**
-   * The peer's process id, which is "" before release 0.4. Null if the peer did not confirm its identity, for example
-   * because it has no data yet.
-   */
+  /** The peer's process id. Null if the peer did not confirm its identity, for example because it has no data yet. */
   readonly processId: string | null;
 }
 

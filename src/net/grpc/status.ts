@@ -49,7 +49,7 @@ export class GrpcError extends Error {
   }
 }
 
-export const CORRUPT_MEMBER_ERROR = new GrpcError(
+const CORRUPT_MEMBER_ERROR = new GrpcError(
   STATUS.dataLoss,
   "this member stops, because a file of it is damaged",
   [],

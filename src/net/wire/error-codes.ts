@@ -1,7 +1,7 @@
 /** How each kind of RaftKvError crosses the wire: in the `Code` of a reply of raft.proto, or as the status of a call. */
 import type { ErrorCode } from "../../base/errors.ts";
 import { STATUS, type GrpcError } from "../grpc/status.ts";
-import { errorReasonFromMessage } from "../legacy/error-texts.ts";
+import { errorReasonFromMessage } from "./error-texts.ts";
 import type { ErrorReason } from "./etcd-errors.ts";
 import type { WireCode } from "./wire.ts";
 

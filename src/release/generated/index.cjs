@@ -1800,12 +1800,11 @@ function errorNameOf(message) {
   return ERROR_NAME_BY_TEXT.get(text) ?? ERROR_TEXT_PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
 }
 
-// src/net/legacy/error-texts.ts
+// src/net/wire/error-texts.ts
 var ETCD_ERROR_PREFIX = "etcdserver: ";
 var ETCD_ERRORS_BY_TEXT = new Map(Object.entries(ETCD_ERRORS));
 var REASON_BY_MESSAGE = new Map([
   ["context deadline exceeded", "notProposed"],
-  ["this member stops, because a file of it is damaged", "damaged"],
   ["election: not leader", "verdict"],
   ["election: session is expired", "verdict"],
   ["mutex: session is expired", "verdict"]

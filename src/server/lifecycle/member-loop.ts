@@ -184,7 +184,6 @@ class MemberLifecycleLoop {
   async #wait(step: WaitStep, facts: StartupFacts): Promise<void> {
     const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
     const isShort = step.waitReason === "listening" || step.waitReason === "searching";
-    this.#member.servesFilesToPeers = step.waitReason === "namedAsLost";
     await this.#startAnsweringPeerSurveys(stateToReportWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
     await pause(this.#options.system.clock, isShort ? FAST_POLL_INTERVAL_MS : STEP_RETRY_DELAY_MS);

@@ -24,7 +24,6 @@ import { REPLICA_STATE_FILE } from "./facts/survey.ts";
 import type { PeerState } from "./model/facts.ts";
 import { type StartupIntent, prefersJoiningToBootstrapping } from "./model/intent.ts";
 import { type MemberSetupContext, type PeerHandlers, serveRpcsDuringStartup } from "./steps/new-server.ts";
-import { createReadFileRpcHandler } from "../../api/peer/member-files.ts";
 
 export class StartingMember {
   readonly options: ServerOptionsWithoutId;
@@ -33,12 +32,6 @@ export class StartingMember {
   /** The addresses under which a cluster may list the member. */
   readonly ownAddresses: readonly string[];
   unwatchCertificates: () => void = () => {};
-  /**
-   * Whether peers may read this member's files. Set while this member waits because a recovery order lists it as lost,
-   * although it is running. The peer that is ordered to force a new cluster must first compare its log with this
-   * member's. If that peer runs release 0.5, it has to read the files to do so.
-   */
-  servesFilesToPeers = false;
   #id: MemberId;
   #fs: DirectoryBoundFileSystem;
   #components: MemberComponents | null = null;
@@ -124,20 +117,11 @@ export class StartingMember {
       ...further,
       ...this.handlersToDetectExistingCluster(),
       Status: async () => this.#handleStatusRpc(),
-      ReadFile: async (request, call) => {
+      ReadFile: async (request) => {
         const replica = this.#stateReportedToPeers?.kind === "holder" ? this.#stateReportedToPeers : null;
         if (replica !== null && request.name === REPLICA_STATE_FILE)
           return { data: encodeTextRecord(JSON.stringify(replica)) };
-        const { fs, stateDirectory, id, authenticator } = this.dependenciesForStartupStep();
-        if (replica === null || !this.servesFilesToPeers)
-          throw new RaftKvError("unavailable", `server ${id} supplies no files`);
-        if (!authenticator.isFromServer(call))
-          throw new RaftKvError("permissionDenied", "only a member may read these files");
-        return createReadFileRpcHandler(
-          fs,
-          serverPaths(stateDirectory, id),
-          replica.clusterId,
-        )(request, call);
+        throw new RaftKvError("unavailable", `server ${this.#id} supplies no files`);
       },
     };
     await serveRpcsDuringStartup(

@@ -70,8 +70,6 @@ export async function announceNewPeerUrl(
         'the cluster lists another peer URL for this member: correct the flags, or run "etcdctl member update"';
       createLogger("server", String(id)).warn(message, { listed: self.urls.map(formatUrl), peerUrl });
     }
-    // Earlier releases cannot learn a peer URL through Publish. They require a member name, which this request omits,
-    // so they refuse it without changing anything. The refusal is ignored.
     const request = { clusterId, id, peerUrl, hasMoved: !wasListed };
     await askAll([...contacts], (address) =>
       callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, RPC_TIMEOUT_MS),

@@ -6,7 +6,7 @@ import { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer } from "../../../src/net/grpc/server/server.ts";
 import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
-import { errorReasonFromMessage } from "../../../src/net/legacy/error-texts.ts";
+import { errorReasonFromMessage } from "../../../src/net/wire/error-texts.ts";
 import { serverOptions } from "../../net/grpc/serving.ts";
 
 afterEach(() => void jest.useRealTimers());

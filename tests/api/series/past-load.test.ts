@@ -1,9 +1,6 @@
 import { expect, test } from "bun:test";
-import { createLoadServiceHandlers } from "../../../src/api/load/load-service.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
-import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../src/auth/identity.ts";
-import { CurrentCluster } from "../../../src/routing/calls/current-cluster.ts";
 import type { ClusterStatus, SeriesReply } from "../../../src/net/wire/wire.ts";
 import { failureLine, runCommand } from "../../cli/command-answer.ts";
 import { freePort } from "../../cli/fake-frontend.ts";
@@ -22,13 +19,7 @@ test("the present of a release that ignores the time is not shown as the past", 
     Top: async () => ({ windowMs: 5000, ...new LoadTables().shrinkAndExportForMerging(), members: [] }),
     Series: async () => ({}),
   });
-  const current = new CurrentCluster(NO_CREDENTIALS_AUTHENTICATOR);
-  current.set({ clusterId: "a", members: [{ id: 0, address: old.address, voter: true }] });
-  using cleanup = new DisposableStack();
-  cleanup.defer(() => current.set(null));
-  await using frontend = await serve(createLoadServiceHandlers(current, null));
-  for (const { address } of [old, frontend])
-    expect(await failureLine(["top", "--at", "10m ago", "--address", address])).toContain("is too old");
+  expect(await failureLine(["top", "--at", "10m ago", "--address", old.address])).toContain("is too old");
 });
 
 longTest(

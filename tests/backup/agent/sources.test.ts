@@ -118,16 +118,11 @@ test("a member is added at once, and is dropped with its connection only on the 
   expect(open).toBeEmpty();
 });
 
-test.each([
-  [2, "failedPrecondition"],
-  [3, "unavailable"],
-  [null, "unavailable"],
-])("a member of version %p without the service gives %s", async (supportedVersion, code) => {
-  const { first, open } = scripted((method) => {
-    if (method === "Status" && supportedVersion !== null) return { supportedVersion };
+test("a member without the service is unavailable, because it may be starting", async () => {
+  const { first, open } = scripted(() => {
     throw new RaftKvError("internal", "unknown", { cause: new GrpcError(STATUS.unimplemented, "") });
   });
-  await expect(first().call("ReadLog", {}, 1)).rejects.toMatchObject({ code });
+  await expect(first().call("ReadLog", {}, 1)).rejects.toMatchObject({ code: "unavailable" });
   expect(open.size).toBe(1);
 });
 

@@ -98,7 +98,7 @@ export const LONG_PARTS: readonly Part[] = [
     command: overloadSmallMembers("-limit 128 -methods . -round 1s"),
     tools: ["root", "go"],
   },
-  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=fe22a866" },
+  { name: "upgrade", minutes: 1, command: "make upgrade" },
   // npm can loop without end while the registry has only a part of a new release of a dependency.
   { name: "package", minutes: 4, command: "timeout --kill-after 5s 25m make npm" },
   ...SIMULATIONS,

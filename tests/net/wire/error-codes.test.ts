@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { isVerdict, shouldRetryForwardedCall } from "../../../src/routing/calls/attempt-outcome.ts";
-import { CORRUPT_MEMBER_ERROR, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
+import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { errorCodeFromWire, errorCodeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {
   DISKS_FULL_ERROR,
@@ -23,13 +23,9 @@ test("the reason decides, whatever the text is", () => {
   expect(shouldRetryForwardedCall(grpcErrorWithReason("damaged", STATUS.dataLoss, "reworded"))).toBe(true);
 });
 
-test("an error of an earlier release has the same reason as ours", () => {
+test("an error of etcd has the same reason as ours", () => {
   const texts = Object.keys(ETCD_ERRORS) as EtcdErrorText[];
-  for (const { status, message, reason } of [
-    ...texts.map(etcdError),
-    CORRUPT_MEMBER_ERROR,
-    NOT_PROPOSED_ERROR,
-  ])
+  for (const { status, message, reason } of [...texts.map(etcdError), NOT_PROPOSED_ERROR])
     expect<string | null>(reasonOf(new GrpcError(status, message))).toBe(reason);
   expect(reasonOf(new GrpcError(STATUS.unavailable, "the connection was lost"))).toBeNull();
 });

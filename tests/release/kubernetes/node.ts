@@ -4,6 +4,7 @@ import { existsSync } from "node:fs";
 import { mkdtempDisposable } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { earlierRelease } from "../../harness/programs.ts";
 import { outputOf } from "../../harness/commands.ts";
 import { withPauses } from "../../harness/waiting.ts";
 
@@ -14,6 +15,8 @@ export const FOLDER = join(tmpdir(), "raftkv-node");
 export const STATE = join(FOLDER, "state");
 /** The commit of release 0.4. */
 const RELEASED = "afa4fc6c";
+/** The commit of release 0.7. A rollout must begin there, even if the manifests are older. */
+const LAST_RELEASE = "fe22a866";
 
 export async function isNodeRunning(): Promise<boolean> {
   return existsSync(STATE) && (await $`flock --nonblock ${FOLDER}/lock true`.nothrow()).exitCode !== 0;
@@ -49,14 +52,14 @@ export async function stopProgram(name: "kube-apiserver" | "coredns"): Promise<A
   return { [Symbol.asyncDispose]: () => Bun.file(`${STATE}/stopped/${name}`).delete() };
 }
 
-/** Resolves to the name of an image: of this build, of its target "etcd", or of release 0.4. The node builds each only once. */
+/** Resolves to the name of an image: of this build, of its target "etcd", or of release 0.7. The node builds each only once. */
 export async function buildImage(kind: "raftkv" | "etcd" | "released"): Promise<string> {
   await using release = await mkdtempDisposable(`${STATE}/tmp/release-`);
   const { path } = release;
   if (kind === "released") {
     await Bun.write(`${path}/Containerfile`, await releasedFile("src/release/Containerfile"));
     await Bun.write(`${path}/config.ini`, await releasedFile("config.ini"));
-    await $`install dist/raftkv-${RELEASED} ${path}/raftkv`.cwd(ROOT);
+    await $`install ${earlierRelease(LAST_RELEASE)} ${path}/raftkv`.cwd(ROOT);
   } else await $`cp dist/raftkv src/release/Containerfile config.ini ${path}`.cwd(ROOT);
   await $`cp ${ROOT}/LICENSE ${import.meta.dir}/node/image.sh . && touch THIRD-PARTY-LICENSES.txt`.cwd(path);
   await $`chmod -R a+rX ${path}`;

@@ -1,9 +1,7 @@
 import { expect } from "bun:test";
-import { rm } from "node:fs/promises";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { Deployment } from "../../harness/deployment.ts";
-import { earlierRelease } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 
@@ -42,23 +40,6 @@ longTest("a member joins with the secret, and after its removal waits, alive and
   );
   await untilVoterWithData(cluster, 3);
   expect((await joining.stop("SIGTERM")).code).toBe(0);
-});
-
-longTest("a cluster of release 0.4 rolls over to --auto-join, and grows by certificate", async () => {
-  await using cluster = await Deployment.create({ style: "etcd", tls: true });
-  const released = { peers: FOUNDERS, program: earlierRelease("afa4fc6c"), flags: ["--auto-rejoin"] };
-  await cluster.bootstrap(FOUNDERS, released);
-  await cluster.call(0, "kv/put", PAIR);
-  const joining = cluster.launch(3, AUTO_JOIN);
-  await waitFor("the old leader has refused m3", () =>
-    joining.output().includes("has not added this member"),
-  );
-  for (const n of FOUNDERS) {
-    await cluster.stop([n]);
-    if (n === 0) await rm(cluster.dataDirectory(n), { recursive: true });
-    await cluster.start(n, AUTO_JOIN);
-  }
-  await untilVoterWithData(cluster, 3);
 });
 
 longTest("the agent of a backup finds the other members at the kind of port that it calls", async () => {

@@ -5,14 +5,10 @@ import { expect } from "bun:test";
 import { overwrite, zeroBlock } from "../../harness/blocks.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import type { LaunchOptions } from "../../harness/layout.ts";
-import { earlierRelease, EXECUTABLE } from "../../harness/programs.ts";
+import { EXECUTABLE } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
-import { needs } from "../../needs.ts";
 
-const RELEASE = "afa4fc6c";
-const HAS_RELEASE =
-  (await $`git -C ${import.meta.dir} cat-file -e ${RELEASE}`.quiet().nothrow()).exitCode === 0;
 const peers = [0, 1, 2];
 const FORCE: LaunchOptions = { peers, flags: ["--force-new-cluster"] };
 const ALL_KEYS = { key: "AA==", range_end: "AA==" };
@@ -80,33 +76,28 @@ longTest.each([
   expect(await refusalOf(cluster, 0, force)).toContain("has already forced a new cluster");
 });
 
-needs("the git history", HAS_RELEASE).longTest.each(["this release", "release 0.4"])(
-  "B6: a force heeds a longer log at %s, also in damaged files",
-  async (which) => {
-    const program = which === "this release" ? EXECUTABLE : earlierRelease(RELEASE);
-    await using cluster = await Deployment.create({ style: "etcd", program });
-    await leaveLastBehind(cluster);
-    const force = { ...FORCE, program: EXECUTABLE };
-    const expectRefusal = async (): Promise<void> => {
-      const refusal = await refusalOf(cluster, 2, force);
-      expect(refusal).toContain(`${cluster.address(1)} has a more complete log`);
-      await cluster.kill([1]);
-      rmSync(/delete (\S+), and start again/.exec(refusal)?.[1] ?? "");
-    };
-    cluster.launch(1, { peers });
-    await waitFor("m1 answers", () => cluster.status(1));
-    await expectRefusal();
+longTest("B6: a force heeds a longer log, also in damaged files", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await leaveLastBehind(cluster);
+  const expectRefusal = async (): Promise<void> => {
+    const refusal = await refusalOf(cluster, 2, FORCE);
+    expect(refusal).toContain(`${cluster.address(1)} has a more complete log`);
+    await cluster.kill([1]);
+    rmSync(/delete (\S+), and start again/.exec(refusal)?.[1] ?? "");
+  };
+  cluster.launch(1, { peers });
+  await waitFor("m1 answers", () => cluster.status(1));
+  await expectRefusal();
 
-    zeroBlock(fileOf(cluster, 1, "/log-*"), "first");
-    writeFileSync(fileOf(cluster, 1, ".json"), "destroyed");
-    const damaged = cluster.launch(1, { peers });
-    await waitFor("m1 waits", () => damaged.output().includes("stay as they are"));
-    await expectRefusal();
+  zeroBlock(fileOf(cluster, 1, "/log-*"), "first");
+  writeFileSync(fileOf(cluster, 1, ".json"), "destroyed");
+  const damaged = cluster.launch(1, { peers });
+  await waitFor("m1 waits", () => damaged.output().includes("stay as they are"));
+  await expectRefusal();
 
-    await cluster.start(2, force);
-    expect(await keysAt(cluster, 2)).toHaveLength(50);
-  },
-);
+  await cluster.start(2, FORCE);
+  expect(await keysAt(cluster, 2)).toHaveLength(50);
+});
 
 longTest.each([
   ["etcd", "destroyed"],

@@ -3,7 +3,6 @@ import { $ } from "bun";
 import { expect } from "bun:test";
 import { Deployment } from "../../harness/deployment.ts";
 import type { LaunchOptions } from "../../harness/layout.ts";
-import { earlierRelease } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import {
@@ -118,21 +117,6 @@ longTest("B6: of two machines, the survivor is forced a second time as `check` a
   await cluster.stop([0]);
   await cluster.start(0, forced);
   await fencePeerAndFollowAdvice();
-});
-
-longTest("B9: a survivor of release 0.5 sees the better log of a member that is named as lost", async () => {
-  const program = await earlierRelease("95f98a20");
-  await using cluster = await Deployment.create({ style: "etcd" });
-  await create(cluster, FOUNDERS, { program });
-  const clusterId = await logged(cluster, 0, /(?<=clusterId\W+)\w[\w-]+/);
-  await cluster.stop([0]);
-  await waitFor("a write without m0", () => cluster.call(1, "kv/put", PAIR));
-  await cluster.kill([1, 2]);
-  const order = [`--replace-cluster=${clusterId}`, "--survivor=m0:m1+m2"];
-  launch(cluster, [1], order);
-  await logged(cluster, 1, /names this member as lost/);
-  launch(cluster, [0], order, { program });
-  expect(await logged(cluster, 0, /more complete log|forced a new cluster/)).toBe("more complete log");
 });
 
 longTest("B9: an order to restore names a way past a founder that was replaced", async () => {

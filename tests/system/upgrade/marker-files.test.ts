@@ -1,6 +1,6 @@
 /**
  * This build gives each marker file of release 0.5 its meaning. The release writes the directories during the test, because a member
- * treats unpacked files as a copy (P20), and an upgrade has the originals. The other members keep running 0.5.
+ * treats unpacked files as a copy (P20), and an upgrade has the originals.
  */
 import { afterAll, expect } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
@@ -60,6 +60,15 @@ async function fill(cluster: Deployment, ...flags: string[]): Promise<string> {
   return (await cluster.status(2)).clusterId;
 }
 
+/** Restarts the other running members with this build, which does not work beside the release. */
+async function upgradeOthers(cluster: Deployment, ...flags: string[]): Promise<void> {
+  const running = [0, 1].filter((n) => cluster.isRunning(n));
+  await cluster.stop(running);
+  for (const n of running) cluster.launch(n, upgraded(...flags));
+  for (const n of running) await waitFor(`m${n} answers`, () => cluster.status(n));
+  if (running.length === 2) await cluster.leader(running);
+}
+
 async function markStanding(cluster: Deployment, clusterId: string, standing: string): Promise<void> {
   const { markFiles } = await releasedModule("server/membership/own-files");
   const place = { fs: await releasedFileSystem(), stateDirectory: cluster.dataDirectory(2) };
@@ -81,7 +90,7 @@ async function expectRefusal(cluster: Deployment, options: LaunchOptions, reason
 
 /** Starts m1 and m2 of a stopped cluster. They would be a majority if m2 voted with its files. */
 async function expectNoVote(cluster: Deployment, ...flags: string[]): Promise<void> {
-  cluster.launch(1, { peers, flags });
+  cluster.launch(1, upgraded(...flags));
   cluster.launch(2, upgraded(...flags));
   for (const n of [1, 2]) await waitFor(`m${n} is alive`, () => fetch(`${cluster.clientUrl(n)}/livez`));
   await Bun.sleep(ELECTION_MS);
@@ -129,7 +138,7 @@ longTest("O1, P18: with `retired`, a member does not vote with its files, and re
   await markRetired(await releasedFileSystem(), filesOf(cluster));
 
   await expectNoVote(cluster);
-  await cluster.start(0, { peers });
+  await cluster.start(0, upgraded());
   await expectServing(cluster, clusterId);
   expect(find(cluster, "server_2/retired")).toEqual([]);
 });
@@ -144,6 +153,7 @@ longTest("O1: with `damage-found`, a member repairs a damaged value before it se
   const { markDamaged } = await releasedModule("engine/storage/rebuild/damage");
   await markDamaged(await releasedFileSystem(), filesOf(cluster));
 
+  await upgradeOthers(cluster);
   await cluster.start(2, upgraded());
   // A repair by a running member would keep the file as damaged-running-1-*.
   expect(find(cluster, "server_2/damaged-1-*.values")).toHaveLength(1);
@@ -181,9 +191,10 @@ longTest(
     await cluster.call(2, "cluster/member/add", { peerURLs: [cluster.peerUrl(3)] });
     await cluster.start(3, { peers: [2, 3], flags: ["--initial-cluster-state=existing"] });
     const { clusterId } = await cluster.status(2);
-    await cluster.stop([2]);
+    await cluster.stop([2, 3]);
     expect(find(cluster, "server_*.forced")).toHaveLength(1);
 
+    cluster.launch(3, { ...upgraded(), peers: [2, 3] });
     await cluster.start(2, { ...upgraded(FORCE), peers: [2] });
     await expectServing(cluster, clusterId);
     expect((await cluster.status(2)).members).toHaveLength(2);
@@ -232,7 +243,7 @@ longTest(
 
     const member = cluster.launch(2, upgraded(...flags));
     await waitFor("m2 ignores the order", () => member.output().includes("has no effect"));
-    await cluster.start(0, { peers, flags: [AUTO_JOIN] });
+    await cluster.start(0, upgraded(AUTO_JOIN));
     await expectServing(cluster, clusterId);
   },
 );
@@ -258,6 +269,7 @@ longTest(
     await cluster.stop([2]);
     await markStanding(cluster, clusterId, "outdated");
 
+    await upgradeOthers(cluster, AUTO_JOIN);
     await cluster.start(2, upgraded(AUTO_JOIN));
     await expectServing(cluster, clusterId);
     expect(find(cluster, `raftkv-replaced-${clusterId}-1/server_2.json`)).toHaveLength(1);
@@ -273,6 +285,7 @@ longTest.each([
   await cluster.kill([0, 2]);
   await markStanding(cluster, named ?? clusterId, standing);
 
+  await upgradeOthers(cluster, AUTO_JOIN);
   await cluster.start(2, upgraded(AUTO_JOIN));
   await expectServing(cluster, clusterId);
 });
@@ -285,6 +298,7 @@ longTest("O1: a member finishes an interrupted move to `raftkv-replaced-*.tmp`, 
   await mkdir(`${target}.tmp`);
   await rename(filesOf(cluster).directory, `${target}.tmp/server_2`);
 
+  await upgradeOthers(cluster, AUTO_JOIN);
   await cluster.start(2, upgraded(AUTO_JOIN));
   await expectServing(cluster, clusterId);
   const saved =

@@ -3,11 +3,7 @@ import assert from "node:assert/strict";
 import { resolve } from "node:path";
 import { $ } from "bun";
 import { requireDefined } from "../../../src/base/assert.ts";
-import {
-  FIRST_CLUSTER_VERSION,
-  clusterVersionOrDefault,
-  MAX_SUPPORTED_CLUSTER_VERSION,
-} from "../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -18,9 +14,7 @@ import { writeOtherKinds } from "./other-writes.ts";
 import { Workload } from "./workload.ts";
 
 const OLD: Program = { path: resolve(requireDefined(Bun.argv[2], "the old executable is named")), flags: [] };
-/** 08cada9 reports none. */
-const OLD_VERSION = clusterVersionOrDefault((await $`${OLD.path} version --json`.json()).clusterVersion);
-const IS_FIRST = OLD_VERSION === FIRST_CLUSTER_VERSION;
+const OLD_VERSION: number = (await $`${OLD.path} version --json`.json()).clusterVersion;
 const NEW: Program = { path: EXECUTABLE, flags: ["--corrupt-check-time=1s"] };
 
 /** Runs an action, and then checks the service, the cluster version and the hashes of the keys at all members. */
@@ -73,12 +67,10 @@ const withRollback: Plan = async (cluster, step, load) => {
     const firstMissed = (await cluster.status(writer)).lastLogIndex + 1;
     await history.extend(writer);
     await history.compact(writer);
-    // A leader sends entries from its log files if it can, unless its release supports only cluster version 1.
+    // A leader sends entries from its log files if it can.
     // So the first file must fill up, and be deleted.
-    const leaderReadsLogFiles = program === OLD || !IS_FIRST;
     const ballast = { key: bytes("ballast"), value: Buffer.alloc(1_000_000) };
-    for (let count = 0; count < (leaderReadsLogFiles ? 18 : 0); count++)
-      await cluster.insist(writer, "KV/Put", ballast);
+    for (let count = 0; count < 18; count++) await cluster.insist(writer, "KV/Put", ballast);
     const statuses = () => Promise.all(others.map((other) => cluster.status(other)));
     const missed = Math.max(...(await statuses()).map(({ lastLogIndex }) => lastLogIndex)) + 100;
     await waitFor("the log is compacted", async () => {
@@ -91,14 +83,12 @@ const withRollback: Plan = async (cluster, step, load) => {
     // For some seconds every member holds them for a copy, and a new leader would send their entries.
     await waitFor(
       "the first missed entry is deleted",
-      async () => !leaderReadsLogFiles || !(await cluster.holdsLog(successor, firstMissed)),
+      async () => !(await cluster.holdsLog(successor, firstMissed)),
     );
     await cluster.lead(successor);
     await cluster.start(n, program);
     await cluster.logs(n, /installed/);
     await history.check(n);
-    for (const each of IS_FIRST ? MEMBERS : [])
-      assert.equal(await cluster.hasCheckpoint(each), false, `m${each} has left format 4`);
   };
   await step("a key gets a history", () => history.extend(0));
   await step("m0 is upgraded, and gets a snapshot from an old leader", () => restartBehind(0, NEW));
@@ -162,7 +152,7 @@ async function checkMembers(cluster: UpgradeOperator, version: number): Promise<
   for (const n of MEMBERS) {
     await waitFor(
       `m${n} has cluster version ${version}`,
-      async () => clusterVersionOrDefault((await cluster.status(n)).clusterVersion) === version,
+      async () => (await cluster.status(n)).clusterVersion === version,
     );
     const { hash, header } = await cluster.insist(n, "Maintenance/HashKV", { revision });
     assert.equal(header.member_id, cluster.memberId(n), `m${n} has not kept its member id`);

@@ -1,6 +1,5 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client/core/classify.ts";
 import { highestCommitIndex, assessSafeToStop } from "../../../health/stopping.ts";
 import {
   maxBackupLagMs,
@@ -19,7 +18,6 @@ import { memberSelectorReader, resolveServerId } from "../../shared/named-member
 import { verdictResult, type FinishedCommand } from "../../shared/result.ts";
 import { formatBackupSummary, problemLine } from "./status.ts";
 import { mergeArchiveStatuses } from "../../../health/archives.ts";
-import { dialAndCompareMembers } from "../../../health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateWarnings } from "./client-certificates.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
@@ -95,8 +93,6 @@ async function requestMemberComparison(
     return (await frontend.call("CompareMembers", {}, leftMs())).verdicts;
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    // An older server lacks CompareMembers, so this command connects to the members and compares them itself.
-    if (isUnimplemented(error)) return dialAndCompareMembers(members, frontend.dialer, systemClock, leftMs());
     return members.map(({ id }) => ({ id, state: "unknown", why: error.message }));
   }
 }
@@ -108,14 +104,9 @@ function healthReport(
 ): FinishedCommand {
   const backupLagMs = maxBackupLagMs(members);
   const ok = problems.length === 0;
-  const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
   const lines = [
     ...(ok ? ["Nothing needs attention."] : problems.map(problemLine)),
     ...notes.map((note) => `note: ${escapeUnprintable(note)}`),
-    ...unchecked.map(
-      (id) =>
-        `note: The fsyncs, memory, connections and certificates of server ${id} are not checked: it, or the process at --address, is too old.`,
-    ),
     backupLagMs === null
       ? "backup: no agent of a continuous backup has reported"
       : formatBackupSummary(members),
@@ -126,7 +117,6 @@ function healthReport(
     notes,
     backupLagMs,
     archives: mergeArchiveStatuses(members),
-    unchecked,
   });
 }
 

@@ -3,7 +3,6 @@
  * because it may already have been renewed: an open connection still shows the certificate from its handshake.
  */
 import { raftKvErrorOrRethrow, RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client/core/classify.ts";
 import type { ExpiringClient, MemberStatus } from "../../../net/wire/wire.ts";
 import type { FrontendClient } from "../../../client/commands/frontend-client.ts";
 
@@ -28,7 +27,6 @@ export async function clientCertificateWarnings(
 }
 
 function whyCertificatesUnchecked(error: RaftKvError): string {
-  if (isUnimplemented(error)) return "the process at --address is too old";
   return error.code === "permissionDenied" ? "that needs the rights of root" : error.message;
 }
 

@@ -6,7 +6,6 @@ import { mergeJournals } from "../../../api/journal/merge.ts";
 import { readRecords } from "../../../api/journal/record-file.ts";
 import { eventKindLevel } from "../../../base/observability/event-kinds.ts";
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
-import { isUnimplemented } from "../../../client/core/classify.ts";
 import { EVENTS_FILE, listServerIdsOnDisk, serverPaths } from "../../../engine/storage/server-files.ts";
 import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 import type { EventsReply, JournalEvent, JournalSource } from "../../../net/wire/wire.ts";
@@ -80,15 +79,7 @@ export const eventsCommand = defineClientCommand({
 });
 
 async function fetchClusterEvents(connection: FrontendConnection, sinceMs: number): Promise<EventsReply> {
-  const reply = await connection
-    .call(nativeRpcDescriptor("Journal", "Events"), { sinceMs })
-    .catch((error: unknown) => {
-      if (!isUnimplemented(error)) throw error;
-      throw new RaftKvError(
-        "failedPrecondition",
-        "that member or frontend is too old to show events: upgrade it, or give another one with --address",
-      );
-    });
+  const reply = await connection.call(nativeRpcDescriptor("Journal", "Events"), { sinceMs });
   if (reply.members.some(({ error }) => error === "")) return reply;
   throw new RaftKvError(
     "unavailable",

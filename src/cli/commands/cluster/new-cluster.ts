@@ -1,6 +1,5 @@
 import { basename, dirname } from "node:path";
 import { isUnimplemented } from "../../../client/core/classify.ts";
-import { messageSaysClusterIsChanging } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeWtf8 } from "../../../base/text.ts";
 import type { FrontendClient } from "../../../client/commands/frontend-client.ts";
@@ -48,7 +47,7 @@ export const newClusterCommand = defineClientCommand({
       const present = await fetchExistingMembers(frontend, setsAside);
       if (present !== null && !setsAside) throw clusterExistsError(present);
       if (present !== null && !yes) confirmAtTerminal(replaceClusterPrompt(address, present, servers));
-      oldFiles = await createCluster(frontend, servers, present !== null);
+      oldFiles = decodeWtf8((await frontend.call("NewCluster", { arg: servers })).value) || null;
     }
     const running = `a cluster of ${servers} ${servers === 1 ? "server" : "servers"} is running`;
     const output = {
@@ -71,7 +70,7 @@ async function fetchExistingMembers(
   const cluster = await frontend.call("Status", {}).catch((error: unknown) => {
     if (!(error instanceof RaftKvError)) throw error;
     if (error.code === "noCluster") return null;
-    const isChanging = Object(error.cause).changing === true || messageSaysClusterIsChanging(error.message);
+    const isChanging = Object(error.cause).changing === true;
     if (mayBeStarting && isChanging) return { memberId: undefined, members: [] };
     throw error;
   });
@@ -99,26 +98,6 @@ function replaceClusterPrompt(address: string, present: readonly MemberStatus[],
     `To start server ${servers} instead, answer no and run "raftkv start-server ${servers}".`,
     "Replace the cluster?",
   ].join("\n");
-}
-
-/** Creates a cluster, and resolves to the directory to which the previous cluster's files were moved, or null. */
-async function createCluster(
-  frontend: FrontendClient,
-  servers: number,
-  hasCluster: boolean,
-): Promise<string | null> {
-  try {
-    return decodeWtf8((await frontend.call("NewCluster", { arg: servers })).value) || null;
-  } catch (error) {
-    if (!isUnimplemented(error)) throw error;
-  }
-  if (hasCluster) {
-    const what = `the frontend at ${frontend.address} is of an earlier release, which can only erase its cluster`;
-    const how = `restart it with this release, or run "raftkv new-cluster ${servers} --erase"`;
-    throw new RaftKvError("failedPrecondition", `${what}: ${how}`);
-  }
-  await frontend.call("StartRaft", { arg: servers });
-  return null;
 }
 
 function rollbackInstructions(oldFiles: string): string {

@@ -3,7 +3,6 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client/core/classify.ts";
 import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
 import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";
@@ -52,19 +51,13 @@ export const topCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   examples: ["top", "top --at 03:10", "top --once --json", "top --once --window 30 --limit 100"],
   async run({ once, at, interval, window, limit, json, address, timeout, dialer }) {
-    const ask = async (connection: FrontendConnection): Promise<TopReply> => {
-      try {
-        const rpc = nativeRpcDescriptor("Load", "Top");
-        return await connection.call(rpc, { seconds: window, limit, atMs: at?.timeMs });
-      } catch (error) {
-        throw isUnimplemented(error) ? serverTooOldError(address, "its load") : error;
-      }
-    };
+    const ask = (connection: FrontendConnection): Promise<TopReply> =>
+      connection.call(nativeRpcDescriptor("Load", "Top"), { seconds: window, limit, atMs: at?.timeMs });
     if (once || at !== null) {
       using connection = new FrontendConnection(address, timeout, dialer);
       const reply = await ask(connection);
-      // Release 0.3 ignores `atMs`, and returns the current load instead.
-      if (at !== null && reply.atMs === undefined) throw serverTooOldError(address, "past load");
+      if (at !== null && reply.atMs === undefined)
+        throw new RaftKvError("failedPrecondition", `${address} is too old to show past load: upgrade it`);
       return successResult(
         formatTopTables(reply, { ...screenSize(), rows: Infinity }, at?.zone),
         topReplyToJson(reply),
@@ -91,11 +84,6 @@ export const topCommand = defineClientCommand({
     };
   },
 });
-
-function serverTooOldError(address: string, what: string): RaftKvError {
-  const why = `${address} is too old to show ${what}: upgrade it, or give another member with --address`;
-  return new RaftKvError("failedPrecondition", why);
-}
 
 /**
  * Returns a signal that is aborted when the user presses q. In a pipeline, keyboard input is left to other programs,

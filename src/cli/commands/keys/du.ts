@@ -48,7 +48,7 @@ export const duCommand = defineClientCommand({
       byName: false,
       withoutDeleted: false,
     };
-    const sizes = await connection.callOrAdviseUpgrade(SIZES_UNDER_PREFIX_RPC, query, "to show sizes");
+    const sizes = await connection.call(SIZES_UNDER_PREFIX_RPC, query);
     const stderr = sizes.partial ? "keys that you may not read are left out" : null;
     const render = isTerminal("stdout") ? renderSizeTable : renderPipedSizes;
     return successResult(render(sizes), sizeReportJson(prefix, sizes), stderr);

@@ -9,8 +9,6 @@ import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client/core/classify.ts";
-import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
@@ -84,16 +82,12 @@ export const undoCommand = defineClientCommand({
       async run(signal) {
         await using cleanup = new AsyncDisposableStack();
         const { etcd, cluster } = openClusterHistory(values, cleanup);
-        const frontend = cleanup.use(new FrontendClient(values.address, values.timeout, values.dialer));
         let [isOwnArchive, isTraced] = [false, false];
         const choose = async (
           location: string,
           clusters: readonly ArchivedHistory[],
         ): Promise<ArchivedHistory> => {
-          const running = await callBackupService(values, "ReadLineage", {}).catch(async (error: unknown) => {
-            if (!isUnimplemented(error)) throw error;
-            return { ...(await frontend.call("Status", {})), appliedIndex: Infinity, waypoints: [] };
-          });
+          const running = await callBackupService(values, "ReadLineage", {});
           const history = chooseArchivedHistoryForUndo(location, clusters, running, values["from-cluster"], {
             kind,
             point,

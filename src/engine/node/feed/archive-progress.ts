@@ -97,7 +97,7 @@ interface TrackedArchive {
   /** The writes after `archivedIndex`, grouped by when they were applied (see LAG_RESOLUTION_MS), oldest first. */
   unarchivedWritePeriods: PeriodOfUnarchivedWrites[];
   report?: AgentReportWithArrivalTime;
-  /** A text from the agents that says which points in time cannot be restored. Agents of release 0.5 do not send it. */
+  /** A text from the agents that says which points in time cannot be restored. */
   gaps?: string | undefined;
   lastProof?: { readonly agentId: string; readonly atMs: number };
 }
@@ -211,15 +211,6 @@ export class ArchiveProgress {
     const recent = this.#latestAgentReports.filter(
       (each) => atMs - each.atMs < MERGE_AGENT_REPORTS_WITHIN_MS,
     );
-    // Backup agents of release 0.3 report under the archive name "". If they fall silent and a named archive appears,
-    // assume that they were upgraded, and drop the unnamed archive.
-    const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
-    if (
-      (this.#archives.get(name)?.firstSeenAtMs ?? atMs) >= unnamedMs &&
-      recent.every((each) => each.archive !== "")
-    )
-      this.#archives.delete("");
-
     const archive = this.#getOrCreateArchive(name);
     const needs = this.#latestAgentReports.filter((each) => each.archive === name && each.neededIndex > 0);
     if (needs.length > 0)

@@ -27,6 +27,9 @@ export function needsFixedStreamLimit(firstFrames: Buffer): boolean {
   return firstFrames.subarray(0, OLD_CLIENT_SETTINGS.length).equals(OLD_CLIENT_SETTINGS);
 }
 
+/** The accepted connections that have begun with OLD_CLIENT_SETTINGS. Those of grpc-java do too, so clients are not refused for it. */
+export const socketsWithOldClientSettings: WeakSet<object> = new WeakSet();
+
 export class StreamLimit {
   /** The limit that the peer was last told. */
   announced: number;

@@ -23,7 +23,7 @@ import { describeSocketError } from "../socket-problem.ts";
 import { GrpcError, HTTP2_REQUIRED_ERROR, overloadedError, STATUS } from "../status.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
 import { FairScheduler } from "./turn-queue.ts";
-import { needsFixedStreamLimit } from "../http2/stream-limit.ts";
+import { needsFixedStreamLimit, socketsWithOldClientSettings } from "../http2/stream-limit.ts";
 
 export interface GrpcServerOptions {
   /** The methods to serve, by path: "/package.Service/Method". */
@@ -180,6 +180,7 @@ export class GrpcServer {
       if (received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX)) {
         if (refusal === null) clearTimeout(timer);
         const isOldClient = needsFixedStreamLimit(received.subarray(PREFACE.length));
+        if (isOldClient) socketsWithOldClientSettings.add(socket);
         this.#serveHttp2(socket, refusal, isOldClient).receive(received);
       } else if (received[0] === TLS_HANDSHAKE_BYTE) {
         this.#reportRefused(socket, "the client uses TLS, but this port does not");

@@ -147,7 +147,7 @@ async function surveyPeer(
   const found =
     typeof reply === "string"
       ? await peerStateFromFiles(remote.source, query, reply)
-      : await peerStateFromStatus(authenticator, remote.source, query, address, reply);
+      : await peerStateFromStatus(authenticator, query, address, reply);
   // The peer may belong to an unrelated cluster in two cases:
   // - The peer has a different cluster id. Stale DNS may have led to it.
   // - The query has `ownAddress`, as it does with --auto-join. This member's files, including the cluster id, may have
@@ -165,7 +165,7 @@ async function surveyPeer(
   return { ...answer, saved: { state, copyEnd } };
 }
 
-type StatusRequestFailure = "starting" | "refused" | "timedOut";
+type StatusRequestFailure = "starting" | "silent";
 
 async function statusOrFailure(
   dialer: Dialer,
@@ -178,15 +178,14 @@ async function statusOrFailure(
     const status = await askStatus(dialer, address, timeoutMs);
     if (!(status instanceof RaftKvError)) return status;
     if (startupWaitReason(status) !== null) return "starting";
-    if (clock.nowMs() - askedMs < REFUSED_VS_TIMED_OUT_CUTOFF_MS) return "refused";
-    if (detailLevel !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
+    const isRefused = clock.nowMs() - askedMs < REFUSED_VS_TIMED_OUT_CUTOFF_MS;
+    if (isRefused || detailLevel !== "patiently" || clock.nowMs() >= endMs) return "silent";
   }
 }
 
 async function peerStateFromStatus(
   authenticator: Authenticator,
-  files: FileChunkReader,
-  { clusterId, ownId, detailLevel }: SurveyQuery,
+  { clusterId, ownId }: SurveyQuery,
   address: string,
   status: ServerStatus,
 ): Promise<PeerState> {
@@ -199,11 +198,7 @@ async function peerStateFromStatus(
     const peer = await askIfPeerAuthWouldSucceed(authenticator, address).catch(nullIfRaftKvError);
     return { ...replica, formerClusters: peer?.formerClusters ?? [] };
   }
-  if (replica.last.term !== undefined || detailLevel !== "patiently") return replica;
-  // Releases before 0.5 do not report the last entry's term, so read it from the peer's log files. If the peer is too
-  // old to serve its log files, the term stays unknown.
-  const end = await readLogEnd(files).catch(nullIfRaftKvError);
-  return { ...replica, last: { index: replica.last.index, term: end?.term } };
+  return replica;
 }
 
 /**
@@ -215,12 +210,9 @@ async function peerStateFromFiles(
   { clusterId, detailLevel }: SurveyQuery,
   failure: StatusRequestFailure,
 ): Promise<PeerState> {
-  const unknown: PeerState =
-    failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
-  // If a peer is waiting to start, the status request fails with "starting". If the peer runs a release before 0.5, the
-  // request fails with "refused" instead.
-  const mayWait = failure === "starting" || (failure === "refused" && detailLevel === "patiently");
-  if (!mayWait || detailLevel === "status" || detailLevel === "votes") return unknown;
+  if (failure === "silent") return { kind: "silent" };
+  const unknown: PeerState = { kind: "starting", hasFiles: false };
+  if (detailLevel === "status" || detailLevel === "votes") return unknown;
   const [replica, notice, stateFile] = await Promise.all([
     readPeerJsonFile<ReplicaState>(files, REPLICA_STATE_FILE),
     readPeerJsonFile<ForcedStartAnnouncement>(files, FORCED_START_ANNOUNCEMENT_FILE),

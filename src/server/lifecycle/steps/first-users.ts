@@ -35,18 +35,14 @@ export async function copyUsersFromPeer(
   clusterId: string,
   address: string,
 ): Promise<void> {
-  const member = await askIfPeerAuthWouldSucceed(authenticator, address).catch((error: unknown) => {
-    // Earlier releases do not implement CheckPeer.
-    if (error instanceof RaftKvError && error.code === "failedPrecondition") return null;
-    throw error;
-  });
-  if (member?.authEnabled && member.refusesCaller) {
+  const member = await askIfPeerAuthWouldSucceed(authenticator, address);
+  if (member.authEnabled && member.refusesCaller) {
     throw new RaftKvError(
       "failedPrecondition",
       `${address} does not recognise this server: ${PEER_AUTH_HINT}`,
     );
   }
-  if (member === null || member.users === "") return;
+  if (member.users === "") return;
   const auth = decodeAuthState(member.users, address);
   await makeDirectoryDurably(fs, stateDirectory);
   await saveUsers(fs, stateDirectory, { clusterId, serverId: id }, auth);

@@ -34,6 +34,7 @@ import { RpcClient } from "../../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../../net/wire/wire.ts";
 import { PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
+import { OLD_RELEASE_ADVICE, whyReleaseIsTooOld } from "../../../net/old-release.ts";
 import { fetchServerStatuses } from "../../../net/probe.ts";
 import { keepStatusesOfIntendedCluster } from "../../../net/target-cluster.ts";
 import { copyUsersFromPeer } from "./first-users.ts";
@@ -127,6 +128,9 @@ async function tryFindLeader(
   const { clusterId } = latest;
   const unsupported = programTooOldError(clusterVersionOrDefault(latest.clusterVersion));
   if (unsupported !== null) throw cannotJoinError(id, unsupported.message);
+  const tooOld = whyReleaseIsTooOld(latest.version);
+  if (tooOld !== null)
+    throw cannotJoinError(id, `server ${latest.id} is too old: ${tooOld}. ${OLD_RELEASE_ADVICE}`);
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
   await fetchSecret(server, addresses.addressToDial(leader));

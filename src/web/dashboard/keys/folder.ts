@@ -1,7 +1,5 @@
 /** Loads one folder of the key browser, and keeps it up to date. A folder consists of the keys and subfolders under a prefix. */
 import { useEffect, useState } from "preact/hooks";
-import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnimplemented } from "../../../client/core/classify.ts";
 import { intersection, isEmptyRange, prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import type {
   PrefixChild,
@@ -12,7 +10,6 @@ import type {
 import { post } from "../api.ts";
 import { capitalizedMessage } from "../format.ts";
 import { queueFolderLoad } from "./folder-queue.ts";
-import { listKeys } from "./store.ts";
 
 /** The leader visits every key of a folder, which takes about a second for a million keys. */
 const SCAN_TIMEOUT_MS = 40_000;
@@ -30,18 +27,13 @@ export type FolderQuery = Omit<PrefixSizesQuery, "separator" | "withoutDeleted">
 
 export interface FolderEntry extends Pick<PrefixChild, "name" | "stem"> {
   readonly isFolder: boolean;
-  /** The size of the key or folder; null if the leader's release does not report sizes. */
-  readonly size: KeyspaceSize | null;
+  readonly size: KeyspaceSize;
 }
 
 export interface KeyFolderListing {
   readonly revision: number;
   readonly keyCount: number;
-  /**
-   * The folder's size, or null if the leader runs an older release that reports no sizes. In that case `entries` is a
-   * flat list of keys, and the query's substring filter has no effect.
-   */
-  readonly totalSize: KeyspaceSize | null;
+  readonly totalSize: KeyspaceSize;
   readonly entries: readonly FolderEntry[];
   readonly omittedEntryCount: number;
 }
@@ -109,28 +101,12 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Key
     byName,
     withoutDeleted: true,
   };
-  try {
-    const either = AbortSignal.any([signal, AbortSignal.timeout(FETCH_TIMEOUT_MS)]);
-    const response = await post("raftkv/Children", request, either, SCAN_TIMEOUT_MS);
-    const { revision, total, children, otherChildren }: SizeBreakdownUnderPrefix<string> =
-      await response.json();
-    const entries = children.map(({ name, stem, size }) => {
-      return { name: atob(name), stem: atob(stem), isFolder: size.keys > 1, size };
-    });
-    return { revision, keyCount: total.keys, totalSize: total, entries, omittedEntryCount: otherChildren };
-  } catch (error) {
-    if (!isUnimplemented(error)) throw error;
-    const { keys, totalKeyCount, revisionWhenRead } = await listKeys(range, limit);
-    return {
-      revision: revisionWhenRead,
-      keyCount: totalKeyCount,
-      totalSize: null,
-      entries: keys.map(folderEntryForKeyWithoutSize),
-      omittedEntryCount: totalKeyCount - keys.length,
-    };
-  }
-}
-
-function folderEntryForKeyWithoutSize(key: ByteString): FolderEntry {
-  return { name: key, stem: key, isFolder: false, size: null };
+  const either = AbortSignal.any([signal, AbortSignal.timeout(FETCH_TIMEOUT_MS)]);
+  const response = await post("raftkv/Children", request, either, SCAN_TIMEOUT_MS);
+  const { revision, total, children, otherChildren }: SizeBreakdownUnderPrefix<string> =
+    await response.json();
+  const entries = children.map(({ name, stem, size }) => {
+    return { name: atob(name), stem: atob(stem), isFolder: size.keys > 1, size };
+  });
+  return { revision, keyCount: total.keys, totalSize: total, entries, omittedEntryCount: otherChildren };
 }

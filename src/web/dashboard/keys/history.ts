@@ -1,6 +1,5 @@
 /** Reads past versions of keys through the History service of raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnimplemented } from "../../../client/core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLeaseId, formatEventTime } from "../format.ts";
@@ -100,12 +99,7 @@ export function describeStamp(stamp: Stamp | null): string {
 }
 
 async function readPage(query: object): Promise<LoadedHistory> {
-  const page = await call<AsJson<ChangesReply>>("raftkv/Changes", { ...query, newestFirst: true }).catch(
-    (cause: unknown) => {
-      if (!isUnimplemented(cause)) throw cause;
-      throw new Error("The leader runs an earlier release, which cannot show the history.", { cause });
-    },
-  );
+  const page = await call<AsJson<ChangesReply>>("raftkv/Changes", { ...query, newestFirst: true });
   const changes = page.changes.map(({ key, current, stamp = null, previous = null, previousCompacted }) => ({
     ...keyAtRevisionFromJson(key, current),
     stamp,

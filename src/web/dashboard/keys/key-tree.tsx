@@ -28,24 +28,15 @@ export function KeyTree(tree: TreeProps) {
   return (
     <>
       <ErrorAlertHiddenDuringOutage error={error ?? tree.watchError} />
-      {totalSize === null && (
-        <p class="notice warning">
-          Folders, sizes and the search within keys need a leader of release 0.3 or later.
-        </p>
-      )}
       <div class="tree">
         <p class="tree-head muted small">
           <span class="grow">{formatKeyCount(keyCount)}</span>
-          {totalSize !== null && (
-            <>
-              <span class="size">
-                <span class="line">Size</span> {formatSize(totalSize.bytes)}
-              </span>
-              <span class="size">
-                <span class="line">History</span> {formatSize(totalSize.historyBytes)}
-              </span>
-            </>
-          )}
+          <span class="size">
+            <span class="line">Size</span> {formatSize(totalSize.bytes)}
+          </span>
+          <span class="size">
+            <span class="line">History</span> {formatSize(totalSize.historyBytes)}
+          </span>
         </p>
         <FolderEntryList
           treeProps={tree}
@@ -146,10 +137,7 @@ function Row({ treeProps, entry: { stem, isFolder, size }, parentPrefix, folder 
   }, [treeProps.selectedKey]);
   // A key that equals its folder's prefix is shown in full, instead of as an empty name.
   const name = stem.slice(parentPrefix.length) || stem;
-  const share =
-    size && folder.totalSize
-      ? (100 * bytesIncludingHistory(size)) / bytesIncludingHistory(folder.totalSize)
-      : 0;
+  const share = (100 * bytesIncludingHistory(size)) / bytesIncludingHistory(folder.totalSize);
   return (
     <li>
       <button
@@ -163,14 +151,10 @@ function Row({ treeProps, entry: { stem, isFolder, size }, parentPrefix, folder 
           <bdi class="mono">
             {name.length > MAX_SHOWN_NAME_BYTES ? `${truncateValueForDisplay(name)}…` : displayText(name)}
           </bdi>{" "}
-          {isFolder && size !== null && <span class="muted small count">{formatKeyCount(size.keys)}</span>}
+          {isFolder && <span class="muted small count">{formatKeyCount(size.keys)}</span>}
         </span>
-        {size !== null && (
-          <>
-            <span class="size">{formatSize(size.bytes)}</span>
-            <span class="size muted">{formatSize(size.historyBytes)}</span>
-          </>
-        )}
+        <span class="size">{formatSize(size.bytes)}</span>
+        <span class="size muted">{formatSize(size.historyBytes)}</span>
       </button>
       {isFolder && isOpen && <ExpandedFolder key={stem} tree={treeProps} prefix={stem} />}
     </li>

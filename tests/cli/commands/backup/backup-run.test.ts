@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { EtcdApi } from "../../../conformance/any-etcd/etcd-api.ts";
 import { Deployment } from "../../../harness/deployment.ts";
-import { earlierRelease, EXECUTABLE } from "../../../harness/programs.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
 import { PATIENT } from "../../../harness/settings.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
@@ -106,36 +106,3 @@ test.each(["--prove-every", "--interval"])("a frontend refuses %s without --back
     output: expect.stringContaining(`${flag} needs --backup-to`),
   });
 });
-
-longTest(
-  "K3, O1: beside members of 0.4, an agent covers the present, and that release can read and continue the archive",
-  async () => {
-    const program = earlierRelease("afa4fc6c");
-    await using cluster = await Deployment.create({ style: "etcd", program });
-    await cluster.bootstrap([0]);
-    for (const [turn, runs] of [program, EXECUTABLE, program].entries()) {
-      const agent = cluster.spawn(`agent${turn}`, [
-        runs,
-        "backup",
-        "run",
-        "archive",
-        "--address",
-        cluster.address(0),
-      ]);
-      await waitFor("the agent", () =>
-        agent.output().includes(turn === 0 ? "base stored" : "continuing the archive"),
-      );
-      await cluster.call(0, "kv/put", { key: btoa(`key${turn}`) });
-      if (runs === EXECUTABLE) {
-        const now = new Date().toISOString();
-        const saved = await cluster.run("snapshot", "save", "--from", "archive", "--at", now, "now.db");
-        expect(saved).toMatchObject({ code: 0, stdout: expect.stringContaining("revision 3") });
-      }
-      await agent.stop("SIGTERM");
-    }
-    for (const reader of [program, EXECUTABLE]) {
-      const verified = await Bun.$`${reader} backup verify archive`.cwd(cluster.directory).text();
-      expect(verified).toContain("3 keys");
-    }
-  },
-);

@@ -4,7 +4,7 @@ import { encodeWtf8 } from "../../../../src/base/text.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { PATIENT } from "../../../harness/settings.ts";
-import { failureLine, runCommand } from "../../command-answer.ts";
+import { runCommand } from "../../command-answer.ts";
 import { fakeFrontend } from "../../fake-frontend.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";
 import { longTest } from "../../../long-test.ts";
@@ -34,7 +34,6 @@ async function recordingFrontend(hasCluster: boolean, isOldRelease = false) {
       return {};
     },
     async NewCluster({ arg }) {
-      if (isOldRelease) throw new GrpcError(STATUS.unimplemented, "unknown method");
       calls.push(`NewCluster ${arg}`);
       return { value: encodeWtf8(hasCluster ? OLD_FILES : "") };
     },
@@ -58,12 +57,8 @@ test.each([
   expect([frontend.calls, exitCode === 0]).toEqual([calls, calls.length > 0]);
 });
 
-test("a frontend of an earlier release gets StartRaft only if it has no cluster, or for --erase", async () => {
-  await using empty = await recordingFrontend(false, true);
+test("a frontend of release 0.7 gets StartRaft for --erase", async () => {
   await using full = await recordingFrontend(true, true);
-  expect((await runCommand(empty.args("start 3 --yes"))).exitCode).toBe(0);
-  expect(await failureLine(full.args("start 3 --yes"))).toContain("can only erase its cluster");
-  expect([empty.calls, full.calls]).toEqual([["StartRaft 3"], []]);
   expect((await runCommand(full.args("new-cluster 3 --erase"))).exitCode).toBe(0);
   expect(full.calls).toEqual(["StartRaft 3"]);
 });

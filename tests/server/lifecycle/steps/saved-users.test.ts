@@ -153,7 +153,6 @@ test.each<[string, object, string]>([
     { refusesCaller: true, users: encodeAuthState(new AuthState()) },
     "enabled: false",
   ],
-  ["is too old", new RaftKvError("failedPrecondition", "unknown call"), "enabled: false"],
   ["fails", new RaftKvError("unavailable", "it is down"), "it is down"],
   ["refuses it", { ...HIDING, refusesCaller: true }, "does not recognise this server"],
   ["sends nonsense", { users: '[["users",[[1]]]]' }, "has sent invalid users"],

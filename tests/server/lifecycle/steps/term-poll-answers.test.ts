@@ -60,7 +60,7 @@ test.each<[string, Voter, Voter, Partial<TermPollResult>]>([
   ["only a voter that abstains", { status: { abstains: true } }, DOWN, NO_MAJORITY],
   ["only a voter that has just started", { status: { uptimeMs: 999 } }, DOWN, NO_MAJORITY],
   [
-    "only a voter of release 0.4",
+    "only a voter that reports no last term",
     { status: { lastLogTerm: undefined as never } },
     DOWN,
     { ...NO_MAJORITY, highestReportedPosition: LOG_ORIGIN },

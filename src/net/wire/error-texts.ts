@@ -1,5 +1,5 @@
-/** Infers an error's `ErrorReason` from its message, because etcd and releases 0.1 and 0.2 send no reason trailer. */
-import { ETCD_ERRORS, type ErrorReason } from "../wire/etcd-errors.ts";
+/** Infers an error's `ErrorReason` from its message, because etcd sends no reason trailer. */
+import { ETCD_ERRORS, type ErrorReason } from "./etcd-errors.ts";
 
 const ETCD_ERROR_PREFIX = "etcdserver: ";
 
@@ -7,7 +7,6 @@ const ETCD_ERRORS_BY_TEXT = new Map<string, readonly [number, ErrorReason?]>(Obj
 
 const REASON_BY_MESSAGE: ReadonlyMap<string, ErrorReason> = new Map<string, ErrorReason>([
   ["context deadline exceeded", "notProposed"],
-  ["this member stops, because a file of it is damaged", "damaged"],
   ["election: not leader", "verdict"],
   ["election: session is expired", "verdict"],
   ["mutex: session is expired", "verdict"],
@@ -16,9 +15,4 @@ const REASON_BY_MESSAGE: ReadonlyMap<string, ErrorReason> = new Map<string, Erro
 export function errorReasonFromMessage(message: string): ErrorReason | null {
   if (!message.startsWith(ETCD_ERROR_PREFIX)) return REASON_BY_MESSAGE.get(message) ?? null;
   return ETCD_ERRORS_BY_TEXT.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
-}
-
-/** Infers `ClusterStatus.changing` from the message, because releases 0.1 and 0.2 lack that field. */
-export function messageSaysClusterIsChanging(message: string): boolean {
-  return message === "the cluster is being started or searched for";
 }
