@@ -14,7 +14,7 @@ const PUBLISH_ATTRIBUTES_RETRY_MS = 50;
 const REMOVAL_FROM_CLUSTER_POLL_MS = 500;
 const PEER_RPC_TIMEOUT_MS = 1000;
 
-interface OwnMembershipDependencies {
+export interface OwnMembershipDependencies {
   readonly clock: Clock;
   readonly node: Node;
   readonly members: Members;

@@ -18,7 +18,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
 import { ListeningPorts } from "../open-ports.ts";
 import type { ServerOptionsWithoutId, MemberComponents } from "../options.ts";
-import { createMemberComponents } from "../server.ts";
+import { createMemberComponents } from "../running/components.ts";
 import { CallingClusterTracker } from "./facts/callers.ts";
 import { REPLICA_STATE_FILE } from "./facts/survey.ts";
 import type { PeerState } from "./model/facts.ts";

@@ -38,7 +38,7 @@ export const programMutants: readonly Mutant[] = [
     violates: "Locks",
     caughtBy: "stays in the queue",
     what: "A member stops without removing the keys of the calls that wait for a lock.",
-    file: "src/server/server.ts",
+    file: "src/server/running/stages.ts",
     find: "services.etcd.waitingCalls.endAll(),",
     replace: "Promise.resolve(),",
     focus: FAILOVERS,
