@@ -94,8 +94,6 @@ export interface NewClusterSpec {
   readonly members: Configuration;
   /** The cluster token, and the backup to restore. By default, there is neither. */
   readonly origin?: ClusterTokenAndBackup;
-  /** The new cluster's id. Default: a random one. */
-  readonly clusterId?: string;
   /** The text that error messages use to name the flags which must be the same at all members. */
   readonly flagNamesForMismatchError: string;
   /** Whether a restored cluster of one member gets `OwnFilesState.yieldsToClaims`, as an empty one does. */

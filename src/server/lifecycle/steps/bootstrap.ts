@@ -94,10 +94,8 @@ export async function bootstrap(
   calls: ExistingClusterDetector | null = null,
 ): Promise<void> {
   await checkDiskIsWritable(server);
-  const {
-    origin: { backupPath: path, archive = null, revisionBump } = NO_CLUSTER_TOKEN_OR_BACKUP,
-    clusterId = server.system.randomId(),
-  } = cluster;
+  const { origin: { backupPath: path, archive = null, revisionBump } = NO_CLUSTER_TOKEN_OR_BACKUP } = cluster;
+  const clusterId = server.system.randomId();
   await using backup = path === null ? null : await openBackup(server, archive ?? path, revisionBump, stop);
   const waiting = new BootstrappingServer(server, cluster, backup, calls);
   await whileHoldingPort(
@@ -210,7 +208,7 @@ class BootstrappingServer {
     this.#bootstrapSettingsText = [
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
-      // An earlier release spells the bump differently, so it takes no part in a restore. It would begin with another state.
+      // Release 0.7 spells the bump differently, so it takes no part in a restore. It would begin with another state.
       ...(backup === null ? [] : [backup.restoredStateId, `--bump-revision=${revisionBump ?? "unset"}`]),
     ].join(", ");
     this.#clusterSpec = cluster;

@@ -44,8 +44,10 @@ test("B6: the flag acts again only after a start without it", async () => {
 
 test("B6: a server that got its files with the flag is not forced at its next start", async () => {
   const peers = new ScriptedPeers();
-  await peers.outcomeOf(start(peers, { ...FORCE, howToCreateFiles: { ...ALONE, clusterId: "first" } }), 100);
-  expect(await force(peers)).toBe("first");
+  const creation = start(peers, { ...FORCE, howToCreateFiles: ALONE }).then(({ clusterId }) => clusterId);
+  const first = await peers.outcomeOf(creation, 100);
+  expect(first).toMatch(NEW_ID);
+  expect(await force(peers)).toBe(first);
 });
 
 test("B6: the flag is refused while another member leads the cluster, and then until a start without it", async () => {
