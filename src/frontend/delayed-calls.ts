@@ -43,8 +43,8 @@ export class DelayedCalls {
     this.#totalRequestBytes += bytes;
 
     // Releasing a call's reservation lets another call in, although the delayed request is still in memory. To bound
-    // memory use, stop releasing at 1.5 times `#maxCalls` or `#maxBytes`. That many delayed calls pile up with members
-    // of release 0.3, which ignore TOO_MANY_DELAYED_CALLS_HEADER.
+    // memory use, stop releasing at 1.5 times `#maxCalls` or `#maxBytes`. That many delayed calls pile up only if
+    // members ignore TOO_MANY_DELAYED_CALLS_HEADER.
     if (
       this.#requestBytesByCall.size > 1.5 * this.#maxCalls ||
       this.#totalRequestBytes > 1.5 * this.#maxBytes

@@ -108,7 +108,7 @@ async function requireUniqueRevisionAtTime(
   if (outcome === "ambiguous") throw ambiguousTimeError(text(asked.timeMs), revision, lastCandidate);
   if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
     // If the next revision is dated in the future, its timestamp is wrong, and it may really have been written before
-    // the requested time. Members of release 0.3 do not detect that, so check it here.
+    // the requested time. A member that reports no clock has not checked that.
     const next = await past.lookUpRevisionTime({ revision: revision + 1 });
     if (next.timeMs > nowMs + CLOCK_SKEW_TOLERANCE_MS)
       throw ambiguousTimeError(text(asked.timeMs), revision, await newestRevision(past));

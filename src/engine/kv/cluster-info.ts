@@ -23,7 +23,7 @@ export interface MemberAttributes {
   readonly isLearner: boolean;
   /**
    * Whether the member added itself with --auto-join. If so, a leader that also runs with --auto-join promotes the
-   * member to a voter. Earlier releases preserve this field, but ignore it.
+   * member to a voter.
    */
   readonly isSelfJoined?: boolean;
 }

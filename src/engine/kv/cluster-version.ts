@@ -54,7 +54,7 @@ export const MIN_VERSION_FOR_TOKEN_SECRETS = 5;
 /** The highest cluster version that this program understands. */
 export const MAX_SUPPORTED_CLUSTER_VERSION = 5;
 
-/** Returns the version that a peer's message reports. Release 0.1 omits the field, which means the first version. */
+/** Returns the version that a peer's message reports. An absent field means the first version. */
 export function clusterVersionOrDefault(field: number | undefined): number {
   return field ?? FIRST_CLUSTER_VERSION;
 }

@@ -18,7 +18,7 @@ import type {
 import type { ReadRequester } from "../raft/reads.ts";
 import type { SnapshotInfo } from "../storage/snapshot/snapshot-stream.ts";
 
-/** The chunk limit for format 4 snapshots and backups. Release 0.1 rejects larger chunks. */
+/** The chunk limit for format 4 snapshots and backups. */
 export const MAX_LEGACY_OR_BACKUP_CHUNK_BYTES = 256 * 1024;
 
 /** Checkpoint chunks are large because only one is in flight, and the transfer must outpace new writes. */
@@ -56,7 +56,7 @@ export interface ReadIndexRequest {
   readonly kind: "readIndex";
   /**
    * The id and term of the requesting follower. They let the leader count this follower towards the quorum that
-   * confirms the read. Release 0.1 omits the field.
+   * confirms the read.
    */
   readonly asker?: ReadRequester;
   /**
@@ -75,7 +75,7 @@ export interface ReadIndexReply {
   readonly readIndex: LogIndex | null;
   /**
    * The term of the entry at `readIndex`, if that entry is committed. A new leader's read index is its no-op, which may
-   * not be committed yet. Release 0.1 never sends this.
+   * not be committed yet.
    */
   readonly indexTerm?: Term;
 }

@@ -51,8 +51,8 @@ const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
 
-// A request can contain a field twice. A follower of an older release checks permissions only for the first value, and
-// forwards the request unchanged. The leader must use the value that was checked, so these decoders return the first.
+// A request can contain a field twice. A follower and the leader must use the same value, because the follower checks the
+// permissions. These decoders return the first.
 const decodeRequestedLeaseId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
 const decodeTimeToLiveKeysFlag = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 

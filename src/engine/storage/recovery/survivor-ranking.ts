@@ -2,7 +2,7 @@
 
 export interface LogEnd {
   readonly index: number;
-  /** The last entry's term; undefined for releases before 0.5, which do not report it. */
+  /** The last entry's term; undefined if the member does not report it. */
   readonly term: number | undefined;
 }
 

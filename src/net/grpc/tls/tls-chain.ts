@@ -41,7 +41,7 @@ export interface CertificateChainPolicy {
    */
   readonly intermediates?: CertificateList;
   /**
-   * Uses the lenient checks of releases up to 0.3. Weak keys and signatures are accepted. A chain that passes this
+   * Uses lenient checks. Weak keys and signatures are accepted. A chain that passes this
    * module's checks is accepted, whatever reason the TLS library had to reject it.
    */
   readonly allowsWeak: boolean;
