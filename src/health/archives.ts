@@ -7,6 +7,7 @@ import type { MemberStatus } from "../net/wire/wire.ts";
 import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
 import { adviceForClusterThatStartedEmpty } from "./advice.ts";
 import { isAgentSilent } from "./archive-choice.ts";
+import { formatDuration } from "../base/format.ts";
 
 /**
  * An archive counts as behind when its lag exceeds the backup interval by this much. A healthy agent exceeds the
@@ -64,7 +65,8 @@ export function archiveWarnings(
       : " Read the log of its agent.";
   const warnings: ArchiveWarning[] = [];
   if (isAgentSilent(archive)) {
-    const since = reportAgeMs === undefined ? "since the members started" : `for ${secondsText(reportAgeMs)}`;
+    const since =
+      reportAgeMs === undefined ? "since the members started" : `for ${formatDuration(reportAgeMs)}`;
     const end = `run ${raftkvCommandText(flags, "backup", "forget", name)}, which deletes nothing`;
     warnings.push([
       "backupSilent",
@@ -72,7 +74,7 @@ export function archiveWarnings(
     ]);
   } else if (fault !== "") warnings.push(["backupFailing", `${subject} ${fault}.${advice}`]);
   if (mayLagMore ? warnings.length === 0 : lagMs >= LAG_WARNING_MS + intervalMs) {
-    const span = `${secondsText(lagMs)}${mayLagMore ? " or more" : ""}`;
+    const span = `${formatDuration(lagMs)}${mayLagMore ? " or more" : ""}`;
     warnings.push(["backupBehind", `${subject} lacks the writes of the last ${span}.${advice}`]);
   }
   if (archive.lostHistory)
@@ -107,14 +109,14 @@ export function describeArchiveGaps(members: readonly MemberStatus[]): readonly 
 /** Returns one line with an archive's lag and its last test restore. */
 export function archiveSummaryLine(archive: ArchiveStatus): string {
   const { name, proofAgeMs } = archive;
-  const proof = proofAgeMs === undefined ? "no proof is known" : `proven ${secondsText(proofAgeMs)} ago`;
+  const proof = proofAgeMs === undefined ? "no proof is known" : `proven ${formatDuration(proofAgeMs)} ago`;
   return `${lagText(archive)} (${name}, ${proof})`;
 }
 
 function lagText(archive: ArchiveStatus): string {
   const { lagMs, mayLagMore, gaps } = archive;
   const andGap = gaps === undefined ? "" : ", and with a gap";
-  if (lagMs > 0 && !mayLagMore) return `${(lagMs / 1000).toFixed(1)} s behind${andGap}`;
+  if (lagMs > 0 && !mayLagMore) return `${formatDuration(lagMs)} behind${andGap}`;
   if (!isNewestStateKnownRestorable(archive)) return `not known to be restorable${andGap}`;
   return gaps === undefined ? "the archive has every write" : "up to date, but with a gap";
 }
@@ -126,8 +128,4 @@ function isNewestStateKnownRestorable(archive: ArchiveStatus): boolean {
 
 function filterUnlessNoneMatch<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
   return all.some(isBetter) ? all.filter(isBetter) : all;
-}
-
-function secondsText(milliseconds: number): string {
-  return `${Math.floor(milliseconds / 1000)} s`;
 }

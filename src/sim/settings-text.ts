@@ -1,5 +1,6 @@
 /** Describes simulation settings as text, and computes the difference between two sets of settings. */
 import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "./settings.ts";
+import { pluralize } from "../base/format.ts";
 
 /** Returns a human-readable summary: sizes first, then the faults. */
 export function describeSettings(settings: SimulationSettings): readonly string[] {
@@ -78,10 +79,6 @@ function describeFrontends({ frontends, frontendRestart, retryWindow }: Simulati
   const restarts =
     frontendRestart > 0 ? `, restarted before ${formatPercent(frontendRestart)} of the calls` : "";
   return `${pluralize(frontends, "frontend")}${restarts}; servers remember ${pluralize(retryWindow, "call")}`;
-}
-
-export function pluralize(number: number, one: string, many = `${one}s`): string {
-  return `${number} ${number === 1 ? one : many}`;
 }
 
 function formatMicrosecondsAsMs(us: number): string {

@@ -20,7 +20,7 @@ const GAPPED = { ...HEALTHY, gaps: "has a gap: G", reportAgeMs: 200 };
 
 test.each([
   [{}, "up to date, but with a gap", "can be restored", []],
-  [{ lagMs: 300 }, "0.3 s behind, and with a gap", "can be restored", []],
+  [{ lagMs: 300 }, "300 ms behind, and with a gap", "can be restored", []],
   [
     { fault: "F" },
     "not known to be restorable, and with a gap",

@@ -140,9 +140,9 @@ longTest(
     agent.kill();
     await agent.exited;
     await cluster.put("key", "not archived");
-    await shows(page, /^Backup: \d+\.\d s behind/);
+    await shows(page, /^Backup: [\d.]+ m?s behind/);
     await shows(page, "No backup agent");
-    await shows(page, /lacks the writes of the last \d+ s/);
+    await shows(page, /lacks the writes of the last [\d.]+ s/);
     await inspect(page, "backup");
     await page.close();
   },

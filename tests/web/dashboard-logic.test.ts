@@ -1,11 +1,6 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import {
-  editableText,
-  formatDuration,
-  truncateValueForDisplay,
-  toUtf8ByteString,
-} from "../../src/web/dashboard/format.ts";
+import { editableText, truncateValueForDisplay, toUtf8ByteString } from "../../src/web/dashboard/format.ts";
 import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
 import { keysViewStateToUrlHash, keysViewStateFromUrlHash } from "../../src/web/dashboard/keys/key-link.ts";
 import type { MemberSeries, SeriesPoint } from "../../src/net/wire/wire.ts";
@@ -139,16 +134,6 @@ test("a client that moves to another member within a step counts once", () => {
     100,
     null,
     null,
-  ]);
-});
-
-test("a duration has the unit that fits", () => {
-  expect([0.123, 999.9, 4920, 90_000, 864e5].map(formatDuration)).toEqual([
-    "0.12 ms",
-    "1 s",
-    "4.92 s",
-    "1.5 min",
-    "1 d",
   ]);
 });
 

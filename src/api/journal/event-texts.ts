@@ -1,5 +1,6 @@
 /** Formats the descriptions of events. They are needed both when a member records an event and when journals are merged. */
 import type { JournalEvent } from "../../net/wire/wire.ts";
+import { formatDuration } from "../../base/format.ts";
 
 /**
  * The possible causes of an election. The new leader observes the first five itself. The others come from the former
@@ -34,19 +35,6 @@ export function electionText({
   cause,
   leaderlessMs,
 }: Pick<JournalEvent, "term" | "cause" | "leaderlessMs">): string {
-  const gap =
-    leaderlessMs === undefined ? "" : `, after ${formatEventDuration(leaderlessMs)} without a leader`;
+  const gap = leaderlessMs === undefined ? "" : `, after ${formatDuration(leaderlessMs)} without a leader`;
   return `was elected in term ${term}${gap}: ${electionCauseText(cause)}`;
-}
-
-const TIME_UNITS = [
-  ["days", 86_400_000],
-  ["h", 3_600_000],
-  ["min", 60_000],
-  ["s", 1000],
-] as const;
-
-export function formatEventDuration(ms: number): string {
-  const [unit, unitMs] = TIME_UNITS.find(([, each]) => ms >= 2 * each) ?? [];
-  return unitMs === undefined ? `${Math.round(ms)} ms` : `${Number((ms / unitMs).toFixed(1))} ${unit}`;
 }

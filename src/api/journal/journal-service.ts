@@ -5,12 +5,12 @@ import type { SlotSize } from "../../net/grpc/gate.ts";
 import type { ClusterEvent, EventsArgs, EventsReply, JournalEvent } from "../../net/wire/wire.ts";
 import { askMembers, type MemberAnswer } from "../ask-members.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
-import { formatEventDuration } from "./event-texts.ts";
 import type { Journal } from "./journal.ts";
 import { CLOCK_TOLERANCE_MS, mergeJournals } from "./merge.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { epochSeconds } from "../../base/observability/metrics.ts";
+import { formatDuration } from "../../base/format.ts";
 
 /**
  * This table has two uses:
@@ -137,7 +137,7 @@ function mergeReplies(answers: readonly MemberAnswer<EventsReply>[], nowMs: numb
 
 function clockSkewWarnings(aheadMs: number): readonly string[] {
   if (Math.abs(aheadMs) <= CLOCK_TOLERANCE_MS) return [];
-  const offset = `${formatEventDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? "ahead" : "behind"}`;
+  const offset = `${formatDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? "ahead" : "behind"}`;
   return [`has a clock that is ${offset}, so its events may be out of order, or outside the range`];
 }
 

@@ -1,9 +1,9 @@
 /** Records journal events for disk problems, clock jumps, process pauses and the health of continuous backups. */
-import { formatEventDuration } from "../../api/journal/event-texts.ts";
 import { archiveWarnings, describeArchiveGap } from "../../health/archives.ts";
 import type { LeadershipRecorderDependencies } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
+import { formatDuration } from "../../base/format.ts";
 
 export const JOURNAL_RECORDER_POLL_MS = 500;
 /** The smallest clock jump or process pause that is recorded. */
@@ -86,14 +86,14 @@ export class HealthChangeRecorder {
     const elapsedMs = nowMs - this.#lastPollMonotonicMs;
     const jumpMs = timeOfDayMs - this.#lastPollWallClockMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_CLOCK_JUMP_MS) {
-      const text = `had its clock jump ${formatEventDuration(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
+      const text = `had its clock jump ${formatDuration(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
       // Timestamp the event as if the clock had not jumped. After a jump into the past, the new time could be outside
       // the range that a journal query asks for.
       const [timeMs, lastMs] = [Math.round(timeOfDayMs - jumpMs), Math.round(timeOfDayMs)];
       journal.record({ kind: "clockJumped", timeMs, lastMs, text });
     }
     if (elapsedMs >= JOURNAL_RECORDER_POLL_MS + MIN_CLOCK_JUMP_MS) {
-      const text = `did not run for about ${formatEventDuration(elapsedMs)}: its process was paused, or had no CPU time`;
+      const text = `did not run for about ${formatDuration(elapsedMs)}: its process was paused, or had no CPU time`;
       journal.record({
         kind: "paused",
         atMs: this.#lastPollMonotonicMs,

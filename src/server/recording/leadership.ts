@@ -1,11 +1,6 @@
 /** Records elections with their causes, the times without a leader, and the members that a leader cannot reach. */
 import type { ClientActionAuditor } from "../../api/journal/audit.ts";
-import {
-  electionCauseText,
-  electionText,
-  formatEventDuration,
-  type ElectionCause,
-} from "../../api/journal/event-texts.ts";
+import { electionCauseText, electionText, type ElectionCause } from "../../api/journal/event-texts.ts";
 import type { Journal } from "../../api/journal/journal.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import type { Clock } from "../../base/clock.ts";
@@ -13,6 +8,7 @@ import type { Node } from "../../engine/node/node.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
+import { formatDuration } from "../../base/format.ts";
 
 /**
  * After a start, a missing leader is not recorded as an outage for this long, because members seldom start at the same
@@ -173,7 +169,7 @@ export class LeadershipRecorder {
   #onLeaderFound(id: MemberId, term: Term): void {
     const { journal, clock } = this.#dependencies;
     if (this.#ongoingLeaderLoss?.journalEntryDueAtMs === Infinity) {
-      const text = `has a leader again, after ${formatEventDuration(clock.nowMs() - this.#ongoingLeaderLoss.lastContactAtMs)}`;
+      const text = `has a leader again, after ${formatDuration(clock.nowMs() - this.#ongoingLeaderLoss.lastContactAtMs)}`;
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
       if (this.#ongoingLeaderLoss.noLeaderEvent !== undefined)

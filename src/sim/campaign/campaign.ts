@@ -1,11 +1,11 @@
 /** `raftkv simulate --seeds N`: runs many seeds in worker processes, and explains the first violation. */
-import { pluralize } from "../settings-text.ts";
 import { settingsFromSeed } from "../settings.ts";
 import { describeFailure, asFailedRun, failureJson, findSmallerRun } from "./failure.ts";
 import { recordRun } from "./recorded-run.ts";
 import { multiSeedReportAsJson, describeMultiSeedRun, type SimulationReport } from "./report.ts";
 import { MultiSeedRunTally, type SeedReport } from "./tally.ts";
 import { runSeeds } from "./workers.ts";
+import { pluralize } from "../../base/format.ts";
 
 export interface MultiSeedRunOptions {
   readonly firstSeed: number;

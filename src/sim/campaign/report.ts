@@ -1,5 +1,6 @@
 /** Formats the results of a campaign (a simulation of many seeds) as text and as JSON. */
 import type { MultiSeedRunTally } from "./tally.ts";
+import { formatCount } from "../../base/format.ts";
 
 /** The result of `raftkv simulate`, in both output formats. */
 export interface SimulationReport {
@@ -119,10 +120,6 @@ function formatList(heading: string, lines: readonly string[]): readonly string[
   if (lines.length === 0) return [];
   const more = lines.length > MAX_LISTED_SEEDS ? [`  and ${lines.length - MAX_LISTED_SEEDS} more`] : [];
   return ["", heading, ...lines.slice(0, MAX_LISTED_SEEDS).map((line) => `  ${line}`), ...more];
-}
-
-function formatCount(number: number): string {
-  return number.toLocaleString("en");
 }
 
 /**

@@ -6,13 +6,14 @@ import { Charts } from "./charts/charts.tsx";
 import { periodToUrlQuery, type ChartPeriod } from "./charts/period.ts";
 import { EventsCard } from "./events/event-list.tsx";
 import { cleanStopTimeMs, useJournal } from "./events/journal.ts";
-import { formatHourAndMinute, formatEventTime, formatKeyCount } from "./format.ts";
+import { formatHourAndMinute, formatEventTime } from "./format.ts";
 import { clusterHealthBadge } from "./health.ts";
 import { ProblemList } from "./problem-list.tsx";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
 import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.ts";
 import { memberName, createLabelerShowingNames } from "../../health/naming.ts";
 import { NO_CONNECTION_FLAGS, shellEscape } from "../../health/command-text.ts";
+import { pluralize } from "../../base/format.ts";
 
 interface ClusterViewProps extends ClusterProps {
   /** Whether the last status poll has failed, so that the view shows old data. */
@@ -57,7 +58,7 @@ export function ClusterView({ isStatusStale, problems, rights, chartPeriod, ...c
           <span class={`badge ${tone}`}>{label}</span> <span class="muted">{detail}</span>
         </p>
         <p class="muted">
-          {keys !== undefined && `${formatKeyCount(keys)} · `}RaftKV {version}
+          {keys !== undefined && `${pluralize(keys, "key")} · `}RaftKV {version}
         </p>
       </div>
       <div class="servers">

@@ -1,30 +1,10 @@
 import type { ByteString } from "../../base/byte-string.ts";
-
-export const formatCount = new Intl.NumberFormat("en").format;
-
-/** Formats a number with three significant digits, such as "12.3K". */
-export const formatCompactNumber = new Intl.NumberFormat("en", {
-  notation: "compact",
-  maximumSignificantDigits: 3,
-}).format;
+import { formatCompactNumber } from "../../base/format.ts";
 
 export function formatRate(perSecond: number): string {
   return perSecond > 0 && perSecond < 0.01
     ? "<0.01/s"
     : `${formatCompactNumber(Number(perSecond.toFixed(2)))}/s`;
-}
-
-const TIME_UNITS = [
-  ["d", 86_400_000],
-  ["h", 3_600_000],
-  ["min", 60_000],
-  ["s", 1000],
-] as const;
-
-/** Formats a duration with at most three digits in the largest unit that fits, such as "4.92 s". */
-export function formatDuration(ms: number): string {
-  const [unit, size] = TIME_UNITS.find(([, each]) => Number(ms.toPrecision(3)) >= each) ?? ["ms", 1];
-  return `${formatCompactNumber(Number((ms / size).toFixed(2)))} ${unit}`;
 }
 
 export const formatTimeOfDay = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" })
@@ -39,10 +19,6 @@ const formatDay = new Intl.DateTimeFormat("en", { dateStyle: "medium" }).format;
 export function formatEventTime(timeMs: number): string {
   const day = formatDay(timeMs);
   return day === formatDay(Date.now()) ? formatTimeOfDay(timeMs) : `${day}, ${formatTimeOfDay(timeMs)}`;
-}
-
-export function formatKeyCount(count: number): string {
-  return count === 1 ? "1 key" : `${formatCount(count)} keys`;
 }
 
 /** Converts a decimal lease id to hexadecimal, as etcdctl prints it. */

@@ -4,10 +4,10 @@ import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
 import { callClusterManagementRpc } from "./api.ts";
-import { formatCount, formatDuration } from "./format.ts";
 import type { StatusColour } from "./health.ts";
 import { useAction } from "./hooks.ts";
 import { memberName } from "../../health/naming.ts";
+import { formatCount, formatDuration } from "../../base/format.ts";
 
 export interface ClusterProps {
   readonly status: ClusterStatus;

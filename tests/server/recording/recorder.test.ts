@@ -130,7 +130,7 @@ test("a change of members through a follower has its author, and a jump of a clo
     await site.sleep(1000);
     expect(await eventsOf(site, sinceMs)).toMatchObject([
       { kind: "added", member: 3, user: "root" },
-      { kind: "clockJumped", member: 0, text: "had its clock jump 3 days back" },
+      { kind: "clockJumped", member: 0, text: "had its clock jump 3 d back" },
     ]);
   }));
 

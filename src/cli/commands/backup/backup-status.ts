@@ -20,6 +20,7 @@ import { historyId, lastKeyCount, isoTimeText } from "../../../backup/archive/co
 import { knownIdleUntilMs } from "../../../backup/archive/quiet-time.ts";
 import { historiesThatMayContainPoint } from "../../../backup/archive/choice.ts";
 import { commandToSaveLatestState } from "../../../backup/archive/choice-advice.ts";
+import { formatDuration } from "../../../base/format.ts";
 
 export const backupStatusCommand = defineCommand({
   name: "backup status",
@@ -85,7 +86,7 @@ function lastActiveAtMs({ spans, markers }: ArchivedHistory): number {
 function historyStatusRows(cluster: ArchivedHistory, nowMs: number): readonly LabeledRow[] {
   const age = lastWriteAgeMs(cluster, nowMs);
   const { bases, logObjects } = countObjectsByKind(cluster);
-  const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
+  const lag = age === null ? "unknown" : `the last archived write is ${formatDuration(age)} old`;
   const quiet = formatWhenClusterLastSeenIdle(cluster, nowMs);
   return [
     ...restorableSpansAndGapsAsRows(cluster),
@@ -122,14 +123,4 @@ function countObjectsByKind({ objects }: ArchivedHistory): {
 } {
   const count = (wanted: string): number => objects.filter(({ kind }) => kind === wanted).length;
   return { bases: count("base"), logObjects: count("log") };
-}
-
-function durationText(milliseconds: number): string {
-  const units = [
-    ["d", 86_400_000],
-    ["h", 3_600_000],
-    ["min", 60_000],
-  ] as const;
-  const [unit, size] = units.find(([, each]) => milliseconds >= 2 * each) ?? ["s", 1000];
-  return `${(milliseconds / size).toFixed(1)} ${unit}`;
 }

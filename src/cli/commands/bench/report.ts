@@ -1,6 +1,7 @@
 /** Formats the result of a benchmark as text or JSON. */
 import type { RecordableHistogram } from "node:perf_hooks";
 import type { BenchResult } from "./run.ts";
+import { formatDuration, formatCount } from "../../../base/format.ts";
 
 /** Above this share of a CPU core, the report warns that the benchmark process itself may limit the throughput. */
 const OWN_CPU_SHARE_WARNING_THRESHOLD = 0.9;
@@ -12,9 +13,9 @@ export function benchText(result: BenchResult): string {
   const busy =
     cpuShare > OWN_CPU_SHARE_WARNING_THRESHOLD ? ": it may be the limit, run several benchmarks at once" : "";
   return [
-    `throughput  ${formatInteger(successfulCallsPerSecond(result))} /s: ${formatInteger(answered)} calls in ${seconds.toFixed(1)} s`,
+    `throughput  ${formatCount(successfulCallsPerSecond(result))} /s: ${formatCount(answered)} calls in ${seconds.toFixed(1)} s`,
     ...[...errors].map(
-      ([code, { count, example }]) => `errors      ${formatInteger(count)} × ${code}: ${example}`,
+      ([code, { count, example }]) => `errors      ${formatCount(count)} × ${code}: ${example}`,
     ),
     `elections   ${elections ?? "unknown: no server answers"}`,
     `this client ${Math.round(cpuShare * 100)} % of a core${busy}`,
@@ -47,7 +48,7 @@ function latencyRows(label: string, histogram: RecordableHistogram): readonly st
   if (histogram.count === 0) return [];
   const { count, mean, max } = histogram;
   const times = [mean, ...PERCENTILES.map((percentile) => histogram.percentile(percentile)), max];
-  return [latencyRow(label, [formatInteger(count), ...times.map(formatMicrosAsMs)])];
+  return [latencyRow(label, [formatCount(count), ...times.map((us) => formatDuration(us / 1000))])];
 }
 
 function latencyRow(label: string, cells: readonly string[]): string {
@@ -60,12 +61,4 @@ function latencyJson(histogram: RecordableHistogram): object | null {
   const { count, mean, max } = histogram;
   const [p50, p90, p99, p999] = PERCENTILES.map((percentile) => histogram.percentile(percentile));
   return { count, mean, p50, p90, p99, p999, max };
-}
-
-function formatMicrosAsMs(us: number): string {
-  return `${(us / 1000).toFixed(us < 10_000 ? 2 : 1)} ms`;
-}
-
-function formatInteger(number: number): string {
-  return Math.round(number).toLocaleString("en");
 }

@@ -10,6 +10,7 @@ import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { confirmAtTerminal } from "../../shared/terminal.ts";
+import { pluralize } from "../../../base/format.ts";
 
 export const newClusterCommand = defineClientCommand({
   name: "new-cluster",
@@ -49,7 +50,7 @@ export const newClusterCommand = defineClientCommand({
       if (present !== null && !yes) confirmAtTerminal(replaceClusterPrompt(address, present, servers));
       oldFiles = decodeWtf8((await frontend.call("NewCluster", { arg: servers })).value) || null;
     }
-    const running = `a cluster of ${servers} ${servers === 1 ? "server" : "servers"} is running`;
+    const running = `a cluster of ${pluralize(servers, "server")} is running`;
     const output = {
       stdout: oldFiles === null ? running : `${running}\nthe data of the previous cluster is in ${oldFiles}`,
       stderr: oldFiles === null ? null : rollbackInstructions(oldFiles),
@@ -91,8 +92,7 @@ function clusterExistsError(members: readonly MemberStatus[]): RaftKvError {
 function replaceClusterPrompt(address: string, present: readonly MemberStatus[], servers: number): string {
   const counts = present.flatMap(({ server }) => server?.keys ?? []);
   const keys = Math.max(...counts);
-  const content =
-    counts.length === 0 ? "" : ` with ${keys.toLocaleString("en")} ${keys === 1 ? "key" : "keys"}`;
+  const content = counts.length === 0 ? "" : ` with ${pluralize(keys, "key")}`;
   return [
     `${address} has a cluster${content}. This stops it, sets its files aside, and starts an EMPTY cluster of ${servers}.`,
     `To start server ${servers} instead, answer no and run "raftkv start-server ${servers}".`,

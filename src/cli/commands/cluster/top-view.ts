@@ -3,6 +3,7 @@ import type { ClientLoad, LoadFigures, MemberLoad, PrefixLoad, TopReply } from "
 import { formatZonedTime } from "../../../backup/undo/past-point.ts";
 import { keyToJson, keyToText } from "../../shared/keys.ts";
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
+import { formatCompactNumber, formatDuration } from "../../../base/format.ts";
 
 /** The terminal's size. Infinity means unlimited. */
 export interface TerminalSize {
@@ -26,7 +27,7 @@ interface Column {
 const perSecondFormatter =
   (field: Exclude<keyof LoadFigures, "isEstimate">, unit = ""): Column["formatCell"] =>
   (load, { windowMs }) =>
-    `${formatWithSiSuffix((1000 * load[field]) / windowMs)}${unit}`;
+    `${formatFigure((1000 * load[field]) / windowMs)}${unit}`;
 
 const COLUMNS: readonly Column[] = [
   { heading: "LOAD", dispensability: 0, formatCell: loadShareText },
@@ -38,14 +39,14 @@ const COLUMNS: readonly Column[] = [
   {
     heading: "TIME",
     dispensability: 7,
-    formatCell: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs),
+    formatCell: ({ timeUs }, { windowMs }) => formatDuration(timeUs / windowMs),
   },
   { heading: "ERRORS", dispensability: 2, formatCell: perSecondFormatter("errors") },
-  { heading: "WATCHES", dispensability: 8, formatCell: ({ watches }) => formatWithSiSuffix(watches) },
+  { heading: "WATCHES", dispensability: 8, formatCell: ({ watches }) => formatFigure(watches) },
   {
     heading: "LAGGING",
     dispensability: 6,
-    formatCell: ({ laggingWatches }) => formatWithSiSuffix(laggingWatches),
+    formatCell: ({ laggingWatches }) => formatFigure(laggingWatches),
   },
 ];
 
@@ -72,7 +73,9 @@ export function formatTopTables(reply: TopReply, screen: TerminalSize, zone: str
       (hasEstimates ? ", ~ marks estimates" : ""),
     ...missing.map((member) => escapeUnprintable(`missing: ${memberName(member)}: ${member.error}`)),
     ...partial.map((member) =>
-      escapeUnprintable(`partial: ${memberName(member)} has recorded ${durationText(member.windowMs ?? 0)}`),
+      escapeUnprintable(
+        `partial: ${memberName(member)} has recorded ${formatDuration(member.windowMs ?? 0)}`,
+      ),
     ),
   ];
   // Show the table of hosts only if it differs from the table of clients, as when one host has several connections.
@@ -209,20 +212,14 @@ function loadShareText({ cost, isEstimate }: LoadFigures, { total }: TopReply): 
   return `${isEstimate ? "~" : ""}${percent.toFixed(percent < 9.95 ? 1 : 0)}%`;
 }
 
-/** Formats a number with at most three digits and a suffix such as k or M. */
-function formatWithSiSuffix(value: number): string {
-  const power = Math.max(0, Math.min(4, Math.floor(Math.log10(value / 0.9995) / 3)));
-  const scaled = value / 1000 ** power;
-  const digits = Number(scaled.toFixed(scaled < 10 ? 1 : 0));
-  return `${digits === 0 && value > 0 ? "<0.1" : digits}${["", "k", "M", "G", "T"][power]}`;
-}
-
-function durationText(ms: number): string {
-  return ms < 999.5 ? `${formatWithSiSuffix(ms)}ms` : `${formatWithSiSuffix(ms / 1000)}s`;
+/** Formats a number with at most three digits and a suffix such as K or M. */
+function formatFigure(value: number): string {
+  return value > 0 && value < 0.05 ? "<0.1" : formatCompactNumber(Number(value.toFixed(1)));
 }
 
 /** Truncates text to `width` terminal columns. Wide characters count as two columns. */
 function truncateToWidth(text: string, width: number): string {
+  // Bun.sliceAnsi is one column too wide if it cuts within a wide character.
   if (Bun.stringWidth(text) <= width) return text;
   let cut = "";
   for (const character of text) {

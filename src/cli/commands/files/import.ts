@@ -11,6 +11,7 @@ import { keyToText } from "../../shared/keys.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { successResult } from "../../shared/result.ts";
 import { filePathReader } from "../../shared/values.ts";
+import { formatCount, pluralize } from "../../../base/format.ts";
 
 export const importCommand = defineClientCommand({
   name: "import",
@@ -39,7 +40,7 @@ export const importCommand = defineClientCommand({
       checked = await checkImport(input, etcd);
       await importLines(checked, { etcd, frontend }, timeout, (imported) => {
         lines = imported;
-        progress.show(`${imported.toLocaleString("en")} keys imported`);
+        progress.show(`${formatCount(imported)} keys imported`);
       });
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
@@ -48,7 +49,7 @@ export const importCommand = defineClientCommand({
       throw new RaftKvError(error.code, message, { cause: error });
     }
     const seconds = (performance.now() - startMs) / 1000;
-    const text = `imported ${lines.toLocaleString("en")} ${lines === 1 ? "key" : "keys"} in ${seconds.toFixed(1)} s`;
+    const text = `imported ${pluralize(lines, "key")} in ${seconds.toFixed(1)} s`;
     const { warnings, leasedKeys, lockKeys } = checked;
     const notes = [
       ...warnings.map((warning) => `warning: ${warning}`),
@@ -64,6 +65,6 @@ export const importCommand = defineClientCommand({
 
 function skippedKeyLines(keys: ReadonlySet<ByteString>, which: string): readonly string[] {
   if (keys.size === 0) return [];
-  const heading = `skipped ${keys.size.toLocaleString("en")} ${keys.size === 1 ? "key" : "keys"} ${which}:`;
+  const heading = `skipped ${pluralize(keys.size, "key")} ${which}:`;
   return [heading, ...Array.from(keys, (key) => `  ${keyToText(keyToBuffer(key))}`)];
 }

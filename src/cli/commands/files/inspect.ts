@@ -33,6 +33,7 @@ import { verdictResult, type FinishedCommand } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printAll, printData } from "../../shared/terminal.ts";
 import { filePathReader } from "../../shared/values.ts";
+import { pluralize } from "../../../base/format.ts";
 
 export const inspectCommand = defineCommand({
   name: "inspect",
@@ -216,7 +217,7 @@ function describeFileContent(content: FileContent): string {
     case "snapshot": {
       const { format, revision, position, keys } = content;
       const backup = format === undefined ? "" : `in the format of ${format}, revision ${revision}, `;
-      return `${backup}state at entry ${position.index}${keys === null ? "" : `, ${keys} ${keys === 1 ? "key" : "keys"}`}`;
+      return `${backup}state at entry ${position.index}${keys === null ? "" : `, ${pluralize(keys, "key")}`}`;
     }
     case "keys":
     case "values":

@@ -3,6 +3,7 @@ import { argument, booleanFlag } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { UsageError, verdictResult } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
+import { pluralize } from "../../../base/format.ts";
 
 export const deleteCommand = defineClientCommand({
   name: "delete",
@@ -20,7 +21,7 @@ export const deleteCommand = defineClientCommand({
     if (key === "") throw new UsageError("KEY must not be empty");
     const range = toKeyAndRangeEnd(argumentBytes(key, base64), prefix);
     const deleted = Number((await etcd.call("KV/DeleteRange", range)).deleted);
-    const stdout = `deleted ${deleted.toLocaleString("en")} ${deleted === 1 ? "key" : "keys"}`;
+    const stdout = `deleted ${pluralize(deleted, "key")}`;
     return verdictResult(deleted !== 0, stdout, { deleted });
   },
 });

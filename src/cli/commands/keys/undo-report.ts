@@ -5,6 +5,7 @@ import { SKIP_REASONS, type UndoTally } from "../../../backup/undo/undo-tally.ts
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { keyToText, valueToText } from "../../shared/keys.ts";
+import { pluralize } from "../../../base/format.ts";
 
 const SKIP_REASON_TEXTS = {
   changedAgain: "changed again",
@@ -22,7 +23,7 @@ export function formatUndoPlan(tally: UndoTally): string {
       : `put     ${byteStringKeyToText(key)} = ${valueToText(keyToBuffer(value))}`,
   );
   return [
-    `would put ${keyCountText(tally.counts.put)} and delete ${tally.counts.delete}:`,
+    `would put ${pluralize(tally.counts.put, "key")} and delete ${tally.counts.delete}:`,
     ...indentWithOmittedCount(writes, tally.writeCount),
     ...skippedKeyLines(tally, PREVIEW_KEYS_PER_SKIP_REASON),
   ].join("\n");
@@ -42,7 +43,9 @@ export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string 
   const back = commandToRevertUndo(undo);
   const caveat = back?.includes("--to") ? " (this also takes back what others have written there since)" : "";
   return [
-    tally.writeCount === 0 ? "no key was written" : `put ${keyCountText(put)} and deleted ${deleted}${where}`,
+    tally.writeCount === 0
+      ? "no key was written"
+      : `put ${pluralize(put, "key")} and deleted ${deleted}${where}`,
     ...skippedKeyLines(tally, Infinity),
     ...(back === null ? [] : [`to take this back, with the same --address and login: ${back}${caveat}`]),
   ].join("\n");
@@ -84,13 +87,13 @@ function formatPrefixAsFlags(prefix: ByteString): string {
 }
 
 function skippedKeyLines({ counts, skippedKeys }: UndoTally, limit: number): readonly string[] {
-  const lines = counts.unchanged === 0 ? [] : [`${keyCountText(counts.unchanged)} already as wanted`];
+  const lines = counts.unchanged === 0 ? [] : [`${pluralize(counts.unchanged, "key")} already as wanted`];
   for (const reason of SKIP_REASONS.filter((each) => counts[each] > 0)) {
     const listed = indentWithOmittedCount(
       skippedKeys[reason].slice(0, limit).map(byteStringKeyToText),
       counts[reason],
     );
-    lines.push(`${keyCountText(counts[reason])} left alone (${SKIP_REASON_TEXTS[reason]}):`, ...listed);
+    lines.push(`${pluralize(counts[reason], "key")} left alone (${SKIP_REASON_TEXTS[reason]}):`, ...listed);
   }
   return lines;
 }
@@ -102,8 +105,4 @@ function indentWithOmittedCount(lines: readonly string[], total: number): readon
 
 function byteStringKeyToText(key: ByteString): string {
   return keyToText(keyToBuffer(key));
-}
-
-function keyCountText(count: number): string {
-  return `${count} ${count === 1 ? "key" : "keys"}`;
 }

@@ -1,9 +1,10 @@
 /** Turns the members' metric time series into the lines of charts. */
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { MemberSeries, SeriesPoint, SeriesReply } from "../../../net/wire/wire.ts";
-import { formatDuration, formatRate, formatCompactNumber } from "../format.ts";
+import { formatRate } from "../format.ts";
 import { memberName } from "../../../health/naming.ts";
 import { intervalsWithoutLeaderData, missingMembersRanUntilMs, type MemberEvent } from "./missing-data.ts";
+import { formatCompactNumber, formatDuration } from "../../../base/format.ts";
 
 /**
  * Charts end this long before the present. Each member takes a sample only every 5 seconds, so a cluster-wide sum of

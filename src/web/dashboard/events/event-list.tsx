@@ -1,9 +1,10 @@
 import { useState } from "preact/hooks";
 import { StaleDataNote } from "../alert.tsx";
-import { formatCount, formatEventTime } from "../format.ts";
+import { formatEventTime } from "../format.ts";
 import type { PollResult } from "../hooks.ts";
 import { MissingMemberDataWarnings } from "../missing-members.tsx";
 import type { JournalForDisplay } from "./journal.ts";
+import { formatCount } from "../../../base/format.ts";
 
 const EVENTS_PER_PAGE = 100;
 

@@ -2,11 +2,12 @@ import { useEffect, useState } from "preact/hooks";
 import { eventKindLevel } from "../../../base/observability/event-kinds.ts";
 import type { ClusterStatus, EventsReply, JournalEvent } from "../../../net/wire/wire.ts";
 import { call, type ViewerRights } from "../api.ts";
-import { formatCount, formatEventTime, capitalizedMessage, toUtf8ByteString } from "../format.ts";
+import { formatEventTime, capitalizedMessage, toUtf8ByteString } from "../format.ts";
 import type { StatusColour } from "../health.ts";
 import { usePolling, type PollResult } from "../hooks.ts";
 import { formatKeyOrUserName } from "../load/name.ts";
 import { memberName } from "../../../health/naming.ts";
+import { formatCount } from "../../../base/format.ts";
 
 const POLL_MS = 30_000;
 

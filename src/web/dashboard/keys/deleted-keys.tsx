@@ -2,11 +2,12 @@ import { useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { Alert } from "../alert.tsx";
-import { formatCount, displayText } from "../format.ts";
+import { displayText } from "../format.ts";
 import { describeStamp, findDeletions, type DeletionSearch } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { EndOfHistoryNotice } from "./key-history.tsx";
 import type { ChangePreview } from "./live-keys.ts";
+import { formatCount } from "../../../base/format.ts";
 
 interface DeletedKeysProps {
   readonly range: KeyRange;

@@ -4,7 +4,8 @@
  */
 import { diffChars, diffLines, diffWordsWithSpace, type Change } from "diff";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { editableText, escapeUnprintableBytes, formatCount } from "../format.ts";
+import { editableText, escapeUnprintableBytes } from "../format.ts";
+import { formatCount } from "../../../base/format.ts";
 
 /** Limits for the diff, which blocks the page while it runs. Beyond them, a coarser diff is shown. */
 const DIFF_LIMITS = { maxEditLength: 1000, timeout: 250 };

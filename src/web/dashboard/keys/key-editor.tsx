@@ -3,20 +3,14 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { hasErrorName } from "../../../client/core/classify.ts";
 import { Alert } from "../alert.tsx";
-import {
-  capitalizedMessage,
-  editableText,
-  formatCount,
-  formatLeaseId,
-  displayText,
-  toUtf8ByteString,
-} from "../format.ts";
+import { capitalizedMessage, editableText, formatLeaseId, displayText, toUtf8ByteString } from "../format.ts";
 import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { KeyHistoryPanel } from "./key-history.tsx";
 import { ObjectView } from "../kubernetes/object-view.tsx";
 import { fetchKey, putOrDeleteKeyIfUnchanged, type KeyState, type KeyAtRevision } from "./store.ts";
 import type { Draft, UnsavedEdits } from "./unsaved-edits.ts";
+import { formatCount } from "../../../base/format.ts";
 
 function draftFromVersion(source: KeyAtRevision | null): Draft {
   const value = source?.value ?? "";

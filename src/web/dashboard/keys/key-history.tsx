@@ -3,12 +3,13 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { Alert } from "../alert.tsx";
 import { diffValues, type DifferencePart } from "./difference.ts";
-import { editableText, formatCount } from "../format.ts";
+import { editableText } from "../format.ts";
 import { describeStamp, fetchKeyHistory, type LoadedHistory, type StampedVersion } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { ObjectView } from "../kubernetes/object-view.tsx";
 import { formatObjectsForDiff, valueSummary } from "../kubernetes/stored-object.ts";
 import type { KeyAtRevision } from "./store.ts";
+import { formatCount } from "../../../base/format.ts";
 
 interface KeyHistoryProps {
   readonly keyName: ByteString;

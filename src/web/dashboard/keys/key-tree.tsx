@@ -7,8 +7,9 @@ import {
   type KeyspaceSize,
 } from "../../../engine/kv/sizes/size-types.ts";
 import { OutageReasonContext, ErrorAlertHiddenDuringOutage } from "../alert.tsx";
-import { formatCount, formatKeyCount, truncateValueForDisplay, displayText } from "../format.ts";
+import { truncateValueForDisplay, displayText } from "../format.ts";
 import { useKeyFolder, type FolderEntry, type KeyFolderListing, type FolderQuery } from "./folder.ts";
+import { pluralize, formatCount } from "../../../base/format.ts";
 
 interface TreeProps {
   readonly query: Omit<FolderQuery, "limit">;
@@ -30,7 +31,7 @@ export function KeyTree(tree: TreeProps) {
       <ErrorAlertHiddenDuringOutage error={error ?? tree.watchError} />
       <div class="tree">
         <p class="tree-head muted small">
-          <span class="grow">{formatKeyCount(keyCount)}</span>
+          <span class="grow">{pluralize(keyCount, "key")}</span>
           <span class="size">
             <span class="line">Size</span> {formatSize(totalSize.bytes)}
           </span>
@@ -151,7 +152,7 @@ function Row({ treeProps, entry: { stem, isFolder, size }, parentPrefix, folder 
           <bdi class="mono">
             {name.length > MAX_SHOWN_NAME_BYTES ? `${truncateValueForDisplay(name)}…` : displayText(name)}
           </bdi>{" "}
-          {isFolder && <span class="muted small count">{formatKeyCount(size.keys)}</span>}
+          {isFolder && <span class="muted small count">{pluralize(size.keys, "key")}</span>}
         </span>
         <span class="size">{formatSize(size.bytes)}</span>
         <span class="size muted">{formatSize(size.historyBytes)}</span>

@@ -13,13 +13,14 @@ import {
 import { OutageReasonContext } from "../alert.tsx";
 import type { ViewerRights } from "../api.ts";
 import { DeletedKeys } from "./deleted-keys.tsx";
-import { editableText, formatCount, displayText, toUtf8ByteString } from "../format.ts";
+import { editableText, displayText, toUtf8ByteString } from "../format.ts";
 import { useRerenderOnEvent } from "../hooks.ts";
 import { KeyEditor, NewKeyForm } from "./key-editor.tsx";
 import { keysViewStateToUrlHash, keysViewStateFromUrlHash, type KeysViewUrlState } from "./key-link.ts";
 import { KeyTree } from "./key-tree.tsx";
 import { MAX_CHANGES_PER_SECOND_BEFORE_PAUSE, useLiveChanges, type ChangePreview } from "./live-keys.ts";
 import { unsavedEditsOf, type UnsavedEdits } from "./unsaved-edits.ts";
+import { formatCount } from "../../../base/format.ts";
 
 /** The debounce delay of the search field. */
 const SEARCH_DEBOUNCE_MS = 200;

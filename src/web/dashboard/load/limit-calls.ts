@@ -8,9 +8,10 @@ import {
   type LimitKind,
 } from "../../../engine/kv/limits.ts";
 import { call, sendWriteRequest } from "../api.ts";
-import { formatCount, toUtf8ByteString } from "../format.ts";
+import { toUtf8ByteString } from "../format.ts";
 import { formatKeyOrUserName } from "./name.ts";
 import type { AsJson, Limit as WireLimit, LimitList, MeasureUse } from "../../../net/wire/wire.ts";
+import { formatCount } from "../../../base/format.ts";
 
 export const LIMIT_KIND_LABELS: Readonly<Record<LimitKind, string>> = {
   keys: "Keys",

@@ -1,6 +1,5 @@
 import { LIMIT_KINDS, limitSubjectId, type LimitSubject } from "../../../engine/kv/limits.ts";
 import { Alert, ErrorAlertHiddenDuringOutage } from "../alert.tsx";
-import { formatCount } from "../format.ts";
 import { useAction } from "../hooks.ts";
 import {
   describeLimitedPrefixOrUser,
@@ -9,6 +8,7 @@ import {
   LIMIT_KIND_LABELS,
   type LimitsWithUsage,
 } from "./limit-calls.ts";
+import { formatCount } from "../../../base/format.ts";
 
 interface LimitListProps {
   readonly limitsWithUsage: LimitsWithUsage | null;

@@ -1,9 +1,9 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { LoadFigures } from "../../../net/wire/wire.ts";
-import { formatCount, formatDuration, formatCompactNumber } from "../format.ts";
 import { formatKeyOrUserName } from "./name.ts";
 import type { TopLoadRow, TopLoadReport } from "./top.ts";
+import { formatCompactNumber, formatCount, formatDuration } from "../../../base/format.ts";
 
 const COLUMN_FORMATTERS: Readonly<Record<string, (load: LoadFigures, seconds: number) => string>> = {
   "Calls/s": ({ calls }, seconds) => formatCompactNumber(calls / seconds),

@@ -45,5 +45,5 @@ test("a past minute is named in the user's zone, with the members that have only
     "Europe/Berlin",
   );
   expect(text).toStartWith("The minute from 2026-03-01T03:10:00+01:00\n");
-  expect(text).toContain("partial: member 1 has recorded 2s");
+  expect(text).toContain("partial: member 1 has recorded 2 s");
 });
