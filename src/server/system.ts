@@ -13,14 +13,13 @@ import {
 } from "../auth/cluster-secret.ts";
 import { memoryShares } from "../base/process/memory-shares.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
-import type { Clock } from "../base/clock.ts";
+import { type Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { systemClock } from "../net/system-clock.ts";
 import { newRouterId } from "../routing/writes/grpc-link.ts";
 import { createEngine, type Engine, type EngineDependencies } from "./engine.ts";
 import { anonymousMemoryBytes, residentBytes } from "../base/observability/metrics.ts";
-import type { EventLoopClock } from "../net/grpc/server/turn-queue.ts";
 import type { EtcdServicesOptions } from "../api/etcd/services.ts";
 import { fileSystemSize } from "../base/process/free-space.ts";
 
@@ -33,7 +32,7 @@ interface TotalAndFreeDiskSpace {
 interface MemberTuning {
   readonly reserveUnitBytes?: number | undefined;
   readonly maxLogFileBytes?: number;
-  readonly callQueueClock?: EventLoopClock | undefined;
+  readonly callQueueClock?: Clock | undefined;
   readonly etcdServices?: Pick<EtcdServicesOptions, "leaseTimeSource" | "watchSliceBytes">;
 }
 

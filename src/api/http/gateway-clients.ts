@@ -3,9 +3,9 @@
  * client, so that a slow reader blocks no other request. The next request on the same HTTP connection reuses the
  * client, because creating a client costs more than most calls.
  */
+import type { Clock } from "../../base/clock.ts";
 import { GrpcClient } from "../../net/grpc/client/client.ts";
 import { createMemorySocketPair } from "../../net/grpc/memory-socket.ts";
-import type { EventLoopClock } from "../../net/grpc/server/turn-queue.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { memoryShares } from "../../base/process/memory-shares.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
@@ -43,7 +43,7 @@ export interface PooledClient {
 export function acquireGatewayClient(
   origin: ByteStream,
   serve: (connection: ByteStream) => void,
-  clock: EventLoopClock,
+  clock: Clock,
 ): PooledClient {
   const pool = idleClientByConnection.get();
   const spare = pool.get(origin);
@@ -60,7 +60,7 @@ export function acquireGatewayClient(
   return { client, release };
 }
 
-function returnToPool(origin: ByteStream, client: GrpcClient, clock: EventLoopClock): void {
+function returnToPool(origin: ByteStream, client: GrpcClient, clock: Clock): void {
   const pool = idleClientByConnection.get();
   const forget = (): void => {
     timer.cancel();

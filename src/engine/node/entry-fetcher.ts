@@ -72,7 +72,7 @@ export class DiskEntryFetcher {
     const maxBytes = Math.min(wanted.maxBytes, Math.max(wanted.maxMessageBytes, burstBytes));
     const fetched = await this.#read({ ...wanted, maxBytes });
     if (fetched !== null)
-      await this.#pause(this.#rateLimiter.reserveAndGetDelayMs(entriesByteLength(fetched.entries)));
+      await this.#retryWaits.pause(this.#node.clock, this.#rateLimiter.reserveAndGetDelayMs(entriesByteLength(fetched.entries)));
     return fetched;
   }
 
@@ -83,15 +83,8 @@ export class DiskEntryFetcher {
       } catch (error) {
         if (!isDiskFull(error)) throw error;
       }
-      await this.#pause(READ_RETRY_DELAY_MS);
+      await this.#retryWaits.pause(this.#node.clock, READ_RETRY_DELAY_MS);
     }
     return null;
-  }
-
-  async #pause(delayMs: number): Promise<void> {
-    if (delayMs > 0)
-      await this.#retryWaits.waitForCallback<void>((done) =>
-        this.#node.clock.setTimer(delayMs, () => done()),
-      );
   }
 }

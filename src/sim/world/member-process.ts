@@ -3,8 +3,7 @@
  * make its sizes and times small, and put the checks and the message faults around its engine.
  */
 import { defaultConfig, type Config } from "../../base/config/config.ts";
-import type { Clock } from "../../base/clock.ts";
-import type { EventLoopClock } from "../../net/grpc/server/turn-queue.ts";
+import { type Clock } from "../../base/clock.ts";
 import type { Random } from "../../base/random.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ManualMembershipIntent } from "../../server/lifecycle/model/intent.ts";
@@ -94,7 +93,7 @@ export function memberOptions(server: MemberMachine, start: MemberStart): Server
  * Returns a clock that advances whenever it is read, to simulate CPU time. Work otherwise takes no virtual time, so the
  * task queue would finish every long read without yielding.
  */
-function clockWithCpuCost(server: MemberMachine, process: HostProcess, random: Random): EventLoopClock {
+function clockWithCpuCost(server: MemberMachine, process: HostProcess, random: Random): Clock {
   let cpuMs = 0;
   return {
     nowMs() {

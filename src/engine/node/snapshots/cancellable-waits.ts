@@ -1,3 +1,5 @@
+import type { Clock } from "../../../base/clock.ts";
+
 /** A set of pending asynchronous waits that can be cancelled together. */
 export class CancellableWaits {
   readonly #cancellationCallbacks = new Set<() => void>();
@@ -22,6 +24,11 @@ export class CancellableWaits {
       this.#cancellationCallbacks.add(cancel);
       begin(settle);
     });
+  }
+
+  /** Resolves after `delayMs`, or when `cancel` comes first. Sets no timer for a delay of 0. */
+  async pause(clock: Clock, delayMs: number): Promise<void> {
+    if (delayMs > 0) await this.waitForCallback<void>((done) => clock.setTimer(delayMs, () => done()));
   }
 
   cancel(): void {

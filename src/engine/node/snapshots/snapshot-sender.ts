@@ -140,7 +140,7 @@ export class SnapshotSender {
     let isProbing = true;
     while (failedAttempts < MAX_FAILED_ATTEMPTS && this.#isStillLeaderFor(request)) {
       const data = isProbing ? NO_DATA : await source.read(offset, chunkBytes);
-      await this.#pause(this.#rateLimiter.reserveAndGetDelayMs(data.length));
+      await this.#waits.pause(this.#node.clock, this.#rateLimiter.reserveAndGetDelayMs(data.length));
       const sentAtMs = clock.nowMs();
       const reply = await this.#sendChunk(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (!isProbing)
@@ -158,14 +158,14 @@ export class SnapshotSender {
         furthest = offset;
         progressedAtMs = clock.nowMs();
       } else if (reply === null && this.#shouldRetryUnansweredChunk(transfer, progressedAtMs)) {
-        await this.#pause(backoffMs(BACKOFF, failedAttempts + 1));
+        await this.#waits.pause(this.#node.clock, backoffMs(BACKOFF, failedAttempts + 1));
         failedAttempts = Math.min(failedAttempts + 1, MAX_FAILED_ATTEMPTS - 2);
       } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
         // The follower has lost its partial file. End this transfer, so that the core starts a new one with the newest
         // snapshot.
         return null;
       } else if (!hasAsked || isProbing) {
-        await this.#pause(backoffMs(BACKOFF, failedAttempts + 1));
+        await this.#waits.pause(this.#node.clock, backoffMs(BACKOFF, failedAttempts + 1));
         failedAttempts += 1;
       }
     }
@@ -204,11 +204,6 @@ export class SnapshotSender {
     if (reply?.kind === "snapshotChunkReply") return reply;
     assert(reply === null, "a reply of another kind");
     return null;
-  }
-
-  async #pause(delayMs: number): Promise<void> {
-    if (delayMs <= 0) return;
-    await this.#waits.waitForCallback<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
   }
 }
 

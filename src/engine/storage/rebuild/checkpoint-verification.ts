@@ -14,7 +14,7 @@ import {
   STATE_FILE_NAME_FOR_CHUNK_READER,
   type FileChunkReader,
 } from "./file-source.ts";
-import { decodeKeyRecords } from "./key-records.ts";
+import { isDeadRecord, decodeKeyRecords } from "./key-records.ts";
 
 /**
  * Resolves to the damaged values of the first segment that has any, or to an empty list if the checkpoint is intact.
@@ -58,8 +58,7 @@ async function findDamagedValuesInSegment(
         if (next.done === true) break;
         unchecked = Buffer.concat([unchecked, next.value]);
       }
-      const isDead = ((info.deadRecordBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
-      if (!isDead && !isIntactCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
+      if (!isDeadRecord(info, record) && !isIntactCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
       [unchecked, record] = [unchecked.subarray(name.valueLength), record + 1];
     }
   }

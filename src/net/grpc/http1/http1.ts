@@ -1,12 +1,6 @@
 /** Answers requests over HTTP/1: health checks, metrics, JSON, and browsers without TLS. */
 import { EventEmitter } from "node:events";
-import {
-  BadRequest,
-  CHUNK_OVERHEAD_BYTES,
-  MAX_UNRESERVED_BODY_BYTES,
-  RequestReader,
-  type Http1RequestHead,
-} from "./http1-request.ts";
+import { BadRequest, CHUNK_OVERHEAD_BYTES, MAX_UNRESERVED_BODY_BYTES, RequestReader, type Http1RequestHead } from "./http1-request.ts";
 import { ChunkEncoder } from "./chunk-encoder.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
@@ -14,13 +8,7 @@ import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import { waitForEventLoopTurn } from "../server/turn-queue.ts";
 
 /** A request that is not gRPC. */
-export interface HttpRequest {
-  readonly method: string;
-  /** The path and the query. */
-  readonly target: string;
-  /** Returns a header's value, or null. `name` must be in lower case. */
-  readonly header: (name: string) => string | null;
-  readonly headerNames: () => Iterable<string>;
+export interface HttpRequest extends Omit<Http1RequestHead, "isHttp10"> {
   readonly body: Buffer;
   readonly connection: ByteStream;
   /** Emits "close" when the response is complete or the client cancels the request. */

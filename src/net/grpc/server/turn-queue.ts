@@ -1,4 +1,5 @@
 import { binarySearchFirst } from "../../../base/bisect.ts";
+import type { Clock } from "../../../base/clock.ts";
 import { ProcessLocal } from "../../../base/process/process-local.ts";
 
 /** How long queued tasks may run in one turn of the event loop. */
@@ -20,15 +21,7 @@ export interface Task {
   run(): void;
 }
 
-/** Abstracts time and the event loop, so that the simulator can replace them. */
-export interface EventLoopClock {
-  nowMs(): number;
-  setTimer(delayMs: number, action: () => void): { cancel(): void };
-  /** Calls `action` in the next turn of the event loop. */
-  defer(action: () => void): void;
-}
-
-const EVENT_LOOP_CLOCK: EventLoopClock = {
+const EVENT_LOOP_CLOCK: Clock = {
   nowMs: () => performance.now(),
   setTimer(delayMs, action) {
     const timer = setTimeout(action, delayMs);
@@ -57,7 +50,7 @@ interface TasksOfOneOwner {
  * the next turn, and does not wait 1,000 ms for A's tasks.
  */
 export class FairScheduler {
-  readonly clock: EventLoopClock;
+  readonly clock: Clock;
   readonly #queuesByOwner = new WeakMap<object, TasksOfOneOwner>();
   /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
   readonly #runnableQueues: TasksOfOneOwner[] = [];
@@ -94,7 +87,7 @@ export class FairScheduler {
     this.#runTasks();
   };
 
-  constructor(clock: EventLoopClock = EVENT_LOOP_CLOCK) {
+  constructor(clock: Clock = EVENT_LOOP_CLOCK) {
     this.clock = clock;
   }
 
