@@ -1,16 +1,15 @@
 /**
- * The settings of one simulated run. Every seed draws its own sizes, speeds and faults, and disables most faults: some
+ * Draws the settings of one simulated run. Every seed draws its own sizes, speeds and faults, and disables most faults: some
  * bugs never show while another fault is active ("swarm testing", Groce et al., 2012).
  */
 import type { AutoCompactionRetention } from "../base/config/retention.ts";
 import { Random } from "../base/random.ts";
+import type { InferShape } from "../base/shapes/lazy-shape.ts";
 import {
   FIRST_CLUSTER_VERSION,
   MIN_SERVING_CLUSTER_VERSION,
   MAX_SUPPORTED_CLUSTER_VERSION,
 } from "../engine/kv/cluster-version.ts";
-import type { StoreTuning } from "../engine/kv/store/tuning.ts";
-import type { HistoryLimits } from "../engine/node/node-parts.ts";
 import {
   FAULT_KINDS,
   BACKUP_FAULTS,
@@ -22,155 +21,16 @@ import {
   RESIZING_FAULTS,
   ROUND_OUTCOMES,
   STANDBY_FAULTS,
-  type LifecycleFault,
   type LifecycleEventKind,
   RANDOM_FAULTS,
   type FaultKind,
   type RandomFault,
-  type TargetedFault,
 } from "./faults/fault-kinds.ts";
+import type { settingsSchema } from "./settings-schema.ts";
 
-/** Times are in microseconds. Probabilities are from 0 to 1; 0 disables a fault. */
-export interface SimulationSettings {
-  /**
-   * The faults of a lifecycle run, or null for a run that simulates only the engine. A lifecycle run simulates whole
-   * server processes, and ignores all other settings except sizes and latencies.
-   */
-  readonly lifecycle: readonly LifecycleFault[] | null;
-  /** The number of members with which the cluster is bootstrapped. */
-  readonly servers: number;
-  /** The number of extra servers that operators may add to the cluster. */
-  readonly spares: number;
-  readonly clients: number;
-  readonly keys: number;
-  /** The mean time between two operations of one client. */
-  readonly thinkTimeUs: number;
-  /** The share of the writes that are batches of a few keys. */
-  readonly batchShare: number;
-  /**
-   * The probability that a write through etcd's API is a compare-and-swap. Each of the remaining writes is a delete
-   * with the probability `deleteShare`.
-   */
-  readonly swapShare: number;
-  readonly deleteShare: number;
-  /**
-   * The probability that a write through etcd's API is a Put with `ignore_value`, given that it is neither a
-   * compare-and-swap nor a delete.
-   */
-  readonly touchShare: number;
-  /** How long random faults happen before everything is healed. */
-  readonly faultPhaseUs: number;
-  readonly network: NetworkSettings;
-  readonly disk: DiskSettings;
-  /** The mean time between two groups of random faults. */
-  readonly faultEveryUs: number;
-  /** The number of random faults that start together, as one group. Many bugs need two or three faults at once. */
-  readonly faultsAtOnce: number;
-  readonly faults: readonly RandomFault[];
-  /** The faults to inject one at a time, in this order, after the random faults have healed. If null, the seed chooses them. */
-  readonly targeted: readonly TargetedFault[] | null;
-  /** The largest fraction by which a server's clock runs too fast or too slow. */
-  readonly clockDrift: number;
-  readonly maxBatchEntries: number;
-  readonly maxInflight: number;
-  /** The size limit of one log file. */
-  readonly maxSegmentBytes: number;
-  /** How many bytes of applied log entries a leader keeps in memory for lagging followers. Older entries are read from disk. */
-  readonly windowBytes: number;
-  /** The memory budget of each process, if it is so small that calls wait for it. */
-  readonly tinyBudgetBytes: number | null;
-  /**
-   * A leader may keep log files for lagging followers even after a snapshot has made the files obsolete. This is the
-   * budget for those files. It applies only to runs that simulate just the engine.
-   */
-  readonly heldBytes: number;
-  readonly snapshot: SnapshotSettings;
-  readonly store: StoreTuning;
-  /** The number of keys at which a leaf node of the key index is split. */
-  readonly leafKeys: number;
-  /** Whether size thresholds are lowered, so that small data exercises the code paths for large data. */
-  readonly hasSmallThresholds: boolean;
-  /** The longest virtual time that a server spends on one step of applying a large write. */
-  readonly stepUs: number;
-  /** The limits on the revision history that servers keep before they compact it. */
-  readonly history: HistoryLimits;
-  /** The auto-compaction policy. A non-null policy overrides the setting `history`. */
-  readonly retention: AutoCompactionRetention | null;
-  /** The number of clients that watch keys. */
-  readonly watchers: number;
-  /** The number of clients that grant, renew and revoke leases. */
-  readonly leaseholders: number;
-  /** The number of clients that read old revisions and compact. */
-  readonly historians: number;
-  /** The number of clients that change users and roles. */
-  readonly administrators: number;
-  /**
-   * The number of clients that log in as non-root users. If there are any, a root client enables authentication and
-   * keeps changing those users' permissions and limits.
-   */
-  readonly tenants: number;
-  /** The number of clients that use the Lock and Election services. */
-  readonly contenders: number;
-  /** The number of clients that send random operations on key ranges, with values of up to about `maxValueBytes`. */
-  readonly rangeClients: number;
-  readonly maxValueBytes: number;
-  /**
-   * The factor by which the lease clock is sped up. The leader periodically saves the remaining TTLs of long leases in
-   * the Raft log. At normal speed, a run would end before the first TTL is saved.
-   */
-  readonly leaseSpeed: number;
-  /** The number of frontends. The clients share them. */
-  readonly frontends: number;
-  /** The probability that a frontend is restarted before a call. */
-  readonly frontendRestart: number;
-  /**
-   * How many recent writes the servers remember in order to recognise retries. They remember this many writes with a
-   * client's own request id, and separately this many writes with a frontend's retry ids.
-   */
-  readonly retryWindow: number;
-  /** The cluster version before the first entry of the log. */
-  readonly firstVersion: number;
-  /** The time by which all servers support the latest cluster version. Until then, some act as the previous release. */
-  readonly upgradeAtUs: number;
-}
-
-export interface NetworkSettings {
-  readonly latencyMinUs: number;
-  readonly latencyMaxUs: number;
-  /** The probability that a message between servers is lost. It also makes the connections of clients and frontends break. */
-  readonly loss: number;
-  /** The probability that a message between servers arrives twice. */
-  readonly duplication: number;
-  /** The probability that a message gets an extra delay of at most `delayMaxUs`, so that later messages overtake it. */
-  readonly delay: number;
-  readonly delayMaxUs: number;
-  /** The fraction of the messages on a cut link that are delivered after it heals. The others are lost. */
-  readonly holdBack: number;
-  /**
-   * How often calls arrive after their retries. With 1, about one packet in 300 stalls its connection to a member for
-   * seconds, and a member counts one in four of its requests to the leader as lost, although they arrive.
-   */
-  readonly lateCalls: number;
-}
-
-export interface DiskSettings {
-  readonly latencyMinUs: number;
-  readonly latencyMaxUs: number;
-  /** The probability that an fsync fails. */
-  readonly fsyncError: number;
-  /** The probability that an operation takes up to `slowMaxUs` longer. */
-  readonly slow: number;
-  readonly slowMaxUs: number;
-}
-
-interface SnapshotSettings {
-  /** How many entries are applied between two snapshots; 0: no snapshots. */
-  readonly everyEntries: number;
-  /** How many entries stay in the log although a snapshot contains them. */
-  readonly keepEntries: number;
-  /** The chunk size for sending a snapshot to a follower. */
-  readonly maxChunkBytes: number;
-}
+export type SimulationSettings = Readonly<InferShape<typeof settingsSchema>>;
+export type NetworkSettings = Readonly<SimulationSettings["network"]>;
+export type DiskSettings = Readonly<SimulationSettings["disk"]>;
 
 /** A retry window larger than the number of calls in any run, so that servers never evict a call's result. */
 export const NEVER_EVICTING_RETRY_WINDOW_SIZE = 65_536;
