@@ -4,7 +4,8 @@
  */
 import { createHash } from "node:crypto";
 import { crc32 } from "node:zlib";
-import { integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
+import type { MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import { initialClusterInfo } from "../engine/kv/cluster-info.ts";
 import { MIN_SERVING_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
@@ -143,12 +144,10 @@ interface EtcdLease {
 }
 
 function decodeLease(cursor: MessageCursor): EtcdLease {
-  let [id, ttlSeconds, remainingSeconds] = [NO_LEASE, 0, 0];
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) id = cursor.readBigInt();
-    else if (tag === integerTag(2)) ttlSeconds = cursor.readInteger();
-    else if (tag === integerTag(3)) remainingSeconds = cursor.readInteger();
-    else cursor.skip(tag & 7);
-  }
-  return { id, ttlSeconds, remainingSeconds };
+  const lease = new ProtoFields(cursor);
+  return {
+    id: lease.bigIntegerField(1),
+    ttlSeconds: lease.integerField(2),
+    remainingSeconds: lease.integerField(3),
+  };
 }

@@ -23,11 +23,6 @@ export class MemberAddressBook {
     return address === "" ? serverAddress(this.#config, id) : address;
   }
 
-  /** Returns the address to store in the Raft configuration, which is "" if it equals the default from config.ini. */
-  addressToStoreInRaftConfig({ id, address }: MemberAddress): string {
-    return address === serverAddress(this.#config, id) ? "" : address;
-  }
-
   /** Returns the address that this server dials for the member: its override, if there is one, or else the advertised address. */
   addressToDial(member: MemberAddress): string {
     return this.#dialOverrides.get(member.id) ?? this.advertisedAddress(member);

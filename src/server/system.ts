@@ -13,7 +13,7 @@ import {
 } from "../auth/cluster-secret.ts";
 import { memoryShares } from "../base/process/memory-shares.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
-import { type Clock } from "../base/clock.ts";
+import type { Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { systemClock } from "../net/system-clock.ts";

@@ -72,7 +72,10 @@ export class DiskEntryFetcher {
     const maxBytes = Math.min(wanted.maxBytes, Math.max(wanted.maxMessageBytes, burstBytes));
     const fetched = await this.#read({ ...wanted, maxBytes });
     if (fetched !== null)
-      await this.#retryWaits.pause(this.#node.clock, this.#rateLimiter.reserveAndGetDelayMs(entriesByteLength(fetched.entries)));
+      await this.#retryWaits.pause(
+        this.#node.clock,
+        this.#rateLimiter.reserveAndGetDelayMs(entriesByteLength(fetched.entries)),
+      );
     return fetched;
   }
 

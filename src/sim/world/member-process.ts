@@ -3,7 +3,7 @@
  * make its sizes and times small, and put the checks and the message faults around its engine.
  */
 import { defaultConfig, type Config } from "../../base/config/config.ts";
-import { type Clock } from "../../base/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { Random } from "../../base/random.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ManualMembershipIntent } from "../../server/lifecycle/model/intent.ts";

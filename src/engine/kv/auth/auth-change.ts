@@ -1,9 +1,8 @@
 /** Changes of users and roles, and how the log encodes them. */
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import type { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
-import { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ACCESS_TYPES, type Access } from "./permission.ts";
@@ -73,8 +72,7 @@ function tokenKeyOrPasswordHash(change: AuthChange): string {
 }
 
 /** Decodes a change of users or roles. Throws RaftKvError "invalidArgument" if it is malformed. */
-export function decodeAuthChange(cursor: MessageCursor): AuthChange {
-  const fields = new ProtoFields(cursor);
+export function decodeAuthChange(fields: ProtoFields): AuthChange {
   const kindAt = fields.integerField(KIND_FIELD);
   const user = fields.byteStringField(USER_FIELD);
   const role = fields.byteStringField(ROLE_FIELD);

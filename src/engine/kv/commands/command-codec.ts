@@ -7,6 +7,7 @@ import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byt
 import { ZeroCopyMessageWriter } from "../../../base/protobuf/chain-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import type { Command, PutCommand, RetryIds, DeduplicationIds, CommandStamp } from "./command.ts";
 import type { LeaseId } from "../key-version.ts";
@@ -296,5 +297,5 @@ function readWithCodec(bytes: Buffer, kind: number, shared: DeduplicationIds & C
   const codec = CODEC_BY_KIND_NUMBER.get(kind);
   if (typeof codec !== "object")
     throw invalidArgumentError(`entry kind ${kind} is not known to this version`);
-  return { ...codec.decode(bytes, shared), ...shared };
+  return { ...codec.decode(new ProtoFields(bytes), shared), ...shared };
 }

@@ -2,13 +2,14 @@
  * Declares each kind of command: its encoding, its cluster version, the rights that it needs, and its effect on space.
  * To add a command, add its type to command.ts. The compiler then asks for its declaration here, and for its case in change.ts.
  */
-import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange } from "../auth/auth-change.ts";
 import { parseClusterInfoChange } from "../cluster-info.ts";
 import type { Command, PutCommand, KeyValueToPut, CommandContent, DeduplicationIds } from "./command.ts";
-import { NO_LEASE, type LeaseId } from "../key-version.ts";
+import { NO_LEASE } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
 import { isRequestFingerprint } from "../retries/retry-window.ts";
 import { putsOf, type PutOperation } from "../txn/transaction.ts";
@@ -67,7 +68,7 @@ interface CommandDeclaration<C extends CommandContent> {
 interface Codec<C> {
   encode(command: C): readonly Field[];
   /** Decodes the command from a log entry. Throws RaftKvError "invalidArgument" if its fields are invalid. */
-  decode(entry: Buffer, ids: DeduplicationIds): C;
+  decode(entry: ProtoFields, ids: DeduplicationIds): C;
 }
 
 /** A put that a command may perform. If `value` is null, the key keeps its value. */
@@ -141,8 +142,8 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       ],
       decode: (entry) => ({
         kind: "grantLease",
-        lease: decodeLeaseId(entry),
-        ttlSeconds: findLastField(entry, integerTag(TTL_SECONDS_FIELD))?.readInteger() ?? 0,
+        lease: entry.bigIntegerField(LEASE_FIELD),
+        ttlSeconds: entry.integerField(TTL_SECONDS_FIELD),
       }),
     },
     requiredPermissions: alwaysEmpty,
@@ -157,7 +158,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     kindNumberInLog: 6,
     codec: {
       encode: ({ lease }) => [[LEASE_FIELD, lease]],
-      decode: (entry) => ({ kind: "revokeLease", lease: decodeLeaseId(entry) }),
+      decode: (entry) => ({ kind: "revokeLease", lease: entry.bigIntegerField(LEASE_FIELD) }),
     },
     requiredPermissions: ({ lease }, store) => permissionsNeededForLease(lease, store),
     authDependsOnLeaseKeys: ({ lease }) => lease !== NO_LEASE,
@@ -173,7 +174,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ revision }) => [[REVISION_FIELD, revision]],
       decode: (entry) => ({
         kind: "compact",
-        revision: findLastField(entry, integerTag(REVISION_FIELD))?.readInteger() ?? 0,
+        revision: entry.integerField(REVISION_FIELD),
       }),
     },
     requiredPermissions: alwaysEmpty,
@@ -189,7 +190,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ change }) => [[AUTH_CHANGE_FIELD, encodeAuthChange(change)]],
       decode: (entry) => {
-        const message = findLastField(entry, bytesTag(AUTH_CHANGE_FIELD))?.readMessage();
+        const message = entry.repeatedMessageField(AUTH_CHANGE_FIELD).at(-1);
         if (message === undefined) throw invalidArgumentError("an entry has no change of users or roles");
         return { kind: "auth", change: decodeAuthChange(message) };
       },
@@ -207,9 +208,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ change }) => [[CLUSTER_INFO_CHANGE_FIELD, JSON.stringify(change)]],
       decode: (entry) => {
-        const change = parseClusterInfoChange(
-          findLastField(entry, bytesTag(CLUSTER_INFO_CHANGE_FIELD))?.readByteString() ?? "",
-        );
+        const change = parseClusterInfoChange(entry.byteStringField(CLUSTER_INFO_CHANGE_FIELD));
         if (change === null) throw invalidArgumentError("an entry has no change of a member or an alarm");
         return { kind: "clusterInfo", change };
       },
@@ -228,9 +227,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ savedTtls }) => savedTtls.map(encodeSavedLeaseTtl),
       decode: (entry) => ({
         kind: "leaseTimes",
-        savedTtls: repeatedFieldCursors(entry, bytesTag(SAVED_TTL_FIELD)).map((each) =>
-          decodeSavedTtl(each.readMessage()),
-        ),
+        savedTtls: entry.repeatedMessageField(SAVED_TTL_FIELD).map(decodeSavedTtl),
       }),
     },
     requiredPermissions: () => ["root"],
@@ -246,9 +243,9 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ step }) => [[STANDBY_UPDATE_FIELD, encodeStandbyUpdate(step)]],
       decode: (entry) => {
-        const message = findLastField(entry, bytesTag(STANDBY_UPDATE_FIELD))?.readMessage();
+        const message = entry.repeatedMessageField(STANDBY_UPDATE_FIELD).at(-1);
         if (message === undefined) throw invalidArgumentError("an entry has no step of a standby");
-        return { kind: "standby", step: decodeStandbyUpdate(message) };
+        return { kind: "standby", step: decodeStandbyUpdate(new MessageCursor(message.encoded)) };
       },
     },
     requiredPermissions: () => ["root"],
@@ -267,7 +264,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         [WRITES_FINGERPRINT_FIELD, fingerprint],
       ],
       decode: (entry, { request }) => {
-        const fingerprint = findLastField(entry, bytesTag(WRITES_FINGERPRINT_FIELD))?.readByteString() ?? "";
+        const fingerprint = entry.byteStringField(WRITES_FINGERPRINT_FIELD);
         if (request !== null && !isRequestFingerprint(fingerprint))
           throw invalidArgumentError("an entry has no fingerprint");
         return { kind: "baseWrites", writes: decodeBatchOfPuts(entry), fingerprint };
@@ -309,26 +306,8 @@ function permissionNeededForPut({ key }: KeyValueToPut): RequiredPermission {
   return { access: "write", range: singleKeyRange(key) };
 }
 
-/** Returns one cursor for each occurrence of the protobuf field `tag` in `entry`, positioned at the field's value. */
-function repeatedFieldCursors(entry: Buffer, tag: number): MessageCursor[] {
-  const values: MessageCursor[] = [];
-  for (const cursor = new MessageCursor(entry); cursor.seekToTag(tag); cursor.skip(tag & 7))
-    values.push(new MessageCursor(entry, cursor.offset));
-  return values;
-}
-
-/** Returns a cursor at the last value of a field, which is the one that counts in protobuf. */
-function findLastField(entry: Buffer, tag: number): MessageCursor | undefined {
-  return repeatedFieldCursors(entry, tag).at(-1);
-}
-
-function decodeBatchOfPuts(entry: Buffer): readonly KeyValueToPut[] {
-  const batch = findLastField(entry, bytesTag(BATCH_FIELD));
-  return batch === undefined ? [] : decodeWriteList(batch.readBytes());
-}
-
-function decodeLeaseId(entry: Buffer): LeaseId {
-  return findLastField(entry, integerTag(LEASE_FIELD))?.readBigInt() ?? NO_LEASE;
+function decodeBatchOfPuts(entry: ProtoFields): readonly KeyValueToPut[] {
+  return decodeWriteList(entry.messageField(BATCH_FIELD).encoded);
 }
 
 function encodeSavedLeaseTtl({ id, grantIndex, remainingSeconds }: SavedTtl): Field {
@@ -342,15 +321,11 @@ function encodeSavedLeaseTtl({ id, grantIndex, remainingSeconds }: SavedTtl): Fi
   ];
 }
 
-function decodeSavedTtl(cursor: MessageCursor): SavedTtl {
-  let id = NO_LEASE;
-  let grantIndex = 0;
-  let seconds = 0;
-  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) id = cursor.readBigInt();
-    else if (tag === integerTag(2)) grantIndex = cursor.readInteger();
-    else if (tag === integerTag(3)) seconds = cursor.readInteger();
-    else cursor.skip(tag & 7);
-  }
-  return { id, grantIndex, remainingSeconds: seconds > 0 ? seconds : null };
+function decodeSavedTtl(saved: ProtoFields): SavedTtl {
+  const seconds = saved.integerField(3);
+  return {
+    id: saved.bigIntegerField(1),
+    grantIndex: saved.integerField(2),
+    remainingSeconds: seconds > 0 ? seconds : null,
+  };
 }

@@ -58,7 +58,8 @@ async function findDamagedValuesInSegment(
         if (next.done === true) break;
         unchecked = Buffer.concat([unchecked, next.value]);
       }
-      if (!isDeadRecord(info, record) && !isIntactCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
+      if (!isDeadRecord(info, record) && !isIntactCopy(name, unchecked.subarray(0, name.valueLength)))
+        damaged.push(name);
       [unchecked, record] = [unchecked.subarray(name.valueLength), record + 1];
     }
   }

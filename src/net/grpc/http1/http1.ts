@@ -1,6 +1,12 @@
 /** Answers requests over HTTP/1: health checks, metrics, JSON, and browsers without TLS. */
 import { EventEmitter } from "node:events";
-import { BadRequest, CHUNK_OVERHEAD_BYTES, MAX_UNRESERVED_BODY_BYTES, RequestReader, type Http1RequestHead } from "./http1-request.ts";
+import {
+  BadRequest,
+  CHUNK_OVERHEAD_BYTES,
+  MAX_UNRESERVED_BODY_BYTES,
+  RequestReader,
+  type Http1RequestHead,
+} from "./http1-request.ts";
 import { ChunkEncoder } from "./chunk-encoder.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
