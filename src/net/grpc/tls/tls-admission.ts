@@ -4,13 +4,8 @@ import { readFileSync, statSync } from "node:fs";
 import { isIP } from "node:net";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import type { CertificateList } from "./tls-chain.ts";
-import {
-  parseCertificateFields,
-  parseRevocationLists,
-  normalizeIssuerName,
-  normalizeSerialNumber,
-  type RevokedSerials,
-} from "./x509-fields.ts";
+import { parseRevocationLists, normalizeSerialNumber, type RevokedSerials } from "./revoked-serials.ts";
+import { parseCertificateFields, normalizeIssuerName } from "./x509-fields.ts";
 
 const MAX_NAMES_IN_ERROR = 16;
 

@@ -1,8 +1,7 @@
-/** Reads the parts of X.509 (RFC 5280) that `node:crypto` does not show: extensions, and revocation lists. */
+/** Reads the parts of a certificate (RFC 5280) that `node:crypto` does not show, such as extensions. */
 import type { X509Certificate } from "node:crypto";
 import type { Name, TBSCertificate } from "@peculiar/asn1-x509";
 import type * as Asn1 from "./asn1.ts";
-import { pemText } from "./tls-pem.ts";
 
 const COMMON_NAME_OID = "2.5.4.3";
 
@@ -14,14 +13,6 @@ export const EXTENSION_OID = {
   policies: "2.5.29.32",
   extendedKeyUsage: "2.5.29.37",
 } as const;
-
-/** One revocation list. */
-export interface RevokedSerials {
-  /** The issuer, normalized by `normalizeIssuerName`. */
-  readonly issuer: string;
-  /** The revoked serial numbers, normalized by `normalizeSerialNumber`. */
-  readonly serials: ReadonlySet<string>;
-}
 
 /** Loads the parser lazily, because an ordinary handshake does not need it. */
 export function asn1(): typeof Asn1 {
@@ -48,35 +39,6 @@ export function parseExtension<Value>(
 export function lacksDigitalSignatureUsage(certificate: X509Certificate): boolean {
   const usage = parseExtension(parseCertificateFields(certificate), EXTENSION_OID.keyUsage, asn1().KeyUsage);
   return usage !== null && !usage.toJSON().includes("digitalSignature");
-}
-
-/** Parses all certificate revocation lists in a DER or PEM file. Throws if the file is not a valid CRL file. */
-export function parseRevocationLists(file: Buffer): readonly RevokedSerials[] {
-  const blocks = [...pemText(file).matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
-  const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
-  try {
-    return encoded.flatMap(parseJoinedLists);
-  } catch (cause) {
-    throw new Error("it is no certificate revocation list, or it is damaged", { cause });
-  }
-}
-
-function parseJoinedLists(der: Buffer): readonly RevokedSerials[] {
-  const { AsnParser, CertificateList, fromBER } = asn1();
-  // The default limit on nodes would refuse a list of about 3,000 certificates.
-  const { result, offset } = fromBER(der, { maxNodes: der.length });
-  if (offset < 0) throw new Error(result.error);
-  const { issuer, revokedCertificates = [] } = AsnParser.fromASN(result, CertificateList).tbsCertList;
-  const serials = revokedCertificates.map(({ userCertificate }) =>
-    normalizeSerialNumber(Buffer.from(userCertificate).toString("hex")),
-  );
-  const further = offset < der.length ? parseJoinedLists(der.subarray(offset)) : [];
-  return [{ issuer: normalizeIssuerName(issuer), serials: new Set(serials) }, ...further];
-}
-
-/** Normalizes a hexadecimal serial number for comparison: upper case, without leading zeros. */
-export function normalizeSerialNumber(digits: string): string {
-  return digits.toUpperCase().replace(/^0+/, "");
 }
 
 /**

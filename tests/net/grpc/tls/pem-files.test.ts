@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { loadJwtKeys } from "../../../../src/auth/jwt.ts";
 import { fetchBodyOrEmpty } from "../../../../src/net/dialing/http-fetch.ts";
-import { parseRevocationLists } from "../../../../src/net/grpc/tls/x509-fields.ts";
+import { parseRevocationLists } from "../../../../src/net/grpc/tls/revoked-serials.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { issue, revocationList, SERVER_HOSTS } from "../../../harness/issued-certificates.ts";

@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
-import { asn1, parseRevocationLists } from "../../../../src/net/grpc/tls/x509-fields.ts";
+import { AsnConvert } from "@peculiar/asn1-schema";
+import { CertificateList } from "@peculiar/asn1-x509";
+import { parseRevocationLists } from "../../../../src/net/grpc/tls/revoked-serials.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { issue, revocationList } from "../../../harness/issued-certificates.ts";
 import { longTest } from "../../../long-test.ts";
@@ -17,10 +19,10 @@ test("all revocation lists of a DER file count, and a truncated one is refused",
     { issuer: "ca", serials: new Set(["F1"]) },
   ]);
   expect(() => parseRevocationLists(file.subarray(0, -1))).toThrow("damaged");
+  expect(() => parseRevocationLists(Buffer.alloc(0))).toThrow("damaged");
 });
 
-longTest("a revocation list may exceed the parser's default limit", async () => {
-  const { AsnConvert, CertificateList } = asn1();
+longTest("a revocation list may have thousands of entries", async () => {
   const list = AsnConvert.parse(await listRevoking("7abc"), CertificateList);
   const entries = list.tbsCertList.revokedCertificates ?? [];
   list.tbsCertList.revokedCertificates = Array.from({ length: 4000 }, () => [...entries]).flat();
