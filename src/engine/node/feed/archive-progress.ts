@@ -90,7 +90,6 @@ interface PeriodOfUnarchivedWrites {
 }
 
 interface TrackedArchive {
-  readonly firstSeenAtMs: number;
   archivedIndex: LogIndex;
   /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
   firstIndexNeededByAgents: LogIndex;
@@ -235,7 +234,6 @@ export class ArchiveProgress {
 
   #getOrCreateArchive(name: string): TrackedArchive {
     const archive = this.#archives.get(name) ?? {
-      firstSeenAtMs: this.#clock.nowMs(),
       archivedIndex: 0,
       firstIndexNeededByAgents: 0,
       unarchivedWritePeriods: this.#periodsCoveringAllWrites(),

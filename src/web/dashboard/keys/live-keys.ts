@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { capitalizedMessage } from "../format.ts";
 import { valueSummary } from "../kubernetes/stored-object.ts";
-import { listKeys, watchKeys, type KeyAtRevision } from "./store.ts";
+import { readRevision, watchKeys, type KeyAtRevision } from "./store.ts";
 
 const MAX_LISTED_CHANGES = 100;
 const WATCH_RETRY_DELAY_MS = 2000;
@@ -49,7 +49,7 @@ export function useLiveChanges({
 
     const follow = async (signal: AbortSignal): Promise<void> => {
       if (isEmptyRange(range)) return setState({ newestSeenRevision: 0, changes, error: null });
-      let { revisionWhenRead } = await listKeys(range, 1);
+      let revisionWhenRead = await readRevision(range);
       let rendering: number | null = null;
       const render = (): void => {
         rendering = null;

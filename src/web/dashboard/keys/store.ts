@@ -15,20 +15,11 @@ export interface KeyAtRevision {
   readonly lease: string;
 }
 
-/** The first keys of a range, without their values. */
-interface KeyListing {
-  readonly keys: readonly ByteString[];
-  /** The number of keys in the whole range. */
-  readonly totalKeyCount: number;
-  readonly revisionWhenRead: number;
-}
-
 type KeyValueJson = Partial<Record<"key" | "value" | "mod_revision" | "version" | "lease", string>>;
 
 interface RangeResponseJson {
   readonly header: { readonly revision: string };
   readonly kvs?: readonly KeyValueJson[];
-  readonly count?: string;
 }
 
 interface WatchResponseJson {
@@ -40,17 +31,10 @@ interface WatchResponseJson {
   readonly error?: { readonly message: string };
 }
 
-export async function listKeys(range: KeyRange, limit: number): Promise<KeyListing> {
-  const {
-    header,
-    kvs = [],
-    count = 0,
-  } = await readRange({ ...keyRangeToJson(range), limit, keys_only: true });
-  return {
-    keys: kvs.map(({ key = "" }) => atob(key)),
-    totalKeyCount: Number(count),
-    revisionWhenRead: Number(header.revision),
-  };
+/** Reads the store's revision. It asks for one key of `range`, which the user must be allowed to read. */
+export async function readRevision(range: KeyRange): Promise<number> {
+  const { header } = await readRange({ ...keyRangeToJson(range), limit: 1, keys_only: true });
+  return Number(header.revision);
 }
 
 export interface KeyState {
