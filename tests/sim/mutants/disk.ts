@@ -25,7 +25,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "torn-tail-refused",
-    seed: 25,
+    seed: 1,
     rule: "P3",
     violates: "Recovery",
     what: "A torn write is treated as corruption.",
@@ -37,7 +37,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "record-checksum-ignored",
-    seed: 28,
+    seed: 20,
     rule: "P4",
     violates: "State Machine Safety",
     what: "The checksums of log records are not verified.",

@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const electionMutants: readonly Mutant[] = [
   {
     name: "votes-twice",
-    seed: 2,
+    seed: 5,
     rule: "E1",
     violates: "One vote per term",
     what: "A server grants every vote request of its term.",
@@ -63,7 +63,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "higher-term-in-reply-ignored",
-    seed: 5529,
+    seed: 1,
     rule: "E5",
     violates: "Server invariants",
     what: "A leader does not step down when a reply has a higher term.",
@@ -119,7 +119,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "late-vote-ignored",
-    seed: 2,
+    seed: 9,
     rule: "E17",
     violates: "A leader is elected",
     what: "A candidate gives up after one election timeout, although the voters are still saving their votes.",
@@ -130,7 +130,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "saving-voter-interrupts",
-    seed: 2,
+    seed: 9,
     rule: "E17",
     violates: "A leader is elected",
     what: "A server campaigns and grants pre-votes while it saves its vote for another.",

@@ -5,7 +5,7 @@ import { LOST_DISKS } from "./focus.ts";
 export const rejoinMutants: readonly Mutant[] = [
   {
     name: "abstaining-votes",
-    seed: 10,
+    seed: 11,
     rule: "P9",
     violates: "No vote before catching up",
     what: "A server that lost its votes with its disk votes.",

@@ -16,7 +16,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "truncates-matching-entries",
-    seed: 15,
+    seed: 4,
     rule: "R3",
     violates: "Durable on a majority before committed",
     what: "A follower replaces matching entries, and so drops those after an old, reordered request.",
@@ -26,7 +26,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "log-not-matched",
-    seed: 15,
+    seed: 18,
     rule: "R6",
     violates: "State Machine Safety",
     what: "A follower accepts entries whatever the term of the previous one.",

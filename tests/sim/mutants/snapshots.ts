@@ -35,7 +35,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-never-resent",
-    seed: 26,
+    seed: 6,
     rule: "S6",
     violates: "Convergence",
     what: "A leader waits forever for the reply to a lost snapshot.",
