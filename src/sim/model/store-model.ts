@@ -37,6 +37,7 @@ export interface ModelSnapshot {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly compactedRevision: Revision;
+  readonly clusterVersion: number;
   readonly authState: ModelAuthState;
   readonly limits: readonly UsageLimit[];
 }
@@ -55,6 +56,7 @@ const INITIAL_STATE: ModelSnapshot = {
   index: 0,
   revision: 1,
   compactedRevision: 0,
+  clusterVersion: 1,
   authState: {
     isEnabled: false,
     tokenEpoch: 0,
@@ -122,7 +124,7 @@ export class StoreModel implements ModelState {
         ? "mvcc: database space exceeded"
         : this.#executeCommand(index, command);
     if (typeof outcome !== "string") this.history.appendRevision(outcome.changes);
-    const { revision, compactedRevision } = this;
+    const { revision, compactedRevision, clusterVersion } = this;
     const users = this.authStateHistory.at(-1) as ModelAuthState;
     this.appliedEntries.push({
       command,
@@ -130,6 +132,7 @@ export class StoreModel implements ModelState {
       index,
       revision,
       compactedRevision,
+      clusterVersion,
       authState: users,
       limits: this.#limits,
     });

@@ -87,10 +87,14 @@ export class TenantCall implements TokenAuthenticatedCaller {
     const { loginSession } = this;
     const { checks } = this.#cluster;
     const mayBeExpired = loginSession !== null && mayHaveExpired(loginSession, this.#cluster);
+    // A state from before the token secrets lacks the secret of a later login, as it lacks a later password.
+    const mayLackSecret = ({ clusterVersion }: ModelSnapshot): boolean =>
+      loginSession !== null &&
+      clusterVersion < Math.min(MIN_VERSION_FOR_TOKEN_SECRETS, loginSession.clusterVersionAtLogin);
+    const invalidLogin = loginSession && { ...loginSession, tokenEpoch: -1 };
     // Use may have renewed the token. single-login.ts checks when a token must and must not expire.
-    const logins = [loginSession, ...(mayBeExpired ? [{ ...loginSession, tokenEpoch: -1 }] : [])];
     const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
-      logins.map((login) =>
+      [loginSession, ...(mayBeExpired || mayLackSecret(point) ? [invalidLogin] : [])].map((login) =>
         expectedAuthVerdict(point, checks.stateMachineChecker.model.history, login, rights),
       );
     check(
