@@ -5,6 +5,7 @@ import { findMemberById } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import { majority } from "../engine/raft/quorum.ts";
 import type { Dialer } from "../net/dialer.ts";
+import { OLD_RELEASE_ADVICE, whyReleaseIsTooOld } from "../net/old-release.ts";
 import { askStatus } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import { keepStatusesOfIntendedCluster } from "../net/target-cluster.ts";
@@ -126,6 +127,9 @@ export async function discoverClusterFromSeeds(
     return new RaftKvError("failedPrecondition", what);
   }
   const [latest] = meant.toSorted((a, b) => b.term - a.term || b.configurationIndex - a.configurationIndex);
+  const tooOld = whyReleaseIsTooOld(latest?.version ?? "");
+  if (tooOld !== null)
+    return new RaftKvError("failedPrecondition", `the cluster is too old: ${tooOld}. ${OLD_RELEASE_ADVICE}`);
   if (latest !== undefined) return { clusterId: latest.clusterId, members: latest.members };
   const refusal = answers.find((answer) => answer instanceof RaftKvError);
   return refusal ?? new RaftKvError("unavailable", "no server answers");

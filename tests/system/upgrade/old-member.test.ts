@@ -34,6 +34,9 @@ longTest("V4: a member of release 0.6 is refused with advice, and no write is lo
   };
   await cluster.bootstrap(peers, old);
   await put(2, "a");
+  const frontend = cluster.launchFrontend("--servers", cluster.address(0));
+  await waitFor("a frontend names the release", () => REFUSAL.test(frontend.output()));
+  await cluster.stopFrontend("SIGTERM");
 
   // One member is upgraded. The others go on without it, and it can go back.
   await cluster.stop([2]);
