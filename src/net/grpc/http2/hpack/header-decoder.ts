@@ -23,6 +23,8 @@ export interface HeaderList {
 
 const NO_BYTES: Buffer = Buffer.alloc(0);
 
+const MAX_REMEMBERED_LIST_BYTES = 1024;
+
 export class HeaderDecoder {
   readonly #table = new HeaderTable();
   readonly #maxHeaderListBytes: number;
@@ -30,6 +32,9 @@ export class HeaderDecoder {
   #bytes = NO_BYTES;
   #readOffset = 0;
   #blockEndOffset = 0;
+  /** The last block, if it was short and left the table unchanged. Most clients repeat one block for call after call. */
+  #lastBlock: { readonly bytes: Uint8Array; readonly list: HeaderList } | null = null;
+  #hasBlockChangedTable = false;
 
   /** `maxListBytes` limits the total decoded size of the fields in one header block. */
   constructor(maxListBytes: number) {
@@ -41,6 +46,16 @@ export class HeaderDecoder {
    * the HPACK table out of sync with the peer's table.
    */
   decode(bytes: Buffer, start = 0, end = bytes.length): HeaderList {
+    const last = this.#lastBlock;
+    if (last !== null && bytes.compare(last.bytes, 0, last.bytes.length, start, end) === 0) return last.list;
+    this.#hasBlockChangedTable = false;
+    const list = this.#decodeFields(bytes, start, end);
+    const canRepeat = !this.#hasBlockChangedTable && list.hpackSizeBytes <= MAX_REMEMBERED_LIST_BYTES;
+    this.#lastBlock = canRepeat ? { bytes: Uint8Array.prototype.slice.call(bytes, start, end), list } : null;
+    return list;
+  }
+
+  #decodeFields(bytes: Buffer, start: number, end: number): HeaderList {
     this.#bytes = bytes;
     this.#readOffset = start;
     this.#blockEndOffset = end;
@@ -73,6 +88,7 @@ export class HeaderDecoder {
     const known = nameIndex === 0 ? null : this.#fieldAtIndex(nameIndex);
     const field = new HeaderField(known?.name ?? this.#readString(), this.#readString(), known);
     if (isAdded) this.#table.add(field);
+    this.#hasBlockChangedTable ||= isAdded;
     return field;
   }
 
@@ -85,6 +101,7 @@ export class HeaderDecoder {
   #resizeTable(maxBytes: number): void {
     if (maxBytes > DEFAULT_TABLE_BYTES) throw malformedBlockError(`a table of ${maxBytes} bytes`);
     this.#table.resize(maxBytes);
+    this.#hasBlockChangedTable = true;
   }
 
   /** Reads an HPACK integer with a prefix of `prefixBits` bits (RFC 7541 §5.1). */

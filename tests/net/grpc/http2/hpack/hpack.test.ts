@@ -186,3 +186,21 @@ test("a header bomb is decoded without being kept", () => {
   expect(hpackSizeBytes).toBeGreaterThan(40_000_000);
   expect(fields.length).toBeLessThan(5);
 });
+
+test("a repeated block has the meaning that the table gives it now, also if its buffer was reused", () => {
+  const decoder = new HeaderDecoder(16_384);
+  const buffer = Buffer.alloc(8);
+  const valuesOf = (block: string) =>
+    decoder.decode(buffer, 0, buffer.write(block, "latin1")).fields.map(({ value }) => value);
+  const add = (value: string) => valuesOf(`\x40\x01k\x01${value}`);
+  const [newest, second] = ["\xbe", "\xbf"];
+  add("a");
+  expect([valuesOf(newest), valuesOf(newest)]).toEqual([["a"], ["a"]]);
+  add("b");
+  expect([valuesOf(newest), valuesOf(second)]).toEqual([["b"], ["a"]]);
+  add("c");
+  add("c");
+  expect(valuesOf(second)).toEqual(["c"]);
+  valuesOf("\x20");
+  expect(() => valuesOf(second)).toThrow("no field at index 63");
+});
