@@ -222,19 +222,12 @@ export class StoreAccess {
       content instanceof ZeroCopyPut
         ? new ZeroCopyPut(content.key, content.valueBytes, null, retryIds)
         : ({ ...content, request: null, routed: retryIds } as Command);
-    const use: OutcomeHandler<R> = (outcome) => {
+    const write = new ClientWrite(this.#authorizer, call, command, (outcome) => {
       if (outcome.kind !== "done") throw errorForWriteOutcome(outcome);
       const { result } = outcome;
       return respond(responseOrThrow(result), result.kind === "applied" ? result.long : undefined);
-    };
-    const write = {
-      call,
-      command,
-      getRequiredPermissions: this.#authorizer.lazyPermissionsNeededForCommand(command),
-      failsIfNotLeader: false,
-      userOwningRetryIds,
-      handleOutcome: use,
-    };
+    });
+    write.userOwningRetryIds = userOwningRetryIds;
     return retryIds === null || revisionBeforeFirstTry === null
       ? this.#routeWithSpaceCheck(write)
       : this.#routeRetry(write, retryIds, revisionBeforeFirstTry);
@@ -245,15 +238,9 @@ export class StoreAccess {
    * only if nothing was proposed. See `WriteCaller.failsIfNotLeader` for the last parameter.
    */
   routeWrite(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<AuthorizedWriteOutcome> {
-    const needs = this.#authorizer.lazyPermissionsNeededForCommand(command);
-    return this.#routeWithSpaceCheck({
-      call,
-      command,
-      getRequiredPermissions: needs,
-      failsIfNotLeader: needsLeadership,
-      userOwningRetryIds: "",
-      handleOutcome: (outcome) => outcome,
-    });
+    const write = new ClientWrite(this.#authorizer, call, command, (outcome) => outcome);
+    write.failsIfNotLeader = needsLeadership;
+    return this.#routeWithSpaceCheck(write);
   }
 
   /**
@@ -275,34 +262,30 @@ export class StoreAccess {
   }
 
   #write<R>(write: ClientWrite<R>): Promise<R> {
-    const deadlineMs = this.#beginRaftWaitAndGetDeadline(write.call);
+    write.deadlineMs = this.#beginRaftWaitAndGetDeadline(write.call);
     const { command } = write;
     return this.#authorizer.isAuthEnabled && declarationOf(command).authDependsOnLeaseKeys(command)
-      ? this.#catchUpAndAttemptWrite(write, deadlineMs)
-      : this.#attemptWrite(write, deadlineMs);
+      ? this.#catchUpAndAttemptWrite(write)
+      : this.#attemptWrite(write);
   }
 
   /**
    * Catches up with the leader, and then attempts the write. A lagging member may have a stale view of the users, their
    * permissions, or the keys attached to a lease.
    */
-  #catchUpAndAttemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
+  #catchUpAndAttemptWrite<R>(write: ClientWrite<R>): Promise<R> {
     return this.runLinearizableRead(write.call, write.getRequiredPermissions, () => {
-      if (!mayUseRetryIds(write, this.#authorizer.userOf(write.call), this.#authorizer))
-        throw etcdError("permission denied");
-      return this.#attemptWrite(write, deadlineMs);
+      if (!write.mayUseRetryIds(this.#authorizer.userOf(write.call))) throw etcdError("permission denied");
+      return this.#attemptWrite(write);
     });
   }
 
-  #attemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
-    return this.#routing.writeRouting
-      .write(write.command, new WriteAttempt(write, deadlineMs, this.#authorizer))
-      .then((outcome) => {
-        write.call.record.raftWaitEndedAtMs = this.#clock.nowMs();
-        return outcome.kind === "denied"
-          ? this.#catchUpAndAttemptWrite(write, deadlineMs)
-          : write.handleOutcome(outcome);
-      });
+  #attemptWrite<R>(write: ClientWrite<R>): Promise<R> {
+    write.beginAttempt();
+    return this.#routing.writeRouting.write(write.command, write).then((outcome) => {
+      write.call.record.raftWaitEndedAtMs = this.#clock.nowMs();
+      return outcome.kind === "denied" ? this.#catchUpAndAttemptWrite(write) : write.handleOutcome(outcome);
+    });
   }
 
   async #checkCapacityThenWrite<R>(write: ClientWrite<R>, capacity: StoreCapacity): Promise<R> {
@@ -340,48 +323,47 @@ export type AuthorizedWriteOutcome = Exclude<WriteOutcome, { readonly kind: "den
 
 type OutcomeHandler<R> = (outcome: AuthorizedWriteOutcome) => R | Promise<R>;
 
-interface ClientWrite<R> {
+/** A client's write, through all its attempts. An attempt is denied if the caller's identity changes after its start. */
+class ClientWrite<R> implements WriteCaller {
   readonly call: StoreCaller;
   readonly command: Command;
   readonly getRequiredPermissions: GetRequiredPermissions;
-  readonly failsIfNotLeader: boolean;
-  /** The only user who may use the write's retry ids, or "" for any user. */
-  readonly userOwningRetryIds: ByteString;
   readonly handleOutcome: OutcomeHandler<R>;
-}
-
-/** One attempt at a write. It records the caller's user at the start, and is denied if the caller's identity changes. */
-class WriteAttempt<R> implements WriteCaller {
-  readonly author: string;
-  readonly deadlineMs: number;
-  readonly failsIfNotLeader: boolean;
-  readonly #clientWrite: ClientWrite<R>;
+  failsIfNotLeader = false;
+  /** The only user who may use the write's retry ids, or "" for any user. */
+  userOwningRetryIds: ByteString = "";
+  deadlineMs = 0;
+  author = "";
   readonly #authorizer: Authorizer;
-  readonly #user: string;
+  #user = "";
 
-  constructor(write: ClientWrite<R>, deadlineMs: number, rights: Authorizer) {
-    const { call } = write;
-    this.#clientWrite = write;
+  constructor(rights: Authorizer, call: StoreCaller, command: Command, handleOutcome: OutcomeHandler<R>) {
     this.#authorizer = rights;
-    this.#user = rights.userOf(call);
-    this.author = call.author ?? rights.authorOf(call, this.#user);
-    this.deadlineMs = deadlineMs;
-    this.failsIfNotLeader = write.failsIfNotLeader;
+    this.call = call;
+    this.command = command;
+    this.getRequiredPermissions = rights.lazyPermissionsNeededForCommand(command);
+    this.handleOutcome = handleOutcome;
+  }
+
+  beginAttempt(): void {
+    this.#user = this.#authorizer.userOf(this.call);
+    this.author = this.call.author ?? this.#authorizer.authorOf(this.call, this.#user);
   }
 
   hasPermission(): boolean {
-    const { call, command, getRequiredPermissions } = this.#clientWrite;
     const rights = this.#authorizer;
     return (
-      mayUseRetryIds(this.#clientWrite, this.#user, rights) &&
-      rights.allows(call, getRequiredPermissions) &&
-      (command.kind === "auth" || rights.callStillBelongsToUser(call, this.#user))
+      this.mayUseRetryIds(this.#user) &&
+      rights.allows(this.call, this.getRequiredPermissions) &&
+      (this.command.kind === "auth" || rights.callStillBelongsToUser(this.call, this.#user))
     );
   }
-}
 
-function mayUseRetryIds<R>(write: ClientWrite<R>, user: ByteString, rights: Authorizer): boolean {
-  return write.userOwningRetryIds === "" || write.userOwningRetryIds === user || !rights.isAuthEnabled;
+  mayUseRetryIds(user: ByteString): boolean {
+    return (
+      this.userOwningRetryIds === "" || this.userOwningRetryIds === user || !this.#authorizer.isAuthEnabled
+    );
+  }
 }
 
 export function errorForWriteOutcome(

@@ -69,27 +69,31 @@ export class MessageCursor {
   readInteger(): number {
     const { offset } = this;
     const first = offset < this.end ? (this.bytes[offset] as number) : 0x80;
-    if (first >= 0x80) return this.#readMultiByteVarint();
+    if (first >= 0x80) return this.readVarint64();
     this.offset = offset + 1;
     return first;
   }
 
-  /** Reads a multi-byte varint. Kept separate so that only the one-byte fast path is inlined into callers. */
-  #readMultiByteVarint(): number {
+  /**
+   * Reads a varint of any length. Kept apart from `readInteger`, so that only the one-byte case is inlined into callers.
+   * Up to 56 bits are collected in two int32, which is much cheaper than arithmetic on doubles.
+   */
+  readVarint64(): number {
     const { bytes, end } = this;
-    let value = 0;
-    for (let at = this.offset, shift = 0; shift < 28 && at < end; shift += 7) {
+    let low = 0;
+    let high = 0;
+    for (let at = this.offset, shift = 0; shift < 56 && at < end; shift += 7) {
       const byte = bytes[at++] as number;
-      value |= (byte & 0x7f) << shift;
+      if (shift < 28) low |= (byte & 0x7f) << shift;
+      else high |= (byte & 0x7f) << (shift - 28);
       if (byte >= 0x80) continue;
       this.offset = at;
-      return value;
+      return high === 0 ? low : high * 2 ** 28 + low;
     }
-    return this.readVarint64();
+    return this.#readLongVarint();
   }
 
-  /** Reads a varint. Faster than `readInteger` for fields that usually exceed 28 bits. */
-  readVarint64(): number {
+  #readLongVarint(): number {
     let value = 0;
     // A negative int64 is encoded as an unsigned value near 2^64, which a double cannot hold exactly. So also sum up
     // the inverted bits, and compute a negative result from that sum.
