@@ -27,7 +27,7 @@ import {
   TXN_RESPONSE_FIELDS,
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../net/grpc/server/server-call.ts";
-import { borrowBuffer, returnBufferToPool } from "../../net/grpc/spare-buffers.ts";
+import { borrowBuffer, handOverAsChunk } from "../../net/grpc/spare-buffers.ts";
 import { EMPTY_CHUNK_WHILE_REPAIRING, emptyChunkIfRepairingElseThrow } from "./damaged-value.ts";
 
 /** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
@@ -35,7 +35,7 @@ export const KEYS_PER_CHUNK = 1024;
 const CHUNK_BYTES = 256 * 1024;
 
 /** A chunk of at least this size is sent without being merged with others, which saves a copy. */
-const MIN_CHUNK_BYTES_TO_SEND_ALONE = 8192;
+export const MIN_CHUNK_BYTES_TO_SEND_ALONE = 8192;
 
 /** Responses up to this size are encoded at once, because that is cheaper than waiting for flow control. */
 export const MAX_EAGER_ENCODE_BYTES = 8192;
@@ -207,9 +207,9 @@ function nextChunkBounds(versions: VersionList, start: number): ChunkBounds {
 }
 
 /**
- * Encodes a list in chunks. A large chunk is only valid until the next chunk is requested, because its buffer is
- * reused. Allocating new buffers would cost a busy server a tenth of its time. `pace` decides when to yield to other
- * work, and is null if the response omits the keys' values.
+ * Encodes a list in chunks. The buffer of a large chunk is reused once the chunk is sent. Allocating new buffers would
+ * cost a busy server a tenth of its time. `pace` decides when to yield to other work, and is null if the response omits
+ * the keys' values.
  */
 function* encodeChunks(
   chunks: readonly ChunkBounds[],
@@ -232,8 +232,7 @@ function* encodeChunks(
       }
       if (pace?.shouldYield() === true) yield CHUNK_NOT_READY_YET;
     }
-    yield buffer.subarray(0, bytes);
-    if (isReused) returnBufferToPool(buffer);
+    yield isReused ? handOverAsChunk(buffer, bytes) : buffer;
   }
 }
 

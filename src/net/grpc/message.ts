@@ -123,8 +123,17 @@ export class MessageReader extends LengthPrefixedRecordReader {
   protected override allocate(byteLength: number): Buffer {
     // A pooled buffer can be twice the requested size. So a large message gets one only if memory is reserved for it.
     const isBorrowed =
-      this.#usesBufferPool && (this.hasReservedMemory || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
+      this.#usesBufferPool && (this.hasReservedMemory || byteLength <= 4 * DEFAULT_MAX_FRAME_BYTES);
     return isBorrowed ? (this.#pooledBuffer = borrowBuffer(byteLength)) : super.allocate(byteLength);
+  }
+
+  /** Returns an outgrown buffer to the pool. It held an incomplete message, so the receiver has no view of it. */
+  protected override grow(former: Buffer | null, usedBytes: number, byteLength: number): Buffer {
+    const isPooled = former !== null && former === this.#pooledBuffer;
+    if (isPooled) this.#pooledBuffer = null;
+    const larger = super.grow(former, usedBytes, byteLength);
+    if (isPooled) returnBufferToPool(former);
+    return larger;
   }
 
   protected override get hasReservedMemory(): boolean {

@@ -448,24 +448,28 @@ class MessageCursor {
     const { offset } = this;
     const first = offset < this.end ? this.bytes[offset] : 128;
     if (first >= 128)
-      return this.#readMultiByteVarint();
+      return this.readVarint64();
     this.offset = offset + 1;
     return first;
   }
-  #readMultiByteVarint() {
+  readVarint64() {
     const { bytes, end } = this;
-    let value = 0;
-    for (let at = this.offset, shift = 0;shift < 28 && at < end; shift += 7) {
+    let low = 0;
+    let high = 0;
+    for (let at = this.offset, shift = 0;shift < 56 && at < end; shift += 7) {
       const byte = bytes[at++];
-      value |= (byte & 127) << shift;
+      if (shift < 28)
+        low |= (byte & 127) << shift;
+      else
+        high |= (byte & 127) << shift - 28;
       if (byte >= 128)
         continue;
       this.offset = at;
-      return value;
+      return high === 0 ? low : high * 2 ** 28 + low;
     }
-    return this.readVarint64();
+    return this.#readLongVarint();
   }
-  readVarint64() {
+  #readLongVarint() {
     let value = 0;
     let complement = 0;
     for (let scale = 1;scale < 2 ** 63; scale *= 128) {
@@ -910,6 +914,7 @@ var memoryShares = new ProcessLocal(() => sharesOfLimit(memoryLimitBytes()));
 var memoryShareListeners = new ProcessLocal(() => new Set);
 
 // src/net/grpc/spare-buffers.ts
+var buffersByChunk = new WeakMap;
 var spareBuffers = new ProcessLocal(() => ({
   buffersBySizeClass: new Map,
   pooledBytes: 0,

@@ -5,9 +5,10 @@ import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { EncodableVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
+import { borrowBuffer, handOverAsChunk } from "../../../net/grpc/spare-buffers.ts";
 import { emptyChunkIfRepairingElseThrow } from "../damaged-value.ts";
 import type { ResponseHeaderEncoder } from "../header.ts";
-import { KEYS_PER_CHUNK } from "../long-result.ts";
+import { KEYS_PER_CHUNK, MIN_CHUNK_BYTES_TO_SEND_ALONE } from "../long-result.ts";
 import {
   encodeFieldsBeforeEvents,
   encodedEventByteLength,
@@ -31,6 +32,8 @@ interface EventChunk {
 export class FilteredEvents {
   readonly chunks: EventChunk[] = [];
   bytes = 0;
+  /** How many watches have asked for these events. */
+  watchCount = 0;
   /** A reusable view for reading previous values. null if the watch did not ask for `prev_kv`. */
   readonly #prevKvView: VersionView | null;
   readonly #maxChunkBytes: number;
@@ -118,6 +121,7 @@ export class FilteredEvents {
 /**
  * Encodes the events of all watches. A batch of events is encoded into one buffer, called a chunk, and the values are
  * read straight into that buffer. Watches that receive the same events at about the same time share the chunks.
+ * A large chunk for a single watch is not cached, so its buffer can be reused.
  */
 export class WatchResponseEncoder {
   readonly #headerEncoder: ResponseHeaderEncoder;
@@ -150,6 +154,7 @@ export class WatchResponseEncoder {
       this.#filteredEventsByOptions.get(watchOptionsKey(creation)) ??
       new FilteredEvents(changes, creation, this.#maxFragmentBytes / 2, () => this.#nextChunkId++);
     this.#filteredEventsByOptions.set(watchOptionsKey(creation), selection);
+    selection.watchCount += 1;
     return selection;
   }
 
@@ -187,17 +192,28 @@ export class WatchResponseEncoder {
   ): Generator<Uint8Array> {
     yield start;
     for (const chunk of chunks) {
-      yield this.#cachedChunks.find(({ number }) => number === chunk.id)?.bytes ??
-        (yield* this.#encodeEventChunk(selection, chunk, pace));
+      const cached = this.#cachedChunks.find(({ number }) => number === chunk.id)?.bytes;
+      if (cached !== undefined) {
+        yield cached;
+        continue;
+      }
+      const isReused = selection.watchCount === 1 && chunk.bytes >= MIN_CHUNK_BYTES_TO_SEND_ALONE;
+      const buffer = isReused ? borrowBuffer(chunk.bytes) : Buffer.allocUnsafe(chunk.bytes);
+      yield* this.#encodeEventChunk(selection, chunk, buffer, pace);
+      if (!isReused) this.#cacheChunk(chunk.id, buffer);
+      yield isReused ? handOverAsChunk(buffer, chunk.bytes) : buffer;
     }
   }
 
+  /** Encodes a chunk into the start of `buffer`. It yields only empty chunks, to pause. */
   *#encodeEventChunk(
     selection: FilteredEvents,
-    { id, changes, bytes }: EventChunk,
+    { changes, bytes }: EventChunk,
+    buffer: Buffer,
     pace: WorkBudget,
-  ): Generator<Uint8Array, Buffer> {
-    const out = new MessageWriter(bytes);
+  ): Generator<Uint8Array> {
+    const out = new MessageWriter(0);
+    out.setOutputBuffer(buffer, bytes);
     const view = changes.store.newKeyVersionView();
     const rest = [...changes.versionIds()];
     for (let id = rest.at(-1); id !== undefined; id = rest.at(-1)) {
@@ -213,16 +229,18 @@ export class WatchResponseEncoder {
       }
       if (pace.shouldYield()) yield CHUNK_NOT_READY_YET;
     }
+  }
+
+  #cacheChunk(id: number, bytes: Buffer): void {
     const encoded = this.#cachedChunks;
     while (
       encoded.length >= MAX_CACHED_CHUNKS ||
-      (encoded.length > 0 && this.#cachedBytes + bytes > memoryShares.get().cacheBytes)
+      (encoded.length > 0 && this.#cachedBytes + bytes.length > memoryShares.get().cacheBytes)
     ) {
       this.#cachedBytes -= encoded.shift()?.bytes.length ?? 0;
     }
-    encoded.push({ number: id, bytes: out.buffer });
-    this.#cachedBytes += bytes;
-    return out.buffer;
+    encoded.push({ number: id, bytes });
+    this.#cachedBytes += bytes.length;
   }
 }
 

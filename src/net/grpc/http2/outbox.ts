@@ -4,6 +4,7 @@
  * (RFC 9113 §5.2) and the socket allow sending.
  */
 import type { ByteChain } from "../../../base/byte-chain.ts";
+import { returnBufferOfChunk } from "../spare-buffers.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { Task, FairScheduler } from "../server/turn-queue.ts";
 import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME_TYPE, FRAME_HEADER_BYTES } from "./frame.ts";
@@ -465,6 +466,7 @@ export class Outbox implements Task {
    */
   #finishChunk(stream: Stream, next: OutgoingData, byteLength: number): void {
     stream.chargeUnsentBytes(-byteLength);
+    if (next.produceNextChunk !== null) returnBufferOfChunk(next.content);
     if (next.produceNextChunk !== null && next.bytesInRemainingChunks > 0) {
       next.content = next.produceNextChunk;
       next.sentBytes = 0;

@@ -58,6 +58,13 @@ export abstract class LengthPrefixedRecordReader {
     return Buffer.allocUnsafe(byteLength);
   }
 
+  /** Returns a buffer of at least `byteLength` bytes that begins with the first `usedBytes` of `former`. */
+  protected grow(former: Buffer | null, usedBytes: number, byteLength: number): Buffer {
+    const larger = this.allocate(byteLength);
+    former?.copy(larger, 0, 0, usedBytes);
+    return larger;
+  }
+
   /** Returns the size of the record whose header is at `at`, header included. Throws to refuse the record. */
   protected abstract lengthOfRecordAt(bytes: Buffer, at: number): number;
 
@@ -96,9 +103,8 @@ export abstract class LengthPrefixedRecordReader {
       const wantedBytes = this.hasReservedMemory
         ? this.#expectedHeaderOrRecordBytes
         : Math.min(2 * partialBytes, this.#expectedHeaderOrRecordBytes);
-      const larger = this.allocate(Math.max(MIN_PARTIAL_RECORD_BUFFER_BYTES, wantedBytes));
-      this.#partialRecord?.copy(larger, 0, 0, this.#partialRecordBytes);
-      this.#partialRecord = larger;
+      const capacity = Math.max(MIN_PARTIAL_RECORD_BUFFER_BYTES, wantedBytes);
+      this.#partialRecord = this.grow(this.#partialRecord, this.#partialRecordBytes, capacity);
     }
     bytes.copy(this.#partialRecord, this.#partialRecordBytes, at, at + byteLength);
     this.#partialRecordBytes = partialBytes;

@@ -6,6 +6,7 @@
 import type { SocketHandler } from "bun";
 import type { Timer } from "../../../base/clock.ts";
 import { separateProcessLocalsBy } from "../../../base/process/process-local.ts";
+import { poisonReturnedBuffers } from "../../../net/grpc/spare-buffers.ts";
 import { currentProcess, wallTimeWithoutDriftMs, type HostProcess } from "./host-process.ts";
 
 /** A pid is part of a member's status, so the real one would change the length of messages. */
@@ -52,6 +53,7 @@ export function installSimulatedGlobals(): void {
   if (areInstalled) return;
   areInstalled = true;
   separateProcessLocalsBy(() => currentProcess()?.localValues);
+  poisonReturnedBuffers();
   replaceTime();
   replaceRandomness();
   replace(Bun, "connect", (process, { hostname, port, socket, data }: SocketOptions) => {
