@@ -1,5 +1,5 @@
-/** A small tmpfs, which is quickly full. Only root on Linux can mount one. */
-import { statfsSync, writeFileSync } from "node:fs";
+/** A small disk, which is quickly full. Only root on Linux can mount one. */
+import { existsSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import type { Deployment } from "./deployment.ts";
@@ -7,6 +7,9 @@ import { runSync } from "./commands.ts";
 
 /** Whether this process may mount a disk. */
 export const CAN_MOUNT = process.platform === "linux" && process.getuid?.() === 0 && canMount();
+
+/** Only ext4 takes direct writes. It needs a loop device, so a machine without one gets a tmpfs instead. */
+type DiskKind = "tmpfs" | "ext4";
 
 export class SmallDisk {
   readonly directory: string;
@@ -16,15 +19,25 @@ export class SmallDisk {
   }
 
   /** Creates the directory and mounts a disk of this size there. */
-  static async create(directory: string, megabytes: number): Promise<SmallDisk> {
+  static async create(directory: string, megabytes: number, kind: DiskKind = "tmpfs"): Promise<SmallDisk> {
     await mkdir(directory, { recursive: true });
-    runSync("mount", "-t", "tmpfs", "-o", `size=${megabytes}m`, "tmpfs", directory);
+    if (kind === "ext4" && existsSync("/dev/loop0") && Bun.which("mkfs.ext4") !== null) {
+      const image = `${directory}.img`;
+      runSync("mkfs.ext4", "-q", "-b", "4096", "-m", "0", image, `${megabytes}M`);
+      runSync("mount", "-o", "loop", image, directory);
+      rmSync(image);
+    } else runSync("mount", "-t", "tmpfs", "-o", `size=${megabytes}m`, "tmpfs", directory);
     return new SmallDisk(directory);
   }
 
   /** Mounts a disk in the directory of a deployment, until that is closed. */
-  static async of(deployment: Deployment, name: string, megabytes: number): Promise<SmallDisk> {
-    const disk = await SmallDisk.create(join(deployment.directory, name), megabytes);
+  static async of(
+    deployment: Deployment,
+    name: string,
+    megabytes: number,
+    kind?: DiskKind,
+  ): Promise<SmallDisk> {
+    const disk = await SmallDisk.create(join(deployment.directory, name), megabytes, kind);
     deployment.defer(() => disk.unmount());
     return disk;
   }

@@ -20,7 +20,7 @@ const SETTING = { servers: [0], settings: SNAPSHOTS + SHORT_HISTORY };
 const WRITERS = { clients: 8, keys: 32, pauseMs: 0 };
 const MAX_CHANGES = 3;
 const MAX_DELAY_MS = 3;
-/** Some large values, because snapshots and log files also depend on the number of bytes. */
+/** Some large values, because snapshots and log files also depend on the number of bytes, and for direct writes. */
 const LARGE_VALUE_BYTES = 100_000;
 const LARGE_VALUES = 0.05;
 

@@ -11,7 +11,10 @@ import type { Ledger } from "../load/ledger.ts";
 import { type TortureRun, tortureTest } from "./torture-run.ts";
 
 const SERVERS = [0, 1, 2] as const;
-const WRITERS = { clients: 8, usesFrontend: true, keys: 64, valueBytes: () => 200, pauseMs: 5 } as const;
+const WRITERS = { clients: 8, usesFrontend: true, keys: 64, pauseMs: 5 } as const;
+/** Some values are large enough for direct writes. */
+const LARGE_VALUE_BYTES = 100_000;
+const LARGE_VALUES = 0.02;
 const DISK_MEGABYTES = 64;
 const WRITES_ON_TWO = 50;
 const TIMEOUT_MS = 2000;
@@ -20,7 +23,7 @@ const EXPECTED_ERROR = /disk .*is full/;
 export const fillDisks = tortureTest({ servers: SERVERS, settings: PATIENT }, async (run) => {
   const { deployment, random, ledger } = run;
   const disks = await Promise.all(
-    SERVERS.map((id) => SmallDisk.of(deployment, `disk_${id}`, DISK_MEGABYTES)),
+    SERVERS.map((id) => SmallDisk.of(deployment, `disk_${id}`, DISK_MEGABYTES, id === 0 ? "tmpfs" : "ext4")),
   );
   await Promise.all(
     disks.map(({ directory }, id) =>
@@ -32,7 +35,7 @@ export const fillDisks = tortureTest({ servers: SERVERS, settings: PATIENT }, as
   let atTheSameTime = false;
   let recoveryMs = 0;
   return {
-    writers: WRITERS,
+    writers: { ...WRITERS, valueBytes: () => (random.chance(LARGE_VALUES) ? LARGE_VALUE_BYTES : 200) },
     async round() {
       const pidsBefore = pids();
       await fillOne(run, disks, random.pick(SERVERS));

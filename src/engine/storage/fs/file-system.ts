@@ -91,6 +91,9 @@ export interface ReadableFile {
 /** Bytes, a string as UTF-8, or several buffers in a row. */
 export type DataToAppend = Uint8Array | string | readonly Uint8Array[];
 
+/** Whether appended data is worth keeping in the page cache. The hint changes neither content nor durability. */
+export type CacheHint = "mayBeRead" | "rarelyRead";
+
 export function toBufferList(data: DataToAppend): readonly Uint8Array[] {
   if (typeof data === "string") return [Buffer.from(data)];
   return data instanceof Uint8Array ? [data] : data;
@@ -100,11 +103,13 @@ export function toBufferList(data: DataToAppend): readonly Uint8Array[] {
 export interface AppendableFile {
   /** The size of the appended data in bytes, without the preallocated padding. */
   readonly size: number;
+  /** How many of the bytes that were appended since the file was opened have bypassed the page cache. */
+  readonly directBytes?: number;
   /**
-   * Appends the data to the page cache. The caller must not modify `data` until this resolves. After a rejection, the
-   * file may contain a part of it.
+   * Appends the data without a sync. The caller must not modify `data` until this resolves. After a rejection, the
+   * file may contain a part of it. A large append that is "rarelyRead" may bypass the page cache.
    */
-  append(data: DataToAppend): Promise<void>;
+  append(data: DataToAppend, hint?: CacheHint): Promise<void>;
   /**
    * Preallocates space by writing NULs after the data. Later appends overwrite this padding, readers see it, and
    * `truncate` removes it. On a full disk, the padding may be shorter than requested.

@@ -1,4 +1,4 @@
-/** The file system of the operating system. The only module of storage that calls the operating system. */
+/** The file system of the operating system. Only this module of storage and direct-writer.ts call the operating system. */
 import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
 import {
@@ -19,9 +19,11 @@ import { AssertionError } from "../../../base/assert.ts";
 import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import { describeError, errnoOf, RaftKvError } from "../../../base/errors.ts";
 import { restrictUmask } from "../../../base/process/umask.ts";
+import { DIRECT_BLOCK_BYTES, DirectWriter } from "./direct-writer.ts";
 import {
   toBufferList,
   VanishedFileError,
+  type CacheHint,
   type DataToAppend,
   type AppendableFile,
   type FileSystem,
@@ -50,6 +52,8 @@ const UNLINK_CHECK_INTERVAL_MS = 5;
 
 /** Appends up to this size are synchronous, because using the thread pool costs more than writing to the page cache. */
 const MAX_BLOCKING_WRITE_BYTES = 64 * 1024;
+/** A direct write is one more request to the disk before the sync. Below this size, it costs more than it saves. */
+const MIN_DIRECT_WRITE_BYTES = 64 * 1024;
 /** IOV_MAX of Linux and macOS. */
 const MAX_WRITE_BUFFERS = 1024;
 
@@ -168,7 +172,7 @@ export class OsFileSystem implements FileSystem {
   async openAppend(path: string, paddingBytes = 0): Promise<AppendableFile> {
     return withErrorContext(`cannot open ${path}`, async () => {
       const { handle, size, inode } = await openFile(path, "a");
-      return new OsAppendableFile(path, handle, size - paddingBytes, inode, this.#meterForPath(path));
+      return new OsAppendableFile(path, handle, size, paddingBytes, inode, this.#meterForPath(path));
     });
   }
 
@@ -191,41 +195,71 @@ export class OsFileSystem implements FileSystem {
 }
 
 class OsAppendableFile implements AppendableFile {
+  directBytes = 0;
   readonly #path: string;
   readonly #handle: FileHandle;
   readonly #inode: string;
   #size: number;
+  /** No padding lies beyond this offset. */
+  #paddingEnd: number;
+  /** Undefined until an append needs it; null if direct writes are unavailable. */
+  #directWriter: DirectWriter | null | undefined;
   /** When a sync last checked that the path still leads to this file. */
   #lastUnlinkCheckAtMs = -Infinity;
   #pendingSync: Promise<unknown> | null = null;
   readonly #meter: FileIoMeter | null;
 
-  constructor(path: string, handle: FileHandle, size: number, inode: string, meter: FileIoMeter | null) {
+  constructor(
+    path: string,
+    handle: FileHandle,
+    size: number,
+    paddingBytes: number,
+    inode: string,
+    meter: FileIoMeter | null,
+  ) {
     this.#path = path;
     this.#meter = meter;
     this.#handle = handle;
     this.#inode = inode;
-    this.#size = size;
+    this.#size = size - paddingBytes;
+    this.#paddingEnd = size;
   }
 
   get size(): number {
     return this.#size;
   }
 
-  async append(data: DataToAppend): Promise<void> {
+  async append(data: DataToAppend, hint?: CacheHint): Promise<void> {
     let buffers = toBufferList(data);
     let byteLength = 0;
     for (const { length } of buffers) byteLength += length;
     const end = this.#size + byteLength;
+    // Only whole blocks beyond the end of the file are written directly, so a direct write never touches synced bytes.
+    const directStart =
+      Math.ceil(Math.max(this.#size, this.#paddingEnd) / DIRECT_BLOCK_BYTES) * DIRECT_BLOCK_BYTES;
     const startMs = performance.now();
     try {
+      let direct: DirectWriter | null = null;
+      if (hint === "rarelyRead" && end - directStart >= MIN_DIRECT_WRITE_BYTES) {
+        if (this.#directWriter === undefined)
+          this.#directWriter = await DirectWriter.open(this.#path, this.#inode);
+        direct = this.#directWriter;
+      }
       // The kernel may write only a part, for example when the disk is nearly full.
       while (this.#size < end) {
         const first = buffers[0] as Uint8Array;
-        const count =
-          end - this.#size <= MAX_BLOCKING_WRITE_BYTES
-            ? writeSync(this.#handle.fd, first, 0, first.length, this.#size)
-            : (await this.#handle.writev(buffers.slice(0, MAX_WRITE_BUFFERS), this.#size)).bytesWritten;
+        const offset = this.#size;
+        const left = end - offset;
+        if (direct?.wasRefused) direct = null;
+        let count: number;
+        if (direct !== null && offset < directStart)
+          count = writeSync(this.#handle.fd, first, 0, Math.min(first.length, directStart - offset), offset);
+        else if (direct !== null && offset % DIRECT_BLOCK_BYTES === 0 && left >= DIRECT_BLOCK_BYTES) {
+          count = await direct.write(buffers, left, offset);
+          this.directBytes += count;
+        } else if (left <= MAX_BLOCKING_WRITE_BYTES)
+          count = writeSync(this.#handle.fd, first, 0, first.length, offset);
+        else count = (await this.#handle.writev(buffers.slice(0, MAX_WRITE_BUFFERS), offset)).bytesWritten;
         this.#size += count;
         if (this.#size < end) buffers = skipBytes(buffers, count);
       }
@@ -237,6 +271,7 @@ class OsAppendableFile implements AppendableFile {
 
   async pad(byteLength: number): Promise<void> {
     if (zeroBuffer.length < byteLength) zeroBuffer = Buffer.alloc(byteLength);
+    this.#paddingEnd = Math.max(this.#paddingEnd, this.#size + byteLength);
     try {
       writeSync(this.#handle.fd, zeroBuffer, 0, byteLength, this.#size);
     } catch (cause) {
@@ -279,12 +314,15 @@ class OsAppendableFile implements AppendableFile {
   async truncate(size: number): Promise<void> {
     await withErrorContext(`cannot cut ${this.#path}`, () => this.#handle.truncate(size));
     this.#size = size;
+    this.#paddingEnd = size;
   }
 
   async close(): Promise<void> {
     // Wait for a pending sync, which could otherwise hit another file that reuses the descriptor.
     while (this.#pendingSync !== null) await this.#pendingSync;
-    await withErrorContext(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
+    const closeBoth = (): Promise<unknown> =>
+      Promise.all([this.#handle.close(), this.#directWriter?.close()]);
+    await withErrorContext(`cannot close ${this.#path}`, closeBoth, ioError);
   }
 }
 

@@ -40,11 +40,14 @@ function retryingFile(file: AppendableFile, repeat: RunWithRetries): AppendableF
     get size() {
       return file.size;
     },
+    get directBytes() {
+      return file.directBytes ?? 0;
+    },
     // Before a retry, truncate whatever the failed append has written.
-    append(data) {
+    append(data, hint) {
       const { size } = file;
       return repeat(
-        () => file.append(data),
+        () => file.append(data, hint),
         () => truncate(size),
       );
     },

@@ -353,7 +353,7 @@ export class DiskLog {
     }
     const { bytes } = this.#recordEncoder;
     last.entriesEndOffset = start + bytes.length;
-    await file.append(bytes);
+    await file.append(bytes, "rarelyRead");
     assert(file.size === start + bytes.length, "the file is as long as its records");
     this.#recordEncoder.clear();
     if (file.size >= this.#paddingEndOffset) await this.#preallocate(file, bytes.length);

@@ -1,4 +1,9 @@
-import { VanishedFileError, type DataToAppend, type AppendableFile } from "../fs/file-system.ts";
+import {
+  VanishedFileError,
+  type CacheHint,
+  type DataToAppend,
+  type AppendableFile,
+} from "../fs/file-system.ts";
 
 /** A segment file that is open for appending. Syncs may overlap appends, but only one sync runs at a time. */
 export class GrowingFile {
@@ -8,7 +13,7 @@ export class GrowingFile {
    * deliberate: the kernel reports a lost write only once, so another fsync could falsely succeed.
    */
   #syncQueueTail: Promise<void> = Promise.resolve();
-  #sizeAtLastSync = 0;
+  #cachedBytesAtLastSync = 0;
   #isClosed = false;
 
   constructor(file: AppendableFile) {
@@ -19,13 +24,17 @@ export class GrowingFile {
     return this.#file.size;
   }
 
-  /** The bytes appended since the last sync began. */
+  /** The bytes appended to the page cache since the last sync began. */
   get dirtyBytes(): number {
-    return this.#isClosed ? 0 : this.size - this.#sizeAtLastSync;
+    return this.#isClosed ? 0 : this.#cachedBytes - this.#cachedBytesAtLastSync;
   }
 
-  append(data: DataToAppend): Promise<void> {
-    return this.#file.append(data);
+  get #cachedBytes(): number {
+    return this.size - (this.#file.directBytes ?? 0);
+  }
+
+  append(data: DataToAppend, hint?: CacheHint): Promise<void> {
+    return this.#file.append(data, hint);
   }
 
   /** Makes the appended data durable. Also rejects if an earlier sync or write-back has failed. */
@@ -49,7 +58,7 @@ export class GrowingFile {
   }
 
   #enqueueSync(sync: () => Promise<void>): Promise<void> {
-    this.#sizeAtLastSync = this.size;
+    this.#cachedBytesAtLastSync = this.#cachedBytes;
     this.#syncQueueTail = this.#syncQueueTail.then(sync);
     return this.#syncQueueTail;
   }

@@ -18,6 +18,7 @@ import {
 } from "../../kv/store/value-segment.ts";
 import { TempFileWriter } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
+import { ValueCachePolicy } from "./cache-policy.ts";
 import { GrowingFile } from "./growing-file.ts";
 import {
   openFileFromOffset,
@@ -70,6 +71,7 @@ export class ValueFiles {
   readonly #closedSegmentSizes = new Map<number, Record<SegmentPart, number>>();
   #segmentsInStateFile: readonly number[];
   readonly #segmentRetentionRequests = new Set<{ readonly numbers: readonly number[] }>();
+  readonly #cachePolicy = new ValueCachePolicy();
   #nextSegmentNumber: number;
   #needsDirectorySync = false;
   /** The tail of the queue that serializes file operations. It never rejects. */
@@ -109,7 +111,7 @@ export class ValueFiles {
     for (const { fileNumber, segment, valuesFile } of segments) {
       const syncedBytes = { keys: segment.keys.size, values: segment.values.size };
       this.#segmentFiles.set(segment, { fileNumber, valuesFile, appenders: {}, syncedBytes });
-      segment.values.file = backingFileReaderOf(valuesFile);
+      segment.values.file = this.#cachePolicy.observe(backingFileReaderOf(valuesFile));
     }
   }
 
@@ -280,14 +282,16 @@ export class ValueFiles {
         0,
         true,
       );
-      segment.values.file = backingFileReaderOf(segmentFiles.valuesFile);
+      segment.values.file = this.#cachePolicy.observe(backingFileReaderOf(segmentFiles.valuesFile));
     }
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], segmentFiles.appenders[part], info?.[part].size ?? 0];
       if (file === undefined) continue;
       const bytes = spool.unwrittenBuffers(end);
+      if (bytes.length === 0) continue;
+      const hint = part === "values" ? this.#cachePolicy.recordAppend(segment, bytes) : "mayBeRead";
       // A full disk may accept part of the bytes, so record the file's size after a failure too.
-      if (bytes.length > 0) await file.append(bytes).finally(() => spool.markWritten(file.size));
+      await file.append(bytes, hint).finally(() => spool.markWritten(file.size));
     }
     return segmentFiles;
   }
