@@ -199,6 +199,7 @@ export const RPC = {
     Range: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "byRequest", ["kv/range"], {
       mayHaveLargeResponse: true,
       isSafeToRetry: true,
+      allowsRequestBufferReuse: true,
     }),
     RangeStream: declareEtcdRpc("keys", RANGE_REQUEST_SPEC, "stream", [], { stream: "server" }),
     Put: declareEtcdRpc("keys", PUT_REQUEST_SPEC, "write", ["kv/put"], { allowsRequestBufferReuse: true }),
