@@ -54,7 +54,7 @@ export function* keyBucketEntries(
 
 export function writeRevisionKey(target: Buffer, at: number, revision: Revision, sub: number): void {
   target.writeUInt32BE(Math.floor(revision / 2 ** 32), at);
-  target.writeUInt32BE(revision % 2 ** 32, at + 4);
+  target.writeUInt32BE(revision >>> 0, at + 4);
   target[at + 8] = REVISION_SEPARATOR;
   target.writeUInt32BE(0, at + 9);
   target.writeUInt32BE(sub, at + 13);

@@ -2,7 +2,7 @@
  * Computes etcd's HashKV for a RaftKV store. etcd defines it as a CRC-32C over the bbolt bucket named "key", so the
  * store's key versions are encoded as they would be in that bucket.
  */
-import { crc32c, crc32cOverwritingInput } from "../base/crc/crc32c.ts";
+import { crc32c } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../engine/kv/steps.ts";
@@ -15,7 +15,7 @@ import { keyBucketEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
 
 const INITIAL_BUFFER_BYTES = 8 * 1024;
-const MAX_BUFFER_BYTES = 512 * 1024;
+const MAX_BUFFER_BYTES = 256 * 1024;
 
 /**
  * Computes HashKV for the key versions up to `revision`, which must still be readable when the generator starts. Throws
@@ -81,7 +81,7 @@ class BufferedEntryHasher {
   }
 
   digest(): number {
-    this.#hash = crc32cOverwritingInput(this.#bytes.subarray(0, this.#usedBytes), this.#hash);
+    this.#hash = crc32c(this.#bytes.subarray(0, this.#usedBytes), this.#hash);
     this.#usedBytes = 0;
     return this.#hash;
   }

@@ -1,4 +1,5 @@
 /** The CRC-32C checksum, which etcd uses. It is implemented here because Bun provides only CRC-32. */
+import { FOLD_WASM } from "./fold-wasm.ts";
 
 /** Slicing-by-8 lookup tables: table n holds the contribution of a byte that is followed by n more bytes. */
 const SLICING_TABLES = new Int32Array(8 * 256);
@@ -10,6 +11,11 @@ for (let at = 0; at < SLICING_TABLES.length; at++) {
 
 /** Returns the CRC-32C of `bytes`, continuing from the running checksum `before`. */
 export function crc32c(bytes: Uint8Array, before: number = 0): number {
+  const folder = bytes.length > MAX_FOLDED_BYTES ? getFolder() : null;
+  return folder === null ? crcFromTables(bytes, before) : crcFromTables(folded(folder, bytes, before), ~0);
+}
+
+function crcFromTables(bytes: Uint8Array, before: number): number {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   let rest = ~before;
   let at = 0;
@@ -22,32 +28,6 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
   return ~rest >>> 0;
 }
 
-/**
- * Take a 32-bit word of the input, XOR it into the three later words at these distances, and set it to zero. The
- * input's checksum stays the same.
- *
- * The reason is that Q = x^5275 + x^4508 + x^2751 + 1 is a multiple of the CRC polynomial. Each distance is 5275 minus
- * one of the other exponents, for example 767 = 5275 - 4508. That proves the rule for single bits. It holds for words
- * too, because Q^32 is also a multiple, and equals Q with each exponent multiplied by 32.
- */
-const [NEAR_FOLD_WORDS, MIDDLE_FOLD_WORDS, FAR_FOLD_WORDS] = [767, 2524, 5275];
-
-/** Computes `crc32c` three times faster for long inputs, but overwrites `bytes`, which must be 4-byte aligned. */
-export function crc32cOverwritingInput(bytes: Uint8Array, before: number): number {
-  const words = new Int32Array(bytes.buffer, bytes.byteOffset, bytes.length >>> 2);
-  const cleared = words.length - FAR_FOLD_WORDS;
-  if (cleared <= 0) return crc32c(bytes, before);
-  const view = new DataView(bytes.buffer, bytes.byteOffset, 4);
-  view.setInt32(0, view.getInt32(0, true) ^ ~before, true);
-  for (let at = 0; at < cleared; at++) {
-    const word = words[at] as number;
-    (words[at + NEAR_FOLD_WORDS] as number) ^= word;
-    (words[at + MIDDLE_FOLD_WORDS] as number) ^= word;
-    (words[at + FAR_FOLD_WORDS] as number) ^= word;
-  }
-  return crc32c(bytes.subarray(4 * cleared), ~0);
-}
-
 function crcOfWordFromTables(word: number, table: number): number {
   return (
     (SLICING_TABLES[table + 768 + (word & 0xff)] as number) ^
@@ -55,4 +35,48 @@ function crcOfWordFromTables(word: number, table: number): number {
     (SLICING_TABLES[table + 256 + ((word >>> 16) & 0xff)] as number) ^
     (SLICING_TABLES[table + (word >>> 24)] as number)
   );
+}
+
+/** The largest distance in fold.wat. */
+const FOLD_DISTANCE_BYTES = 5275;
+const VECTOR_BYTES = 16;
+const MAX_FOLDED_BYTES = FOLD_DISTANCE_BYTES + VECTOR_BYTES - 1;
+
+interface Folder {
+  readonly fold: (end: number) => void;
+  readonly memory: WebAssembly.Memory;
+}
+
+/**
+ * Returns at most MAX_FOLDED_BYTES whose checksum, continuing from ~0, is that of `bytes`, continuing from `before`. They
+ * are valid until the next call. Vector instructions fold many times faster than the tables compute a checksum.
+ */
+function folded({ fold, memory }: Folder, bytes: Uint8Array, before: number): Uint8Array {
+  const window = Buffer.from(memory.buffer);
+  let usedBytes = 0;
+  for (let at = 0; at < bytes.length;) {
+    const block = bytes.subarray(at, at + window.length - usedBytes);
+    window.set(block, usedBytes);
+    if (at === 0) window.writeInt32LE(window.readInt32LE(0) ^ ~before, 0);
+    at += block.length;
+    usedBytes += block.length;
+    const end = (usedBytes - FOLD_DISTANCE_BYTES) & -VECTOR_BYTES;
+    if (end > 0) fold(end);
+    window.copyWithin(0, end, usedBytes);
+    usedBytes -= end;
+  }
+  return window.subarray(0, usedBytes);
+}
+
+let sharedFolder: Folder | null | undefined;
+
+/** Returns null if WebAssembly cannot run for lack of executable memory, address space or vector instructions. */
+function getFolder(): Folder | null {
+  if (sharedFolder !== undefined) return sharedFolder;
+  try {
+    sharedFolder = new WebAssembly.Instance(new WebAssembly.Module(FOLD_WASM)).exports as unknown as Folder;
+  } catch {
+    sharedFolder = null;
+  }
+  return sharedFolder;
 }

@@ -1,0 +1,4 @@
+// Code generated from fold.wat by `make generate`. DO NOT EDIT.
+export const FOLD_WASM: Uint8Array<ArrayBuffer> = Uint8Array.fromBase64(
+  "AGFzbQEAAAABBQFgAX8AAwIBAAUEAQEBAQcRAgZtZW1vcnkCAARmb2xkAAAKVwFVAgF/AXsDQCAB/QAEACECIAEgAiAB/QAE/wX9Uf0LBP8FIAEgAiAB/QAE3BP9Uf0LBNwTIAEgAiAB/QAEmyn9Uf0LBJspIAFBEGohASABIABJDQALCw==",
+);
