@@ -11,10 +11,17 @@
  */
 import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
-import { isInRange, onlyKeyOf, singleKeyRange, type KeyRange } from "../../engine/kv/key-range.ts";
+import {
+  isInRange,
+  onlyKeyOf,
+  prefixKeyRange,
+  singleKeyRange,
+  type KeyRange,
+} from "../../engine/kv/key-range.ts";
 import { QUOTA_KINDS, type UsageLimit, type QuotaKind } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
+import { RangeIndex } from "../../engine/watch/range-index.ts";
 import type { ProposalQuotaGate, ReleaseQuota } from "../../routing/writes/forward-handler.ts";
 import { QUOTA_ERROR_MEANING_RETRY_LATER } from "../../routing/writes/leader-link.ts";
 import { describeLimitTarget, type LimitViolationTracker } from "./limit-tally.ts";
@@ -41,7 +48,7 @@ type QuotaVerdict = "admitted" | "later" | "refused";
 export class QuotaGate implements ProposalQuotaGate {
   readonly #dependencies: QuotaGateDependencies;
   #lastSeenLimits: readonly UsageLimit[] = [];
-  #limitsWithQuotas: readonly UsageLimit[] = [];
+  #limitsWithQuotas = new RangeIndex<UsageLimit>();
   readonly #inFlightWrites = new Set<WriteEffect>();
   /**
    * A cache of the keys and bytes that in-flight writes may add under each quota. Cleared when a write ends or the
@@ -58,20 +65,18 @@ export class QuotaGate implements ProposalQuotaGate {
     const { limits } = this.#dependencies.machine.clusterInfo;
     if (limits !== this.#lastSeenLimits) {
       this.#lastSeenLimits = limits;
-      // Check longer prefixes first, so that an error names the most specific quota.
-      this.#limitsWithQuotas = limits
-        .filter((limit) => QUOTA_KINDS.some((quota) => limit[quota] !== undefined))
-        .toReversed();
+      this.#limitsWithQuotas = new RangeIndex();
+      for (const limit of limits)
+        if (QUOTA_KINDS.some((quota) => limit[quota] !== undefined))
+          this.#limitsWithQuotas.add(prefixKeyRange(limit.name), limit);
     }
-    return this.#limitsWithQuotas.length > 0;
+    return !this.#limitsWithQuotas.isEmpty;
   }
 
   reserveQuotaOrRefuse(bytes: Buffer): ReleaseQuota | string {
     const command = decodeCommand(bytes);
     const effect = writeEffectOfAllTxnBranches(command);
-    const limits = this.#limitsWithQuotas.filter(({ name }) =>
-      effect.writtenBytesByKey.keys().some((key) => key.startsWith(name)),
-    );
+    const limits = this.#limitsOfWrittenKeys(effect);
     const refusal =
       limits.length === 0 ? null : this.#checkQuotasAndGetRefusalReason(command, effect, limits);
     if (refusal !== null) return refusal;
@@ -90,6 +95,14 @@ export class QuotaGate implements ProposalQuotaGate {
       this.#inFlightWrites.delete(effect);
       this.#reservedUsageByLimit.clear();
     };
+  }
+
+  /** Returns longer prefixes first, so that an error names the most specific quota. */
+  #limitsOfWrittenKeys({ writtenBytesByKey }: WriteEffect): readonly UsageLimit[] {
+    const found = new Set<UsageLimit>();
+    for (const key of writtenBytesByKey.keys())
+      this.#limitsWithQuotas.forEachContaining(key, (limit) => found.add(limit));
+    return [...found].toSorted((a, b) => (a.name < b.name ? 1 : -1));
   }
 
   #checkQuotasAndGetRefusalReason(

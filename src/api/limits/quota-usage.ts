@@ -9,6 +9,7 @@ import type { UsageLimit, QuotaKind } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
+import { RangeIndex } from "../../engine/watch/range-index.ts";
 
 interface PrefixUsage {
   readonly prefix: ByteString;
@@ -22,6 +23,7 @@ export class QuotaUsage {
   #store: StoreReader | null = null;
   #lastSeenLimits: readonly UsageLimit[] | null = null;
   #prefixUsages: readonly PrefixUsage[] = [];
+  #usagesByRange = new RangeIndex<PrefixUsage>();
   #isScanningPrefixUsage = false;
 
   constructor(machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">) {
@@ -35,7 +37,7 @@ export class QuotaUsage {
   usageUnderPrefix(prefix: ByteString, quota: QuotaKind): number | null {
     const { store } = this.#machine;
     if (quota === "keys") return store.count(prefixKeyRange(prefix));
-    const sum = store === this.#store ? this.#prefixUsages.find((each) => each.prefix === prefix) : undefined;
+    const sum = store === this.#store ? this.#usagesByRange.get(prefixKeyRange(prefix)) : null;
     return sum?.initialScan === null ? sum.bytes : null;
   }
 
@@ -65,9 +67,10 @@ export class QuotaUsage {
     for (const sum of this.#prefixUsages) if (!sums.includes(sum)) endUsageScan(sum);
     [this.#store, this.#lastSeenLimits, this.#prefixUsages] = [store, limits, sums];
     this.#isScanningPrefixUsage = sums.length > 0;
-    const onResize = (key: ByteString, bytes: number): void => {
-      for (const sum of sums) if (key.startsWith(sum.prefix)) sum.bytes += bytes;
-    };
+    this.#usagesByRange = new RangeIndex();
+    for (const sum of sums) this.#usagesByRange.add(prefixKeyRange(sum.prefix), sum);
+    const onResize = (key: ByteString, bytes: number): void =>
+      this.#usagesByRange.forEachContaining(key, (sum) => (sum.bytes += bytes));
     store.onKeyValueSizeChange = sums.length === 0 ? null : onResize;
   }
 }

@@ -7,6 +7,7 @@ import {
   type UsageLimit,
   type RateLimitKind,
 } from "../../engine/kv/limits.ts";
+import { RangeIndex } from "../../engine/watch/range-index.ts";
 import { tokensForRequest, type RequestCost, isWriteRate } from "./request-cost.ts";
 import type { LimitViolationTracker } from "./limit-tally.ts";
 import { RateReservation, type RateLimitCharge } from "./rate-reservation.ts";
@@ -42,6 +43,8 @@ export class MemberRateLimiter {
   readonly #options: MemberRateLimiterOptions;
   #limits: readonly UsageLimit[] = [];
   #queuesByLimitId = new Map<ByteString, TokenBucketQueueWithKeyRange>();
+  #queuesByPrefix = new RangeIndex<readonly TokenBucketQueueWithKeyRange[]>();
+  readonly #queuesByUser = new Map<ByteString, readonly TokenBucketQueueWithKeyRange[]>();
   #isUsageReportScheduled = false;
   #lastUsageBroadcastAtMs = -Infinity;
 
@@ -55,7 +58,10 @@ export class MemberRateLimiter {
     const former = this.#queuesByLimitId;
     this.#limits = limits;
     this.#queuesByLimitId = new Map();
+    this.#queuesByPrefix = new RangeIndex();
+    this.#queuesByUser.clear();
     for (const limit of limits) {
+      const queues: TokenBucketQueueWithKeyRange[] = [];
       const range = limit.scope === "prefix" ? prefixKeyRange(limit.name) : null;
       for (const rate of RATE_LIMIT_KINDS.filter((each) => limit[each] !== undefined)) {
         const name = rateLimitId(limit, rate);
@@ -64,7 +70,11 @@ export class MemberRateLimiter {
           new TokenBucketQueue(limit, rate, this.#options, () => this.#scheduleUsageReport());
         queue.updateLimit(limit);
         this.#queuesByLimitId.set(name, { queue, range });
+        queues.push({ queue, range });
       }
+      if (queues.length === 0) continue;
+      if (range === null) this.#queuesByUser.set(limit.name, queues);
+      else this.#queuesByPrefix.add(range, queues);
     }
     for (const [name, { queue }] of former) if (!this.#queuesByLimitId.has(name)) queue.updateLimit(null);
     this.hasNoLimits = this.#queuesByLimitId.size === 0;
@@ -76,9 +86,7 @@ export class MemberRateLimiter {
    */
   createReservation(requestCost: RequestCost, userOf: () => ByteString): RateReservation | null {
     const charges: RateLimitCharge[] = [];
-    let user: ByteString | undefined;
-    for (const { queue, range } of this.#queuesByLimitId.values()) {
-      if (range === null && queue.limit.name !== (user ??= userOf())) continue;
+    for (const { queue, range } of this.#queuesThatMayApply(requestCost, userOf)) {
       const amount = tokensForRequest(requestCost, queue.limitKind, range);
       if (amount !== 0)
         charges.push({
@@ -92,6 +100,21 @@ export class MemberRateLimiter {
     // which other clients may share.
     charges.sort((a, b) => b.queue.msNeededToRefill(b.tokenCost) - a.queue.msNeededToRefill(a.tokenCost));
     return new RateReservation(charges, this.#options);
+  }
+
+  /** Returns the queues of the prefixes that a call touches, and then those of its user. */
+  #queuesThatMayApply(
+    { accessesByTxnBranch }: RequestCost,
+    userOf: () => ByteString,
+  ): Iterable<TokenBucketQueueWithKeyRange> {
+    const found = new Set<TokenBucketQueueWithKeyRange>();
+    const add = (queues: readonly TokenBucketQueueWithKeyRange[]): void => {
+      for (const queue of queues) found.add(queue);
+    };
+    for (const branch of accessesByTxnBranch)
+      for (const { range } of branch) if (range !== null) this.#queuesByPrefix.forEachOverlapping(range, add);
+    if (this.#queuesByUser.size > 0) add(this.#queuesByUser.get(userOf()) ?? []);
+    return found;
   }
 
   /** Returns how many tokens per second this member's calls spend under a rate limit, or null if that limit does not exist. */

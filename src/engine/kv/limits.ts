@@ -34,7 +34,7 @@ export interface UsageLimit extends LimitSubject, Readonly<Partial<Record<LimitK
   readonly isDryRun: boolean;
 }
 
-/** The number of limits is capped, because each write is checked against all of them. */
+/** The number of limits is capped, because each change of a limit copies and indexes all of them. */
 export const MAX_USAGE_LIMIT_COUNT = 256;
 export const MAX_LIMIT_NAME_BYTES = 1024;
 

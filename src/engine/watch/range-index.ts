@@ -1,4 +1,4 @@
-/** An interval tree that finds the ranges containing a key. It is a treap whose nodes store their subtree's highest end. */
+/** An interval tree that finds the ranges at a key or in a range. It is a treap whose nodes store their subtree's highest end. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../kv/key-range.ts";
 
@@ -56,6 +56,11 @@ export class RangeIndex<T> {
     forEachRangeContainingKey(this.#root, key, found);
   }
 
+  /** Calls `found` for each range that overlaps `range`. The callback must not change the index. */
+  forEachOverlapping(range: KeyRange, found: (value: T) => void): void {
+    forEachOverlappingRange(this.#root, range, found);
+  }
+
   values(): T[] {
     const nodes = this.#root === null ? [] : [this.#root];
     for (const { left, right } of nodes) {
@@ -78,6 +83,22 @@ function forEachRangeContainingKey<T>(
       if (isBeforeEnd(key, node.end)) found(node.value);
       node = node.right;
     }
+  }
+}
+
+function forEachOverlappingRange<T>(
+  top: IntervalTreeNode<T> | null,
+  range: KeyRange,
+  found: (value: T) => void,
+): void {
+  for (
+    let node = top;
+    node !== null && isBeforeEnd(range.start, node.highestEndInSubtree);
+    node = node.right
+  ) {
+    forEachOverlappingRange(node.left, range, found);
+    if (!isBeforeEnd(node.start, range.end)) return;
+    if (isBeforeEnd(range.start, node.end)) found(node.value);
   }
 }
 
