@@ -18,6 +18,8 @@ export class LatestAuthStateTracker {
   /** Stands in for the users while they are unknown. Null if they are known. */
   #standIn: AuthState | null;
   #pendingSave = Promise.resolve();
+  /** Whether `#pendingSave` has yet to begin. It then also covers later changes. */
+  #isSaveQueued = false;
   #authStateFromPeer: AuthState | null = null;
   #overrideIfAuthDisabledLocally: AuthState | null = null;
 
@@ -93,9 +95,12 @@ export class LatestAuthStateTracker {
 
   /** Writes the users file again, and resolves when it is saved. */
   rewriteUsersFile(): Promise<void> {
-    if (this.areUnknown) return this.#pendingSave;
-    const auth = this.#savedAuth;
-    this.#pendingSave = this.#pendingSave.then(() => this.#writeUsersFile(auth));
+    if (this.areUnknown || this.#isSaveQueued) return this.#pendingSave;
+    this.#isSaveQueued = true;
+    this.#pendingSave = this.#pendingSave.then(() => {
+      this.#isSaveQueued = false;
+      return this.#writeUsersFile(this.#savedAuth);
+    });
     return this.#pendingSave;
   }
 

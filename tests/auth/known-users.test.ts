@@ -22,3 +22,24 @@ test.each<[string, AuthState, AuthState | null, AuthState | null, AuthState]>([
   users.overrideLocalAuthState(ofPeer, fallback);
   expect(users.auth).toBe(expected);
 });
+
+test("the changes that are applied while the users file is written share the next write", async () => {
+  const machine = { auth: DISABLED };
+  const written: number[] = [];
+  const [begun, disk] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  const save = async ({ users }: AuthState): Promise<void> => {
+    begun.resolve();
+    await disk.promise;
+    written.push(users.size);
+  };
+  const users = new LatestAuthStateTracker(machine, DISABLED, () => "key", save);
+  for (const user of ["a", "b", "c", "d"]) {
+    machine.auth = machine.auth.withChange({ kind: "addUser", user, passwordHash: null }) as AuthState;
+    users.saveIfChanged();
+    await begun.promise;
+  }
+  const saved = users.whenSaved();
+  disk.resolve();
+  await saved;
+  expect(written).toEqual([1, 4]);
+});

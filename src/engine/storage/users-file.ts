@@ -13,7 +13,7 @@
  *   <crc> {"clusterId":"…","users":[["auth",[9,"<key>"]],["users",["root","<hash>",2]],…],"tokenSecrets":["…"]}
  */
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
-import { authSectionItems, AuthLoader, type AuthSectionName } from "../kv/auth/auth-sections.ts";
+import { authSectionValues, AuthLoader, type AuthSectionName } from "../kv/auth/auth-sections.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
 import type { FileRepairableFromMemory } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
@@ -51,8 +51,7 @@ export async function saveUsers(
   auth: AuthState,
   tokenSecrets: readonly string[] | null = [],
 ): Promise<void> {
-  const users = authSectionItems(auth).map(([section, items]) => [section, items.flat()] as const);
-  const content: UsersFileJson = { clusterId, users, tokenSecrets };
+  const content: UsersFileJson = { clusterId, users: authSectionValues(auth), tokenSecrets };
   await replaceFile(fs, usersPath(stateDir, serverId), encodeTextRecord(JSON.stringify(content)));
 }
 

@@ -18,7 +18,8 @@ export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRole
 
 export type AuthSectionName = (typeof AUTH_SECTIONS)[number];
 
-type SectionItem = readonly (string | number | null)[];
+type SectionValue = string | number | null;
+type SectionValues = readonly SectionValue[];
 
 /** Each snapshot section is a flat array. This is the number of consecutive values that make up one item, such as one user. */
 const TUPLE_LENGTH_BY_SECTION: Readonly<Record<AuthSectionName, number>> = {
@@ -29,29 +30,37 @@ const TUPLE_LENGTH_BY_SECTION: Readonly<Record<AuthSectionName, number>> = {
   userRoles: 2,
 };
 
-/** Serializes the users and roles for a snapshot. Returns one [name, items] pair per snapshot section. */
+/** Serializes the users and roles. Returns one pair for each section: its name, and the values of all its items. */
+export function authSectionValues(state: AuthState): readonly (readonly [AuthSectionName, SectionValues])[] {
+  if (state.hasNeverChanged) return [];
+  const permissions: SectionValue[] = [];
+  const users: SectionValue[] = [];
+  const userRoles: SectionValue[] = [];
+  state.roles.forEach((granted, name) => {
+    for (const { range, access } of granted) permissions.push(name, range.start, range.end, access);
+  });
+  state.users.forEach(({ passwordHash, passwordRevision, roles }, name) => {
+    users.push(name, passwordHash ?? "", passwordRevision);
+    for (const role of roles) userRoles.push(name, role);
+  });
+  return [
+    ["auth", [state.revision, state.tokenKey ?? ""]],
+    ["roles", [...state.roles.keys()]],
+    ["permissions", permissions],
+    ["users", users],
+    ["userRoles", userRoles],
+  ];
+}
+
+/** Returns the sections of `authSectionValues`, split into items. */
 export function authSectionItems(
   state: AuthState,
-): readonly (readonly [AuthSectionName, readonly SectionItem[]])[] {
-  const { revision, tokenKey, users, roles } = state;
-  if (state.hasNeverChanged) return [];
-  return [
-    ["auth", [[revision, tokenKey ?? ""]]],
-    ["roles", Array.from(roles.keys(), (name) => [name])],
-    [
-      "permissions",
-      Array.from(roles).flatMap(([name, permissions]) => {
-        return permissions.map(({ range, access }) => [name, range.start, range.end, access]);
-      }),
-    ],
-    [
-      "users",
-      Array.from(users, ([name, { passwordHash, passwordRevision }]) => {
-        return [name, passwordHash ?? "", passwordRevision];
-      }),
-    ],
-    ["userRoles", Array.from(users).flatMap(([name, user]) => user.roles.map((role) => [name, role]))],
-  ];
+): readonly (readonly [AuthSectionName, readonly SectionValues[]])[] {
+  return authSectionValues(state).map(([section, values]) => {
+    const width = TUPLE_LENGTH_BY_SECTION[section];
+    const itemAt = (_: unknown, at: number): SectionValues => values.slice(at * width, (at + 1) * width);
+    return [section, Array.from({ length: values.length / width }, itemAt)];
+  });
 }
 
 /** Restores users and roles from a snapshot. Rejects duplicate, unsorted or inconsistent items. */

@@ -181,11 +181,10 @@ export class AuthState implements AuthContent {
   #withoutRole(name: ByteString): AuthState | AuthRefusal {
     if (this.isEnabled && name === ROOT_NAME) return "rootNeeded";
     if (!this.roles.has(name)) return "roleNotFound";
-    const users = new Map(
-      Array.from(this.users, ([user, { roles, ...rest }]) => {
-        return [user, { ...rest, roles: roles.filter((role) => role !== name) }] as const;
-      }),
-    );
+    const users = new Map(this.users);
+    for (const [userName, user] of this.users)
+      if (user.roles.includes(name))
+        users.set(userName, { ...user, roles: user.roles.filter((role) => role !== name) });
     return this.#withChangesAndNextRevision({ users, roles: withoutKey(this.roles, name) });
   }
 
