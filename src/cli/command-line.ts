@@ -37,7 +37,7 @@ import {
 } from "./commands/users/role.ts";
 import { salvageCommand } from "./commands/files/salvage.ts";
 import { serverCommand } from "./commands/serve/server.ts";
-import { CONNECTION_OPTIONS } from "./shared/client-command.ts";
+import { optionsBeforeCommand } from "./shared/leading-options.ts";
 import { didYouMeanSuffix } from "./shared/suggestion.ts";
 import type { CliCommand } from "./shared/command.ts";
 import {
@@ -202,20 +202,6 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
   const choices = group.map(({ name }) => name);
   const hint = args.length > 1 ? didYouMeanSuffix(unknown, choices) : "";
   throw new UsageError(`unknown command ${JSON.stringify(unknown)}: there are ${choices.join(", ")}${hint}`);
-}
-
-/**
- * Returns the flags that precede the command name. Only --json and connection flags are allowed there. Returns an empty
- * list if any other flag precedes the command, or if there is no command.
- */
-function optionsBeforeCommand(args: readonly string[]): readonly string[] {
-  for (let at = 0; at < args.length; at++) {
-    const arg = args[at] ?? "";
-    if (!arg.startsWith("-")) return args.slice(0, at);
-    if (CONNECTION_OPTIONS.get(arg)?.hasValue === true) at += 1;
-    else if (![...CONNECTION_OPTIONS.keys(), "--json"].includes(arg.replace(/=.*/s, ""))) break;
-  }
-  return [];
 }
 
 /**

@@ -1,6 +1,21 @@
-/** Loads only the code that the arguments need, so that a member does not keep every command and the simulator in memory. */
+/**
+ * Loads only the code that the arguments need. So a member does not keep every command and the simulator in memory, and
+ * a command that scripts repeat starts quickly.
+ */
 import { hasOption } from "./has-option.ts";
+import type { CliCommand } from "./shared/command.ts";
 import type { CliResult } from "./shared/result.ts";
+
+const FREQUENT_COMMANDS = new Map<string, () => Promise<CliCommand>>([
+  ["put", async () => (await import("./commands/keys/put.ts")).putCommand],
+  ["get", async () => (await import("./commands/keys/get.ts")).getCommand],
+  ["delete", async () => (await import("./commands/keys/delete.ts")).deleteCommand],
+  ["list", async () => (await import("./commands/keys/list.ts")).listCommand],
+  ["watch", async () => (await import("./commands/keys/watch.ts")).watchCommand],
+  ["lock", async () => (await import("./commands/keys/lock/lock.ts")).lockCommand],
+  ["status", async () => (await import("./commands/cluster/status.ts")).statusCommand],
+  ["check", async () => (await import("./commands/cluster/check.ts")).checkClusterCommand],
+]);
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */
 export async function dispatch(args: readonly string[]): Promise<CliResult> {
@@ -14,6 +29,10 @@ export async function dispatch(args: readonly string[]): Promise<CliResult> {
     const { serverCommand } = await import("./commands/serve/server.ts");
     return serverCommand.run(args);
   }
+  const { optionsBeforeCommand } = await import("./shared/leading-options.ts");
+  const nameAt = optionsBeforeCommand(args).length;
+  const load = hasOption(args, "--help", "-h") ? undefined : FREQUENT_COMMANDS.get(args[nameAt] ?? "");
+  if (load !== undefined) return (await load()).run(args.toSpliced(nameAt, 1));
   const { runCommandLine } = await import("./command-line.ts");
   return runCommandLine(args);
 }
