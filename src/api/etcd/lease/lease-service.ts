@@ -6,11 +6,11 @@ import type { GrpcMethodImplementation, ServerCall } from "../../../net/grpc/ser
 import { streamingMethodAnsweringInOrder } from "../../../net/grpc/server/answering-method.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { MAX_TTL_SECONDS } from "../../../engine/kv/leases.ts";
-import { sortedKeys } from "../../../engine/kv/sorting.ts";
-import type { Steps, WorkBudget } from "../../../engine/kv/steps.ts";
+import type { Steps } from "../../../engine/kv/steps.ts";
 import {
   LEASE_KEEP_ALIVE_REQUEST_FIELDS,
   LEASE_KEEP_ALIVE_RESPONSE_FIELDS,
+  LEASE_TIME_TO_LIVE_RESPONSE_FIELDS,
 } from "../../../engine/kv/txn/etcd-fields.ts";
 import {
   NO_PERMISSIONS_REQUIRED,
@@ -101,7 +101,7 @@ function timeToLiveHandler({
     });
     if (keys.length === 0) return times;
     const deadlineMs = clock.nowMs() + timeoutMs;
-    const steps = encodeSortedKeys(keys, machine.store.newWorkBudget());
+    const steps = encodeItemsInSteps(keys, keys.length, encodeLeaseKeys);
     // The member that asked gives its slot of the gate to the next call when this one times out.
     function* untilDeadline(): Steps<Buffer[]> {
       for (let step = steps.next(); ; step = steps.next()) {
@@ -128,11 +128,12 @@ function timeToLiveHandler({
   };
 }
 
-function* encodeSortedKeys(keys: ByteString[], pace: WorkBudget): Steps<Buffer[]> {
-  const sorted = yield* sortedKeys(keys, pace);
-  return yield* encodeItemsInSteps(sorted, sorted.length, (some) =>
-    encodeFields("LeaseTimeToLiveResponse", { keys: some }),
-  );
+/** As in etcd, the keys of a lease are listed in no particular order. */
+function encodeLeaseKeys(keys: readonly ByteString[]): Buffer {
+  writer.clear();
+  for (let at = keys.length - 1; at >= 0; at--)
+    writer.writeField(LEASE_TIME_TO_LIVE_RESPONSE_FIELDS.keys, keys[at] as ByteString);
+  return writer.toBuffer(0);
 }
 
 /** An encoded id has up to 13 bytes, and is copied twice. */

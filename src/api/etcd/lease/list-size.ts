@@ -5,7 +5,7 @@ import type { SlotSize } from "../../../net/grpc/gate.ts";
 /** A list that takes less memory is small work. */
 const MAX_BYTES_WITHOUT_SLOT = 8 * 1024;
 
-/** A key stands in the lists of the sort, and its bytes are copied three times on their way to the client. */
+/** A key stands in a list, and its bytes are copied three times on their way to the client. */
 const LIST_BYTES_PER_KEY = 48;
 const COPIES_OF_KEY = 3;
 

@@ -79,4 +79,5 @@ export const WATCH_RESPONSE_FIELDS = {
 } as const;
 export const LEASE_KEEP_ALIVE_REQUEST_FIELDS = { ID: 1 } as const;
 export const LEASE_KEEP_ALIVE_RESPONSE_FIELDS = { ID: 2, TTL: 3 } as const;
+export const LEASE_TIME_TO_LIVE_RESPONSE_FIELDS = { ID: 2, TTL: 3, grantedTTL: 4, keys: 5 } as const;
 export const SNAPSHOT_RESPONSE_FIELDS = { remaining_bytes: 2, blob: 3, version: 4 } as const;
