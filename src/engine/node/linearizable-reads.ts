@@ -152,12 +152,14 @@ export class LinearizableReads {
   confirmLeadership(asker?: ReadRequester): LeadershipConfirmation {
     const { raft, appliedIndex } = this.#dependencies;
     const leads = (): boolean => raft.status().role === "leader";
-    if (this.#isStopped || !leads()) return LEADERSHIP_NOT_CONFIRMED;
+    const { id, role, currentTerm: term } = raft.status();
+    if (this.#isStopped || role !== "leader") return LEADERSHIP_NOT_CONFIRMED;
     // Check the role again after the read. A deposed leader's read can also succeed, with a read index from the new
     // leader.
     const applied = (read: Promise<ReadReadiness>): Promise<boolean> =>
       read.then(({ kind }) => kind === "ready" && leads());
-    const readIndex = asker === undefined ? null : raft.readIndexWithoutHeartbeat(asker);
+    // Without an asker, this leader is a majority by itself if it is the only voter.
+    const readIndex = raft.readIndexWithoutHeartbeat(asker ?? { id, term });
     if (readIndex !== null)
       return {
         majorityAcknowledged: RESOLVED_TRUE,

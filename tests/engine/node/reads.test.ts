@@ -413,6 +413,14 @@ test("W5: a server that loses the leadership while it confirms it does not lead"
   expect(former.status().leaderId).toBe(leader);
 });
 
+test.each([
+  [1, true],
+  [2, false],
+])("a leader of %d voters confirms its leadership without a turn: %p", async (voters, expected) => {
+  const { majorityAcknowledged } = (await ledByServer0(voters)).node(0).confirmLeadership();
+  expect(await Promise.race([majorityAcknowledged, Promise.resolve(false)])).toBe(expected);
+});
+
 test("I3: answered reads of followers no longer count against the leader's limit", async () => {
   const cluster = await ledByServer0(3);
   const asked = Array.from({ length: 200 }, () => cluster.node(0).handleRequest({ kind: "readIndex" }));
