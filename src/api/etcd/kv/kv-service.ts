@@ -197,13 +197,14 @@ function executeRead(
   const refusal = revisionRefusal(store, repeated);
   if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
-  const run = { store, readRevision: revision, workBudget: store.newWorkBudget() };
+  const size = sizeOfRead(store, operation, revision);
+  // The size is an upper bound, so the keys of a smaller result need not be counted again.
+  const mayBeTooLarge = operation.kind === "transaction" && size.keys >= maxResultKeysInMemory();
+  const maxResultKeys = mayBeTooLarge ? maxResultKeysInMemory() : Infinity;
+  const run = { store, readRevision: revision, workBudget: store.newWorkBudget(), maxResultKeys };
   function* steps(): Steps<Buffer | ChunkedMessage> {
     const all: TxnOperation = operation.kind === "range" ? unconditionalTxn([operation]) : operation;
-    const outcome = yield* runTransaction(
-      { ...run, maxResultKeys: all === operation ? maxResultKeysInMemory() : Infinity },
-      all,
-    );
+    const outcome = yield* runTransaction(run, all);
     if (outcome.kind === "refused") throw etcdError(ETCD_TEXT_BY_REFUSAL[outcome.why]);
     const result = all === operation ? outcome.result : (outcome.result.results[0] ?? outcome.result);
     return yield* buildResponseInSteps(
@@ -213,7 +214,7 @@ function executeRead(
     );
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRequestedRevision(operation)));
-  return buildPinnedResponse(context, call, oldest, sizeOfRead(store, operation, revision), steps(), true);
+  return buildPinnedResponse(context, call, oldest, size, steps(), true);
 }
 
 /** Returns the log command for a put. A put without options gets a compact form, which takes half the time to apply. */
