@@ -15,6 +15,12 @@ const INITIAL_BUFFER_BYTES = 16 * 1024;
  * Raft log entries stays below it.
  */
 const MAX_REUSED_BUFFER_BYTES = 1024 * 1024;
+const MAX_TAG_AND_VARINT32_BYTES = 6;
+
+/** Returns the encoded size of an integer from 0 to 2^31 - 1. */
+export function varint32Size(value: number): number {
+  return value < 0x80 ? 1 : value < 0x4000 ? 2 : value < 0x20_0000 ? 3 : value < 0x1000_0000 ? 4 : 5;
+}
 
 /**
  * Encodes a protobuf message back to front, because a field's length precedes its content but is known only afterwards.
@@ -82,7 +88,7 @@ export class MessageWriter {
   }
 
   #writeVarint32(value: number): void {
-    let at = this.reserve(((38 - Math.clz32(value | 1)) / 7) | 0);
+    let at = this.reserve(varint32Size(value));
     let rest = value;
     for (; rest >= 0x80; rest >>= 7) this.#bytes[at++] = rest | 0x80;
     this.#bytes[at] = rest;
@@ -135,20 +141,34 @@ export class MessageWriter {
    * before that content.
    */
   prependFieldHeader(number: number, before: number): void {
-    this.writeInteger(this.byteLength - before);
-    this.writeInteger(bytesTag(number));
+    this.writeTagAndInteger(bytesTag(number), this.byteLength - before);
+  }
+
+  /** Writes a tag that is followed by a varint: the value of an integer field, or the length of another field. */
+  writeTagAndInteger(tag: number, value: number): void {
+    const end = this.#messageStartOffset;
+    if (tag >= 0x80 || !(value >= 0 && value < 2 ** 31) || end < MAX_TAG_AND_VARINT32_BYTES) {
+      this.writeInteger(value);
+      return this.writeInteger(tag);
+    }
+    const bytes = this.#bytes;
+    let rest = value | 0;
+    let at = end - varint32Size(rest) - 1;
+    this.#messageStartOffset = at;
+    bytes[at++] = tag;
+    for (; rest >= 0x80; rest >>= 7) bytes[at++] = rest | 0x80;
+    bytes[at] = rest;
   }
 
   /** Writes a field, its tag included. As in proto3, 0 and "" are left out. */
   writeField(number: number, value: FieldValue): void {
-    if (value === 0 || value === 0n || value === "") return;
-    if (typeof value === "bigint") {
-      this.writeBigInt(value);
-      this.writeInteger(integerTag(number));
+    if (typeof value === "number") {
+      if (value !== 0) this.writeTagAndInteger(integerTag(number), value);
       return;
     }
-    if (typeof value === "number") {
-      this.writeInteger(value);
+    if (value === 0n || value === "") return;
+    if (typeof value === "bigint") {
+      this.writeBigInt(value);
       this.writeInteger(integerTag(number));
       return;
     }
@@ -162,8 +182,7 @@ export class MessageWriter {
   writeByteRangeField(number: number, range: ByteRange): void {
     if (range.length === 0) return;
     this.writeByteRange(range);
-    this.writeInteger(range.length);
-    this.writeInteger(bytesTag(number));
+    this.writeTagAndInteger(bytesTag(number), range.length);
   }
 
   /** Writes an int64 as a varint, without the loss of precision that a number has from 2^53 on. */

@@ -578,6 +578,10 @@ function malformedMessageError(why) {
 // src/base/protobuf/message-writer.ts
 var INITIAL_BUFFER_BYTES = 16 * 1024;
 var MAX_REUSED_BUFFER_BYTES = 1024 * 1024;
+var MAX_TAG_AND_VARINT32_BYTES = 6;
+function varint32Size(value) {
+  return value < 128 ? 1 : value < 16384 ? 2 : value < 2097152 ? 3 : value < 268435456 ? 4 : 5;
+}
 
 class MessageWriter {
   #bytes;
@@ -621,7 +625,7 @@ class MessageWriter {
       this.#writeVarint64(value);
   }
   #writeVarint32(value) {
-    let at = this.reserve((38 - Math.clz32(value | 1)) / 7 | 0);
+    let at = this.reserve(varint32Size(value));
     let rest = value;
     for (;rest >= 128; rest >>= 7)
       this.#bytes[at++] = rest | 128;
@@ -665,19 +669,33 @@ class MessageWriter {
     this.prependFieldHeader(number, before);
   }
   prependFieldHeader(number, before) {
-    this.writeInteger(this.byteLength - before);
-    this.writeInteger(bytesTag(number));
+    this.writeTagAndInteger(bytesTag(number), this.byteLength - before);
+  }
+  writeTagAndInteger(tag, value) {
+    const end = this.#messageStartOffset;
+    if (tag >= 128 || !(value >= 0 && value < 2 ** 31) || end < MAX_TAG_AND_VARINT32_BYTES) {
+      this.writeInteger(value);
+      return this.writeInteger(tag);
+    }
+    const bytes = this.#bytes;
+    let rest = value | 0;
+    let at = end - varint32Size(rest) - 1;
+    this.#messageStartOffset = at;
+    bytes[at++] = tag;
+    for (;rest >= 128; rest >>= 7)
+      bytes[at++] = rest | 128;
+    bytes[at] = rest;
   }
   writeField(number, value) {
-    if (value === 0 || value === 0n || value === "")
+    if (typeof value === "number") {
+      if (value !== 0)
+        this.writeTagAndInteger(integerTag(number), value);
+      return;
+    }
+    if (value === 0n || value === "")
       return;
     if (typeof value === "bigint") {
       this.writeBigInt(value);
-      this.writeInteger(integerTag(number));
-      return;
-    }
-    if (typeof value === "number") {
-      this.writeInteger(value);
       this.writeInteger(integerTag(number));
       return;
     }
@@ -692,8 +710,7 @@ class MessageWriter {
     if (range.length === 0)
       return;
     this.writeByteRange(range);
-    this.writeInteger(range.length);
-    this.writeInteger(bytesTag(number));
+    this.writeTagAndInteger(bytesTag(number), range.length);
   }
   writeBigInt(value) {
     INT64_SCRATCH[0] = value;

@@ -1,7 +1,7 @@
 /** Computes the result of the Hash RPC. It is not comparable with etcd's, which depends on the pages of the bbolt file. */
 import { crc32 } from "node:zlib";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import type { Revision } from "../key-version.ts";
+import { NO_LEASE, type Revision } from "../key-version.ts";
 import type { StateReader } from "../state-reader.ts";
 import type { WorkBudget, Steps } from "../steps.ts";
 import { FULL_KEY_RANGE } from "../store/revision-store.ts";
@@ -23,7 +23,7 @@ export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: 
     view.prefetchIntoCpuCache(run, 0, run.length);
     for (const id of run) {
       const { key, modRevision, createRevision, version, lease } = view.moveTo(id);
-      writer.writeField(1, lease);
+      if (lease !== NO_LEASE) writer.writeField(1, lease);
       writer.writeByteRange(key);
       const at = writer.reserve(32);
       const { buffer } = writer;

@@ -59,9 +59,9 @@ export class ChangeHistory {
 
   versionIdOf(change: ChangeNumber): VersionId {
     const at = change - this.#changeNumberOfFirstSlot;
-    return (this.#pages[Math.floor(at / ALGORITHM_THRESHOLDS.historyArrayChanges)] as Uint32Array)[
-      at % ALGORITHM_THRESHOLDS.historyArrayChanges
-    ] as VersionId;
+    const { historyArrayChanges } = ALGORITHM_THRESHOLDS;
+    const page = Math.floor(at / historyArrayChanges);
+    return (this.#pages[page] as Uint32Array)[at - page * historyArrayChanges] as VersionId;
   }
 
   /** Returns the position in the history at which this key version was added. */
@@ -81,6 +81,7 @@ export class ChangeHistory {
 
   /** Returns the first change at or after `revision`, or `end` if there is none. */
   firstChangeSince(revision: Revision): ChangeNumber {
+    if (this.#end === this.#start || this.revisionOf(this.#end - 1) < revision) return this.#end;
     // Search backwards from the end in growing strides, because most readers want the last few changes.
     let back = 1;
     while (back < this.length && this.revisionOf(this.#end - back) >= revision) back *= 4;
@@ -97,8 +98,10 @@ export class ChangeHistory {
   *versionIdsInRevisionRange(first: Revision, last: Revision): Generator<VersionId, void, undefined> {
     for (let change = this.firstChangeSince(first); ; change++) {
       change = Math.max(change, this.#start);
-      if (change >= this.#end || this.revisionOf(change) > last) return;
-      yield this.versionIdOf(change);
+      if (change >= this.#end) return;
+      const id = this.versionIdOf(change);
+      if (this.#tables.versions.getFloat64(id, MOD_REVISION_COLUMN) > last) return;
+      yield id;
     }
   }
 

@@ -93,6 +93,15 @@ export class KeyTable {
     return readLengthField(this.bufferOf(ref), allocationOffsetOf(ref));
   }
 
+  /** Points `range` at the bytes of a key. */
+  locate(ref: KeyRef, range: { bytes: Buffer; start: number; length: number }): void {
+    const buffer = this.#buffers[ref >>> KEY_REF_OFFSET_BITS] as Buffer;
+    const at = allocationOffsetOf(ref);
+    range.bytes = buffer;
+    range.start = at + LENGTH_PREFIX_BYTES;
+    range.length = readLengthField(buffer, at);
+  }
+
   copyKeyInto(ref: KeyRef, target: Buffer, at: number): void {
     const source = this.bufferOf(ref);
     copyKey(source, this.keyOffsetInBuffer(ref), this.lengthOf(ref), target, at);

@@ -28,6 +28,8 @@ export class VersionList {
   readonly #store: StoreReader;
   #idsOrDeferredLookup: Readonly<VersionIds> | DeferredVersionLookup;
   #reusedKeyVersionView: VersionView | null = null;
+  /** The ids, once `keyVersionViewAt` has been called. */
+  #viewedIds: Readonly<VersionIds> | null = null;
   #prefetchStartPosition = -1;
 
   constructor(
@@ -67,16 +69,14 @@ export class VersionList {
   /** Returns a reusable view of the version at `position`. The next call overwrites it. */
   keyVersionViewAt(position: number): EncodableVersion {
     const view = (this.#reusedKeyVersionView ??= this.#store.newKeyVersionView());
+    const ids = (this.#viewedIds ??= this.#ids);
     const start = position & -KEY_VERSIONS_PER_CPU_PREFETCH;
-    if (start !== this.#prefetchStartPosition && this.length > ALGORITHM_THRESHOLDS.cachedRows) {
-      view.prefetchIntoCpuCache(
-        this.#ids,
-        start,
-        Math.min(start + KEY_VERSIONS_PER_CPU_PREFETCH, this.length),
-      );
+    if (start !== this.#prefetchStartPosition) {
       this.#prefetchStartPosition = start;
+      if (ids.length > ALGORITHM_THRESHOLDS.cachedRows)
+        view.prefetchIntoCpuCache(ids, start, Math.min(start + KEY_VERSIONS_PER_CPU_PREFETCH, ids.length));
     }
-    return view.moveTo(this.#ids[position] as VersionId);
+    return view.moveTo(ids[position] as VersionId);
   }
 
   /** Returns whether no value is longer than `byteLength`. */

@@ -42,6 +42,19 @@ const ROW_IN_PAGE_MASK = (1 << LOG2_ROWS_PER_PAGE) - 1;
 /** Prefetch reads store their result here, so that the compiler does not remove them as dead code. */
 export const unusedResultOfCpuPrefetch: Int32Array = new Int32Array(1);
 
+interface VersionFields {
+  modRevision: number;
+  createRevision: number;
+  version: number;
+  valueLength: number;
+  lease: LeaseId;
+}
+
+/** The generated code is slower for doubles than for an int32. */
+function asInt32IfFits(value: number): number {
+  return value <= 0x7fffffff ? value | 0 : value;
+}
+
 export class VersionTable {
   /** 64-bit and 32-bit views of the same pages. */
   readonly #float64Pages: Float64Array[] = [];
@@ -114,11 +127,24 @@ export class VersionTable {
   }
 
   getFloat64(id: VersionId, field: Float64Column): number {
-    const value = (this.#float64Pages[id >>> LOG2_ROWS_PER_PAGE] as Float64Array)[
-      ((id & ROW_IN_PAGE_MASK) << 3) | field
-    ] as number;
-    // Return an int32 if the value fits, because the JIT generates slower code for doubles.
-    return value <= 0x7fffffff ? value | 0 : value;
+    const page = this.#float64Pages[id >>> LOG2_ROWS_PER_PAGE] as Float64Array;
+    return asInt32IfFits(page[((id & ROW_IN_PAGE_MASK) << 3) | field] as number);
+  }
+
+  /** Copies the fields of a version with one lookup of its row, and returns its KeyRef. */
+  readFieldsInto(id: VersionId, target: VersionFields): number {
+    const floats = this.#float64Pages[id >>> LOG2_ROWS_PER_PAGE] as Float64Array;
+    const integers = this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array;
+    const row = id & ROW_IN_PAGE_MASK;
+    target.modRevision = asInt32IfFits(floats[(row << 3) | MOD_REVISION_COLUMN] as number);
+    target.createRevision = asInt32IfFits(floats[(row << 3) | CREATE_REVISION_COLUMN] as number);
+    target.version = asInt32IfFits(floats[(row << 3) | VERSION_COUNTER_COLUMN] as number);
+    target.valueLength = integers[(row << 4) | VALUE_LENGTH_COLUMN] as number;
+    const hasLease =
+      integers[(row << 4) | LEASE_ID_LOW_BITS_COLUMN] !== 0 ||
+      integers[(row << 4) | LEASE_ID_HIGH_BITS_COLUMN] !== 0;
+    target.lease = hasLease ? this.lease(id) : NO_LEASE;
+    return integers[(row << 4) | KEY_REF_COLUMN] as number;
   }
 
   setFloat64(id: VersionId, field: Float64Column, value: number): void {

@@ -3,11 +3,7 @@ import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-v
 import { readValueOf, type StoreTables } from "./stored-version.ts";
 import {
   VALUE_CHECKSUM_COLUMN,
-  CREATE_REVISION_COLUMN,
   KEY_REF_COLUMN,
-  VALUE_LENGTH_COLUMN,
-  MOD_REVISION_COLUMN,
-  VERSION_COUNTER_COLUMN,
   unusedResultOfCpuPrefetch,
   type VersionId,
 } from "./version-table.ts";
@@ -39,15 +35,7 @@ export class VersionView implements KeyVersionWithoutValue {
 
   moveTo(id: VersionId): this {
     const { keys, versions } = this.#tables;
-    const key = versions.get(id, KEY_REF_COLUMN);
-    this.key.bytes = keys.bufferOf(key);
-    this.key.start = keys.keyOffsetInBuffer(key);
-    this.key.length = keys.lengthOf(key);
-    this.createRevision = versions.getFloat64(id, CREATE_REVISION_COLUMN);
-    this.modRevision = versions.getFloat64(id, MOD_REVISION_COLUMN);
-    this.version = versions.getFloat64(id, VERSION_COUNTER_COLUMN);
-    this.lease = versions.lease(id);
-    this.valueLength = versions.get(id, VALUE_LENGTH_COLUMN);
+    keys.locate(versions.readFieldsInto(id, this), this.key);
     this.id = id;
     return this;
   }

@@ -83,10 +83,11 @@ function* findVersionIds(
   let ids = [] as VersionIds;
   let length = 0;
   let capacity = pace.keysPerStep;
+  const isFiltered = hasRevisionFilters(operation);
   const found = (id: VersionId): boolean => {
-    if (!passesRevisionFilters(store, id, operation)) return true;
+    if (isFiltered && !passesRevisionFilters(store, id, operation)) return true;
     if (length === capacity) {
-      const expected = hasRevisionFilters(operation) ? 0 : store.count(range);
+      const expected = isFiltered ? 0 : store.count(range);
       capacity = Math.min(enough, Math.max(2 * length, expected));
       const larger = new Uint32Array(capacity);
       larger.set(ids);

@@ -1,8 +1,8 @@
 /** Encodes operation results as responses of etcd's KV service (proto/etcd/rpc.proto). */
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
+import { MessageWriter, varint32Size } from "../../../base/protobuf/message-writer.ts";
+import { bytesTag, integerTag } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { EncodableVersion } from "../store/store-reader.ts";
 import type { IncludedFields, VersionList } from "../store/version-list.ts";
@@ -23,6 +23,10 @@ import type { OperationResult } from "./transaction.ts";
  * transaction add up. A transaction with more operations than this therefore always uses read-ahead.
  */
 const MAX_OPS_WITHOUT_READ_AHEAD = 16;
+
+const CREATE_REVISION_TAG = integerTag(KEY_VALUE_FIELDS.create_revision);
+const MOD_REVISION_TAG = integerTag(KEY_VALUE_FIELDS.mod_revision);
+const VERSION_TAG = integerTag(KEY_VALUE_FIELDS.version);
 
 const writer = new MessageWriter();
 
@@ -148,17 +152,33 @@ export function writeKeyValue(
 ): void {
   if (shown !== "keys" && version.lease !== NO_LEASE) out.writeField(KEY_VALUE_FIELDS.lease, version.lease);
   if (shown === "all" && version.valueLength > 0) {
-    const at = out.reserve(version.valueLength);
-    version.readValue(out.buffer, at, isAlone);
-    out.writeInteger(version.valueLength);
-    out.writeInteger(bytesTag(KEY_VALUE_FIELDS.value));
+    const valueAt = out.reserve(version.valueLength);
+    version.readValue(out.buffer, valueAt, isAlone);
+    out.writeTagAndInteger(bytesTag(KEY_VALUE_FIELDS.value), version.valueLength);
   }
-  out.writeField(KEY_VALUE_FIELDS.version, version.version);
-  out.writeField(KEY_VALUE_FIELDS.mod_revision, version.modRevision);
-  out.writeField(KEY_VALUE_FIELDS.create_revision, version.createRevision);
-  const { key } = version;
+  // These fields are written in one go, because calls of the writer are most of the cost of a long list.
+  const { key, createRevision, modRevision, version: counter } = version;
+  let at = out.reserve(
+    varintFieldSize(createRevision) + varintFieldSize(modRevision) + varintFieldSize(counter),
+  );
+  const { buffer } = out;
+  at = writeCounterField(buffer, at, CREATE_REVISION_TAG, createRevision);
+  at = writeCounterField(buffer, at, MOD_REVISION_TAG, modRevision);
+  writeCounterField(buffer, at, VERSION_TAG, counter);
   if (typeof key === "string") out.writeField(KEY_VALUE_FIELDS.key, key);
   else out.writeByteRangeField(KEY_VALUE_FIELDS.key, key);
+}
+
+/** Writes a field with a one-byte tag and a positive integer, or nothing for 0. Returns the offset after it. */
+function writeCounterField(target: Buffer, start: number, tag: number, value: number): number {
+  if (value === 0) return start;
+  let at = start;
+  let rest = value;
+  target[at++] = tag;
+  for (; rest >= 2 ** 31; rest = Math.floor(rest / 0x80)) target[at++] = (rest & 0x7f) | 0x80;
+  for (; rest >= 0x80; rest >>= 7) target[at++] = rest | 0x80;
+  target[at] = rest;
+  return at + 1;
 }
 
 /** Returns how many bytes `writeKeyValueField` writes. Assumes a field number up to 15, whose tag takes one byte. */
@@ -179,16 +199,15 @@ export function encodedKeyValueSize(version: EncodableVersion, shown: IncludedFi
 
 /** Returns the encoded size of a length-delimited protobuf field with `byteLength` bytes of content. */
 function lengthDelimitedFieldSize(byteLength: number): number {
-  return Math.max(2, varintFieldSize(byteLength)) + byteLength;
+  return (byteLength < 0x80 ? 2 : varintFieldSize(byteLength)) + byteLength;
 }
 
 /** Returns the encoded size of a varint field. The value 0 takes no bytes, because protobuf omits it. */
 function varintFieldSize(value: number): number {
   if (value === 0) return 0;
   if (value < 0) return 11;
-  let bytes = 2;
-  for (let limit = 0x80; value >= limit; limit *= 0x80) bytes += 1;
-  return bytes;
+  if (value < 2 ** 31) return 1 + varint32Size(value);
+  return value < 2 ** 35 ? 6 : value < 2 ** 42 ? 7 : value < 2 ** 49 ? 8 : value < 2 ** 56 ? 9 : 10;
 }
 
 function leaseFieldSize(lease: LeaseId): number {
