@@ -238,6 +238,17 @@ func (s *subject) round(w work, count int, pause time.Duration) float64 {
 	return float64(used.Nanoseconds()) / 1000 / float64(count)
 }
 
+// awaitIdle returns after a period in which the member has used hardly any CPU time.
+func (s *subject) awaitIdle() {
+	for s.ctx.Err() == nil {
+		began := s.cpuTimes()[0]
+		time.Sleep(backgroundWork)
+		if s.cpuTimes()[0]-began < backgroundWork/30 {
+			return
+		}
+	}
+}
+
 // inParallel makes the calls from `first` to end-1.
 func inParallel(callers, first, end int, call func(i int)) {
 	var taken atomic.Int64

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -290,12 +289,12 @@ func overDeleted(name, method string, request proto.Message) sweepCase {
 	}}
 }
 
-// compacting includes the work that a member does after its answer.
+// compacting includes the work that a member does after its answer. etcd pauses between its batches, so that work can take long.
 func compacting(name string, isPhysical bool) sweepCase {
 	return sweepCase{name, func(s *subject) work {
 		return work{maxCalls: 1, before: func(int) { s.putKeys("/compacted/", 0, s.size, 0) }, call: func(int) {
 			s.send("KV/Compact", &pb.CompactionRequest{Revision: s.currentRevision(), Physical: isPhysical})
-			time.Sleep(backgroundWork)
+			s.awaitIdle()
 		}}
 	}}
 }
