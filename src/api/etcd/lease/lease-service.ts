@@ -1,6 +1,6 @@
 /** etcd's Lease service. Only the leader tracks lease expiry, so followers forward renewals and TTL queries to it. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { GrpcMethodImplementation, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { streamingMethodAnsweringInOrder } from "../../../net/grpc/server/answering-method.ts";
@@ -101,7 +101,7 @@ function timeToLiveHandler({
     });
     if (keys.length === 0) return times;
     const deadlineMs = clock.nowMs() + timeoutMs;
-    const steps = encodeItemsInSteps(keys, keys.length, encodeLeaseKeys);
+    const steps = encodeItemsInSteps(keys, encodeLeaseKeys);
     // The member that asked gives its slot of the gate to the next call when this one times out.
     function* untilDeadline(): Steps<Buffer[]> {
       for (let step = steps.next(); ; step = steps.next()) {
@@ -131,13 +131,17 @@ function timeToLiveHandler({
 /** As in etcd, the keys of a lease are listed in no particular order. */
 function encodeLeaseKeys(keys: readonly ByteString[]): Buffer {
   writer.clear();
-  for (let at = keys.length - 1; at >= 0; at--)
-    writer.writeField(LEASE_TIME_TO_LIVE_RESPONSE_FIELDS.keys, keys[at] as ByteString);
+  const tag = bytesTag(LEASE_TIME_TO_LIVE_RESPONSE_FIELDS.keys);
+  for (let at = keys.length - 1; at >= 0; at--) {
+    const key = keys[at] as ByteString;
+    writer.writeByteString(key);
+    writer.writeTagAndInteger(tag, key.length);
+  }
   return writer.toBuffer(0);
 }
 
-/** An encoded id has up to 13 bytes, and is copied twice. */
-const BYTES_PER_LISTED_ID = 40;
+/** A lease stands in a list. Its encoded id has up to 13 bytes, and is copied twice. */
+const BYTES_PER_LISTED_ID = 48;
 
 /** Returns the LeaseLeases handler. As in etcd, it reads local state and needs no quorum. */
 function listLeasesHandler({ machine, headerEncoder, access, queue, authorizer }: EtcdContext): Handler {
@@ -155,8 +159,7 @@ function listLeasesHandler({ machine, headerEncoder, access, queue, authorizer }
     const slot = slotForLeaseList(machine.store.leases.size, BYTES_PER_LISTED_ID);
     if (slot !== null) await call.memory.enterGate(slot);
     const header = headerEncoder.encodeHeaderField(machine.revision);
-    const all = machine.store.leases;
-    const steps = encodeItemsInSteps(all.all(), all.size, (some) =>
+    const steps = encodeItemsInSteps([...machine.store.leases.all()], (some) =>
       encodeFields("LeaseLeasesResponse", { leases: some.map(({ id }) => ({ ID: id })) }),
     );
     const response = Buffer.concat([header, ...(await runStepsOnQueue(queue, call, steps))]);
@@ -165,22 +168,16 @@ function listLeasesHandler({ machine, headerEncoder, access, queue, authorizer }
   };
 }
 
-/** Encodes the first `count` items in chunks. The count bounds the work, because `items` may grow between steps. */
 function* encodeItemsInSteps<T>(
-  items: Iterable<T>,
-  count: number,
+  items: readonly T[],
   encode: (some: readonly T[]) => Buffer,
 ): Steps<Buffer[]> {
   const chunks: Buffer[] = [];
-  const some: T[] = [];
-  let left = count;
-  for (const item of items) {
-    if (left-- === 0) break;
-    if (some.push(item) < KEYS_PER_CHUNK) continue;
-    chunks.push(encode(some.splice(0)));
-    yield;
+  for (let start = 0; start < items.length; start += KEYS_PER_CHUNK) {
+    if (start > 0) yield;
+    chunks.push(encode(items.slice(start, start + KEYS_PER_CHUNK)));
   }
-  return [...chunks, encode(some)];
+  return chunks;
 }
 
 /**
