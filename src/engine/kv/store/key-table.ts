@@ -25,6 +25,8 @@ const FREE_CELL = { next: 0, previous: 4, size: 8 };
 const MIN_CELL_BYTES = 16;
 
 const NO_BUFFER = Buffer.alloc(0);
+/** Holds the block of a long key that `skipCommonPrefix` compares, so that a comparison copies nothing to the heap. */
+const comparedBlock = Buffer.allocUnsafeSlow(16 * 1024);
 
 export class KeyTable {
   readonly #buffers: Buffer[] = [NO_BUFFER];
@@ -228,8 +230,9 @@ function skipCommonPrefix(
   let at = known;
   for (let run = ALGORITHM_THRESHOLDS.keyRunBytes; run >= ALGORITHM_THRESHOLDS.keyRunBytes && at < length;) {
     const end = Math.min(length, at + run);
-    const isShared = buffer.toString("latin1", start + at, start + end) === key.slice(at, end);
-    run = isShared ? 2 * run : (end - at) >> 2;
+    writeByteString(key.slice(at, end), comparedBlock, 0);
+    const isShared = buffer.compare(comparedBlock, 0, end - at, start + at, start + end) === 0;
+    run = isShared ? Math.min(2 * run, comparedBlock.length) : (end - at) >> 2;
     if (isShared) at = end;
   }
   return at;

@@ -123,11 +123,14 @@ test.each([
   expect(keys.keyString(ref)).toBe("b".repeat(after));
 });
 
-test("a comparison of long keys finds their first difference, wherever it is", () => {
+test.each([
+  { length: 3000, stride: 7 },
+  { length: 100_000, stride: 1021 },
+])("a comparison of long keys finds their first difference, wherever it is: %j", ({ length, stride }) => {
   const keys = new KeyTable();
-  const key = "\xe0".repeat(3000);
+  const key = "\xe0".repeat(length);
   const ref = keys.add(key);
-  for (let at = 0; at < key.length; at += 7) {
+  for (let at = 0; at < key.length; at += stride) {
     const others = ["a", "\xff"].map((byte) => key.slice(0, at) + byte + key.slice(at + 1));
     const orders = [...others, key.slice(0, at)].map((other) => keys.compare(ref, other, at >> 2));
     expect(orders).toEqual([at + 1, ~at, at + 1]);
