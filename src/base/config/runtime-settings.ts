@@ -19,29 +19,9 @@ export const SMALL_ADDRESS_SPACE_TUNING: BunTuningVariables = {
 /** Below this memory limit, the allocator returns freed memory at once. That saves up to 8 MB under load, and costs page faults. */
 const MIN_LIMIT_FOR_DELAYED_PURGES_BYTES = 96 * 1024 * 1024;
 
-/** From this memory limit on, the allocator keeps freed memory for seconds. That costs about 5 MB under load. */
-const MIN_LIMIT_FOR_RARE_PURGES_BYTES = 512 * 1024 * 1024;
-
-/**
- * Returns the settings for how soon the allocator returns freed memory to the system (a purge). Each socket read and
- * each log entry gets a new buffer, and a buffer in purged memory costs a page fault for every 4 KiB.
- *
- * Whole free pages are purged after PURGE_DELAY, and the free parts of other pages at PURGE_HOLES_MIN_INTERVAL. The
- * second kind of purge includes the first. At its default of 100 ms, an idle member spends most of its CPU time on it.
- * `Bun.gc(true)` purges at once, so the delays do not hold up a member that is short of memory (memory-gauge.ts).
- */
-function allocatorTuningWithin(limitBytes: number): BunTuningVariables {
-  if (limitBytes >= MIN_LIMIT_FOR_RARE_PURGES_BYTES)
-    return { MIMALLOC_PURGE_DELAY: "10000", MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000" };
-  return {
-    ...(limitBytes < MIN_LIMIT_FOR_DELAYED_PURGES_BYTES ? { MIMALLOC_PURGE_DELAY: "0" } : {}),
-    MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",
-  };
-}
-
 export const MEMBER_BUN_TUNING: BunTuningVariables = {
   ...SMALL_ADDRESS_SPACE_TUNING,
-  ...allocatorTuningWithin(memoryLimitBytes()),
+  ...(memoryLimitBytes() < MIN_LIMIT_FOR_DELAYED_PURGES_BYTES ? { MIMALLOC_PURGE_DELAY: "0" } : {}),
   // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
   // index.
   BUN_JSC_gcMaxHeapSize: "6291456",
@@ -63,4 +43,6 @@ export const MEMBER_BUN_TUNING: BunTuningVariables = {
   BUN_JSC_largeHeapSize: "150000000",
   // By default, a timer triggers a garbage collection every second, which takes a quarter of an idle member's CPU time.
   BUN_GC_TIMER_INTERVAL: "30000",
+  // How often the allocator returns the free parts of its pages to the system. At the default of 100 ms, an idle member spends most of its CPU time on it.
+  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",
 };
