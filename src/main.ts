@@ -6,7 +6,13 @@ import { basename } from "node:path";
 import { untilAborted } from "./base/clock.ts";
 import { ownArguments } from "./base/process/self-command.ts";
 import { dispatch } from "./cli/dispatch.ts";
-import { failureResult, type InterruptibleJob, type LongRunningService } from "./cli/shared/result.ts";
+import {
+  EXIT_CODE,
+  failureResult,
+  type FinishedCommand,
+  type InterruptibleJob,
+  type LongRunningService,
+} from "./cli/shared/result.ts";
 import { isHangupIgnored } from "./cli/shared/process/hangup.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
@@ -46,22 +52,30 @@ async function main(): Promise<void> {
     const result = await dispatch(args);
     if (result.kind === "service") process.exit(await serve(result, asJson));
     if (result.kind === "job") process.exit(await runJob(result, asJson));
-    await print(result.output, asJson);
-    process.exit(result.exitCode);
+    process.exit(await printResult(result, asJson));
   } catch (error) {
-    const { exitCode, output } = failureResult(error);
+    process.exit(await printResult(failureResult(error), asJson));
+  }
+}
+
+/** Prints the result, and returns the exit code. A success that cannot be printed becomes a failure. */
+async function printResult({ output, exitCode }: FinishedCommand, asJson: boolean): Promise<number> {
+  try {
+    await print(output, asJson);
+    return exitCode;
+  } catch (error) {
     // If the error cannot be printed, the exit code still reports the failure.
-    await print(output, asJson).catch(() => {});
-    process.exit(exitCode);
+    await print(failureResult(error).output, asJson).catch(() => {});
+    return exitCode === 0 ? EXIT_CODE.failure : exitCode;
   }
 }
 
 /** Runs the job, and returns its exit code. A termination signal asks the job to stop early. */
 async function runJob(job: InterruptibleJob, asJson: boolean): Promise<number> {
   const signal = createAbortSignalForTermination();
-  const { output, exitCode, endsBySigint } = await job.run(signal).catch(failureResult);
-  await print(output, asJson);
-  if (endsBySigint === true) {
+  const result = await job.run(signal).catch(failureResult);
+  const exitCode = await printResult(result, asJson);
+  if (result.endsBySigint === true) {
     process.removeAllListeners("SIGINT");
     process.kill(process.pid, "SIGINT");
   }

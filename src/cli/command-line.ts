@@ -7,6 +7,7 @@ import { certCaCommand, certClientCommand, certServerCommand } from "./commands/
 import { chartSecretsCommand } from "./commands/users/chart-secrets.ts";
 import { completionCommand } from "./commands/completion.ts";
 import { deleteCommand } from "./commands/keys/delete.ts";
+import { editCommand } from "./commands/keys/edit.ts";
 import { etcdCommand } from "./commands/serve/etcd.ts";
 import { exportCommand } from "./commands/files/export.ts";
 import { frontendCommand } from "./commands/serve/frontend.ts";
@@ -84,6 +85,7 @@ export const COMMAND_GROUPS: CommandGroups = {
   "Keys and values": [
     putCommand,
     getCommand,
+    editCommand,
     deleteCommand,
     listCommand,
     duCommand,

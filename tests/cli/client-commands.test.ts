@@ -78,7 +78,7 @@ test("put sends exactly the key and the value, also if they start with a dash", 
   expect(await succeed(frontend, "put", "greeting", "hello wörld")).toEqual({
     stdout: "OK",
     stderr: null,
-    json: { ok: true, key: "greeting" },
+    json: { ok: true, key: "greeting", revision: 7 },
   });
   await succeed(frontend, "put", "--", "-k", "--help");
   await succeed(frontend, "put", "empty", "");
@@ -239,7 +239,7 @@ test("an error of the frontend is printed in its own words, with its code in JSO
   );
   const at = ["--address", frontend.address];
   expect(await runCommand(["start-server", "7", ...at])).toMatchObject({
-    exitCode: 1,
+    exitCode: 6,
     output: {
       stdout: null,
       stderr: `raftkv: ${error}`,

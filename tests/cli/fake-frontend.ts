@@ -17,6 +17,9 @@ export type ReceivedPut = PutOperation & { readonly value: string | null };
 /** Serves the puts of a Put or a Txn of etcd. May throw GrpcError. */
 type Write = (puts: readonly ReceivedPut[]) => Promise<void> | void;
 
+/** A response of etcd's API that has only a header. */
+const HEADER_WITH_REVISION_7 = Buffer.of(0x0a, 2, 0x18, 7);
+
 function withString(put: PutOperation): ReceivedPut {
   return { ...put, value: put.value === null ? null : byteStringOf(put.value) };
 }
@@ -37,7 +40,7 @@ export async function fakeFrontend(
     createUnaryMethod((request, call) => {
       const respond = async (): Promise<Buffer> => (
         await write(putsOf(new MessageCursor(request)).map(withString)),
-        Buffer.alloc(0)
+        HEADER_WITH_REVISION_7
       );
       void respond().then(
         (response) => call.reply(response),

@@ -29,6 +29,7 @@ import {
 } from "./command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "./options.ts";
 import { logInWithGivenCredentials, type LoginOptions } from "./password.ts";
+import { withFailureExitCodes } from "./process/exit-codes.ts";
 import { filePathReader, dialAddressesReader, timeoutMsReader, utf8TextReader } from "./values.ts";
 
 /** The default of --secret: the cluster secret's file in the default state directory. */
@@ -129,6 +130,8 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
    * needs no quorum uses this text to explain how to skip the login.
    */
   readonly loginUnavailableAdvice?: string;
+  /** Whether every failure means "no", and exits with 1. That suits a command which answers whether all is well. */
+  readonly failureMeansNo?: boolean;
 }
 
 /** Defines a command that calls a frontend or a member. It connects and logs in before `run` is called. */
@@ -137,9 +140,10 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
   usesEtcdctlVariables,
   otherVariables = "none",
   loginUnavailableAdvice,
+  failureMeansNo = false,
   ...definition
 }: ClientCommandDefinition<Arguments, Options>): CliCommand {
-  return defineCommand<Arguments, Options, ConnectionFlagDefinitions>({
+  const command = defineCommand<Arguments, Options, ConnectionFlagDefinitions>({
     ...definition,
     sharedOptions: connectionOptions(defaultTimeoutSeconds),
     async run(values) {
@@ -153,6 +157,7 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
       return await definition.run({ ...values, ...connection, tlsFiles, etcd, frontend });
     },
   });
+  return failureMeansNo ? command : withFailureExitCodes(command);
 }
 
 /** Chooses a responding address, and logs in if a user is given. Rejects with RaftKvError. */

@@ -1,6 +1,9 @@
 /** The results that commands return. main.ts prints them, handles signals and exits. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 
+/** The exit codes, which docs/api.md explains. Only client commands use those above 2. The others fail with 1. */
+export const EXIT_CODE = { no: 1, usage: 2, outage: 3, unknownOutcome: 4, denied: 5, failure: 6 } as const;
+
 export type CliResult = FinishedCommand | InterruptibleJob | LongRunningService;
 
 /** What a command prints. With --json, only the `json` field is printed. */
@@ -19,10 +22,7 @@ export interface Output {
 /** The command has finished. */
 export interface FinishedCommand {
   readonly kind: "done";
-  /**
-   * 0 for success, 1 for a failure, and 2 for a usage error. Not finding the requested item, such as a key, counts as a
-   * failure. `raftkv lock` instead returns the exit code of the command that it ran.
-   */
+  /** 0 for success, or one of `EXIT_CODE`. `raftkv lock` instead returns the exit code of the command that it ran. */
   readonly exitCode: number;
   readonly output: Output;
   /** If set on a job's result, the process ends by SIGINT. After Ctrl-C, a shell stops its script only in that case. */
@@ -62,9 +62,12 @@ export class UsageError extends Error {
   override readonly name = "UsageError";
 }
 
+/** The user has answered a question with no. */
+export class DeclinedError extends RaftKvError {}
+
 /**
- * Thrown if a backup is piped to a program, such as `head`, that closes the pipe early. The process exits with 1, and
- * prints nothing.
+ * Thrown if a backup is piped to a program, such as `head`, that closes the pipe early. The command fails, and prints
+ * nothing.
  */
 export class ClosedPipeError extends Error {
   override readonly name = "ClosedPipeError";

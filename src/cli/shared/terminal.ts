@@ -5,10 +5,10 @@
 import type { styleText } from "node:util";
 import { joinIntoTextChunks, type TextParts } from "../../backup/text-chunks.ts";
 import { isTerminal } from "../../base/observability/is-terminal.ts";
-import { errnoOf, RaftKvError } from "../../base/errors.ts";
+import { errnoOf } from "../../base/errors.ts";
 import { escapeUnprintableKeepingLines } from "../../base/observability/printable.ts";
 import { ERASE_LINE } from "./progress-line.ts";
-import type { Output } from "./result.ts";
+import { DeclinedError, type Output } from "./result.ts";
 
 const ESC = "\u001B";
 const NEWLINE = 0x0a;
@@ -123,7 +123,7 @@ export async function confirmInterruptibly(question: string, signal: AbortSignal
 
 function requireYes(answer: string | null): void {
   if (/^y(es)?$/i.test(answer?.trim() ?? "")) return;
-  throw new RaftKvError("failedPrecondition", "cancelled: nothing was changed");
+  throw new DeclinedError("failedPrecondition", "cancelled: nothing was changed");
 }
 
 async function write(stream: Bun.BunFile, text: string | Uint8Array): Promise<boolean> {

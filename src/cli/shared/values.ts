@@ -25,6 +25,8 @@ interface AddressReader<T> extends ValueReader<T> {
 }
 
 const MAX_TIMEOUT_SECONDS = 3600;
+/** A timer cannot run for 25 days. */
+const MAX_WAIT_DAYS = 24;
 
 export const verbatimTextReader: ValueReader<string> = { expected: "text", read: (text) => text };
 
@@ -64,6 +66,12 @@ function parseDurationMs(text: string): number {
 export const timeoutMsReader: ValueReader<number> = {
   expected: `a number of seconds up to ${MAX_TIMEOUT_SECONDS}, or a time such as 500ms, 5s or 2m`,
   read: (text) => (parseDurationMs(text) <= MAX_TIMEOUT_SECONDS * 1000 ? parseDurationMs(text) : null),
+};
+
+/** Reads how long to wait, and returns milliseconds. */
+export const waitMsReader: ValueReader<number> = {
+  expected: `0, or a time up to ${MAX_WAIT_DAYS}d, such as 500ms, 30s or 2h`,
+  read: (text) => (parseDurationMs(text) <= MAX_WAIT_DAYS * 86_400_000 ? parseDurationMs(text) : null),
 };
 
 /** Reads a lease's TTL, and returns whole seconds. */

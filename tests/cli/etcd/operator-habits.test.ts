@@ -31,7 +31,7 @@ longTest("a cluster grows and shrinks without etcdctl, and its members log etcd'
     .split(" ");
   const second = await members.start(1, { flags });
   await logged(second, PEER_LINE);
-  expect((await run("promote", unstarted.etcdId)).exitCode).toBe(1);
+  expect((await run("promote", unstarted.etcdId)).exitCode).toBe(6);
   expect((await run("remove", unstarted.etcdId)).exitCode).toBe(0);
   await waitFor("m1 votes", async () => (await run("promote", "m1")).exitCode === 0);
   expect((await run("remove", "m1")).exitCode).toBe(0);

@@ -32,7 +32,7 @@ longTest(
       save(0, "--timeout", "2"),
       expect(saveAsEtcdctl(0)).rejects.toThrow("--consistency local"),
     ]);
-    expect(refusal).toMatchObject({ code: 1, stderr: expect.stringContaining("--consistency local") });
+    expect(refusal).toMatchObject({ code: 3, stderr: expect.stringContaining("--consistency local") });
     expect(await Bun.file(file).bytes()).toEqual(newer);
     expect(await save(0, "--consistency", "local")).toMatchObject({ code: 0 });
   },

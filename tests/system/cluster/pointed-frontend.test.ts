@@ -62,7 +62,7 @@ longTest("L4: without a majority it serves local reads and snapshots, and no oth
   expect(await cluster.run("get", "k", "--consistency", "local")).toMatchObject({ code: 0, stdout: "v" });
   const client = new EtcdApi(cluster.frontendAddress);
   const snapshot = client.snapshot().finally(() => client.close());
-  expect(await cluster.run("get", "k", "--timeout", "1")).toMatchObject({ code: 1, stdout: "" });
+  expect(await cluster.run("get", "k", "--timeout", "1")).toMatchObject({ code: 3, stdout: "" });
   await Bun.write(join(cluster.directory, "backup"), await snapshot);
   await using backup = await readBackupFile(new OsFileSystem(), join(cluster.directory, "backup"));
   expect(backup.state.store.get("k")?.value).toBe("v");
@@ -73,7 +73,7 @@ longTest("M5, F4: it removes a member, and stops no server, not even when it end
   const { id } = await cluster.leader(3);
   expect(await cluster.run("member", "remove", String(id))).toMatchObject({ code: 0 });
   expect(await cluster.get("k")).toBe("v");
-  expect(await cluster.run("start-server", String(id))).toMatchObject({ code: 1 });
+  expect(await cluster.run("start-server", String(id))).toMatchObject({ code: 6 });
   expect(await cluster.stopFrontend("SIGTERM")).toBe(0);
   for (const server of [0, 1, 2]) expect(cluster.pids(server)).toHaveLength(1);
 });

@@ -7,6 +7,7 @@ import { integerReader, oneOf } from "../../../base/config/value-reader.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
+import { EXIT_CODE } from "../../shared/result.ts";
 import { timeoutMsReader, seedAddressListReader, fractionReader } from "../../shared/values.ts";
 
 /** Each benchmark client has one call in flight, and a server accepts this many concurrent calls on one connection. */
@@ -77,7 +78,7 @@ export const benchCommand = defineClientCommand({
         interrupted: signal.aborted,
       };
       const output = { stdout: benchText(result), stderr: null, json };
-      return { kind: "done", exitCode: result.answered > 0 ? 0 : 1, output };
+      return { kind: "done", exitCode: result.answered > 0 ? 0 : EXIT_CODE.failure, output };
     },
   }),
 });

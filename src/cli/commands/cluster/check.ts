@@ -49,6 +49,7 @@ export const checkClusterCommand = defineClientCommand({
   },
   loginUnavailableAdvice:
     "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
+  failureMeansNo: true,
   defaultTimeoutSeconds: 30,
   examples: ["check", "check --stop 2"],
   async run(values) {

@@ -8,6 +8,7 @@ import { LineError } from "../../../backup/records.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
 import { keyToText } from "../../shared/keys.ts";
+import { errorAfterPartialWork } from "../../shared/process/exit-codes.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { successResult } from "../../shared/result.ts";
 import { filePathReader } from "../../shared/values.ts";
@@ -46,7 +47,8 @@ export const importCommand = defineClientCommand({
       if (!(error instanceof RaftKvError)) throw error;
       const place = error instanceof LineError ? `${file}:${error.lineNumber}` : file;
       const message = `${place}: ${error.message}; ${lines} lines were imported`;
-      throw new RaftKvError(error.code, message, { cause: error });
+      const failure = new RaftKvError(error.code, message, { cause: error });
+      throw lines > 0 ? errorAfterPartialWork(failure) : failure;
     }
     const seconds = (performance.now() - startMs) / 1000;
     const text = `imported ${pluralize(lines, "key")} in ${seconds.toFixed(1)} s`;

@@ -7,6 +7,8 @@ import {
 } from "../../../backup/undo/history-source.ts";
 import { formatZonedTime, localTimeZone, type RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import { keyToBuffer } from "../../../backup/undo/cluster-history-source.ts";
+import { newestChanges } from "../../../backup/undo/newest-changes.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { encodeWtf8 } from "../../../base/text.ts";
@@ -48,14 +50,15 @@ export const historyCommand = defineClientCommand({
       revisionOrTimeReader,
       "Only changes from then on, such as 1h, 14:05 or a revision",
     ),
+    limit: option("N", integerReader(1, 1_000_000_000), "Only the newest N changes"),
     ...FROM_ARCHIVE_OPTIONS,
     ...BASE64_OPTION,
   },
   usesEtcdctlVariables: ({ from }) => from === null,
   defaultTimeoutSeconds: 30,
-  examples: ["history greeting", "history /services/ --prefix --since 1h"],
+  examples: ["history greeting", "history greeting --limit 5", "history /services/ --prefix --since 1h"],
   async run(values) {
-    const { prefix, since, json } = values;
+    const { prefix, since, limit, json } = values;
     const key = argumentBytes(values.key, values.base64).toString("latin1");
     if (key === "" && !prefix) throw new UsageError("KEY is empty: with --prefix, that means all keys");
     await using cleanup = new AsyncDisposableStack();
@@ -68,7 +71,10 @@ export const historyCommand = defineClientCommand({
     let count = 0;
     let isPartial = false;
     async function* pages(): AsyncGenerator<readonly HistoryChange[]> {
-      for await (const page of first === Infinity ? [] : past.changes(query)) {
+      if (first === Infinity) return;
+      for await (const page of limit === null
+        ? past.changes(query)
+        : [await newestChanges(past, query, limit)]) {
         const changes = page.changes.filter((change) => matchesSinceOption(change, since, start));
         count += changes.length;
         isPartial ||= page.isPartial;

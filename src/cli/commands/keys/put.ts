@@ -1,10 +1,13 @@
-import { RaftKvError } from "../../../base/errors.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
+import type { EtcdClient } from "../../../client/commands/etcd-client.ts";
 import { MAX_MESSAGE_BYTES } from "../../../net/wire/definition.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
-import { successResult } from "../../shared/result.ts";
+import { successResult, verdictResult } from "../../shared/result.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
 import { ttlSecondsReader, utf8TextReader } from "../../shared/values.ts";
+import { putIfRevision } from "./conditional-put.ts";
 
 export const putCommand = defineClientCommand({
   name: "put",
@@ -16,23 +19,50 @@ export const putCommand = defineClientCommand({
   },
   options: {
     ttl: option("TIME", ttlSecondsReader, "Delete the key after this time, unless it is set again"),
+    "if-revision": option(
+      "N",
+      integerReader(0, Number.MAX_SAFE_INTEGER),
+      'Write only if the key still has this revision, which "get --json" shows. 0: only if the key does not exist. ' +
+        "Otherwise the exit code is 1",
+    ),
     ...BASE64_OPTION,
   },
   defaultTimeoutSeconds: 5,
   examples: [
     "put greeting hello",
     "put session/42 alice --ttl 30s",
+    "put owner alice --if-revision 0",
     "put config - < config.yaml",
     'put -- balance "-5"',
   ],
-  async run({ key: name, value: text, ttl, base64, etcd }) {
+  async run({ key: name, value: text, ttl, "if-revision": expected, base64, etcd }) {
     const key = argumentBytes(name, base64);
     const value = text === "-" ? await readStdin() : Buffer.from(text);
-    const lease = ttl === null ? "0" : (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID;
-    await etcd.call("KV/Put", { key, value, lease });
-    return successResult("OK", { ok: true, key: keyToJson(key) });
+    const lease = ttl === null ? "0" : await grantLease(etcd, ttl);
+    const put = { key, value, lease };
+    const { revision, conflict } =
+      expected === null
+        ? { revision: Number((await etcd.call("KV/Put", put)).header.revision), conflict: null }
+        : await putIfRevision(etcd, put, expected);
+    const json = { ok: conflict === null, key: keyToJson(key), revision };
+    if (conflict === null) return successResult("OK", json);
+    // A script that polls for a key would otherwise leave one lease behind for each attempt.
+    if (ttl !== null) await etcd.call("Lease/LeaseRevoke", { ID: lease }).catch(nullIfRaftKvError);
+    return verdictResult(false, null, json, conflict);
   },
 });
+
+/** Resolves to the id of a new lease. A lost answer counts as an outage, because the key has not been written yet. */
+async function grantLease(etcd: EtcdClient, ttl: number): Promise<string> {
+  try {
+    return (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID;
+  } catch (error) {
+    if (!(error instanceof RaftKvError) || error.code !== "unknownOutcome") throw error;
+    const what =
+      'the cluster did not answer the request for a lease: nothing was written; see "raftkv status"';
+    throw new RaftKvError("unavailable", what, { cause: error });
+  }
+}
 
 async function readStdin(): Promise<Buffer> {
   const chunks: Uint8Array[] = [];

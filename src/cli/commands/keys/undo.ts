@@ -13,6 +13,7 @@ import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
+import { errorAfterPartialWork, exitCodeOf } from "../../shared/process/exit-codes.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError, verdictResult, type FinishedCommand } from "../../shared/result.ts";
 import { confirmInterruptibly, printNotice, printText } from "../../shared/terminal.ts";
@@ -186,7 +187,9 @@ async function applyUndoAndReport(
   found: ResolvedRevision,
   kind: UndoGoal["kind"],
 ): Promise<FinishedCommand> {
-  const failure = await undo.apply().then(() => null, raftKvErrorOrRethrow);
+  const error = await undo.apply().then(() => null, raftKvErrorOrRethrow);
+  const mayHaveWritten = undo.hasUnknownOutcome || undo.appliedTally.writeCount > 0;
+  const failure = error !== null && mayHaveWritten ? errorAfterPartialWork(error) : error;
   // Tell the user to retry with the revision number, because a relative time such as "10m ago" would select a different
   // revision on the next run.
   const again = `run the command again${kind === "to" ? ` with --to ${found.revision}` : ""}`;
@@ -206,7 +209,8 @@ async function applyUndoAndReport(
   const stdout = isUnknown
     ? "it is unknown whether keys were written"
     : formatUndoResult(undo, undo.appliedTally);
-  return verdictResult(ok, stdout, json, message && `raftkv: ${message}`);
+  const result = verdictResult(ok, stdout, json, message && `raftkv: ${message}`);
+  return failure === null ? result : { ...result, exitCode: exitCodeOf(failure) };
 }
 
 function hasNoConflictsOrOversizedKeys({ counts }: UndoOperation["plannedTally"]): boolean {

@@ -77,7 +77,7 @@ export const watchCommand = defineClientCommand({
           if (!hasCode(error, "compacted", "permissionDenied", "unauthenticated"))
             frontend.rethrowAsRaftKvError(error);
           throw new RaftKvError(
-            "failedPrecondition",
+            hasCode(error, "compacted") ? "failedPrecondition" : "permissionDenied",
             `the watch has ended: ${(error as Error).message.replace("the watch has ended: ", "")}`,
           );
         }

@@ -14,7 +14,7 @@ longTest(
     const forget = (...args: readonly string[]) => cluster.run("backup", "forget", ...args, ...address);
     const names = async () => (await cluster.status(0, 30_000)).archives.map(({ name }) => name);
     expect(await forget()).toEqual({
-      code: 1,
+      code: 6,
       stdout: "",
       stderr: "raftkv: the cluster has no such archive: it remembers none\n",
     });
@@ -28,11 +28,11 @@ longTest(
     await waitFor("both archives", async () => (await names()).length === 2);
     const choices = `name one of "${near}", "offsite"\n`;
     expect(await forget()).toMatchObject({
-      code: 1,
+      code: 6,
       stderr: `raftkv: the cluster has several archives: ${choices}`,
     });
     expect(await forget("far")).toMatchObject({
-      code: 1,
+      code: 6,
       stderr: `raftkv: the cluster has no such archive: ${choices}`,
     });
     expect((await forget("near", "offsite")).code).toBe(2);

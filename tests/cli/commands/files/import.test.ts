@@ -258,7 +258,7 @@ longTest(
     );
     const file = await fileOf(directory.path, lines(40_000));
     const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
-    expect(exitCode).toBe(1);
+    expect(exitCode).toBe(4);
     expect(output.stderr).toBe(
       `raftkv: ${file}: etcdserver: request timed out; ${frontend.store.size} lines were imported`,
     );

@@ -124,7 +124,7 @@ longTest("a user exports a prefix that it may read, and no other", async () => {
     stderr: `exported the state at revision ${revision}\n`,
   });
   expect(await run("export - --prefix secret --user alice:pw")).toMatchObject({
-    exitCode: 1,
+    exitCode: 5,
     stdout: "",
     stderr: expect.stringContaining("no role of the user alice permits this"),
   });

@@ -30,7 +30,7 @@ longTest(
     await put("b");
     await waitFor("the watch continues", () => watch.output.includes("b"));
     expect(watch.output).toBe("2\tput\tk\ta\n4\tput\tk\tb\n");
-    expect(await lonely.child.exited).toBe(1);
+    expect(await lonely.child.exited).toBe(3);
     expect(await lonely.child.stderr.text()).toMatch(/continue with --from [34]\n/);
     await lock.child.stdin.end();
     expect(await lock.child.exited).toBe(0);

@@ -152,6 +152,7 @@ longTest("I1: keys and values that are not text are shown and accepted in base64
     key,
     found: true,
     value: { base64: "/w==" },
+    revision: expect.any(Number),
   });
   expect(await shownAtTerminal("list", "--prefix", "bin/")).toBe(
     'KEY                    VALUE\n{"base64":"YmluL/8="}  {"base64":"/w=="}\n',
@@ -159,7 +160,10 @@ longTest("I1: keys and values that are not text are shown and accepted in base64
   expect(await jsonLines("get", "bin/", "--prefix")).toEqual([
     { key, value: { base64: "/w==" }, revision: expect.any(Number) },
   ]);
-  expect((await run("delete", "--base64", key.base64)).output.json).toEqual({ deleted: 1 });
+  expect((await run("delete", "--base64", key.base64)).output.json).toEqual({
+    deleted: 1,
+    revision: expect.any(Number),
+  });
   expect(await failureLine(["get", "--base64", "ü"])).toBe('with --base64, "ü" must be base64');
 });
 
@@ -247,7 +251,7 @@ test("the command of a lost lock is killed, with everything that it has started"
   using client = new EtcdClient(cluster.frontendAddress, 30_000);
   await client.call("Lease/LeaseRevoke", { ID: BigInt.asIntN(64, BigInt(`0x${key.slice(5)}`)).toString() });
   const { exitCode, stdout, stderr } = await holder.end();
-  expect([exitCode, String(stdout)]).toEqual([1, "held\n"]);
+  expect([exitCode, String(stdout)]).toEqual([4, "held\n"]);
   expect(stderr).toStartWith('raftkv: the lock "lost" was lost: ');
 });
 
@@ -362,6 +366,10 @@ longTest(
     expect(await failureLine(["get", "k2", "--at", "12", ...alone])).toContain(
       "the newest that it has is revision 11",
     );
+    expect(await jsonLines("history", "k", "--prefix", "--limit", "2", "--from", archive)).toMatchObject([
+      { key: "k9" },
+      { key: "k10" },
+    ]);
     expect(await jsonLines("history", "k9", "--from", archive)).toMatchObject([
       { revision: 10, author: { user: "alice" } },
     ]);
@@ -386,6 +394,8 @@ longTest(
       ["sh", "-c", 'trap "echo ended; exit" TERM; echo held; sleep 600 & wait'],
     );
     await waitFor("the command runs", () => holder.output().length > 0);
+    await run("put", "leased", "v", "--ttl", "1h");
+    await waitFor("the last server has the key", async () => (await cluster.getOn(2, "leased")) === "v");
     await cluster.kill([0, 1]);
     // A watch that begins before that would wait for the next leader.
     await waitFor("the last server knows no leader", async () => {
@@ -398,7 +408,13 @@ longTest(
     expect((await raftkv(["lock", "k", ...at, "--", "true"])).stderr).toMatch(
       /^raftkv: .*(leader|did not answer).*\n$/,
     );
-    expect(await holder.end()).toMatchObject({ exitCode: 1, stdout: Buffer.from("held\nended\n") });
+    const outages = ["get k", "put k v --ttl 5s"].map((command) => raftkv([...command.split(" "), ...at]));
+    const locks = ["0", "100ms"].map((wait) => raftkv(["lock", "end", "--wait", wait, ...at, "--", "true"]));
+    expect((await Promise.all([...outages, ...locks])).map(({ exitCode }) => exitCode)).toEqual([3, 3, 3, 3]);
+    const local = await run("get", "leased", "--consistency", "local", "--json");
+    expect(local.output.json).toMatchObject({ value: "v", lease: expect.any(String) });
+    expect(local.output.json).not.toHaveProperty("ttl");
+    expect(await holder.end()).toMatchObject({ exitCode: 4, stdout: Buffer.from("held\nended\n") });
     expect(await run("get", "ready", "--consistency", "local")).toMatchObject({ exitCode: 0 });
   },
 );

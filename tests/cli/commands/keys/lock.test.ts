@@ -107,14 +107,14 @@ longTest("the command is killed if raftkv is suspended for longer than the lease
   job.kill("SIGSTOP");
   await waitFor("all processes have ended", () => running().length === 0);
   job.kill("SIGCONT");
-  expect(await job.exited).toBe(1);
+  expect(await job.exited).toBe(4);
 });
 
 longTest("a lost lock ends the command's descendants, but no other process of the job", async () => {
   const bystander = ["sh", "-c", '"$@"; echo "the caller goes on after $?"', "sh"];
   const { running, untilPrinted } = await startJob(lockArgs("lost"), `trap "" TERM; ${FAMILY}`, bystander);
   await runCommand(["delete", "lost/", "--prefix", "--address", cluster.frontendAddress]);
-  await untilPrinted("the caller goes on after 1");
+  await untilPrinted("the caller goes on after 4");
   await waitFor("all processes have ended", () => running().length === 0);
 });
 
@@ -128,7 +128,7 @@ needs("Linux", process.platform === "linux").longTest(
     await waitFor("no zombie is left", () => !isAlive(first));
     expect(running().length).toBe(1);
     await runCommand(["delete", "orphans/", "--prefix", "--address", cluster.frontendAddress]);
-    expect(await job.exited).toBe(1);
+    expect(await job.exited).toBe(4);
     await waitFor("the other orphan has ended", () => running().length === 0);
   },
 );
@@ -202,3 +202,23 @@ longTest("the command learns the lock's key and its create revision", async () =
   await job.exited;
   expect(output()).toBe(`${pair} ${pair} started\n`);
 });
+
+longTest(
+  "--wait skips the command while the lock is held, and runs it if the lock becomes free",
+  async () => {
+    const run = (wait: string) =>
+      raftkv([...lockArgs("cron", "--wait", wait), "sh", "-c", "echo ran; exit 9"]);
+    const ran = { exitCode: 9, stdout: "ran\n", stderr: "" };
+    for (const wait of ["0", "1ms"]) expect(await run(wait)).toEqual(ran);
+    const { job } = await startJob(lockArgs("cron"), "echo started; read");
+    for (const wait of ["0", "200ms"]) {
+      const stderr = 'the lock "cron" is held: the command was not run\n';
+      expect(await run(wait)).toEqual({ exitCode: 1, stdout: "", stderr });
+      expect(await queueLength("cron")).toBe(1);
+    }
+    const patient = run("1h");
+    await waitFor("the second job waits", async () => (await queueLength("cron")) === 2);
+    await job.stdin.end();
+    expect(await patient).toEqual(ran);
+  },
+);

@@ -65,8 +65,8 @@ longTest.each([
   ["history data/ --prefix", 0],
   ["watch data/ --prefix --from 1", 0],
   // A script must not take a part of a backup for the whole.
-  ["export -", 1],
-  ["snapshot save -", 1],
+  ["export -", 6],
+  ["snapshot save -", 6],
 ])("%s ends quietly with the exit code %d when its reader has had enough", async (line, exitCode) => {
   expect(await shell(`raftkv ${line} | head -c 1 >/dev/null`)).toEqual({ exitCode, stdout: "", stderr: "" });
 });
@@ -99,5 +99,5 @@ longTest("a listing waits for its reader, and fails if its revision is compacted
   await etcd.call("KV/Compact", { revision: header.revision });
   await child.stdin.end();
   expect(await child.stderr.text()).toMatch(/^raftkv: the listing is incomplete: .*compacted/);
-  expect(await child.exited).toBe(1);
+  expect(await child.exited).toBe(6);
 });

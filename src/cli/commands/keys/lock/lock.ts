@@ -1,13 +1,18 @@
 import { RaftKvError } from "../../../../base/errors.ts";
 import { FrontendConnection } from "../../../../client/commands/frontend-connection.ts";
-import type { TimeBudget } from "../../../../client/core/budget.ts";
+import { linkedAbortController, type TimeBudget } from "../../../../client/core/budget.ts";
 import { HeldLease } from "../../../../client/sdk/lease.ts";
-import { waitToAcquireLock, type LockContender, type HeldLock } from "../../../../client/sdk/locks.ts";
+import {
+  acquireIfFree,
+  waitToAcquireLock,
+  type LockContender,
+  type HeldLock,
+} from "../../../../client/sdk/locks.ts";
 import { defineClientCommand } from "../../../shared/client-command.ts";
 import { argument, option, type CliCommand } from "../../../shared/command.ts";
 import { ProgressLine } from "../../../shared/progress-line.ts";
-import { silentResult } from "../../../shared/result.ts";
-import { ttlSecondsReader, utf8TextReader } from "../../../shared/values.ts";
+import { silentResult, verdictResult } from "../../../shared/result.ts";
+import { ttlSecondsReader, utf8TextReader, waitMsReader } from "../../../shared/values.ts";
 import { inheritedDescriptors, isLockKeyGone, runUnderLock } from "./locked-command.ts";
 import { Watchdog } from "./watchdog.ts";
 
@@ -35,13 +40,19 @@ function defineLockCommand(descriptors: readonly number[]): CliCommand {
     trailingArgsNameInHelp: "COMMAND",
     options: {
       ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
+      wait: option(
+        "TIME",
+        waitMsReader,
+        "If the lock is still held after this time, skip the command and exit with 1. 0 does not wait",
+      ),
     },
     defaultTimeoutSeconds: 5,
     examples: [
       "lock backup -- ./backup.sh --full",
+      "lock nightly --wait 0 -- ./report.sh",
       "lock deploy --ttl 2m -- sh -c 'git pull && make install'",
     ],
-    run: async ({ name, rest, ttl, addresses, login, timeout, dialer }) => ({
+    run: async ({ name, rest, ttl, wait, addresses, login, timeout, dialer }) => ({
       kind: "job",
       keepsExitCodeAfterSignal: true,
       async run(signal) {
@@ -56,9 +67,13 @@ function defineLockCommand(descriptors: readonly number[]): CliCommand {
           HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
             frontend.rethrowAsRaftKvError(error),
           );
-        await using lock = await waitForLock({ connection, name, value: "", newLease }, signal).catch(
-          (error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)),
-        );
+        await using lock = await waitForLock({ connection, name, value: "", newLease }, wait, signal)
+          .catch((error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)))
+          .catch(rethrowUnknownOutcomeAsOutage);
+        if (lock === null && !signal.aborted) {
+          const why = `the lock ${JSON.stringify(name)} is held: the command was not run`;
+          return verdictResult(false, null, { ok: false, name, acquired: false }, why);
+        }
         const { exitCode, endsBySigint } =
           lock === null || signal.aborted
             ? { exitCode: Number(signal.reason), endsBySigint: signal.reason === SIGINT_EXIT_CODE }
@@ -67,8 +82,9 @@ function defineLockCommand(descriptors: readonly number[]): CliCommand {
         if (lock === null || !lock.signal.aborted) {
           return { ...silentResult(exitCode), endsBySigint };
         }
+        // The command may have done any part of its work.
         throw new RaftKvError(
-          "unavailable",
+          "unknownOutcome",
           `the lock ${JSON.stringify(name)} was lost: ${lockLossReason(lock)}`,
         );
       },
@@ -77,13 +93,37 @@ function defineLockCommand(descriptors: readonly number[]): CliCommand {
 }
 
 /**
- * Acquires the lock. Aborting `signal` cancels the wait, but does not release an acquired lock, because the child
- * process needs the lock until it exits.
+ * Acquires the lock, or resolves to null if it is still held after `waitMs`. Aborting `signal` cancels the wait, but
+ * does not release an acquired lock, because the child process needs the lock until it exits.
  */
-async function waitForLock(contender: LockContender, signal: AbortSignal): Promise<HeldLock> {
+async function waitForLock(
+  contender: LockContender,
+  waitMs: number | null,
+  signal: AbortSignal,
+): Promise<HeldLock | null> {
   using line = new ProgressLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
-  return await waitToAcquireLock(contender, { deadline: Infinity, signal });
+  if (waitMs !== 0) {
+    const waiting = linkedAbortController(signal);
+    const timer = waitMs === null ? undefined : setTimeout(() => waiting.abort(), waitMs);
+    try {
+      return await waitToAcquireLock(contender, { deadline: Infinity, signal: waiting.signal });
+    } catch (error) {
+      if (signal.aborted || !waiting.signal.aborted) throw error;
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+  // A wait also times out during an outage. Only an answer of the cluster shows that the lock is held.
+  return (await acquireIfFree(contender, contender.connection.newTimeBudget({ signal }))) ?? null;
+}
+
+/** Reports a lost answer as an outage, because the command has not run, and a key in the lock's queue expires. */
+function rethrowUnknownOutcomeAsOutage(error: unknown): never {
+  if (!(error instanceof RaftKvError) || error.code !== "unknownOutcome") throw error;
+  const what =
+    'the cluster did not answer the request for the lock: the command was not run; see "raftkv status"';
+  throw new RaftKvError("unavailable", what, { cause: error });
 }
 
 function lockLossReason(lock: HeldLock): string {
