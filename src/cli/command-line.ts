@@ -24,6 +24,7 @@ import {
   memberListCommand,
   memberPromoteCommand,
   memberRemoveCommand,
+  memberUpdateCommand,
 } from "./commands/cluster/member.ts";
 import { newClusterCommand } from "./commands/cluster/new-cluster.ts";
 import { putCommand } from "./commands/keys/put.ts";
@@ -40,10 +41,11 @@ import { salvageCommand } from "./commands/files/salvage.ts";
 import { serverCommand } from "./commands/serve/server.ts";
 import { optionsBeforeCommand } from "./shared/leading-options.ts";
 import { didYouMeanSuffix } from "./shared/suggestion.ts";
-import type { CliCommand } from "./shared/command.ts";
+import { spellingsOf, type CliCommand } from "./shared/command.ts";
 import {
   commandHelp,
   commandsHelp,
+  connectionHelp,
   formatCommandGroupHelp,
   programHelp,
   RUN_MODE_HELP_ROWS,
@@ -79,6 +81,8 @@ import { followRunCommand } from "./commands/follow/follow-run.ts";
 import { followStatusCommand } from "./commands/follow/follow-status.ts";
 import { followFenceCommand, followTakeoverCommand } from "./commands/follow/follow-takeover.ts";
 import { hasOption } from "./has-option.ts";
+import { alarmDisarmCommand, alarmListCommand } from "./commands/cluster/alarm.ts";
+import { compactCommand } from "./commands/cluster/compact.ts";
 
 /** All commands that `raftkv help commands` lists. */
 export const COMMAND_GROUPS: CommandGroups = {
@@ -108,9 +112,11 @@ export const COMMAND_GROUPS: CommandGroups = {
     memberListCommand,
     memberAddCommand,
     memberPromoteCommand,
+    memberUpdateCommand,
     memberRemoveCommand,
     transferLeadershipCommand,
   ],
+  "Space and alarms": [compactCommand, alarmListCommand, alarmDisarmCommand],
   Limits: [limitSetCommand, limitListCommand, limitRemoveCommand],
   "Users and roles": [
     authEnableCommand,
@@ -184,7 +190,10 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
     return helpResult(isGeneral ? programHelp(MOST_USED_COMMANDS, COMMAND_GROUPS) : commandHelp(command));
   }
   if (first === "commands" && wantsHelp) return helpResult(commandsHelp(COMMAND_GROUPS));
-  const command = ALL_COMMANDS.find(({ name }) => name === args.slice(0, name.split(" ").length).join(" "));
+  if (first === "connection" && wantsHelp) return helpResult(connectionHelp());
+  const command = ALL_COMMANDS.find(({ name }) =>
+    spellingsOf(name).includes(args.slice(0, name.split(" ").length).join(" ")),
+  );
   if (command !== undefined) {
     if (wantsHelp) return helpResult(commandHelp(command));
     return command.run([...leading, ...args.slice(command.name.split(" ").length)]);

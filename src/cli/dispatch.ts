@@ -30,9 +30,12 @@ export async function dispatch(args: readonly string[]): Promise<CliResult> {
     return serverCommand.run(args);
   }
   const { optionsBeforeCommand } = await import("./shared/leading-options.ts");
+  const { spellingsOf } = await import("./shared/command.ts");
   const nameAt = optionsBeforeCommand(args).length;
-  const load = hasOption(args, "--help", "-h") ? undefined : FREQUENT_COMMANDS.get(args[nameAt] ?? "");
-  if (load !== undefined) return (await load()).run(args.toSpliced(nameAt, 1));
+  const [, load] =
+    FREQUENT_COMMANDS.entries().find(([name]) => spellingsOf(name).includes(args[nameAt] ?? "")) ?? [];
+  if (load !== undefined && !hasOption(args, "--help", "-h"))
+    return (await load()).run(args.toSpliced(nameAt, 1));
   const { runCommandLine } = await import("./command-line.ts");
   return runCommandLine(args);
 }

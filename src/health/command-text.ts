@@ -1,22 +1,15 @@
 /** Formats the shell commands that health messages suggest. */
 
-/** The connection flags to append to suggested `raftkv` and `etcdctl` commands. They never contain a password. */
-export interface SuggestedConnectionFlags {
-  readonly raftkv: readonly string[];
-  readonly etcdctl: readonly string[];
-}
+/** The connection flags to append to suggested commands. They never contain a password. */
+export type SuggestedConnectionFlags = readonly string[];
 
 /** Used for suggested commands in the dashboard, probes and events, where it is unknown how the operator connects. */
-export const NO_CONNECTION_FLAGS: SuggestedConnectionFlags = { raftkv: [], etcdctl: [] };
+export const NO_CONNECTION_FLAGS: SuggestedConnectionFlags = [];
 
 type CommandArguments = readonly (string | number)[];
 
 export function raftkvCommandText(flags: SuggestedConnectionFlags, ...words: CommandArguments): string {
-  return quotedCommand("raftkv", ...words, ...flags.raftkv);
-}
-
-export function etcdctlCommandText(flags: SuggestedConnectionFlags, ...words: CommandArguments): string {
-  return quotedCommand("etcdctl", ...words, ...flags.etcdctl);
+  return quotedCommand("raftkv", ...words, ...flags);
 }
 
 /** Returns a kubectl command for the namespace in a pod's address, STATEFULSET-N.SERVICE.NAMESPACE.svc:PORT. */
@@ -41,9 +34,9 @@ export function shellEscape(text: string): string {
 }
 
 /** Returns advice on freeing space in the store. */
-export function freeSpaceAdvice(flags: SuggestedConnectionFlags, revision: number | undefined): string {
-  const compact = revision === undefined ? "A compaction" : etcdctlCommandText(flags, "compact", revision);
-  return `${raftkvCommandText(flags, "du")} shows which keys take the space. ${compact} frees that of the keys deleted so far, and loses the history.`;
+export function freeSpaceAdvice(flags: SuggestedConnectionFlags): string {
+  const compact = raftkvCommandText(flags, "compact");
+  return `${raftkvCommandText(flags, "du")} shows which keys take the space. ${compact} frees that of deleted keys, and discards the history.`;
 }
 
 /**

@@ -20,7 +20,6 @@ import {
   type AdviceContext,
 } from "./advice.ts";
 import {
-  etcdctlCommandText,
   NO_CONNECTION_FLAGS,
   raftkvCommandText,
   freeSpaceAdvice,
@@ -232,7 +231,7 @@ export function clusterProblems(
   ]);
   const first = problems.find(({ kind }) => SPACE_PROBLEM_KINDS.has(kind));
   if (first === undefined) return problems;
-  const text = `${first.text} ${freeSpaceAdvice(flags, latest?.vitals?.revision)}`;
+  const text = `${first.text} ${freeSpaceAdvice(flags)}`;
   return problems.with(problems.indexOf(first), { ...first, text });
 }
 
@@ -385,8 +384,9 @@ function alarmProblems(
   naming: MemberLabeler,
   situation: AdviceContext,
 ): readonly Problem[] {
-  const disarm = etcdctlCommandText(situation.connectionFlags, "alarm", "disarm");
-  const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual. Do not disarm the fence of "raftkv follow": repeat that command with --abort.`;
+  const disarm = raftkvCommandText(situation.connectionFlags, "alarm", "disarm");
+  const disarmCorrupt = raftkvCommandText(situation.connectionFlags, "alarm", "disarm", "--corrupt");
+  const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarmCorrupt}. Otherwise see "The alarm CORRUPT" in the manual. Do not disarm the fence of "raftkv follow": repeat that command with --abort.`;
   const noSpace = standby
     ? 'The alarm NOSPACE stops the standby. Raise its quota, or delete keys at the source and run "raftkv follow run --reload". The agent then ends the alarm.'
     : `The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run ${disarm}.`;

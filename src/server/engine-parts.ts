@@ -181,7 +181,7 @@ function logEvent(log: Logger, event: NodeEvent): void {
       );
     case "diskShort":
       return log.error(
-        "the disk is full except for its reserve: delete keys and compact, or free disk space",
+        'the disk is full except for its reserve: delete keys and run "raftkv compact", or free disk space',
         fields,
         null,
       );

@@ -102,7 +102,7 @@ ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNA
  2  127.0.0.1:9003  unreachable                          -       -        -         -     -     -  -         -
  3  127.0.0.1:9004  follower, non-voter, catching up     3       5        5         -     3  4000  twin      1234567890123456
 
-error: Server 0 (a\\u001bz) has a full disk, and saves no writes. It continues when you free disk space. If the data does not fit, enlarge its disk, or delete keys and compact. "raftkv du --address ${frontend.address}" shows which keys take the space. A compaction frees that of the keys deleted so far, and loses the history.
+error: Server 0 (a\\u001bz) has a full disk, and saves no writes. It continues when you free disk space. If the data does not fit, enlarge its disk, or delete keys and compact. "raftkv du --address ${frontend.address}" shows which keys take the space. "raftkv compact --address ${frontend.address}" frees that of deleted keys, and discards the history.
 warning: Server 2 does not respond at 127.0.0.1:9003. If its process has ended, run "raftkv start-server 2 --address ${frontend.address}". If its files are lost, run "raftkv replace 2 --address ${frontend.address}". It gets the data from the others, and the cluster loses nothing.
 warning: Server 0 (a\\u001bz) has no contact with the leader. If that lasts, check the network between them.
 warning: Server 3 (twin) is catching up, and does not vote until then.

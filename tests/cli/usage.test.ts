@@ -6,6 +6,7 @@ import { COMMAND_GROUPS } from "../../src/cli/command-line.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { raftkv } from "./raftkv-process.ts";
 import { Deployment } from "../harness/deployment.ts";
+import { CONNECTION_OPTIONS } from "../../src/cli/shared/connection/connection-options.ts";
 
 setDefaultTimeout(300_000);
 
@@ -26,7 +27,15 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["server --id 0", 'Did you mean "--mode server"?'],
   ["frontend", 'Did you mean "--mode frontend"?'],
   ["gte k", 'Did you mean "get"?'],
-  ["del k", 'Did you mean "delete"?'],
+  ["delte k", 'Did you mean "delete"?'],
+  ["del", "KEY is missing: raftkv delete KEY"],
+  ["rm", "KEY is missing: raftkv delete KEY"],
+  ["set k", "VALUE is missing: raftkv put KEY VALUE"],
+  ["ls a b", 'unexpected argument "b": raftkv list [PREFIX]'],
+  ["member rm", "ID is missing: raftkv member remove ID"],
+  ["user ls x", 'unexpected argument "x": raftkv user list'],
+  ["member update 1", "--peer-urls is missing"],
+  ["compact soon", "POINT must be"],
   ["memebr list", 'Did you mean "member"?'],
   ["member lsit", 'Did you mean "member list"?'],
   ["get k --adress h:1", 'Did you mean "--address"?'],
@@ -96,7 +105,7 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["lock name", "COMMAND is missing: raftkv lock NAME -- COMMAND"],
   ["lock -- true", "NAME is missing: raftkv lock NAME -- COMMAND"],
   ["export", "FILE is missing: raftkv export FILE"],
-  ["member", "there are member list, member add, member promote, member remove"],
+  ["member", "there are member list, member add, member promote, member update, member remove"],
   ["member frob", 'unknown command "member frob": there are member list'],
   ["member add x", "ID must be an integer from 0 to 65534"],
   ["member add 3 --at 0.0.0.0:9001", "--at must be a reachable host:port"],
@@ -116,7 +125,7 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["simulate --seeds 0", "--seeds must be an integer from 1 to"],
   ["simulate --trace", "--trace, --open, --settings and --minimise need --seed"],
   ["snapshot restore a", "DIRECTORY is missing"],
-  ["snapshot restore a b --order c:restore", "--order and --tls need --to"],
+  ["snapshot restore a b --order c:restore", "--order needs --to"],
   ["snapshot restore a b --to 127.0.0.1:1", "--to excludes DIRECTORY"],
   ["snapshot restore a --to 127.0.0.1:1 --order c:empty", "--to needs --order ID:restore"],
   ["simulate --seed 1 --settings 3", "--settings must be a JSON object"],
@@ -197,12 +206,32 @@ test("`raftkv member --help` lists the commands that begin with member", async (
   expect(await runCommand(["help", "member"])).toEqual({ exitCode, kind: "done", output });
 });
 
+test("the connection options are described once", async () => {
+  const help = String((await runCommand(["put", "--help"])).output.stdout);
+  expect(help).toContain("raftkv help connection");
+  expect(help).not.toContain("--cacert");
+  expect((await runCommand(["help", "connection"])).output.stdout).toContain("--cacert FILE");
+});
+
+test("every command but etcd accepts the connection options", async () => {
+  const flags = [...CONNECTION_OPTIONS].flatMap(([name, { hasValue }]) => (hasValue ? [name, "1"] : [name]));
+  for (const { name } of Object.values(COMMAND_GROUPS).flat()) {
+    if (name === "etcd") continue;
+    // The first unknown option is reported, before anything is done.
+    expect(await failureLine([...name.split(" "), ...flags, "--last"])).toStartWith("unknown option --last");
+  }
+  expect(await runCommand(["--tls", "none", "version", "--user", "ann"])).toEqual(
+    await runCommand(["version"]),
+  );
+});
+
 test("help lines fit on a terminal of 100 characters", async () => {
   for (const args of [
     ["commands"],
     ["--mode", "frontend"],
     ["put"],
     ["member"],
+    ["connection"],
     ["bench"],
     ["--mode", "server"],
   ]) {

@@ -41,19 +41,19 @@ test.each([
   expect([clusterProblems(all).length, informationalClusterNotices(all).length]).toEqual([problems, notes]);
 });
 
-test("advised commands have the connection flags of their program, and no password", () => {
+test("advised commands have the connection flags, and no password", () => {
   const connection = {
     given: { address: "a:1,b:1", tls: "my tls", user: "root:secret" },
     addresses: ["a:1", "b:1"],
     tlsFiles: { ca: "my tls/ca.crt", cert: null, key: null },
     login: { name: "root" },
   };
-  const full = members({ ...vitals({ revision: 7 }), alarms: ["NOSPACE"] });
+  const full = members({ alarms: ["NOSPACE"] });
   const [problem] = clusterProblems(full, null, undefined, connectionFlagsForAdvice(connection, "b:1"));
   expect<unknown>(problem?.text.match(/"[^"]*"/g)).toEqual([
-    `"etcdctl alarm disarm --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
+    `"raftkv alarm disarm --address b:1 --tls 'my tls' --user root"`,
     `"raftkv du --address b:1 --tls 'my tls' --user root"`,
-    `"etcdctl compact 7 --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
+    `"raftkv compact --address b:1 --tls 'my tls' --user root"`,
   ]);
 });
 

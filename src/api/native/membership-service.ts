@@ -37,6 +37,7 @@ import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Authorizer } from "../../auth/rights.ts";
+import { connectFailureAdvice } from "../../health/connections.ts";
 
 export interface MembershipContext {
   readonly node: Pick<
@@ -185,8 +186,16 @@ async function probeNewServer(
   const error =
     found.kind === "other"
       ? `${found.server} runs at ${address}, not server ${id} of cluster ${clusterId}`
-      : `server ${id} does not respond at ${address}: start it first (raftkv --mode server --id ${id} --join ADDRESS)`;
+      : explainFailedProbe(id, address, found.error);
   return { error, code: "FAILED_PRECONDITION" };
+}
+
+function explainFailedProbe(id: MemberId, address: string, { message }: RaftKvError): string {
+  const detail = message.replace(`${address}: `, "").replace(`cannot reach ${address}: `, "");
+  // A failed dial reaches its caller only as text.
+  if (/TLS|tlsv1|certificate|cipher suite/.test(detail))
+    return `a server runs at ${address}, but the leader cannot connect to it: ${connectFailureAdvice({ id, cause: "tls", detail }, address)}`;
+  return `server ${id} does not respond at ${address}: start it first (raftkv --mode server --id ${id} --join ADDRESS). Connecting fails: ${detail}`;
 }
 
 async function promoteWhenCaughtUp(

@@ -101,7 +101,7 @@ function alarmOrStandbyRefusal(result: Exclude<ApplyResult, { kind: "expired" }>
   if (why === "standby") return STANDBY_REFUSAL;
   const alarm = why === "corrupt" ? "CORRUPT" : "NOSPACE";
   return {
-    error: `the alarm ${alarm} is active (etcdctl alarm disarm); nothing was written`,
+    error: `the alarm ${alarm} is active (see "raftkv check"); nothing was written`,
     code: "FAILED_PRECONDITION",
   };
 }

@@ -62,7 +62,7 @@ export async function admitJoiningServer(
     if (namesake !== undefined && (await handOverToNewMachine(context, namesake, address, peerUrl))) return;
     if (namesake !== undefined)
       throw joinRefusedError(
-        `the cluster lists ${name} at ${namesake.address}: correct --initial-cluster, or run "etcdctl member update"`,
+        `the cluster lists ${name} at ${namesake.address}: correct --initial-cluster, or run "raftkv member update"`,
       );
     if (listed.length >= MAX_MEMBERS) throw joinRefusedError(`a cluster has at most ${MAX_MEMBERS} members`);
     await addLearner(node, members.unusedId(), address, peerUrl);

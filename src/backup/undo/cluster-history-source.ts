@@ -8,7 +8,6 @@ import type {
   RevisionTimeLookupResult,
   RevisionTimeQuery,
 } from "../../engine/kv/history/history-types.ts";
-import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import { collectGarbageIfDue } from "../garbage.ts";
 import {
@@ -18,6 +17,7 @@ import {
   type RevisionHistorySource,
   type StoredKeyValue,
 } from "./history-source.ts";
+import { keyFieldsOf } from "../../client/commands/key-text.ts";
 
 /**
  * The target size of one page, which is one Range response. Larger pages use more memory in this process. Smaller pages
@@ -88,7 +88,7 @@ export class ClusterHistorySource implements RevisionHistorySource {
     while (left > 0) {
       const limit = Math.min(pageKeys, left);
       const page = {
-        ...etcdRange({ start, end: range.end }),
+        ...keyFieldsOf({ start, end: range.end }),
         limit,
         revision,
         keys_only: keysOnly,
@@ -174,11 +174,4 @@ export function mayBeSizeLimitError(error: unknown): error is RaftKvError {
 function withCompactionAdvice(error: unknown): unknown {
   if (!isCompacted(error)) return error;
   return new RaftKvError("failedPrecondition", `${error.message}. ${USE_ARCHIVE_HINT}`, { cause: error });
-}
-
-function etcdRange(range: KeyRange): { readonly key: Buffer; readonly range_end?: Buffer } {
-  const only = onlyKeyOf(range);
-  if (only !== null) return { key: keyToBuffer(only) };
-  // In etcd's API, "\0" as the key is the lowest possible key, and as `range_end` it means no upper bound.
-  return { key: keyToBuffer(range.start || "\0"), range_end: keyToBuffer(range.end ?? "\0") };
 }

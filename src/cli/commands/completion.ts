@@ -1,8 +1,9 @@
 /** `raftkv completion`: scripts that complete commands and options, generated from their definitions. */
 import { oneOf } from "../../base/config/value-reader.ts";
-import { argument, defineCommand, type CliCommand } from "../shared/command.ts";
+import { argument, defineCommand, spellingsOf, type CliCommand } from "../shared/command.ts";
 import { successResult } from "../shared/result.ts";
 import { shellEscape } from "../../health/command-text.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../shared/connection/connection-options.ts";
 
 /**
  * The completions for a command line that matches `precedingArgsGlob`. The first matching rule wins. Without a match, file names
@@ -24,6 +25,7 @@ export function completionCommand(commands: () => readonly CliCommand[]): CliCom
     name: "completion",
     summary: "Print a script that completes commands and options in a shell",
     arguments: { shell: argument(oneOf(["bash", "zsh", "fish"]), "bash, zsh or fish") },
+    sharedOptions: IGNORED_CONNECTION_OPTIONS,
     examples: [
       "completion bash > ~/.local/share/bash-completion/completions/raftkv",
       "completion zsh > /usr/local/share/zsh/site-functions/_raftkv",
@@ -52,6 +54,7 @@ function buildCompletionRules(commands: readonly CliCommand[]): readonly Complet
   // The default command, which runs a frontend, has an empty name. Its pattern matches every option, so it must come
   // last.
   const options = commands
+    .flatMap((command) => spellingsOf(command.name).map((name) => ({ name, options: command.options })))
     .toSorted((a, b) => b.name.length - a.name.length)
     .map(({ name, options }): CompletionRule => {
       const choices = Object.entries(options).map(([option, { help }]) => [`--${option}`, help] as const);

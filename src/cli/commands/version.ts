@@ -2,6 +2,7 @@ import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.t
 import { NEWEST_FILE_FORMAT } from "../../engine/storage/raised-format.ts";
 import { defineCommand } from "../shared/command.ts";
 import { successResult } from "../shared/result.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../shared/connection/connection-options.ts";
 
 /** Set by release/compile.sh. The commit is "" for a build outside a git checkout. */
 declare const BUILD_VERSION: string | undefined;
@@ -18,6 +19,7 @@ export const versionCommand = defineCommand({
   details:
     "The file format and the cluster version are the highest that this executable supports. " +
     'The compiler is "aot" (ahead of time) or "jit" (just in time).',
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   async run() {
     const commit = GIT_COMMIT === null ? "" : `commit ${GIT_COMMIT}, `;
     return successResult(

@@ -4,9 +4,8 @@ import { RaftKvError } from "../../base/errors.ts";
 import { type Account, LoginManager, type Authenticate } from "../../client/core/login.ts";
 import { EtcdClient } from "../../client/commands/etcd-client.ts";
 import { FrontendClient } from "../../client/commands/frontend-client.ts";
-import { CONFIG_INI_SCHEMA } from "../../base/config/settings.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
-import { ClusterSecret, clusterSecretPath } from "../../auth/cluster-secret.ts";
+import { ClusterSecret } from "../../auth/cluster-secret.ts";
 import { isPeerCertificate, Authenticator, PREFERS_CERTIFICATE_HEADER } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { loadClientTls } from "../../net/tls.ts";
@@ -19,7 +18,6 @@ import {
 import type { TlsFiles } from "../../net/grpc/tls/tls-credentials.ts";
 import {
   defineCommand,
-  option,
   type CliCommand,
   type CommandDefinition,
   type CommonFlagValues,
@@ -27,70 +25,15 @@ import {
   type Parameters,
   type ValuesOf,
 } from "./command.ts";
-import { ALLOW_WEAK_CERTIFICATES_FLAG } from "./options.ts";
 import { logInWithGivenCredentials, type LoginOptions } from "./password.ts";
 import { withFailureExitCodes } from "./process/exit-codes.ts";
-import { filePathReader, dialAddressesReader, timeoutMsReader, utf8TextReader } from "./values.ts";
-
-/** The default of --secret: the cluster secret's file in the default state directory. */
-const DEFAULT_SECRET_PATH = clusterSecretPath(CONFIG_INI_SCHEMA.Servers.persistent_state_path.default);
+import { connectionOptions, DEFAULT_SECRET_PATH } from "./connection/connection-options.ts";
 
 /**
  * How often a command renews its auth token. A client does not know the servers' token_lifetime_ms, so this interval is
  * well below the usual lifetime.
  */
 const TOKEN_RENEWAL_INTERVAL_MS = 300_000;
-
-export function connectionOptions(timeoutSeconds: number) {
-  return {
-    address: option(
-      "ADDRESSES",
-      dialAddressesReader,
-      "HOST:PORT or URL of a frontend, or of the client port of any member. Of a list with commas, the first that " +
-        "responds is used. If not given, RAFTKV_ADDRESS, ETCDCTL_ENDPOINTS, or 127.0.0.1 with the port in config.ini or 8001",
-    ),
-    endpoints: option(
-      "URLS",
-      dialAddressesReader,
-      "As --address, but also uses ETCDCTL_CACERT, _CERT, _KEY, _USER and _PASSWORD",
-    ),
-    tls: option(
-      "DIRECTORY",
-      filePathReader,
-      "Use TLS, with the files ca.crt, tls.crt and tls.key in this directory",
-    ),
-    cacert: option("FILE", filePathReader, "Use TLS, and trust the CAs in this file. Instead of --tls"),
-    cert: option("FILE", filePathReader, "Use TLS, with this client certificate. Needs --key"),
-    key: option("FILE", filePathReader, "The key of --cert"),
-    "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
-    user: option(
-      "NAME[:PASSWORD]",
-      utf8TextReader,
-      "Log in as this user. Others on the machine can see a PASSWORD here. Without it, the terminal asks. With " +
-        "RAFTKV_PASSWORD or --password-file, a colon is part of the name",
-    ),
-    "password-file": option(
-      "FILE",
-      filePathReader,
-      "Read the password of --user from the first line of this file",
-    ),
-    secret: option(
-      "FILE",
-      filePathReader,
-      "Act as root with the secret of the cluster. The default is used only for localhost",
-      DEFAULT_SECRET_PATH,
-    ),
-    timeout: option("TIME", timeoutMsReader, "How long to wait for an answer", String(timeoutSeconds)),
-  };
-}
-
-/** The connection options. Unlike other options, they may also appear before the command's name. */
-export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolean }> = new Map(
-  Object.entries(connectionOptions(0)).map(([name, { valueNameInHelp }]) => [
-    `--${name}`,
-    { hasValue: valueNameInHelp !== null },
-  ]),
-);
 
 export type ConnectionFlagDefinitions = ReturnType<typeof connectionOptions>;
 

@@ -11,6 +11,8 @@ import { didYouMeanSuffix } from "./suggestion.ts";
 export interface Parameter<T> {
   readonly help: string;
   readonly isHidden?: true;
+  /** Whether "raftkv help connection" describes the option, instead of the help of each command. */
+  readonly isForConnection?: true;
   /** Whether the value is an address, which may be written as a URL. */
   readonly isAddress?: boolean;
   /** What --help calls the value, such as "SECONDS"; null for an option without a value. */
@@ -57,7 +59,7 @@ export interface CommandDefinition<
   /** The positional arguments, in order. The last ones may be optional. */
   readonly arguments?: Arguments;
   readonly options?: Options;
-  /** Options that other commands have, too. --help lists them last. */
+  /** Options that other commands have, too. One of `options` with the same name takes precedence. */
   readonly sharedOptions?: SharedOptions;
   /** Rejects with RaftKvError when the command fails, and with UsageError for options that contradict each other. */
   run(values: ParsedArgumentsAndOptions<Arguments, Options, SharedOptions>): Promise<CliResult>;
@@ -95,8 +97,8 @@ export function defineCommand<
   const parameters = {
     arguments: definition.arguments ?? {},
     options: {
-      ...definition.options,
       ...definition.sharedOptions,
+      ...definition.options,
       json: booleanFlag("Print one JSON document, also for errors"),
     },
   };
@@ -166,6 +168,21 @@ export function requireTlsForHttpsUrls(
 /** Keeps an option out of --help and completion. */
 export function hidden<T>(parameter: Parameter<T>): Parameter<T> {
   return { ...parameter, isHidden: true };
+}
+
+/** The short names of commands. They replace the last word of a name, so "rm" also serves "member remove". */
+const ALIASES_BY_WORD: ReadonlyMap<string, readonly string[]> = new Map([
+  ["put", ["set"]],
+  ["list", ["ls"]],
+  ["delete", ["del", "rm"]],
+  ["remove", ["del", "rm"]],
+]);
+
+/** Returns the name of a command, followed by its aliases. */
+export function spellingsOf(name: string): readonly string[] {
+  const lastWordAt = name.lastIndexOf(" ") + 1;
+  const aliases = ALIASES_BY_WORD.get(name.slice(lastWordAt)) ?? [];
+  return [name, ...aliases.map((alias) => name.slice(0, lastWordAt) + alias)];
 }
 
 /** Returns a synopsis such as "raftkv put [OPTIONS] KEY VALUE". `options` is the placeholder text for the options. */

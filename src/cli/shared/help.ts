@@ -1,5 +1,6 @@
 /** The text of --help. */
-import { usageLine, type CliCommand, type Parameter } from "./command.ts";
+import { spellingsOf, usageLine, type CliCommand, type Parameter } from "./command.ts";
+import { connectionOptions } from "./connection/connection-options.ts";
 
 const HELP_WRAP_COLUMNS = 100;
 const OVERVIEW_WRAP_COLUMNS = 80;
@@ -76,13 +77,37 @@ export function commandHelp(command: CliCommand): string {
     name.toUpperCase(),
     help,
   ]);
+  const ownOptions = Object.entries(command.options).filter(([, each]) => !each.isForConnection);
+  const aliases = spellingsOf(command.name).slice(1);
   return joinParagraphs([
     [`Usage: ${usageLine(command, "[OPTIONS]")}`],
     wrap(`${command.summary}.`, HELP_WRAP_COLUMNS),
     ...(command.details ?? "").split("\n\n").map((paragraph) => wrap(paragraph, HELP_WRAP_COLUMNS)),
     formatHelpSection("Arguments", formatTwoColumns(positional)),
-    formatHelpSection("Options", optionHelpLines(command)),
+    formatHelpSection("Options", optionHelpLines({ options: Object.fromEntries(ownOptions) })),
+    connectionHint(command),
+    formatHelpSection("Aliases", aliases.length === 0 ? [] : [`  ${aliases.join(", ")}`]),
     formatHelpSection("Examples", exampleLines(command)),
+  ]);
+}
+
+function connectionHint({ options: { timeout } }: CliCommand): readonly string[] {
+  if (timeout?.isForConnection !== true) return [];
+  return [
+    `"raftkv help connection" describes --address, --tls, --user, --timeout (default ${timeout.default}) and more.`,
+  ];
+}
+
+/** Returns what `raftkv help connection` prints. */
+export function connectionHelp(): string {
+  const { timeout, ...others } = connectionOptions(0);
+  const options = { ...others, timeout: { ...timeout, default: "in the help of each command" } };
+  const introduction =
+    "These options may stand before or after the name of a command. A command that calls no cluster ignores them, so " +
+    "a wrapper can add them to each. Only the commands that run a member or a frontend have other options instead.";
+  return joinParagraphs([
+    wrap(introduction, HELP_WRAP_COLUMNS),
+    formatHelpSection("Options", optionHelpLines({ options })),
   ]);
 }
 

@@ -3,7 +3,7 @@ import { bytesFromBase64, bytesToJson, type TextOrBase64 } from "../../base/json
 import { prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { booleanFlag } from "./command.ts";
 import { UsageError } from "./result.ts";
-import { escapeUnprintable } from "../../base/observability/printable.ts";
+import { keyToText } from "../../client/commands/key-text.ts";
 
 /** The --base64 flag, shared by the commands that take keys as arguments. */
 export const BASE64_OPTION = {
@@ -33,11 +33,7 @@ export function keyToJson(bytes: Buffer): TextOrBase64 {
   return bytesToJson(bytes.toString("latin1"));
 }
 
-/** Formats a key as one line of text. Control characters are escaped, and a key that is not text is shown as base64. */
-export function keyToText(bytes: Buffer): string {
-  const json = keyToJson(bytes);
-  return typeof json === "string" ? escapeUnprintable(json) : JSON.stringify(json);
-}
+export { keyToText };
 
 const MAX_SHOWN_VALUE_CHARS = 60;
 

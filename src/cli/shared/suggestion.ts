@@ -2,9 +2,7 @@ import editDistance from "damerau-levenshtein";
 
 /** Maps command names from other tools to RaftKV's, for suggestions. */
 const SYNONYMS: ReadonlyMap<string, string> = new Map([
-  ["set", "put"],
-  ["rm", "delete"],
-  ["ls", "list"],
+  ["defrag", "compact"],
   ["stop", "stop-server"],
   ["kill", "stop-server"],
   ["shutdown", "stop-server"],

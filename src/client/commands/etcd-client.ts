@@ -1,12 +1,11 @@
-import { RaftKvError } from "../../base/errors.ts";
 import { findErrorStatus, isUnimplemented } from "../core/classify.ts";
 import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../../net/dialer.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { rpcByName, RPCS } from "../core/rpcs.ts";
-import { fetchLoggedInUser } from "./frontend-client.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../../proto/index.ts";
 import type { CodecOptions } from "../../net/wire/message-codec.ts";
+import { explainDenial } from "./denial.ts";
 
 /**
  * Decodes 64-bit integers as decimal strings, because commands print them as JSON, where a number would be rounded. A
@@ -56,6 +55,7 @@ type WithServicePrefix<Service extends string, Rpcs> = {
 type EtcdRpcs = WithServicePrefix<"KV", Services["etcdserverpb.KV"]> &
   WithServicePrefix<"Lease", Services["etcdserverpb.Lease"]> &
   WithServicePrefix<"Cluster", Services["etcdserverpb.Cluster"]> &
+  WithServicePrefix<"Maintenance", Services["etcdserverpb.Maintenance"]> &
   WithServicePrefix<"Auth", Services["etcdserverpb.Auth"]>;
 
 type EtcdResponse<M extends keyof EtcdRpcs> = DecodedMessage<EtcdRpcs[M]["response"]>;
@@ -84,14 +84,7 @@ export class EtcdClient implements Disposable {
     try {
       return (await this.#connection.call(rpc, request, timeoutMs)) as EtcdResponse<M>;
     } catch (error) {
-      if (!(error instanceof RaftKvError) || error.code !== "permissionDenied" || !method.startsWith("KV/"))
-        throw error;
-      // etcd's "permission denied" does not name the user, so the message adds it.
-      const user = await fetchLoggedInUser(this.#connection);
-      if (user === null) throw error;
-      throw new RaftKvError(error.code, `${error.message}: no role of the user ${user} permits this`, {
-        cause: error.cause,
-      });
+      throw await explainDenial(error, this.#connection, request);
     }
   }
 

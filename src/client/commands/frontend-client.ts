@@ -7,7 +7,6 @@ import { schema } from "../../net/wire/definition.ts";
 import { errorCodeFromWire } from "../../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../../net/rpc-client.ts";
 import type { ServiceRpcs, WireCode } from "../../net/wire/wire.ts";
-import { RPCS } from "../core/rpcs.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import { protoLoader } from "./grpc-libraries.ts";
 
@@ -67,12 +66,6 @@ export class FrontendClient implements Disposable {
   [Symbol.dispose](): void {
     this.#connection[Symbol.dispose]();
   }
-}
-
-/** Resolves to the user that `connection` is logged in as; null if there is none, authentication is off, or the call fails. */
-export async function fetchLoggedInUser(connection: FrontendConnection): Promise<string | null> {
-  const rights = await connection.call(RPCS.whoAmI, {}).catch(() => null);
-  return rights?.authEnabled === true && rights.user !== "" ? rights.user : null;
 }
 
 /** Throws a RaftKvError, with the reply as its cause, unless the reply's code is "OK". */

@@ -8,6 +8,8 @@ import type {
 import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../../net/dialer.ts";
 import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../../net/wire/history-codec.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
+import { explainDenial } from "./denial.ts";
+import { keyFieldsOf } from "./key-text.ts";
 
 /** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
 export interface ChangeHistoryApi {
@@ -31,7 +33,9 @@ export class HistoryClient implements ChangeHistoryApi, Disposable {
   }
 
   changes(query: ChangesQuery): Promise<ChangesPage> {
-    return this.#connection.call(HISTORY_CHANGES_RPC, query);
+    return this.#connection.call(HISTORY_CHANGES_RPC, query).catch(async (error: unknown) => {
+      throw await explainDenial(error, this.#connection, keyFieldsOf(query.range));
+    });
   }
 
   lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult> {

@@ -102,13 +102,13 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          description: "{{ $labels.instance }} uses 90 % of its quota. Delete keys and compact, or raise the quota."
+          description: "{{ $labels.instance }} uses 90 % of its quota. Delete keys and run raftkv compact, or raise the quota."
       - alert: RaftKVQuotaExceeded
         expr: max by (cluster, namespace, job) (raftkv_alarm{type="NOSPACE"}) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          description: "The alarm NOSPACE blocks writes to {{ $labels.job }}. Run raftkv check."
+          description: "The alarm NOSPACE blocks writes to {{ $labels.job }}. Free space, and run raftkv alarm disarm. See raftkv check."
       - alert: RaftKVCorrupt
         expr: max by (cluster, namespace, job) (raftkv_alarm{type="CORRUPT"}) == 1
         for: 1m
@@ -156,7 +156,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          description: "{{ $labels.instance }} will soon refuse new keys. Delete keys and compact, or add memory."
+          description: "{{ $labels.instance }} will soon refuse new keys. Delete keys and run raftkv compact, or add memory."
       - alert: RaftKVMemoryAlmostFull
         expr: raftkv_memory_bytes / raftkv_memory_limit_bytes >= 0.9
         for: 5m
@@ -179,13 +179,13 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          description: "The disk of {{ $labels.instance }} is almost full. Delete keys and compact, or free disk space."
+          description: "The disk of {{ $labels.instance }} is almost full. Delete keys and run raftkv compact, or free disk space."
       - alert: RaftKVDiskFull
         expr: raftkv_disk_full == 1 or raftkv_disk_short == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          description: "The disk of {{ $labels.instance }} is full. Delete keys and compact, or free disk space."
+          description: "The disk of {{ $labels.instance }} is full. Delete keys and run raftkv compact, or free disk space."
       # An idle member reports one slow burst for five minutes.
       - alert: RaftKVDiskSlow
         expr: raftkv_disk_slow == 1

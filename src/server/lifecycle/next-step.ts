@@ -78,7 +78,7 @@ function connectionFlagsFor(address: string, { tls }: Dialer): SuggestedConnecti
   const files = Object.entries({ cacert, cert, key }).flatMap(([name, path]) =>
     path ? [`--${name}`, resolve(path)] : [],
   );
-  return { raftkv: ["--address", address, ...files], etcdctl: [] };
+  return ["--address", address, ...files];
 }
 
 /** Returns advice on what the operator should do about member `id`, which has no files. */

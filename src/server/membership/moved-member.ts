@@ -1,5 +1,5 @@
 /**
- * Keeps a member reachable if the operator has restarted it at a new peer URL, but has not yet run "etcdctl member
+ * Keeps a member reachable if the operator has restarted it at a new peer URL, but has not yet run "raftkv member
  * update".
  *
  * In etcd it is enough that the member can connect to its peers. In RaftKV the leader opens the connection. So the
@@ -67,7 +67,7 @@ export async function announceNewPeerUrl(
     announcements += 1;
     if (announcements === (intent.kind === "manual" ? 1 : ANNOUNCEMENTS_BEFORE_WARNING)) {
       const message =
-        'the cluster lists another peer URL for this member: correct the flags, or run "etcdctl member update"';
+        'the cluster lists another peer URL for this member: correct the flags, or run "raftkv member update"';
       createLogger("server", String(id)).warn(message, { listed: self.urls.map(formatUrl), peerUrl });
     }
     const request = { clusterId, id, peerUrl, hasMoved: !wasListed };

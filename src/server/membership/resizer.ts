@@ -332,8 +332,7 @@ export async function reasonToRefuseNewMember(
   clusterId: string,
   address: string,
 ): Promise<string | null> {
-  if (intent.kind === "manual")
-    return 'it runs without --auto-join: add the member with "etcdctl member add"';
+  if (intent.kind === "manual") return 'it runs without --auto-join: add the member with "raftkv member add"';
   if (intent.platform === null) return null;
   const view = await readPlatformStateWithTimeout(intent.platform, system.clock);
   if (view.clusterRecord?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;

@@ -23,6 +23,8 @@ for (const [shell, program] of Object.entries(SHELLS)) {
     expect(choices("mem")).toEqual(["member"]);
     expect(choices("snapshot ")).toEqual(["restore", "save"]);
     expect(choices("member add 3 --non")).toEqual(["--non-voter"]);
+    expect(choices("put k --cac")).toEqual(["--cacert"]);
+    expect(choices("rm k --pre")).toEqual(["--prefix"]);
     expect(choices("--sta")).toEqual(["--start", "--state-dir"]);
     expect(choices("--mode server --sta")).toEqual(["--state-dir"]);
   });

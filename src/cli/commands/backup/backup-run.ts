@@ -15,13 +15,14 @@ import {
   archiveCliArguments,
   openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
-import { connectionOptions, createTlsDialer } from "../../shared/client-command.ts";
+import { createTlsDialer } from "../../shared/client-command.ts";
 import { defineCommand, hidden, option } from "../../shared/command.ts";
 import { retentionSecondsReader, verbatimTextReader, timeoutMsReader } from "../../shared/values.ts";
 import { resolveAgentConnection } from "./long-lived-connection.ts";
 import { testRestoreInChild } from "./backup-prove.ts";
 import { ArchiveKeyring } from "../../../backup/objects/encryption.ts";
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
+import { connectionOptions } from "../../shared/connection/connection-options.ts";
 
 const UNENCRYPTED_WARNING =
   "the archive is not encrypted, and holds secrets: every value, and the hashes of passwords. Encrypt it with --archive-key";

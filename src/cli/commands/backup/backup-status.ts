@@ -21,6 +21,7 @@ import { knownIdleUntilMs } from "../../../backup/archive/quiet-time.ts";
 import { historiesThatMayContainPoint } from "../../../backup/archive/choice.ts";
 import { commandToSaveLatestState } from "../../../backup/archive/choice-advice.ts";
 import { formatDuration } from "../../../base/format.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 export const backupStatusCommand = defineCommand({
   name: "backup status",
@@ -30,6 +31,7 @@ export const backupStatusCommand = defineCommand({
     "the latest state of a cluster cannot be restored.",
   arguments: { archive: ARCHIVE_ARGUMENT },
   options: { "from-cluster": FROM_CLUSTER_OPTION, ...ARCHIVE_OPTIONS },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: ["backup status /mnt/backups/raftkv", "backup status s3://backups/raftkv --json"],
   async run({ archive, ...values }) {
     const store = await openArchiveObjectStore(archive, values, "read");

@@ -20,6 +20,7 @@ import {
   readSelectedHistories,
   type LabeledRow,
 } from "./coverage.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 export const backupVerifyCommand = defineCommand({
   name: "backup verify",
@@ -30,6 +31,7 @@ export const backupVerifyCommand = defineCommand({
     "the data. The exit code is 1 if an object is damaged, a hash differs, the latest history has none, or there is a gap.",
   arguments: { archive: ARCHIVE_ARGUMENT },
   options: { "from-cluster": FROM_CLUSTER_OPTION, ...ARCHIVE_OPTIONS },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: ["backup verify /mnt/backups/raftkv"],
   run: async ({ archive, ...values }) => ({
     kind: "job",

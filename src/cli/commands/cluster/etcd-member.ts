@@ -52,6 +52,10 @@ export async function addEtcdMember(
   return successResult(flags.map(shellEscape).join(" "), json, stderr);
 }
 
-function signedIdToHex(signedId: string): string {
+export function hexToSignedId(etcdId: string): string {
+  return BigInt.asIntN(64, BigInt(`0x${etcdId}`)).toString();
+}
+
+export function signedIdToHex(signedId: string): string {
   return BigInt.asUintN(64, BigInt(signedId)).toString(16);
 }

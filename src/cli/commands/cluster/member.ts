@@ -16,7 +16,9 @@ import {
   resolveUnambiguousServerId,
 } from "../../shared/named-member.ts";
 import { peerUrlsReader } from "../../etcd/flag-values.ts";
-import { addEtcdMember } from "./etcd-member.ts";
+import { addEtcdMember, hexToSignedId } from "./etcd-member.ts";
+import { formatUrl } from "../../../base/config/peers.ts";
+import { RaftKvError } from "../../../base/errors.ts";
 
 export const memberListCommand = defineClientCommand({
   name: "member list",
@@ -96,6 +98,28 @@ export const memberPromoteCommand = defineClientCommand({
     await frontend.call("PromoteMember", { arg: id });
     const { text, json } = await fetchAndFormatMemberDetails(frontend, id);
     return successResult(`server ${id} has a vote now${text}`, { ok: true, id, ...json });
+  },
+});
+
+export const memberUpdateCommand = defineClientCommand({
+  name: "member update",
+  summary: 'Change the peer URLs of a member that "raftkv etcd" runs',
+  details: "Then restart the member with the new URLs in its flags.",
+  arguments: { id: MEMBER_ARGUMENT },
+  options: { "peer-urls": option("URLS", peerUrlsReader, "The new peer URLs") },
+  defaultTimeoutSeconds: 10,
+  examples: ["member update infra2 --peer-urls https://10.0.0.3:2380"],
+  async run({ id: given, "peer-urls": urls, etcd, frontend }) {
+    if (urls === null) throw new UsageError("--peer-urls is missing");
+    const id = await resolveUnambiguousServerId(frontend, given);
+    const { members } = await frontend.call("Status", {});
+    const etcdId = members.find((member) => member.id === id)?.etcdId;
+    if (!etcdId)
+      throw new RaftKvError("invalidArgument", `server ${id} has no etcd id in "raftkv member list"`);
+    const peerURLs = urls.map(formatUrl);
+    await etcd.call("Cluster/MemberUpdate", { ID: hexToSignedId(etcdId), peerURLs });
+    const json = { ok: true, id, etcdId, peerUrls: peerURLs };
+    return successResult(`server ${id} has the peer URLs ${peerURLs.join(",")} now`, json);
   },
 });
 

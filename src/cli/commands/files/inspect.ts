@@ -34,6 +34,7 @@ import { renderTable, type Cell } from "../../shared/table.ts";
 import { printAll, printData } from "../../shared/terminal.ts";
 import { filePathReader } from "../../shared/values.ts";
 import { pluralize } from "../../../base/format.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 export const inspectCommand = defineCommand({
   name: "inspect",
@@ -48,6 +49,7 @@ export const inspectCommand = defineCommand({
       'A state directory, a file in it, or a backup. "-" reads a backup from stdin',
     ),
   },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: [
     "inspect raft_state",
     "inspect backup.json",

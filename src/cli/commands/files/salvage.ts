@@ -22,6 +22,7 @@ import { UsageError } from "../../shared/result.ts";
 import { filePathReader } from "../../shared/values.ts";
 import { readRequiredFile, readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 export const salvageCommand = defineCommand({
   name: "salvage",
@@ -33,6 +34,7 @@ export const salvageCommand = defineCommand({
     server: argument(filePathReader, "The state file of the server"),
     file: argument(filePathReader, 'The file to write. "-" writes to stdout'),
   },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: ["salvage raft_state/server_0.json data.jsonl"],
   async run({ server, file }) {
     if (serverIdOfStateFile(basename(server)) === null)

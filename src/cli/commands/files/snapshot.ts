@@ -30,6 +30,7 @@ import { ProgressLine, withByteProgress } from "../../shared/progress-line.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
 import { directoryPathReader, filePathReader } from "../../shared/values.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 const LEADER_WAIT_MS = 10_000;
 /** This is longer than an election with etcd's default timeouts. */
@@ -143,6 +144,7 @@ export const snapshotRestoreCommand = defineCommand({
     ...RESTORE_OPTIONS,
     ...REMOTE_RESTORE_OPTIONS,
   },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: [
     "snapshot restore backup.json raft_state",
     'snapshot restore s3://backups/raftkv raft_state --at "10m ago"',
@@ -156,7 +158,7 @@ export const snapshotRestoreCommand = defineCommand({
         "--to excludes DIRECTORY, --servers and --bump-revision: the member decides those",
       );
     }
-    if (flags.order !== null || flags.tls !== null) throw new UsageError("--order and --tls need --to");
+    if (flags.order !== null) throw new UsageError("--order needs --to");
     if (directory === null)
       throw new UsageError("DIRECTORY is missing: raftkv snapshot restore FILE DIRECTORY");
     const archive = detectArchiveToRestore(file, flags, "an archive");

@@ -1,7 +1,6 @@
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
 import { configureLogging } from "../../../base/observability/logger.ts";
-import { connectionOptions } from "../../shared/client-command.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { retentionSecondsReader } from "../../shared/values.ts";
 import { STANDBY_AGENT_OPTIONS, createFollowDependencies, SOURCE_CLUSTER_URLS_ARGUMENT } from "./sides.ts";
@@ -9,6 +8,7 @@ import { StandbyAgent } from "../../../standby/agent.ts";
 import { reloadStandbyFromSource } from "../../../standby/loading.ts";
 import { successResult } from "../../shared/result.ts";
 import { memoryLimitBytes } from "../../../base/process/cgroup.ts";
+import { connectionOptions } from "../../shared/connection/connection-options.ts";
 
 /**
  * The standby's agent forces garbage collection when its RSS exceeds this size, or half its memory limit. Otherwise, the buffers that it has used

@@ -11,11 +11,11 @@ import { systemClock } from "../../../net/system-clock.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
 import { storedNotesOrDefaults } from "../../../standby/notes.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
-import { connectionOptions } from "../../shared/client-command.ts";
 import { defineCommand } from "../../shared/command.ts";
 import { verdictResult } from "../../shared/result.ts";
 import { probeFormerSourceAddresses } from "./former-source.ts";
 import { standbyLinkOptionsFromFlags } from "./sides.ts";
+import { connectionOptions } from "../../shared/connection/connection-options.ts";
 
 export const followStatusCommand = defineCommand({
   name: "follow status",

@@ -22,7 +22,6 @@ import { advertisedAddresses } from "../../../standby/members.ts";
 import { sourceMightSkipAuthWhenFenced } from "../../../standby/users.ts";
 import { UNSAFE_FENCE_WARNING, type TakeoverPlan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
-import { connectionOptions } from "../../shared/client-command.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
 import { successResult, UsageError, type InterruptibleJob } from "../../shared/result.ts";
@@ -35,6 +34,7 @@ import {
   SOURCE_OPTIONS,
   sourceLinkOptionsFromFlags,
 } from "./sides.ts";
+import { connectionOptions, IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 const YES_FLAG = booleanFlag("Go on without asking");
 const MANUAL_FENCE_ALARM_ID = fenceAlarmMemberId("");
@@ -95,6 +95,7 @@ export const followFenceCommand = defineCommand({
     ...SOURCE_OPTIONS,
     "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
   },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: ["follow fence 10.0.0.1:2379"],
   async run(values) {
     const side = await sourceLinkOptionsFromFlags(values);

@@ -30,7 +30,7 @@ export const deleteCommand = defineClientCommand({
     // If nothing was deleted, the header has the revision of another write, which nobody must undo by mistake.
     if (deleted === 0) return verdictResult(false, stdout, { deleted, revision: null });
     const { revision } = response.header;
-    const undo = ["raftkv", "undo", revision, ...connectionFlagsForAdvice(values, address).raftkv];
+    const undo = ["raftkv", "undo", revision, ...connectionFlagsForAdvice(values, address)];
     const hint = `to undo this, except for keys with a lease: ${undo.map(shellEscape).join(" ")}`;
     const json = { deleted, revision: Number(revision) };
     return successResult(stdout, json, prefix && isTerminal("stderr") ? hint : null);

@@ -21,6 +21,7 @@ import { pipedRow } from "../../shared/table.ts";
 import { silentResult } from "../../shared/result.ts";
 import { printData } from "../../shared/terminal.ts";
 import { utf8TextReader } from "../../shared/values.ts";
+import { explainDenial } from "../../../client/commands/denial.ts";
 
 export const watchCommand = defineClientCommand({
   name: "watch",
@@ -74,6 +75,8 @@ export const watchCommand = defineClientCommand({
             collectGarbageIfDue(line.length + kv.value.length);
           }
         } catch (error) {
+          const explained = await explainDenial(error, frontend, range);
+          if (explained !== error) throw explained;
           if (!hasCode(error, "compacted", "permissionDenied", "unauthenticated"))
             frontend.rethrowAsRaftKvError(error);
           throw new RaftKvError(

@@ -9,6 +9,7 @@ import { UsageError, verdictResult, type FinishedCommand } from "../../shared/re
 import { verbatimTextReader } from "../../shared/values.ts";
 import { playbackService } from "./simulate-open.ts";
 import { parseSimulationSettings } from "./simulate-settings.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 const seedReader = integerReader(0, 999_999_999_999);
 
@@ -38,6 +39,7 @@ export const simulateCommand = defineCommand({
     ),
     minimise: booleanFlag("With --seed: if the run fails, look for a smaller run that also fails"),
   },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: [
     "simulate --seeds 1000",
     "simulate --seed 42 --trace",

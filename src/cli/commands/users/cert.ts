@@ -20,6 +20,7 @@ import {
 import { argument, defineCommand, option } from "../../shared/command.ts";
 import { successResult, type CliResult } from "../../shared/result.ts";
 import { clientCertificateNameReader, directoryPathReader, hostListReader } from "../../shared/values.ts";
+import { IGNORED_CONNECTION_OPTIONS } from "../../shared/connection/connection-options.ts";
 
 const CA_DIRECTORY = "ca";
 const CA_CERT_PATH = join(CA_DIRECTORY, "ca.crt");
@@ -47,6 +48,7 @@ export const certServerCommand = defineCommand({
     // The default is ten years, because an unnoticed expiry stops the cluster.
     days: option("N", validityDaysReader, "How long the certificate is valid", "3650"),
   },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: ["cert server 10.0.0.1,10.0.0.2,10.0.0.3"],
   run: ({ hosts, out, days }) =>
     issueCertificateFiles(out, {
@@ -64,6 +66,7 @@ export const certClientCommand = defineCommand({
     name: argument(clientCertificateNameReader, "The name in the certificate, and of the new directory"),
   },
   options: { days: option("N", validityDaysReader, "How long the certificate is valid", "365") },
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   examples: ["cert client alice", "get greeting --tls alice"],
   run: ({ name, days }) => issueCertificateFiles(name, { commonName: name, hosts: [], validityDays: days }),
 });
@@ -77,6 +80,7 @@ export const certCaCommand = defineCommand({
     "2. Create new certificates, and copy them to the same places.\n" +
     "3. Delete the second certificate in every ca.crt. The old CA is not trusted any more.\n\n" +
     "The key of the old CA is kept in ca.replaced-<time>. Delete that directory after the change.",
+  sharedOptions: IGNORED_CONNECTION_OPTIONS,
   async run() {
     const fs = new OsFileSystem();
     const old = (await readPemFile(fs, CA_CERT_PATH)) ?? "";

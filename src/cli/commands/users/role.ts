@@ -2,13 +2,13 @@
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import type { EtcdPermission } from "../../../client/commands/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
-import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag, option } from "../../shared/command.ts";
-import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, toKeyAndRangeEnd } from "../../shared/keys.ts";
+import { argumentBytes, BASE64_OPTION, keyToJson, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { renderNames, renderTable } from "../../shared/table.ts";
 import { userOrRoleNameReader, utf8TextReader } from "../../shared/values.ts";
+import { describeKeys } from "../../../client/commands/key-text.ts";
 
 const ROLE_ARGUMENT = argument(userOrRoleNameReader, "The name of the role");
 
@@ -129,15 +129,4 @@ function selectedRange(text: string, { prefix, "range-end": end, base64 }: Range
   if (text === "" && !prefix) throw new UsageError("KEY must not be empty without --prefix");
   const key = argumentBytes(text, base64);
   return { range_end: argumentBytes(end ?? "", base64), ...toKeyAndRangeEnd(key, prefix) };
-}
-
-function describeKeys({ key, range_end: end }: KeyRange): string {
-  if (end.length === 0) return keyToText(key);
-  const isToLast = end.equals(Buffer.of(0));
-  if (isToLast && (key.length === 0 || key.equals(end))) return "all keys";
-  if (isToLast) return `all keys from ${keyToText(key)} on`;
-  const isPrefix = prefixKeyRange(key.toString("latin1")).end === end.toString("latin1");
-  return isPrefix
-    ? `all keys that begin with ${keyToText(key)}`
-    : `all keys from ${keyToText(key)} to the last one before ${keyToText(end)}`;
 }

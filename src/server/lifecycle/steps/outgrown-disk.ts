@@ -83,7 +83,8 @@ export async function waitUntilFilesMustBeDiscarded(
     if (neededBytes <= (await follower.freeBytes())) continue;
     let obstacle: string | null;
     if (neededBytes > (await follower.bytesFreeIfFilesDiscarded()))
-      obstacle = "the data would not fit without them either: enlarge the disk, or delete keys and compact";
+      obstacle =
+        'the data would not fit without them either: enlarge the disk, or delete keys and run "raftkv compact"';
     else if (clock.nowMs() < notBeforeMs) obstacle = "it began empty less than 10 minutes ago";
     else obstacle = reasonToKeepFiles(others, follower.voterCount(), snapshotIndex);
     if (obstacle === null && (await follower.verifyLeaderCheckpoint())) return !stop.aborted;

@@ -48,8 +48,8 @@ export async function refuseStart(
         throw cannotJoin("no other member responds. --initial-cluster must list a member that is running");
       throw cannotJoin(
         howToCreateFiles?.kind === "lost"
-          ? 'the cluster has no member with this peer URL: see "etcdctl member list"'
-          : 'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags',
+          ? 'the cluster has no member with this peer URL: see "raftkv member list"'
+          : 'it was not added: "raftkv member add" adds it, and prints its flags',
       );
     }
     case "hasRunBefore": {

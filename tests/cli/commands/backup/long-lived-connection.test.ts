@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { resolveAgentConnection } from "../../../../src/cli/commands/backup/long-lived-connection.ts";
-import { connectionOptions } from "../../../../src/cli/shared/client-command.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
+import { connectionOptions } from "../../../../src/cli/shared/connection/connection-options.ts";
 
 test("each login reads --password-file again, and keeps the last password if the file is gone", async () => {
   await using directory = await temporaryDirectory();

@@ -90,7 +90,18 @@ longTest("from no users to a cluster in which each user may do what its roles al
   await runAsRoot("user delete alice:2");
   expect(await run("put services/web/1 up --user alice", asAlice)).toBe("OK");
   expect(await run("put services/web/2 up --ttl 1h --user alice", asAlice)).toBe("OK");
-  expect(await run("put config 2 --user alice", asAlice)).toEndWith("no role of the user alice permits this");
+  for (const [line, keys] of [
+    ["put config 2", "the key config"],
+    ["list other/", "all keys that begin with other/"],
+    ["history other", "the key other"],
+    ["watch other", "the key other"],
+    ["lock other -- true", "all keys that begin with other/"],
+  ]) {
+    const { stderr } = await raftkv(["--user", "alice", ...address, ...`${line}`.split(" ")], {
+      env: asAlice,
+    });
+    expect(stderr).toBe(`raftkv: permission denied for ${keys}: no role of the user alice permits this\n`);
+  }
   expect(await run("user list --user alice", asAlice)).toContain("permission denied");
   expect(await run("get config --user alice", { RAFTKV_PASSWORD: "bob's" })).toBe(
     `raftkv: cannot log in: ${address[1]}: authentication failed, invalid user ID or password`,

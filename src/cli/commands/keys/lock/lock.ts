@@ -15,6 +15,8 @@ import { silentResult, verdictResult } from "../../../shared/result.ts";
 import { ttlSecondsReader, utf8TextReader, waitMsReader } from "../../../shared/values.ts";
 import { inheritedDescriptors, isLockKeyGone, runUnderLock } from "./locked-command.ts";
 import { Watchdog } from "./watchdog.ts";
+import { explainDenial } from "../../../../client/commands/denial.ts";
+import { toKeyAndRangeEnd } from "../../../shared/keys.ts";
 
 const SIGINT_EXIT_CODE = 130;
 
@@ -69,7 +71,10 @@ function defineLockCommand(descriptors: readonly number[]): CliCommand {
           );
         await using lock = await waitForLock({ connection, name, value: "", newLease }, wait, signal)
           .catch((error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)))
-          .catch(rethrowUnknownOutcomeAsOutage);
+          .catch(rethrowUnknownOutcomeAsOutage)
+          .catch(async (error: unknown) => {
+            throw await explainDenial(error, frontend, toKeyAndRangeEnd(Buffer.from(`${name}/`), true));
+          });
         if (lock === null && !signal.aborted) {
           const why = `the lock ${JSON.stringify(name)} is held: the command was not run`;
           return verdictResult(false, null, { ok: false, name, acquired: false }, why);
