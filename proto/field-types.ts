@@ -9,6 +9,9 @@ export const BYTES_FIELDS: readonly string[] = [
   "raft.KeyValue.key",
   "raft.KeyValue.value",
   "raft.GetKey.key",
+  "raft.ListArgs.prefix",
+  "raft.ListEntry.key",
+  "raft.ListEntry.value",
   "raft.Reply.value",
   "raft.PutManyArgs.writes",
 ];

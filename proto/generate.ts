@@ -1,6 +1,6 @@
 /**
  * Writes the TypeScript types of each .proto file beside it, with ts-proto, and lists all messages and services in index.ts.
- * schemas.ts has the parsed files, because parsing them would be a fifth of a start.
+ * schemas.ts has the parsed files, because parsing them would be a fifth of a start. descriptors.ts has them for server reflection.
  * With --check, it writes nothing, and fails if a file is stale.
  */
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -31,7 +31,7 @@ const OPTIONS = [
 
 /** Returns the output of ts-proto for the .proto files of a folder, by their paths. `integers` is the type of 64-bit fields. */
 async function typesIn(folder: string, integers: "number" | "bigint"): Promise<Map<string, string>> {
-  const names = readdirSync(join(PROTO, folder)).filter((name) => name.endsWith(".proto"));
+  const names = protoFilesIn(folder);
   const out = mkdtempSync(join(tmpdir(), "raftkv-proto-"));
   try {
     const local = [process.execPath, join(PROGRAMS, "protoc-gen-ts_proto")];
@@ -40,10 +40,26 @@ async function typesIn(folder: string, integers: "number" | "bigint"): Promise<M
     const paths = names.map((name) => `--path=${name}`);
     await Bun.$`${PROGRAMS}/buf generate --template ${template} ${paths}`.cwd(join(PROTO, folder));
     const read = (name: string): string => readFileSync(join(out, typesPath(name)), "utf8");
-    return new Map(names.toSorted().map((name) => [join(folder, name), read(name)]));
+    return new Map(names.map((name) => [join(folder, name), read(name)]));
   } finally {
     rmSync(out, { recursive: true });
   }
+}
+
+function protoFilesIn(folder: string): string[] {
+  return readdirSync(join(PROTO, folder))
+    .filter((name) => name.endsWith(".proto"))
+    .toSorted();
+}
+
+/** Returns the .proto files of a folder as a FileDescriptorSet. */
+async function descriptorsIn(folder: string): Promise<Uint8Array> {
+  const paths = protoFilesIn(folder).map((name) => `--path=${name}`);
+  const { stdout } =
+    await Bun.$`${PROGRAMS}/buf build --as-file-descriptor-set --exclude-source-info --output=- ${paths}`
+      .cwd(join(PROTO, folder))
+      .quiet();
+  return stdout;
 }
 
 function typesPath(protoPath: string): string {
@@ -117,4 +133,10 @@ const etcdPaths = [...files.keys()].filter((path) => path.startsWith("etcd/"));
 await emit(
   "schemas.ts",
   [GENERATED, schemaOf("RAFT_SCHEMA", ["raft.proto"]), schemaOf("ETCD_SCHEMA", etcdPaths)].join("\n"),
+);
+// Concatenated sets are one set.
+const descriptors = Buffer.concat(await Promise.all([".", "etcd", "grpc"].map(descriptorsIn)));
+await emit(
+  "descriptors.ts",
+  `${GENERATED}\nexport const FILE_DESCRIPTOR_SET_BASE64: string = "${descriptors.toBase64()}";`,
 );

@@ -89,29 +89,14 @@ export interface KeyValue {
   readonly leaderId?: number;
 }
 
-export interface Write {
-  readonly key: string;
-  readonly value: string;
-}
-
-export interface WriteList {
-  readonly writes: readonly Write[];
-}
-
-export interface PutManyArgs {
-  readonly writes: readonly Buffer[];
-  readonly clientId: number;
-  readonly requestId: number;
-  readonly routerId: number;
-  readonly routerCall: number;
-  readonly routerPending: number;
-}
-
 export interface GetKey {
   readonly key: Buffer;
   readonly clientId: number;
   readonly requestId: number;
   readonly consistency: Consistency;
+  readonly routerId: number;
+  readonly routerCall: number;
+  readonly routerPending: number;
 }
 
 export interface Reply {
@@ -127,13 +112,6 @@ export interface State {
   readonly isLeader: boolean;
   readonly commitIndex: number;
   readonly lastApplied: number;
-}
-
-export interface Member {
-  readonly id: number;
-  readonly address: string;
-  readonly voter: boolean;
-  readonly incarnation?: number;
 }
 
 export interface LogEntry {
@@ -162,28 +140,6 @@ export interface AppendEntriesArgs {
   readonly toIncarnation?: number;
   readonly history: LogHistory | null;
   readonly runId?: number;
-}
-
-export interface LogHistory {
-  readonly term: number;
-  readonly commitIndex: number;
-  readonly lastIndex: number;
-  readonly terms: readonly TermRun[];
-  readonly coveredIndex: number;
-  readonly checksum: number;
-  readonly waypoints: readonly LogWaypoint[];
-  readonly outvoted?: number;
-}
-
-export interface TermRun {
-  readonly term: number;
-  readonly first: number;
-  readonly last: number;
-}
-
-export interface LogWaypoint {
-  readonly index: number;
-  readonly checksum: number;
 }
 
 export interface AppendEntriesReply {
@@ -220,163 +176,40 @@ export interface RequestVoteReply {
   readonly timeOfDayMs?: number;
 }
 
-export interface HashStateArgs {
-  readonly index: number;
-  readonly round: number;
-  readonly clusterId: string;
-  readonly to?: number;
+export interface PutManyArgs {
+  readonly writes: readonly Buffer[];
+  readonly clientId: number;
+  readonly requestId: number;
+  readonly routerId: number;
+  readonly routerCall: number;
+  readonly routerPending: number;
 }
 
-export interface HashStateReply {
-  readonly hash: string;
-  readonly isPast: boolean;
+export interface Write {
+  readonly key: string;
+  readonly value: string;
 }
 
-export interface FetchValuesArgs {
-  readonly values: readonly ValueName[];
-  readonly clusterId: string;
-  readonly to?: number;
+export interface ListArgs {
+  readonly prefix: Buffer;
+  readonly limit: number;
+  readonly cursor: string;
+  readonly keysOnly: boolean;
+  readonly consistency: Consistency;
 }
 
-export interface ValueName {
-  readonly key: Buffer;
-  readonly modRevision: number;
-  readonly valueLength: number;
-  readonly valueChecksum: number;
-}
-
-export interface FetchValuesReply {
-  readonly values: readonly Buffer[];
+export interface ListReply {
+  readonly wrongLeader: boolean;
+  readonly error: string;
+  readonly entries: readonly ListEntry[];
+  readonly cursor: string;
   readonly revision: number;
-  readonly compactedRevision: number;
-  readonly appliedIndex: number;
-  readonly mayHaveMore: boolean;
-}
-
-export interface ForwardArgs {
-  readonly commands: readonly Buffer[];
-  readonly checkedIndex: number;
-  readonly from?: number;
-  readonly clusterId: string;
-  readonly to?: number;
-}
-
-export interface AskLeaderArgs {
-  readonly topic: string;
-  readonly checkedIndex: number;
-  readonly body: Buffer;
-  readonly timeoutMs: number;
-  readonly clusterId: string;
-  readonly to?: number;
-  readonly askerId: number;
-  readonly askerTerm: number;
-  readonly author: string;
-}
-
-export interface LeaderReply {
-  readonly accepted: number;
-  readonly refusal: string;
-  readonly rightsIndex: number;
-  readonly committedIndex: number;
-  readonly committedTerm: number;
-  readonly answer: Buffer;
-  readonly status: number;
-  readonly error: string;
-  readonly reason: string;
-  readonly withheld: readonly Withheld[];
-}
-
-export interface Withheld {
-  readonly at: number;
-  readonly error: string;
-}
-
-export interface ReadIndexArgs {
-  readonly clusterId: string;
-  readonly supportedVersion?: number;
-  readonly askerId: number;
-  readonly askerTerm: number;
-  readonly runId?: number;
-}
-
-export interface ReadIndexReply {
-  readonly index: number;
-  readonly error: string;
   readonly code: Code;
-  readonly leaderId?: number;
-  readonly indexTerm: number;
 }
 
-export interface TimeoutNowArgs {
-  readonly term: number;
-  readonly leaderId: number;
-  readonly clusterId: string;
-  readonly to?: number;
-}
-
-export interface TimeoutNowReply {
-  readonly term: number;
-  readonly success: boolean;
-}
-
-export interface MemberArgs {
-  readonly clusterId: string;
-  readonly id: number;
-}
-
-export interface AdmitArgs {
-  readonly clusterId: string;
-  readonly name: string;
-  readonly peerUrl: string;
-}
-
-export interface Incarnation {
-  readonly index: number;
-  readonly term: number;
-  readonly members: readonly Member[];
-}
-
-export interface ClaimArgs {
-  readonly clusterId: string;
-  readonly id: number;
-  readonly members: readonly Member[];
-}
-
-export interface AnnounceArgs {
-  readonly clusterId: string;
-  readonly id: number;
-}
-
-export interface PublishArgs {
-  readonly clusterId: string;
-  readonly id: number;
-  readonly name: string;
-  readonly clientUrls: readonly string[];
-  readonly peerUrl: string;
-  readonly hasMoved?: boolean;
-}
-
-export interface BootstrapArgs {
-  readonly clusterId: string;
-  readonly peers: string;
-  readonly hasLongIds: boolean;
-  readonly firstVersion?: number;
-  readonly revision: number;
-}
-
-export interface PeerCheck {
-  readonly secretPath: string;
-  readonly refusesCaller: boolean;
-  readonly users: string;
-  readonly authEnabled: boolean;
-  readonly formerClusters: readonly string[];
-  readonly sharesProof?: boolean;
-}
-
-export interface AddMemberArgs {
-  readonly id: number;
-  readonly address: string;
-  readonly nonVoter: boolean;
+export interface ListEntry {
+  readonly key: Buffer;
+  readonly value: Buffer;
 }
 
 export interface StopServerArgs {
@@ -384,69 +217,32 @@ export interface StopServerArgs {
   readonly kill: boolean;
 }
 
-export interface TransferArgs {
-  readonly to?: number;
-}
-
-export interface InstallSnapshotArgs {
-  readonly term: number;
-  readonly leaderId: number;
-  readonly lastIncludedIndex: number;
-  readonly lastIncludedTerm: number;
-  readonly offset: number;
-  readonly data: Buffer;
-  readonly totalBytes: number;
-  readonly checksum: string;
+export interface ClusterStatus {
   readonly clusterId: string;
-  readonly to?: number;
-  readonly runId?: number;
-}
-
-export interface InstallSnapshotReply {
-  readonly term: number;
-  readonly nextOffset: number;
-  readonly installed: boolean;
-}
-
-export interface TakeSnapshotArgs {
-  readonly anyServer: boolean;
-  readonly withoutLeader: boolean;
-}
-
-export interface SnapshotReply {
-  readonly index: number;
-  readonly term: number;
-  readonly totalBytes: number;
-  readonly checksum: string;
+  readonly members: readonly MemberStatus[];
+  readonly version: string;
   readonly error: string;
   readonly code: Code;
-  readonly leaderId?: number;
+  readonly events: readonly ClusterEvent[];
+  readonly memberId?: number;
+  readonly changing?: boolean;
+  readonly certificateFile?: string;
+  readonly certificateSecondsLeft?: number;
+  readonly certificateWarningSeconds?: number;
 }
 
-export interface ReadSnapshotArgs {
-  readonly index: number;
-  readonly term: number;
-  readonly totalBytes: number;
-  readonly checksum: string;
-  readonly offset: number;
-}
-
-export interface ReadFileArgs {
-  readonly clusterId: string;
+export interface MemberStatus {
+  readonly id: number;
+  readonly address: string;
+  readonly reachable: boolean;
+  readonly server: ServerStatus | null;
+  readonly voter: boolean;
+  readonly supervised: boolean;
   readonly name: string;
-  readonly offset: number;
-}
-
-export interface RestoreArgs {
-  readonly order: string;
-  readonly transferId: string;
-  readonly offset: number;
-  readonly data: Buffer;
-  readonly isComplete: boolean;
-}
-
-export interface SnapshotData {
-  readonly data: Buffer;
+  readonly etcdId: string;
+  readonly waitsFor?: string;
+  readonly otherServer?: string;
+  readonly failure?: PeerFailure;
 }
 
 export interface ServerStatus {
@@ -500,15 +296,124 @@ export interface ServerStatus {
   readonly waitingAt?: string;
 }
 
-export interface RoundTrip {
+export interface Member {
   readonly id: number;
-  readonly timeUs: number;
+  readonly address: string;
+  readonly voter: boolean;
+  readonly incarnation?: number;
 }
 
-export interface PeerFailure {
+export interface Usage {
+  readonly memoryBytes: number;
+  readonly diskBytes: number;
+  readonly freeDiskBytes: number;
+}
+
+export interface StandbyState {
+  readonly agent: number;
+  readonly sequence: number;
+  readonly loads: number;
+  readonly isOpen: boolean;
+  readonly notes: StandbyNotes | null;
+  readonly revision: number;
+  readonly compactedRevision: number;
+  readonly timeMs: number;
+  readonly awaitedRole?: string;
+}
+
+export interface StandbyNotes {
+  readonly source: readonly string[];
+  readonly sourceClusterId: string;
+  readonly sourceRevision: number;
+  readonly reportedMs: number;
+  readonly currentMs: number;
+  readonly fault: string;
+  readonly loadReason: string;
+  readonly isLoading: boolean;
+  readonly equalMs: number;
+  readonly equalRevision: number;
+  readonly differentRevision: number;
+  readonly compareByMs: number;
+  readonly usersMark: string;
+  readonly isTakingOver: boolean;
+  readonly members: readonly SourceMember[];
+  readonly sealedMs: number;
+  readonly isSourceLost: boolean;
+  readonly lagMs: number;
+  readonly isIdle: boolean;
+  readonly hasParted: boolean;
+  readonly wasUnrelated: boolean;
+  readonly surplusEntries: number;
+  readonly differentMember: string;
+  readonly advertised: readonly string[];
+  readonly formerRevision: number;
+  readonly usersDigest: string;
+  readonly cost: SourceCost | null;
+  readonly position: SourcePosition | null;
+  readonly revisionBytes: number;
+  readonly heldBecause: string;
+  readonly awaitsUsers: boolean;
+  readonly hasFrozenUsers: boolean;
+  readonly sessionFault: string;
+}
+
+export interface SourceMember {
+  readonly id: string;
+  readonly name: string;
+  readonly clientAddresses: readonly string[];
+  readonly peerAddresses: readonly string[];
+}
+
+export interface SourceCost {
+  readonly calls: number;
+  readonly bytes: number;
+  readonly logEntries: number;
+  readonly snapshots: number;
+  readonly callsMs: number;
+  readonly readsMs: number;
+  readonly logEntriesMs: number;
+  readonly snapshotsMs: number;
+  readonly sessionsMs: number;
+  readonly unusedSnapshots: number;
+  readonly failedSessions: number;
+}
+
+export interface SourcePosition {
+  readonly member: string;
+  readonly term: number;
+  readonly index: number;
+  readonly bytes: number;
+  readonly revision: number;
+}
+
+export interface LongIds {
+  readonly keptCluster: string;
+  readonly keptMembers: readonly KeptId[];
+}
+
+export interface KeptId {
   readonly id: number;
-  readonly cause: string;
-  readonly detail: string;
+  readonly etcdId: string;
+}
+
+export interface MemberName {
+  readonly id: number;
+  readonly name: string;
+  readonly hasClientUrls?: boolean;
+}
+
+export interface ArchiveStatus {
+  readonly name: string;
+  readonly lagMs: number;
+  readonly mayLagMore: boolean;
+  readonly intervalMs: number;
+  readonly fault: string;
+  readonly reportAgeMs?: number;
+  readonly proofAgeMs?: number;
+  readonly lostHistory?: string;
+  readonly choice?: string;
+  readonly reportedIndex?: number;
+  readonly gaps?: string;
 }
 
 export interface Vitals {
@@ -548,9 +453,34 @@ export interface Vitals {
   readonly printedOrderTerm?: number;
 }
 
-export interface LongIds {
-  readonly keptCluster: string;
-  readonly keptMembers: readonly KeptId[];
+export interface RoundTrip {
+  readonly id: number;
+  readonly timeUs: number;
+}
+
+export interface PeerFailure {
+  readonly id: number;
+  readonly cause: string;
+  readonly detail: string;
+}
+
+export interface ClusterEvent {
+  readonly timeMs: number;
+  readonly kind: "elected" | "unreachable" | "reachable" | "restarted" | "added" | "promoted" | "removed";
+  readonly id: number;
+  readonly term: number;
+}
+
+export interface Comparison {
+  readonly verdicts: readonly MemberVerdict[];
+  readonly error: string;
+  readonly code: Code;
+}
+
+export interface MemberVerdict {
+  readonly id: number;
+  readonly state: "equal" | "differs" | "unknown";
+  readonly why: string;
 }
 
 export interface ExpiringClientsArgs {
@@ -577,76 +507,6 @@ export interface UnaskedMember {
   readonly error: string;
 }
 
-export interface KeptId {
-  readonly id: number;
-  readonly etcdId: string;
-}
-
-export interface MemberName {
-  readonly id: number;
-  readonly name: string;
-  readonly hasClientUrls?: boolean;
-}
-
-export interface Usage {
-  readonly memoryBytes: number;
-  readonly diskBytes: number;
-  readonly freeDiskBytes: number;
-}
-
-export interface MemberStatus {
-  readonly id: number;
-  readonly address: string;
-  readonly reachable: boolean;
-  readonly server: ServerStatus | null;
-  readonly voter: boolean;
-  readonly supervised: boolean;
-  readonly name: string;
-  readonly etcdId: string;
-  readonly waitsFor?: string;
-  readonly otherServer?: string;
-  readonly failure?: PeerFailure;
-}
-
-export interface ClusterEvent {
-  readonly timeMs: number;
-  readonly kind: "elected" | "unreachable" | "reachable" | "restarted" | "added" | "promoted" | "removed";
-  readonly id: number;
-  readonly term: number;
-}
-
-export interface ClusterStatus {
-  readonly clusterId: string;
-  readonly members: readonly MemberStatus[];
-  readonly version: string;
-  readonly error: string;
-  readonly code: Code;
-  readonly events: readonly ClusterEvent[];
-  readonly memberId?: number;
-  readonly changing?: boolean;
-  readonly certificateFile?: string;
-  readonly certificateSecondsLeft?: number;
-  readonly certificateWarningSeconds?: number;
-}
-
-export interface Comparison {
-  readonly verdicts: readonly MemberVerdict[];
-  readonly error: string;
-  readonly code: Code;
-}
-
-export interface MemberVerdict {
-  readonly id: number;
-  readonly state: "equal" | "differs" | "unknown";
-  readonly why: string;
-}
-
-export interface Permission {
-  readonly start: Buffer;
-  readonly end: Buffer;
-  readonly access: import("../src/engine/kv/auth/permission.ts").Access;
-}
-
 export interface CallerRights {
   readonly authEnabled: boolean;
   readonly user: string;
@@ -656,24 +516,47 @@ export interface CallerRights {
   readonly continues?: string;
 }
 
-export interface RateUse {
-  readonly name: Buffer;
-  readonly spent: number;
-  readonly waitedMs?: number;
+export interface Permission {
+  readonly start: Buffer;
+  readonly end: Buffer;
+  readonly access: import("../src/engine/kv/auth/permission.ts").Access;
 }
 
-export interface RatesReport {
-  readonly from: number;
-  readonly uses: readonly RateUse[];
-  readonly clusterId: string;
-}
-
-export interface Stamp {
-  readonly timeMs: number;
-  readonly user: string;
+export interface AddMemberArgs {
+  readonly id: number;
   readonly address: string;
-  readonly lease: string;
-  readonly expired: boolean;
+  readonly nonVoter: boolean;
+}
+
+export interface TransferArgs {
+  readonly to?: number;
+}
+
+export interface TakeSnapshotArgs {
+  readonly anyServer: boolean;
+  readonly withoutLeader: boolean;
+}
+
+export interface SnapshotReply {
+  readonly index: number;
+  readonly term: number;
+  readonly totalBytes: number;
+  readonly checksum: string;
+  readonly error: string;
+  readonly code: Code;
+  readonly leaderId?: number;
+}
+
+export interface ReadSnapshotArgs {
+  readonly index: number;
+  readonly term: number;
+  readonly totalBytes: number;
+  readonly checksum: string;
+  readonly offset: number;
+}
+
+export interface SnapshotData {
+  readonly data: Buffer;
 }
 
 export interface ChangesArgs {
@@ -688,13 +571,12 @@ export interface ChangesArgs {
   readonly cursor: string;
 }
 
-export interface PastVersion {
+export interface ChangesReply {
+  readonly changes: readonly Change[];
+  readonly cursor: string;
   readonly revision: number;
-  readonly createRevision: number;
-  readonly version: number;
-  readonly lease: string;
-  readonly value: Buffer;
-  readonly valueLength: number;
+  readonly compactedRevision: number;
+  readonly partial: boolean;
 }
 
 export interface Change {
@@ -705,12 +587,21 @@ export interface Change {
   readonly previousCompacted: boolean;
 }
 
-export interface ChangesReply {
-  readonly changes: readonly Change[];
-  readonly cursor: string;
+export interface PastVersion {
   readonly revision: number;
-  readonly compactedRevision: number;
-  readonly partial: boolean;
+  readonly createRevision: number;
+  readonly version: number;
+  readonly lease: string;
+  readonly value: Buffer;
+  readonly valueLength: number;
+}
+
+export interface Stamp {
+  readonly timeMs: number;
+  readonly user: string;
+  readonly address: string;
+  readonly lease: string;
+  readonly expired: boolean;
 }
 
 export interface MomentArgs {
@@ -726,101 +617,37 @@ export interface MomentReply {
   readonly clockMs?: number;
 }
 
-export interface BackupTarget {
-  readonly clusterId: string;
-  readonly to?: number;
+export interface ChildrenArgs {
+  readonly prefix: Buffer;
+  readonly separator: Buffer;
+  readonly limit: number;
+  readonly byName: boolean;
+  readonly withoutDeleted: boolean;
+  readonly containing: Buffer;
+  readonly start: Buffer;
+  readonly end: Buffer;
 }
 
-export interface ReadLogArgs {
-  readonly from: number;
-  readonly waitMs: number;
-  readonly clusterId: string;
-  readonly to?: number;
-}
-
-export interface LogReply {
-  readonly clusterId: string;
-  readonly entries: Buffer;
+export interface ChildrenReply {
   readonly revision: number;
-  readonly timeMs: number;
-  readonly appliedIndex: number;
-  readonly isGone: boolean;
-  readonly isCurrent: boolean;
-  readonly isLeader: boolean;
-  readonly clientUrls: readonly string[];
+  readonly total: KeysSize;
+  readonly children: readonly ChildSize[];
+  readonly otherChildren: number;
+  readonly others: KeysSize;
+  readonly partial: boolean;
+}
+
+export interface KeysSize {
   readonly keys: number;
-  readonly runningChecksum: number;
-  readonly waypoints: readonly BackupWaypoint[];
-  readonly timeOfDayMs?: number;
+  readonly bytes: number;
+  readonly historyBytes: number;
 }
 
-export interface BackupWaypoint {
-  readonly index: number;
-  readonly checksum: number;
-}
-
-export interface BaseReply {
-  readonly index: number;
-  readonly term: number;
-  readonly totalBytes: number;
-  readonly checksum: string;
-  readonly revision: number;
-  readonly timeMs: number;
-  readonly keys: number;
-  readonly runningChecksum: number;
-  readonly waypoints: readonly BackupWaypoint[];
-}
-
-export interface ReadBaseArgs {
-  readonly index: number;
-  readonly term: number;
-  readonly totalBytes: number;
-  readonly checksum: string;
-  readonly offset: number;
-  readonly clusterId: string;
-  readonly to?: number;
-}
-
-export interface ReadHashReply {
-  readonly index: number;
-  readonly hash: string;
-  readonly waypoints: readonly BackupWaypoint[];
-}
-
-export interface ArchiveStatus {
-  readonly name: string;
-  readonly lagMs: number;
-  readonly mayLagMore: boolean;
-  readonly intervalMs: number;
-  readonly fault: string;
-  readonly reportAgeMs?: number;
-  readonly proofAgeMs?: number;
-  readonly lostHistory?: string;
-  readonly choice?: string;
-  readonly reportedIndex?: number;
-  readonly gaps?: string;
-}
-
-export interface ForgetArchiveArgs {
-  readonly archive: string;
-  readonly clusterId: string;
-  readonly to?: number;
-}
-
-export interface ReportArchivedArgs {
-  readonly agentId: string;
-  readonly archivedIndex: number;
-  readonly neededIndex: number;
-  readonly archive: string;
-  readonly intervalMs: number;
-  readonly fault: string;
-  readonly proofAgeMs?: number;
-  readonly isUnsure: boolean;
-  readonly lostHistory?: string;
-  readonly clusterId: string;
-  readonly to?: number;
-  readonly choice?: string;
-  readonly gaps?: string;
+export interface ChildSize {
+  readonly name: Buffer;
+  readonly isPrefix: boolean;
+  readonly stem: Buffer;
+  readonly size: KeysSize;
 }
 
 export interface Limit {
@@ -839,17 +666,6 @@ export interface LimitChange {
   readonly former: Limit | null;
 }
 
-export interface MeasureUse {
-  readonly measure: Exclude<keyof Limit, "prefix" | "user" | "dryRun">;
-  readonly used?: number;
-  readonly reached: number;
-}
-
-export interface LimitStatus {
-  readonly limit: Limit;
-  readonly uses: readonly MeasureUse[];
-}
-
 export interface ListLimitsArgs {
   readonly local: boolean;
 }
@@ -859,12 +675,33 @@ export interface LimitList {
   readonly silentMembers: readonly string[];
 }
 
+export interface LimitStatus {
+  readonly limit: Limit;
+  readonly uses: readonly MeasureUse[];
+}
+
+export interface MeasureUse {
+  readonly measure: Exclude<keyof Limit, "prefix" | "user" | "dryRun">;
+  readonly used?: number;
+  readonly reached: number;
+}
+
 export interface TopArgs {
   readonly seconds: number;
   readonly limit: number;
   readonly atMs?: number;
   readonly clusterId: string;
   readonly to?: number;
+}
+
+export interface TopReply {
+  readonly windowMs: number;
+  readonly total: LoadFigures;
+  readonly clients: readonly ClientLoad[];
+  readonly hosts: readonly ClientLoad[];
+  readonly prefixes: readonly PrefixLoad[];
+  readonly members: readonly MemberLoad[];
+  readonly atMs?: number;
 }
 
 export interface LoadFigures {
@@ -905,20 +742,24 @@ export interface MemberLoad {
   readonly windowMs?: number;
 }
 
-export interface TopReply {
-  readonly windowMs: number;
-  readonly total: LoadFigures;
-  readonly clients: readonly ClientLoad[];
-  readonly hosts: readonly ClientLoad[];
-  readonly prefixes: readonly PrefixLoad[];
-  readonly members: readonly MemberLoad[];
-  readonly atMs?: number;
-}
-
 export interface SeriesArgs {
   readonly seconds: number;
   readonly clusterId: string;
   readonly to?: number;
+}
+
+export interface SeriesReply {
+  readonly stepMs: number;
+  readonly nowMs: number;
+  readonly members: readonly MemberSeries[];
+}
+
+export interface MemberSeries {
+  readonly id: number;
+  readonly name: string;
+  readonly error: string;
+  readonly points: readonly SeriesPoint[];
+  readonly warning: string;
 }
 
 export interface SeriesPoint {
@@ -939,51 +780,17 @@ export interface SeriesPoint {
   readonly storeBytes: number;
 }
 
-export interface MemberSeries {
-  readonly id: number;
-  readonly name: string;
-  readonly error: string;
-  readonly points: readonly SeriesPoint[];
-  readonly warning: string;
+export interface EventsArgs {
+  readonly sinceMs: number;
+  readonly clusterId: string;
+  readonly to?: number;
 }
 
-export interface SeriesReply {
-  readonly stepMs: number;
+export interface EventsReply {
+  readonly events: readonly JournalEvent[];
+  readonly members: readonly JournalSource[];
+  readonly isRedacted: boolean;
   readonly nowMs: number;
-  readonly members: readonly MemberSeries[];
-}
-
-export interface ChildrenArgs {
-  readonly prefix: Buffer;
-  readonly separator: Buffer;
-  readonly limit: number;
-  readonly byName: boolean;
-  readonly withoutDeleted: boolean;
-  readonly containing: Buffer;
-  readonly start: Buffer;
-  readonly end: Buffer;
-}
-
-export interface KeysSize {
-  readonly keys: number;
-  readonly bytes: number;
-  readonly historyBytes: number;
-}
-
-export interface ChildSize {
-  readonly name: Buffer;
-  readonly isPrefix: boolean;
-  readonly stem: Buffer;
-  readonly size: KeysSize;
-}
-
-export interface ChildrenReply {
-  readonly revision: number;
-  readonly total: KeysSize;
-  readonly children: readonly ChildSize[];
-  readonly otherChildren: number;
-  readonly others: KeysSize;
-  readonly partial: boolean;
 }
 
 export interface JournalEvent {
@@ -1004,12 +811,6 @@ export interface JournalEvent {
   readonly seenDuring?: string;
 }
 
-export interface EventsArgs {
-  readonly sinceMs: number;
-  readonly clusterId: string;
-  readonly to?: number;
-}
-
 export interface JournalSource {
   readonly id: number;
   readonly name: string;
@@ -1017,11 +818,203 @@ export interface JournalSource {
   readonly warnings: readonly string[];
 }
 
-export interface EventsReply {
-  readonly events: readonly JournalEvent[];
-  readonly members: readonly JournalSource[];
-  readonly isRedacted: boolean;
-  readonly nowMs: number;
+export interface InstallSnapshotArgs {
+  readonly term: number;
+  readonly leaderId: number;
+  readonly lastIncludedIndex: number;
+  readonly lastIncludedTerm: number;
+  readonly offset: number;
+  readonly data: Buffer;
+  readonly totalBytes: number;
+  readonly checksum: string;
+  readonly clusterId: string;
+  readonly to?: number;
+  readonly runId?: number;
+}
+
+export interface InstallSnapshotReply {
+  readonly term: number;
+  readonly nextOffset: number;
+  readonly installed: boolean;
+}
+
+export interface ReadIndexArgs {
+  readonly clusterId: string;
+  readonly supportedVersion?: number;
+  readonly askerId: number;
+  readonly askerTerm: number;
+  readonly runId?: number;
+}
+
+export interface ReadIndexReply {
+  readonly index: number;
+  readonly error: string;
+  readonly code: Code;
+  readonly leaderId?: number;
+  readonly indexTerm: number;
+}
+
+export interface TimeoutNowArgs {
+  readonly term: number;
+  readonly leaderId: number;
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface TimeoutNowReply {
+  readonly term: number;
+  readonly success: boolean;
+}
+
+export interface HashStateArgs {
+  readonly index: number;
+  readonly round: number;
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface HashStateReply {
+  readonly hash: string;
+  readonly isPast: boolean;
+}
+
+export interface FetchValuesArgs {
+  readonly values: readonly ValueName[];
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface ValueName {
+  readonly key: Buffer;
+  readonly modRevision: number;
+  readonly valueLength: number;
+  readonly valueChecksum: number;
+}
+
+export interface FetchValuesReply {
+  readonly values: readonly Buffer[];
+  readonly revision: number;
+  readonly compactedRevision: number;
+  readonly appliedIndex: number;
+  readonly mayHaveMore: boolean;
+}
+
+export interface ForwardArgs {
+  readonly commands: readonly Buffer[];
+  readonly checkedIndex: number;
+  readonly from?: number;
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface LeaderReply {
+  readonly accepted: number;
+  readonly refusal: string;
+  readonly rightsIndex: number;
+  readonly committedIndex: number;
+  readonly committedTerm: number;
+  readonly answer: Buffer;
+  readonly status: number;
+  readonly error: string;
+  readonly reason: string;
+  readonly withheld: readonly Withheld[];
+}
+
+export interface Withheld {
+  readonly at: number;
+  readonly error: string;
+}
+
+export interface AskLeaderArgs {
+  readonly topic: string;
+  readonly checkedIndex: number;
+  readonly body: Buffer;
+  readonly timeoutMs: number;
+  readonly clusterId: string;
+  readonly to?: number;
+  readonly askerId: number;
+  readonly askerTerm: number;
+  readonly author: string;
+}
+
+export interface BootstrapArgs {
+  readonly clusterId: string;
+  readonly peers: string;
+  readonly hasLongIds: boolean;
+  readonly firstVersion?: number;
+  readonly revision: number;
+}
+
+export interface PeerCheck {
+  readonly secretPath: string;
+  readonly refusesCaller: boolean;
+  readonly users: string;
+  readonly authEnabled: boolean;
+  readonly formerClusters: readonly string[];
+  readonly sharesProof?: boolean;
+}
+
+export interface ReadFileArgs {
+  readonly clusterId: string;
+  readonly name: string;
+  readonly offset: number;
+}
+
+export interface RestoreArgs {
+  readonly order: string;
+  readonly transferId: string;
+  readonly offset: number;
+  readonly data: Buffer;
+  readonly isComplete: boolean;
+}
+
+export interface MemberArgs {
+  readonly clusterId: string;
+  readonly id: number;
+}
+
+export interface Incarnation {
+  readonly index: number;
+  readonly term: number;
+  readonly members: readonly Member[];
+}
+
+export interface AdmitArgs {
+  readonly clusterId: string;
+  readonly name: string;
+  readonly peerUrl: string;
+}
+
+export interface ClaimArgs {
+  readonly clusterId: string;
+  readonly id: number;
+  readonly members: readonly Member[];
+}
+
+export interface PublishArgs {
+  readonly clusterId: string;
+  readonly id: number;
+  readonly name: string;
+  readonly clientUrls: readonly string[];
+  readonly peerUrl: string;
+  readonly hasMoved?: boolean;
+}
+
+export interface AnnounceArgs {
+  readonly clusterId: string;
+  readonly id: number;
+}
+
+export interface RatesReport {
+  readonly from: number;
+  readonly uses: readonly RateUse[];
+  readonly clusterId: string;
+}
+
+export interface RateUse {
+  readonly name: Buffer;
+  readonly spent: number;
+  readonly waitedMs?: number;
 }
 
 export interface SharedEvents {
@@ -1029,96 +1022,128 @@ export interface SharedEvents {
   readonly events: readonly JournalEvent[];
 }
 
-export interface SourceMember {
-  readonly id: string;
-  readonly name: string;
-  readonly clientAddresses: readonly string[];
-  readonly peerAddresses: readonly string[];
+export interface WriteList {
+  readonly writes: readonly Write[];
 }
 
-export interface StandbyNotes {
-  readonly source: readonly string[];
-  readonly sourceClusterId: string;
-  readonly sourceRevision: number;
-  readonly reportedMs: number;
-  readonly currentMs: number;
-  readonly fault: string;
-  readonly loadReason: string;
-  readonly isLoading: boolean;
-  readonly equalMs: number;
-  readonly equalRevision: number;
-  readonly differentRevision: number;
-  readonly compareByMs: number;
-  readonly usersMark: string;
-  readonly isTakingOver: boolean;
-  readonly members: readonly SourceMember[];
-  readonly sealedMs: number;
-  readonly isSourceLost: boolean;
-  readonly lagMs: number;
-  readonly isIdle: boolean;
-  readonly hasParted: boolean;
-  readonly wasUnrelated: boolean;
-  readonly surplusEntries: number;
-  readonly differentMember: string;
-  readonly advertised: readonly string[];
-  readonly formerRevision: number;
-  readonly usersDigest: string;
-  readonly cost: SourceCost | null;
-  readonly position: SourcePosition | null;
-  readonly revisionBytes: number;
-  readonly heldBecause: string;
-  readonly awaitsUsers: boolean;
-  readonly hasFrozenUsers: boolean;
-  readonly sessionFault: string;
-}
-
-export interface SourceCost {
-  readonly calls: number;
-  readonly bytes: number;
-  readonly logEntries: number;
-  readonly snapshots: number;
-  readonly callsMs: number;
-  readonly readsMs: number;
-  readonly logEntriesMs: number;
-  readonly snapshotsMs: number;
-  readonly sessionsMs: number;
-  readonly unusedSnapshots: number;
-  readonly failedSessions: number;
-}
-
-export interface SourcePosition {
-  readonly member: string;
+export interface LogHistory {
   readonly term: number;
-  readonly index: number;
-  readonly bytes: number;
-  readonly revision: number;
+  readonly commitIndex: number;
+  readonly lastIndex: number;
+  readonly terms: readonly TermRun[];
+  readonly coveredIndex: number;
+  readonly checksum: number;
+  readonly waypoints: readonly LogWaypoint[];
+  readonly outvoted?: number;
 }
 
-export interface StandbyState {
-  readonly agent: number;
-  readonly sequence: number;
-  readonly loads: number;
-  readonly isOpen: boolean;
-  readonly notes: StandbyNotes | null;
+export interface TermRun {
+  readonly term: number;
+  readonly first: number;
+  readonly last: number;
+}
+
+export interface LogWaypoint {
+  readonly index: number;
+  readonly checksum: number;
+}
+
+export interface ReadLogArgs {
+  readonly from: number;
+  readonly waitMs: number;
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface LogReply {
+  readonly clusterId: string;
+  readonly entries: Buffer;
   readonly revision: number;
-  readonly compactedRevision: number;
   readonly timeMs: number;
-  readonly awaitedRole?: string;
+  readonly appliedIndex: number;
+  readonly isGone: boolean;
+  readonly isCurrent: boolean;
+  readonly isLeader: boolean;
+  readonly clientUrls: readonly string[];
+  readonly keys: number;
+  readonly runningChecksum: number;
+  readonly waypoints: readonly BackupWaypoint[];
+  readonly timeOfDayMs?: number;
+}
+
+export interface BackupWaypoint {
+  readonly index: number;
+  readonly checksum: number;
+}
+
+export interface BackupTarget {
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface BaseReply {
+  readonly index: number;
+  readonly term: number;
+  readonly totalBytes: number;
+  readonly checksum: string;
+  readonly revision: number;
+  readonly timeMs: number;
+  readonly keys: number;
+  readonly runningChecksum: number;
+  readonly waypoints: readonly BackupWaypoint[];
+}
+
+export interface ReadBaseArgs {
+  readonly index: number;
+  readonly term: number;
+  readonly totalBytes: number;
+  readonly checksum: string;
+  readonly offset: number;
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface ReadHashReply {
+  readonly index: number;
+  readonly hash: string;
+  readonly waypoints: readonly BackupWaypoint[];
+}
+
+export interface ForgetArchiveArgs {
+  readonly archive: string;
+  readonly clusterId: string;
+  readonly to?: number;
+}
+
+export interface ReportArchivedArgs {
+  readonly agentId: string;
+  readonly archivedIndex: number;
+  readonly neededIndex: number;
+  readonly archive: string;
+  readonly intervalMs: number;
+  readonly fault: string;
+  readonly proofAgeMs?: number;
+  readonly isUnsure: boolean;
+  readonly lostHistory?: string;
+  readonly clusterId: string;
+  readonly to?: number;
+  readonly choice?: string;
+  readonly gaps?: string;
 }
 
 export interface ReadStandbyArgs {
   readonly withLeases: boolean;
 }
 
-export interface StepArgs {
-  readonly clusterId: string;
-  readonly step: Buffer;
-}
-
 export interface StandbyReply {
   readonly clusterId: string;
   readonly state: StandbyState | null;
   readonly leases: Buffer;
+}
+
+export interface StepArgs {
+  readonly clusterId: string;
+  readonly step: Buffer;
 }
 
 export interface StandbyCopy {

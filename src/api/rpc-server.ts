@@ -44,11 +44,11 @@ export interface CallContext extends CallWithCallerInfo {
  * error status. Any other error is a bug, and ends the process.
  */
 export type Handlers<S extends ServiceName> = {
-  // ReportRates is excluded, because its handler is registered by limits/rate-reports.ts.
-  readonly [M in keyof ServiceRpcs[S] as Exclude<M, "ReportRates">]: ServiceRpcs[S][M] extends RpcTypes<
-    infer Request,
-    infer Response
-  >
+  // ReportRates is excluded, because its handler is registered by limits/rate-reports.ts. List is excluded, because
+  // native/list-method.ts needs the whole ServerCall.
+  readonly [
+    M in keyof ServiceRpcs[S] as Exclude<M, "ReportRates" | "List">
+  ]: ServiceRpcs[S][M] extends RpcTypes<infer Request, infer Response>
     ? (request: Request, context: CallContext) => Promise<MessageToSend<Response>>
     : never;
 };

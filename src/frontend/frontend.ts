@@ -43,6 +43,7 @@ import {
   type ServerProcessManager,
 } from "../api/native/frontend-service.ts";
 import { MembershipProxy } from "../routing/calls/membership.ts";
+import { reflectionService } from "../api/reflection.ts";
 import { nativeRoutes } from "./native-routes.ts";
 import { Router } from "./router.ts";
 import { TokenRenewals } from "./token-renewals.ts";
@@ -305,6 +306,7 @@ async function startFrontendServices(
   rpcServer.addService("Journal", journalService(current, null));
   rpcServer.addService("Load", createLoadServiceHandlers(current, null));
   rpcServer.addService("Backup", backupRelayService(current));
+  rpcServer.addMethods(reflectionService("frontend", rpcServer.queue));
   rpcServer.addMethods(nativeRoutes(router, rpcServer.queue));
   rpcServer.addMethods(etcdRoutes(router, rpcServer.queue, { port: config.frontEnd.port, isEncrypted }));
   await rpcServer.listen(hosts, config.frontEnd.port);

@@ -1,6 +1,6 @@
 /**
- * Routes Get, Put and PutMany of the FrontEnd service. A Get goes to the same method at a member. A write goes to
- * KeyValueStore, because only that service reads the frontend's retry ids in every release.
+ * Routes the FrontEnd service's calls for keys. Get, List and Delete go to the same method at a member. Put and PutMany go
+ * to KeyValueStore, because only that service reads the frontend's retry ids in every release.
  */
 import { RaftKvError, raftKvErrorOrRethrow } from "../base/errors.ts";
 import { requireDefined } from "../base/assert.ts";
@@ -10,6 +10,8 @@ import type { MethodDeclaration } from "../net/declaration.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { createUnaryMethod } from "../net/grpc/server/unary-method.ts";
+import { STATUS } from "../net/grpc/status.ts";
+import { parseListQuery } from "../net/wire/list-query.ts";
 import { RPC } from "../net/methods.ts";
 import { errorOfStatus } from "../net/rpc-client.ts";
 import { checkPut, checkPutManyAndCountBytes, parseKey } from "../net/wire/arguments.ts";
@@ -19,17 +21,25 @@ import { schemaDecoder } from "../api/calls/request.ts";
 import { sendReply } from "../api/calls/responses.ts";
 import { responseSizeEstimator } from "../api/etcd/kv/answer-size.ts";
 import { classifyPutReply } from "../routing/calls/attempt-outcome.ts";
-import { refusedReply, type ReplyFromFrontend } from "../routing/calls/frontend-reply.ts";
+import { failedReply, refusedReply, type ReplyFromFrontend } from "../routing/calls/frontend-reply.ts";
 import type { LeaderCallKind } from "../routing/calls/leader-call.ts";
 import { relayAnswer } from "./answer-relay.ts";
 import type { Router, UnaryRoute } from "./router.ts";
 import type { CallEnd } from "../net/grpc/client/client-call.ts";
 import type { Messages } from "../../proto/index.ts";
+import type { GetKey } from "../net/wire/wire.ts";
 
-/** The fields routerId and routerCall of KeyValue and PutManyArgs. The number of routerPending differs between them. */
-const ROUTER_ID_FIELD = 16;
-const ROUTER_CALL_FIELD = 17;
-const ROUTER_PENDING_FIELDS = { Put: 22, PutMany: 18 };
+/** The field numbers of the retry ids in the request of each write. */
+const RETRY_ID_FIELDS = {
+  Put: { routerId: 16, routerCall: 17, pending: 22 },
+  PutMany: { routerId: 16, routerCall: 17, pending: 18 },
+  Delete: { routerId: 17, routerCall: 18, pending: 19 },
+};
+
+const OLD_LEADER_REPLY = failedReply(
+  "FAILED_PRECONDITION",
+  "the leader runs release 0.7, which lacks this call: upgrade all members, or use etcd's API",
+);
 
 export function nativeRoutes(router: Router, queue: FairScheduler): readonly ServedMethod[] {
   const { limits } = router.options;
@@ -54,17 +64,26 @@ export function nativeRoutes(router: Router, queue: FairScheduler): readonly Ser
     };
     return [rpc.path, createUnaryMethod(serve, queue, responseSizeEstimator(rpc))];
   };
-  const { Get, Put, PutMany } = RPC.FrontEnd;
+  const checkGetKey = (request: GetKey): unknown => [
+    parseKey(request.key, limits),
+    validateRequestId(request),
+  ];
+  const { Get, List, Put, PutMany, Delete } = RPC.FrontEnd;
   return [
-    relayed(
-      Get,
-      { path: Get.path, reportsErrorsInReply: true, classify: classifyGet },
-      (get) => [parseKey(get.key, limits), validateRequestId(get)],
-      ({ consistency }) => (consistency === "LOCAL" ? "localRead" : "read"),
-    ),
+    relayed(Get, routeToSameMethod(Get), checkGetKey, kindOfRead),
+    relayed(List, { ...routeToSameMethod(List), classify: classifyList }, parseListQuery, kindOfRead),
+    relayed(Delete, { ...routeToSameMethod(Delete), withRetryIds: retryIdAppender("Delete") }, checkGetKey),
     relayed(Put, writeRoute("Put"), (put) => checkPut(put, limits)),
     relayed(PutMany, writeRoute("PutMany"), (batch) => checkPutManyAndCountBytes(batch, limits)),
   ];
+}
+
+function kindOfRead({ consistency }: Pick<GetKey, "consistency">): LeaderCallKind {
+  return consistency === "LOCAL" ? "localRead" : "read";
+}
+
+function routeToSameMethod({ path }: Pick<MethodDeclaration, "path">): UnaryRoute {
+  return { path, reportsErrorsInReply: true, classify: classifyReply };
 }
 
 function writeRoute(method: "Put" | "PutMany"): UnaryRoute {
@@ -73,20 +92,34 @@ function writeRoute(method: "Put" | "PutMany"): UnaryRoute {
     reportsErrorsInReply: true,
     classify: (answer, end, address) =>
       classifyPutReply(decodeOrError("raft.GenericResponse", answer, end, address)),
-    // Appended fields override the client's, because protobuf uses a field's last occurrence.
-    withRetryIds: (request, { routerId, routerCall, pending }) =>
-      Buffer.concat([
-        request,
-        encodeMessage([
-          [ROUTER_ID_FIELD, routerId],
-          [ROUTER_CALL_FIELD, routerCall],
-          [ROUTER_PENDING_FIELDS[method], pending],
-        ]),
-      ]),
+    withRetryIds: retryIdAppender(method),
   };
 }
 
-const classifyGet: UnaryRoute["classify"] = (answer, end, address) => {
+/** Appended fields override the client's, because protobuf uses a field's last occurrence. */
+function retryIdAppender(method: keyof typeof RETRY_ID_FIELDS): NonNullable<UnaryRoute["withRetryIds"]> {
+  const fields = RETRY_ID_FIELDS[method];
+  return (request, { routerId, routerCall, pending }) =>
+    Buffer.concat([
+      request,
+      encodeMessage([
+        [fields.routerId, routerId],
+        [fields.routerCall, routerCall],
+        [fields.pending, pending],
+      ]),
+    ]);
+}
+
+/** A ListReply can be read as a Reply. A refusal is relayed unchanged, because it may have a cursor. */
+const classifyList: UnaryRoute["classify"] = (answer, end, address) => {
+  const outcome = classifyReply(answer, end, address);
+  return outcome.kind === "answered" && answer !== null
+    ? { kind: "answered", reply: { ...outcome.reply, value: answer } }
+    : outcome;
+};
+
+const classifyReply: UnaryRoute["classify"] = (answer, end, address) => {
+  if (end.error?.status === STATUS.unimplemented) return { kind: "answered", reply: OLD_LEADER_REPLY };
   const result = decodeOrError("raft.Reply", answer, end, address);
   if (result instanceof RaftKvError) return classifyPutReply(result);
   return answer !== null && result.code === "OK"

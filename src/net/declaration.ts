@@ -166,8 +166,12 @@ type ProtobufRequestOf<Name, M> = Name extends keyof Services
     : never
   : Buffer;
 
-/** Method names by service, plus gRPC's health service, which has no file in proto/. */
-type MethodNamesByService = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
+/** Method names by service, plus gRPC's own services, which have no generated types. */
+type MethodNamesByService = MethodNames & {
+  readonly "grpc.health.v1.Health": "Check" | "Watch";
+  readonly "grpc.reflection.v1.ServerReflection": "ServerReflectionInfo";
+  readonly "grpc.reflection.v1alpha.ServerReflection": "ServerReflectionInfo";
+};
 
 /** Declares a service. The compiler checks that `rows` has an entry for every method in the service's .proto file. */
 export function declareService<

@@ -28,7 +28,9 @@ import {
   SPEC_OF_GET_SENT_TO_MEMBER,
   SPEC_OF_GET_SENT_TO_FRONTEND,
   HISTORY_CHANGES_REQUEST_SPEC,
+  LIST_REQUEST_SPEC,
   PUT_MANY_REQUEST_SPEC,
+  NATIVE_DELETE_REQUEST_SPEC,
   NATIVE_PUT_REQUEST_SPEC,
   requestSpecFromCodec,
 } from "./requests/native-requests.ts";
@@ -53,13 +55,19 @@ export const RPC = {
       isOmittedFromLatencyMetrics: true,
     }),
     ReplaceServer: declareRpc("cluster", KEYLESS_SPEC, "own", [], { isOmittedFromLatencyMetrics: true }),
-    Get: declareRpc("keys", SPEC_OF_GET_SENT_TO_FRONTEND, "own", [], {
+    Get: declareRpc("keys", SPEC_OF_GET_SENT_TO_FRONTEND, "own", ["raftkv/Get"], {
       mayHaveLargeResponse: true,
       isSafeToRetry: true,
       check: "inHandler",
     }),
-    Put: declareRpc("keys", NATIVE_PUT_REQUEST_SPEC, "own", [], { check: "inHandler" }),
+    Put: declareRpc("keys", NATIVE_PUT_REQUEST_SPEC, "own", ["raftkv/Put"], { check: "inHandler" }),
     PutMany: declareRpc("keys", PUT_MANY_REQUEST_SPEC, "own", [], { check: "inHandler" }),
+    Delete: declareRpc("keys", NATIVE_DELETE_REQUEST_SPEC, "own", ["raftkv/Delete"], { check: "inHandler" }),
+    List: declareRpc("keys", LIST_REQUEST_SPEC, "own", ["raftkv/List"], {
+      mayHaveLargeResponse: true,
+      isSafeToRetry: true,
+      check: "inHandler",
+    }),
     Status: declareRpc("open", KEYLESS_SPEC, "own", ["raftkv/Status"], { isSafeToRetry: true }),
     CompareMembers: declareRpc("open", KEYLESS_SPEC, "own", [], {
       isOmittedFromLatencyMetrics: true,
@@ -308,6 +316,12 @@ export const RPC = {
   Health: declareService("grpc.health.v1.Health", {
     Check: declareRpc("open", KEYLESS_SPEC, "localRead", []),
     Watch: declareRpc("open", KEYLESS_SPEC, "own", [], { stream: "server" }),
+  }),
+  Reflection: declareService("grpc.reflection.v1.ServerReflection", {
+    ServerReflectionInfo: declareRpc("open", KEYLESS_SPEC, "own", [], { stream: "bidi" }),
+  }),
+  AlphaReflection: declareService("grpc.reflection.v1alpha.ServerReflection", {
+    ServerReflectionInfo: declareRpc("open", KEYLESS_SPEC, "own", [], { stream: "bidi" }),
   }),
 } as const satisfies Record<ServiceName, object> & Record<string, object>;
 

@@ -13,6 +13,7 @@ import { peerPortGuard } from "./access/peer-port-guard.ts";
 import { clientPortGuard } from "./access/port-guard.ts";
 import { RPC } from "../net/methods.ts";
 import { assert } from "../base/assert.ts";
+import { reflectionService } from "../api/reflection.ts";
 import { serveUnary } from "../api/calls/pipeline.ts";
 import { formatAddress } from "../base/config/peers.ts";
 import type { Logger } from "../base/observability/logger.ts";
@@ -72,7 +73,11 @@ export class MemberRpcServers {
       server.addService("Journal", frontEndServices.handlersOfJournalService);
       server.addService("Load", frontEndServices.handlersOfLoadService);
       server.addService("Backup", frontEndServices.handlersOfBackupService);
-      server.addMethods(etcd.methods);
+      server.addMethods([
+        frontEndServices.listMethod,
+        ...etcd.methods,
+        ...reflectionService("member", callQueue),
+      ]);
       server.addMethods([
         serveUnary(
           { queue: callQueue },

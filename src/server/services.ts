@@ -144,6 +144,8 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   const series = createMetricSeriesRecorder(server, files, engine, accounting);
   const frontEnd = new FrontEndServicesOnMember({
     ...context,
+    machine: engine.machine,
+    queue: callQueue,
     peerAddressOverrides: options.peerAddressOverrides,
     nowEpochMs,
     loadAccounting: accounting,

@@ -47,6 +47,10 @@ import { SimProgram } from "./world/clients/program.ts";
 const MAX_EVENTS = 3_000_000;
 /** The size of each client's range of lease ids, far more than it can use. */
 const LEASE_IDS_PER_CLIENT = 1_000_000;
+/** The probability that a run's clients also call Delete and List. It is drawn apart, so that the other runs do not depend on it. */
+const DELETE_AND_LIST_CHANCE = 0.2;
+/** With this stream, the runs of tests/sim/rare-seeds.ts are not among them, and keep their situations. */
+const DELETE_AND_LIST_STREAM = 4008;
 /** The probability that a program with the TypeScript client works during the random faults, too. */
 const PROGRAM_CHANCE = 0.5;
 const PROGRAM_THINK_TIME_MS = 300;
@@ -178,9 +182,11 @@ class Simulation {
 
   #newClients(): readonly SimClient[] {
     const { clients, thinkTimeUs, frontendRestart } = this.#settings;
+    const deletesAndLists = new Random(this.#seed, DELETE_AND_LIST_STREAM).chance(DELETE_AND_LIST_CHANCE);
     return range(clients).map((id) => {
       const client = new SimClient(id, this.cluster, this.cluster.servers, thinkTimeUs);
       client.frontendRestartChance = frontendRestart;
+      client.deletesAndLists = deletesAndLists;
       return client;
     });
   }

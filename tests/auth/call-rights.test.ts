@@ -315,7 +315,10 @@ function table(): string {
       const shortName = service.slice(service.lastIndexOf(".") + 1);
       if (kind === name) services.set(shortName, [...(services.get(shortName) ?? []), method]);
     }
-    const calls = Array.from(services, ([service, methods]) => `\`${service}\`: ${methods.join(", ")}`);
+    const calls = Array.from(
+      services,
+      ([service, methods]) => `\`${service}\`: ${[...new Set(methods)].join(", ")}`,
+    );
     return `| ${who[authenticated]} | ${who[otherwise]} | ${calls.join("; ")} |`;
   });
   return ["| with authentication | with TLS alone | calls |", ...rows].join("\n");

@@ -33,7 +33,15 @@ function putOf(fields: Partial<KeyValue> = {}): KeyValue {
 }
 
 function getOf(fields: Partial<GetKey> = {}): GetKey {
-  return { key: Buffer.from("k"), clientId: 1, requestId: 1, consistency: "DEFAULT", ...fields };
+  const noRetryIds = { routerId: 0, routerCall: 0, routerPending: 0 };
+  return {
+    key: Buffer.from("k"),
+    clientId: 1,
+    requestId: 1,
+    consistency: "DEFAULT",
+    ...noRetryIds,
+    ...fields,
+  };
 }
 
 /** Returns what a client that knows only the contract sees in a reply, and its code. */

@@ -6,7 +6,7 @@ import { etcdSchema } from "../../src/net/wire/etcd-schema.ts";
 test("each row is a method in proto/, and streams as that does", () => {
   for (const [path, { stream }] of METHODS) {
     const [, service = "", name = ""] = path.split("/");
-    if (service === "grpc.health.v1.Health") continue;
+    if (service.startsWith("grpc.")) continue;
     const method = (service.startsWith("raft.") ? schema : etcdSchema()).lookupService(service).methods[name];
     expect([path, method?.name, method?.requestStream === true, method?.responseStream === true]).toEqual([
       path,

@@ -51,7 +51,7 @@ export function keysOfRequest(
 }
 
 export function schemaDecoder(rpc: MethodDeclaration): (bytes: Buffer) => unknown {
-  // The gRPC health service has no schema in proto/, so its handlers decode the raw bytes.
+  // The gRPC health service has no generated schema, so its handlers decode the raw bytes.
   if (rpc.service === "Health") return (bytes) => bytes;
   const schema = nativeMethodCodec(rpc);
   if (schema === undefined) {

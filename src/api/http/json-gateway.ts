@@ -5,7 +5,7 @@
  *   {"header":{"cluster_id":"…","member_id":"1","revision":"2","raft_term":"1"}}
  *
  * Each request becomes an in-process gRPC call, so it gets the same permission checks and errors. Keys and values are
- * in base64, 64-bit integers are strings, and default values are omitted.
+ * in base64, 64-bit integers are strings, and default values are omitted. key-calls.ts has the exceptions.
  */
 import type protobuf from "protobufjs";
 import { requireDefined } from "../../base/assert.ts";
@@ -26,6 +26,7 @@ import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
 import { jsonRequestTimeoutMs } from "./json-deadline.ts";
 import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponseConverter } from "./json-response.ts";
+import { isKeyCall, schemaWithTextKeys, statusOfKeyReply } from "./key-calls.ts";
 import { LongLineMemory } from "./long-line.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
@@ -41,6 +42,7 @@ const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
 
 /** Maps gRPC statuses to HTTP statuses, as in https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
 const HTTP_STATUS_BY_GRPC_CODE: ReadonlyMap<number, number> = new Map([
+  [STATUS.ok, 200],
   [STATUS.cancelled, 499],
   [STATUS.invalidArgument, 400],
   [STATUS.deadlineExceeded, 504],
@@ -145,7 +147,9 @@ async function callGrpcMethod(
   const { requestStream, responseStream } = method;
   const timeoutMs = jsonRequestTimeoutMs(request);
   const metadata = metadataOfJsonRequest(request);
-  const requests = await runOnScheduler(request, () => encodeGrpcRequests(method, request.body));
+  const requests = await runOnScheduler(request, () =>
+    encodeGrpcRequests(method, request.body, isKeyCall(name)),
+  );
   throwIfDisconnected(request);
   const type = requireDefined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
@@ -158,7 +162,11 @@ async function callGrpcMethod(
   const { beginChunk } = request;
   const longLine =
     isStream && beginChunk ? new LongLineMemory(request, jsonConversionQueue.get().clock) : null;
+  let status = 200;
   const responses = new JsonResponseConverter(type, form, {
+    onNativeResponse: (reply) => {
+      if (isKeyCall(name)) status = httpStatusOf(statusOfKeyReply(reply));
+    },
     startCall: (handler) => client.call(`/${name}`, { timeoutMs, metadata }, handler),
     adjustBufferedBytes: request.chargeMemory,
     onDelayedByRateLimit: onDelayed,
@@ -199,7 +207,7 @@ async function callGrpcMethod(
     return new Response(chunks, { headers: { ...headers, "transfer-encoding": "chunked" } });
   }
   close();
-  return new Response(first, { headers });
+  return new Response(first, { status, headers });
 }
 
 async function runOnScheduler<R>(request: HttpRequest, work: () => R): Promise<R> {
@@ -314,7 +322,8 @@ class JsonResponseBody {
 /** Returns the protobuf definition of the method `name`, given as "package.Service/Method". */
 function lookUpMethodDefinition(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
-  const root = name.startsWith("raft.") ? schema : etcdSchema();
+  const nativeSchema = isKeyCall(name) ? schemaWithTextKeys() : schema;
+  const root = name.startsWith("raft.") ? nativeSchema : etcdSchema();
   return resolveSchemaMethod(root.resolveAll(), service, method);
 }
 
@@ -322,9 +331,14 @@ function lookUpMethodDefinition(name: string): protobuf.Method {
 function encodeGrpcRequests(
   { name, resolvedRequestType, requestStream }: protobuf.Method,
   body: Buffer,
+  refusesUnknownFields: boolean,
 ): Buffer {
   try {
-    const messages = jsonToProtobuf(requireDefined(resolvedRequestType, `${name} has no request`), body);
+    const messages = jsonToProtobuf(
+      requireDefined(resolvedRequestType, `${name} has no request`),
+      body,
+      refusesUnknownFields,
+    );
     if (messages.length > 1 && requestStream !== true)
       throw new GrpcError(
         STATUS.invalidArgument,
@@ -339,8 +353,14 @@ function encodeGrpcRequests(
 
 /** Returns an error as JSON, with the HTTP status that fits it. */
 export function jsonErrorResponse(error: GrpcError, text: string = errorToJson(error)): Response {
-  const status = HTTP_STATUS_BY_GRPC_CODE.get(error.status) ?? 500;
-  return new Response(text, { status, headers: { "content-type": "application/json" } });
+  return new Response(text, {
+    status: httpStatusOf(error.status),
+    headers: { "content-type": "application/json" },
+  });
+}
+
+function httpStatusOf(grpcStatus: number): number {
+  return HTTP_STATUS_BY_GRPC_CODE.get(grpcStatus) ?? 500;
 }
 
 /** Formats an error as the final line of a streamed response. */

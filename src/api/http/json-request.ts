@@ -27,6 +27,8 @@ const MAX_UINT64_DIGITS = 20;
 const MAX_NUMBER_LENGTH = 100;
 const NUMBER_PATTERN = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 
+const MAX_SHOWN_NAME_LENGTH = 100;
+
 const fieldsByTypeAndName = new Map<protobuf.Type, Map<string, protobuf.Field>>();
 
 const writer = new MessageWriter();
@@ -35,15 +37,30 @@ const writer = new MessageWriter();
  * Converts each JSON object in an HTTP body to a protobuf message. An empty body becomes one empty message. Throws
  * RaftKvError "invalidArgument".
  */
-export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buffer[] {
+export function jsonToProtobuf(
+  type: protobuf.Type,
+  body: Buffer,
+  refusesUnknownFields: boolean = false,
+): readonly Buffer[] {
   if (!isUtf8(body)) throw invalidArgumentError("the request is not valid UTF-8");
   const values = parseJsonSequence(body.toString());
   if (values.length === 0) return [Buffer.alloc(0)];
   return values.map((json) => {
+    if (refusesUnknownFields) requireKnownFields(type, json);
     writer.clear();
     writeJsonObjectAsProtobuf(type, json, "");
     return writer.toBuffer(0);
   });
+}
+
+/** Checks the top-level fields of a request. */
+function requireKnownFields(type: protobuf.Type, json: Json): void {
+  if (json.kind !== "object") return;
+  for (const [name] of json.members)
+    if (findFieldByName(type, name) === undefined)
+      throw invalidArgumentError(
+        `${JSON.stringify(name.slice(0, MAX_SHOWN_NAME_LENGTH))} is not a field of ${type.name}: see raft.proto`,
+      );
 }
 
 /**

@@ -40,6 +40,8 @@ export interface JsonConverterOptions {
   readonly adjustBufferedBytes: (bytes: number) => void;
   /** Called when a rate limit starts to delay the call. */
   readonly onDelayedByRateLimit?: () => void;
+  /** Called with each response of the "raft" dialect before it is converted. May throw GrpcError. */
+  readonly onNativeResponse?: (bytes: Buffer) => void;
   /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
   readonly runOnScheduler: <R>(work: () => R) => Promise<R>;
   /** Set if the length of a large response's JSON must be known in advance. Such a response is held in memory whole. */
@@ -104,6 +106,7 @@ export class JsonResponseConverter implements ResponseHandler {
       // values, so converting in parts would repeat every field in each part.
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
         const bytes = await source.take(byteLength);
+        if (this.#dialect === "raft") this.#options.onNativeResponse?.(bytes);
         yield await this.#encodeOnScheduler(bytes, () =>
           this.#dialect === "raft"
             ? JSON.stringify(type.toObject(type.decode(bytes), NATIVE_API_JSON_OPTIONS))

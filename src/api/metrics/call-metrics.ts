@@ -84,7 +84,7 @@ function isExcludedFromClientCallCounts({
 }
 
 function isWrite({ frontend, name }: MethodDeclaration): boolean {
-  return frontend === "write" || frontend === "queued" || name.startsWith("Put");
+  return frontend === "write" || frontend === "queued" || name.startsWith("Put") || name === "Delete";
 }
 
 /**

@@ -58,7 +58,7 @@ export function createProcessManagerThatRefuses(who: "frontend" | "member"): Ser
   };
 }
 
-export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;
+export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany" | "Delete">;
 
 export interface FrontEndServiceOptions {
   readonly currentCluster: CurrentCluster;

@@ -12,14 +12,16 @@ import { backupService } from "../backup/backup-service.ts";
 import { createLoadServiceHandlers, type LocalLoadStatsSource } from "../load/load-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { frontEndService, createProcessManagerThatRefuses } from "./frontend-service.ts";
-import { serverStatus, type NativeKeyValueServiceContext } from "./key-value-service.ts";
+import { serverStatus } from "./key-value-service.ts";
+import { createListMethod, type ListContext } from "./list-method.ts";
+import type { ServedMethod } from "../calls/pipeline.ts";
 import { createMemberKeyHandlers } from "./member-keys.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { createCompareMembersHandler } from "./member-comparison.ts";
 import { journalService } from "../journal/journal-service.ts";
 import { createExpiringClientCertsHandler } from "./expiring-clients.ts";
 
-interface MemberContext extends NativeKeyValueServiceContext {
+interface MemberContext extends ListContext {
   /** Address overrides from --via: this member dials these peers at other addresses than their advertised ones. */
   readonly peerAddressOverrides: readonly PeerAddress[];
   readonly loadAccounting: LocalLoadStatsSource["loadAccounting"];
@@ -30,6 +32,7 @@ interface MemberContext extends NativeKeyValueServiceContext {
 
 export class FrontEndServicesOnMember {
   readonly handlersOfFrontEndService: Handlers<"FrontEnd">;
+  readonly listMethod: ServedMethod;
   readonly handlersOfBackupService: Handlers<"Backup">;
   readonly handlersOfLoadService: Handlers<"Load">;
   readonly handlersOfJournalService: Handlers<"Journal">;
@@ -85,6 +88,7 @@ export class FrontEndServicesOnMember {
       Top: this.#withRefreshedMemberList(load.Top),
       Series: this.#withRefreshedMemberList(load.Series),
     };
+    this.listMethod = createListMethod(context);
     this.handlersOfFrontEndService = {
       ...service,
       ...createMemberKeyHandlers(context),

@@ -1,9 +1,12 @@
 /**
- * Implements the FrontEnd service's Get, Put and PutMany on a member. They report failures in the reply message instead
- * of the gRPC status.
+ * Implements the FrontEnd service's Get, Put, PutMany and Delete on a member. They report failures in the reply
+ * message instead of the gRPC status.
  */
-import { validateRequestId } from "../../engine/kv/commands/write-ids.ts";
+import type { EtcdWriteCommand } from "../../engine/kv/commands/command.ts";
+import { validateFrontendRetryIds, validateRequestId } from "../../engine/kv/commands/write-ids.ts";
+import { MIN_VERSION_FOR_DELETE_REQUEST_IDS } from "../../engine/kv/cluster-version.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
+import { singleKeyDeleteOperation } from "../../net/requests/request-format.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
 import { permissionsNeededToRead } from "../../auth/rights.ts";
 import { failedReply, OK_REPLY, type ReplyFromFrontend } from "../../routing/calls/frontend-reply.ts";
@@ -13,6 +16,7 @@ import { getValue, type NativeKeyValueServiceContext } from "./key-value-service
 import {
   withDeadlineLeavingTimeToReply,
   catchAsFrontendReply,
+  replyForWriteOutcome,
   writeOrForwardToLeader,
 } from "./native-write.ts";
 import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
@@ -23,7 +27,38 @@ export function createMemberKeyHandlers(context: NativeKeyValueServiceContext): 
     Put: (request, call) => writeOrForwardToLeader(context, call, () => parsePut(request, context.limits)),
     PutMany: (request, call) =>
       writeOrForwardToLeader(context, call, () => parsePutMany(request, context.limits)),
+    Delete: (request, call) => catchAsFrontendReply(() => deleteKey(context, request, call)),
   };
+}
+
+/** Unlike Put, it keeps the request's retry ids, because a frontend forwards a Delete to this method. */
+async function deleteKey(
+  { node, access, authorizer, limits, requestTimeoutMs }: NativeKeyValueServiceContext,
+  request: GetKey,
+  call: CallContext,
+): Promise<ReplyFromFrontend> {
+  const command: EtcdWriteCommand = {
+    kind: "operation",
+    operation: singleKeyDeleteOperation(parseKey(request.key, limits)),
+    request: validateRequestId(request),
+    routed: validateFrontendRetryIds(request),
+  };
+  const lacksVersion = (): boolean =>
+    command.request !== null && node.clusterVersion < MIN_VERSION_FOR_DELETE_REQUEST_IDS;
+  // This member may not have applied the latest version yet.
+  if (lacksVersion())
+    await access.prepareLinearizableRead(
+      withDeadlineLeavingTimeToReply(call, requestTimeoutMs),
+      authorizer.lazyPermissionsNeededForCommand(command),
+    );
+  if (lacksVersion())
+    return failedReply(
+      "FAILED_PRECONDITION",
+      `a Delete with clientId or requestId needs cluster version ${MIN_VERSION_FOR_DELETE_REQUEST_IDS}: upgrade all members, or leave the ids out`,
+    );
+  return replyForWriteOutcome(
+    await access.routeWrite(withDeadlineLeavingTimeToReply(call, requestTimeoutMs), command, false),
+  );
 }
 
 async function get(

@@ -1,5 +1,5 @@
 /**
- * The Put and PutMany calls of raft.proto, which are routed like etcd writes. They report failures in the reply, never
+ * The writes of raft.proto, which are routed like etcd writes. They report failures in the reply, never
  * as a gRPC status.
  */
 import { callTimeLimitFromNow } from "../../base/deadline.ts";
@@ -70,7 +70,7 @@ export async function writeAsLeader(
     : { code, error };
 }
 
-function replyForWriteOutcome(outcome: AuthorizedWriteOutcome): ReplyFromFrontend {
+export function replyForWriteOutcome(outcome: AuthorizedWriteOutcome): ReplyFromFrontend {
   switch (outcome.kind) {
     case "unknown":
       return errorReplyForUnservedCall({
@@ -112,15 +112,16 @@ export function withDeadlineLeavingTimeToReply(call: CallContext, timeoutMs: num
   };
 }
 
-export async function catchAsFrontendReply(
-  serve: () => ReplyFromFrontend | Promise<ReplyFromFrontend>,
-): Promise<ReplyFromFrontend> {
+export async function catchAsFrontendReply<Reply>(
+  serve: () => Reply | Promise<Reply>,
+): Promise<Reply | ReplyFromFrontend> {
   try {
     return await serve();
   } catch (error) {
     if (error instanceof RaftKvError) return refusedReply(error);
     if (!(error instanceof GrpcError)) throw error;
     const why = userFacingErrorText(error.message, reasonOf(error));
+    if (error.status === STATUS.dataLoss) return failedReply("FAILED_PRECONDITION", why);
     if (error.status === STATUS.permissionDenied || error.status === STATUS.unauthenticated) {
       return failedReply("PERMISSION_DENIED", why);
     }

@@ -12,7 +12,8 @@
  *   4   release 0.4: members have incarnations; the state machine keeps a running checksum of the log (lineage);
  *       revision timestamps go back if the clock does; the cluster remembers its backup archives, and can be
  *       a standby
- *   5   release 0.8: tokens are signed with a secret that is not part of the replicated state
+ *   5   release 0.8: tokens are signed with a secret that is not part of the replicated state; a deletion can have
+ *       a request id
  *
  * Nothing serves below version 4. The earlier versions only decide how old files are read, and old entries applied.
  */
@@ -50,6 +51,12 @@ export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
 
 /** The first version in which tokens are signed with secrets that no backup holds (auth/token-secrets.ts). */
 export const MIN_VERSION_FOR_TOKEN_SECRETS = 5;
+
+/**
+ * The first version in which a deletion may be proposed with a client's request id. Release 0.7 gives all deletions the
+ * same fingerprint, so it would drop the deletion of another key as a retry.
+ */
+export const MIN_VERSION_FOR_DELETE_REQUEST_IDS = 5;
 
 /** The highest cluster version that this program understands. */
 export const MAX_SUPPORTED_CLUSTER_VERSION = 5;

@@ -101,7 +101,7 @@ export class DamagedValueError extends RaftKvError {
   }
 }
 
-function formatKey(key: ByteString): string {
+export function formatKey(key: ByteString): string {
   return JSON.stringify(Buffer.from(key.slice(0, MAX_SHOWN_KEY_BYTES), "latin1").toString());
 }
 

@@ -2,14 +2,16 @@
 import { HISTORY_CHANGES_RPC } from "../wire/history-codec.ts";
 import type { ChangesQuery } from "../../engine/kv/history/history-types.ts";
 import { type KeyAndValueBuffers, splitKeyAndValue } from "../../engine/kv/commands/write-codec.ts";
-import type { GetKey, KeyValue, PutManyArgs, StringArg } from "../wire/wire.ts";
+import type { GetKey, KeyValue, ListArgs, PutManyArgs, StringArg } from "../wire/wire.ts";
 import {
   type AccessedKeys,
   type RequestSpec,
   putOperationWithDefaults,
   rangeOperationWithDefaults,
+  singleKeyDeleteOperation,
 } from "./request-format.ts";
 import { unconditionalTxn, type PutOperation } from "../../engine/kv/txn/transaction.ts";
+import { parseListQuery } from "../wire/list-query.ts";
 import type { ServedRpc } from "../wire/rpc.ts";
 import { singleKeyRange } from "../../engine/kv/key-range.ts";
 
@@ -24,6 +26,14 @@ export const PUT_MANY_REQUEST_SPEC: RequestSpec<PutManyArgs> = {
     const success = writes.map((bytes) => putOperationOf(splitKeyAndValue(bytes)));
     return { operation: unconditionalTxn(success) };
   },
+};
+
+export const NATIVE_DELETE_REQUEST_SPEC: RequestSpec<GetKey> = {
+  keys: ({ key }) => ({ operation: singleKeyDeleteOperation(key.toString("latin1")) }),
+};
+
+export const LIST_REQUEST_SPEC: RequestSpec<ListArgs> = {
+  keys: (request) => ({ operation: rangeOperationWithDefaults(parseListQuery(request).range) }),
 };
 
 export const HISTORY_CHANGES_REQUEST_SPEC: RequestSpec<ChangesQuery> = {

@@ -83,7 +83,15 @@ export class ExactlyOnceChecker {
     }
     if (request === null) return ["applied"];
     const pair = `${request.clientId}/${request.requestId}`;
-    const write = JSON.stringify([kind, ...nativePutsOf(command).map(({ key, value }) => [key, value])]);
+    const deleted =
+      command.kind === "operation" && command.operation.kind === "delete"
+        ? command.operation.range.start
+        : null;
+    const write = JSON.stringify([
+      kind,
+      deleted,
+      ...nativePutsOf(command).map(({ key, value }) => [key, value]),
+    ]);
     if (this.#lastWriteByRequest.get(pair) === write) return ["repeated"];
     this.#lastWriteByRequest.set(pair, write);
     return ["applied"];

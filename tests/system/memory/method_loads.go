@@ -104,6 +104,8 @@ var methodLoads = []methodLoad{
 	refused("Standby/TakeStep", empty),
 	heavy("FrontEnd/CompareMembers", empty),
 	heavy("FrontEnd/Get", fields{1: largeKey}),
+	heavy("FrontEnd/List", fields{1: storedPrefix}),
+	heavy("FrontEnd/List", fields{1: largeKey}),
 	heavy("KeyValueStore/Get", fields{1: largeKey}),
 
 	light("FrontEnd/Status", empty),
@@ -121,6 +123,7 @@ var methodLoads = []methodLoad{
 	light("Journal/Timeline", empty),
 	light("Health/Check", empty),
 	light("Health/Watch", empty),
+	light("ServerReflection/ServerReflectionInfo", fields{4: "raft.FrontEnd"}),
 	light("Cluster/MemberList", &pb.MemberListRequest{Linearizable: true}),
 
 	// The methods of raft.proto report these refusals in their responses.
@@ -188,6 +191,7 @@ var methodLoads = []methodLoad{
 	varied("Auth/UserDelete", func(n int) any { return &pb.AuthUserDeleteRequest{Name: account(n)} }),
 
 	{method: "KV/Compact", request: func(n int) any { return &pb.CompactionRequest{Revision: int64(n), Physical: true} }, isRefused: true},
+	varied("FrontEnd/Delete", func(n int) any { return fields{1: string(storedKey(n)), 2: 1, 3: n} }),
 	heavyVaried("KV/DeleteRange", func(n int) any {
 		return &pb.DeleteRangeRequest{Key: storedKey(n * 1000), RangeEnd: storedKey(n*1000 + 999), PrevKv: true}
 	}),

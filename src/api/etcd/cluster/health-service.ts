@@ -9,7 +9,7 @@ import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
-/** The protobuf field numbers in HealthCheckRequest and HealthCheckResponse, whose schema is not in proto/. */
+/** The protobuf field numbers in HealthCheckRequest and HealthCheckResponse (proto/grpc/health.proto). */
 const SERVICE_FIELD = 1;
 const STATUS_FIELD = 1;
 

@@ -68,7 +68,7 @@ export interface KeyValueToPut {
   readonly value: ByteString;
 }
 
-/** A Put, DeleteRange or Txn of etcd's API. Its result is cached for retries. */
+/** A Put, DeleteRange or Txn of etcd's API, or a Delete of raft.proto. Its result is cached for retries. */
 export interface EtcdWriteCommand extends DeduplicationIds {
   readonly kind: "operation";
   readonly operation: PutOperation | DeleteOperation | TxnOperation;

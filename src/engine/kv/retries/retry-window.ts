@@ -139,10 +139,12 @@ function fingerprintOf(write: Command): string {
 }
 
 /**
- * Returns the keys and values that `fingerprintOf` hashes. It handles only puts and batches, because no other command
- * carries a client's ClientAssignedRequestId. A put and a batch of the same single write get different fingerprints.
+ * Returns the keys and values that `fingerprintOf` hashes. It handles only puts, batches and deletions, because no
+ * other command carries a client's ClientAssignedRequestId. A put and a batch of the same single write get different fingerprints.
  */
 function keysAndValuesToHash(write: Command): unknown {
+  if (write.kind === "operation" && write.operation.kind === "delete")
+    return { deletes: [write.operation.range.start, write.operation.range.end] };
   return write.kind === "put"
     ? [write.key, write.value]
     : nativePutsOf(write).map(({ key, value }) => [key, value]);

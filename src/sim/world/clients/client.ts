@@ -2,6 +2,7 @@
  * A simulated client that reads and writes keys through RaftKV's own API or etcd's API, with timeouts and retries. It
  * records every operation and its outcome for the linearizability check.
  */
+import { requireDefined } from "../../../base/assert.ts";
 import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { ClientAssignedRequestId, KeyValueToPut } from "../../../engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../engine/kv/key-range.ts";
@@ -16,12 +17,14 @@ import type { ModelResponse } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
 import {
   classifyAnswer,
+  nativeDeleteRequest,
   nativeGetRequest,
   nativePutRequest,
   valueInGetReply,
   type ClientAnswer,
   type NativeService,
 } from "./key-calls.ts";
+import { KeyLister } from "./key-lister.ts";
 import type { SimCluster } from "../cluster.ts";
 import { callEtcdApiWithoutRetry, type SimEndpoint } from "./etcd-call.ts";
 import type { SimEtcdRequest } from "./etcd-messages.ts";
@@ -76,6 +79,9 @@ const OPERATION_TIMEOUT_US = 6_000_000;
 /** The probability that a call goes to a random server instead of the previous one. */
 const SWITCH_SERVER_CHANCE = 0.3;
 const MAX_BATCH_WRITES = 4;
+/** The shares of List among the reads, and of Delete among the writes, of a client that makes these calls. */
+const LIST_SHARE = 0.3;
+const NATIVE_DELETE_SHARE = 0.1;
 
 const FRONTEND_CLIENT_KINDS: ReadonlySet<ClientKind> = new Set([
   "throughFrontend",
@@ -112,6 +118,10 @@ export class SimClient implements Workload {
   #isStopped = false;
   /** The probability of restarting a frontend before a call to it. It applies until the first `stop`. */
   frontendRestartChance = 0;
+  /** Whether the client also calls Delete and List, if it uses raft.proto. */
+  deletesAndLists = false;
+  readonly #lister: KeyLister;
+  readonly #nativelyDeletedKeys = new Set<string>();
   #thinkTimeUs: number;
   /**
    * The number of times that `resume` has been called. A scheduled operation is dropped if this count has changed in
@@ -124,6 +134,7 @@ export class SimClient implements Workload {
     this.#id = id;
     this.#kind = cluster.random.pick(isWindowSmall ? KINDS_FOR_SMALL_RETRY_WINDOW : ALL_KINDS);
     this.#cluster = cluster;
+    this.#lister = new KeyLister(cluster);
     this.#members = endpoints.filter((each) => each instanceof SimServer);
     this.#thinkTimeUs = thinkTimeUs;
     this.#targetServer = this.#randomMember();
@@ -156,7 +167,11 @@ export class SimClient implements Workload {
       this.#isBusy = true;
       this.#operationCount += 1;
       const key = `k${random.int(1, settings.keys)}`;
-      if (!random.chance(0.5)) this.#get(key);
+      const isRead = !random.chance(0.5);
+      const deletesAndLists = this.deletesAndLists && !this.#usesEtcdApi;
+      if (isRead && deletesAndLists && random.chance(LIST_SHARE)) this.#list();
+      else if (isRead) this.#get(key);
+      else if (deletesAndLists && random.chance(NATIVE_DELETE_SHARE)) this.#deleteViaNativeApi(key);
       else if (this.#usesEtcdApi && random.chance(settings.swapShare)) this.#compareAndSwap(key);
       else if (this.#usesEtcdApi && random.chance(settings.deleteShare)) this.#delete(key);
       else if (this.#usesEtcdApi && random.chance(settings.touchShare)) this.#putIgnoringValue(key);
@@ -219,6 +234,24 @@ export class SimClient implements Workload {
     this.#trace("deletes", { key });
     const deletion: KvOperation = { kind: "delete", range: singleKeyRange(key), wantsFormer: false };
     this.#callEtcd(key, deletion, this.#recordWriteInvocations([{ key, value: null }]));
+  }
+
+  #deleteViaNativeApi(key: string): void {
+    // With the same request id, a second deletion of a key could rightly count as a retry.
+    if (this.#kind === "sameRequestId" && this.#nativelyDeletedKeys.has(key)) return this.#put(key);
+    this.#nativelyDeletedKeys.add(key);
+    this.#trace("deletes", { key });
+    const request = nativeDeleteRequest(key, this.#requestId());
+    this.#callWithRetries(key, true, request, this.#recordWriteInvocations([{ key, value: null }]));
+  }
+
+  #list(): void {
+    this.#trace("lists", {});
+    const { request, checkReply } = this.#lister.beginPage();
+    this.#callWithRetries("a page", false, request, {
+      onDone: (reply) => checkReply(requireDefined(reply, "a List has a reply")),
+      onGivenUp: () => {},
+    });
   }
 
   /** Puts a key with `ignore_value`, which keeps its value. Servers refuse that if the key is missing. */

@@ -42,6 +42,10 @@ export function nativePutRequest(
     : etcdRequest(`raft.${service}/Put`, ...only, [3, clientId], [4, requestId]);
 }
 
+export function nativeDeleteRequest(key: string, ids: ClientAssignedRequestId | null): SimEtcdRequest {
+  return etcdRequest("raft.FrontEnd/Delete", [1, key], [2, ids?.clientId ?? 0], [3, ids?.requestId ?? 0]);
+}
+
 export function nativeGetRequest(service: NativeService, key: string): SimEtcdRequest {
   return etcdRequest(`raft.${service}/Get`, [1, key], [16, LINEARIZABLE]);
 }

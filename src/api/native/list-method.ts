@@ -1,0 +1,125 @@
+/** Implements FrontEnd.List on a member. It reports failures in the reply message instead of the gRPC status. */
+import { isUtf8 } from "node:buffer";
+import type { ByteString } from "../../base/byte-string.ts";
+import { formatKey, retryAfterRepair } from "../../engine/kv/damaged-values.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
+import { BYTES_PER_WORK_UNIT, type Steps } from "../../engine/kv/steps.ts";
+import type { StoreReader, VersionId } from "../../engine/kv/store/store-reader.ts";
+import { ExpiringRevisionPin } from "../../engine/watch/client-pin.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
+import { RPC } from "../../net/methods.ts";
+import { rangeOperationWithDefaults } from "../../net/requests/request-format.ts";
+import { services } from "../../net/wire/definition.ts";
+import { cursorAfter, parseListQuery, type ListQuery } from "../../net/wire/list-query.ts";
+import type { ListArgs, ListEntry, ListReply } from "../../net/wire/wire.ts";
+import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
+import { SMALL_RESPONSE_BYTES } from "../etcd/kv/answer-size.ts";
+import { runStepsOnQueue } from "../etcd/long-range.ts";
+import type { NativeKeyValueServiceContext } from "./key-value-service.ts";
+import { catchAsFrontendReply, withDeadlineLeavingTimeToReply } from "./native-write.ts";
+import { STANDBY_REFUSAL } from "./refusal.ts";
+
+/** A larger entry gets a page of its own. */
+const MAX_PAGE_BYTES = 1024 * 1024;
+/** The memory of an entry's objects, besides its key and value. */
+const ENTRY_OVERHEAD_BYTES = 256;
+
+export interface ListContext extends NativeKeyValueServiceContext {
+  readonly machine: StateReader;
+  readonly queue: FairScheduler;
+}
+
+/** What the index tells about a page, before any value is read. */
+interface PagePlan {
+  readonly revision: Revision;
+  readonly ids: readonly VersionId[];
+  readonly bytes: number;
+  readonly hasMore: boolean;
+}
+
+export function createListMethod(context: ListContext): ServedMethod {
+  return serveUnary({ queue: context.queue }, RPC.FrontEnd.List, async (request, call) => {
+    const reply = await catchAsFrontendReply(() => list(context, request, call));
+    // Encode a page at once, so that its size counts against the rate limits.
+    return reply.code === "OK" ? services.FrontEnd.List.responseSerialize(reply) : reply;
+  });
+}
+
+async function list(context: ListContext, request: ListArgs, call: ServerCall): Promise<Partial<ListReply>> {
+  const { node, access, authorizer, machine, queue, clock } = context;
+  const query = parseListQuery(request);
+  const needs = authorizer.lazyPermissionsNeededForKeys({
+    operation: rangeOperationWithDefaults(query.range),
+  });
+  const caller = withDeadlineLeavingTimeToReply(call, context.requestTimeoutMs);
+  if (request.consistency === "LOCAL") await access.prepareSerializableRead(caller, needs);
+  else {
+    await access.prepareLinearizableRead(caller, needs);
+    if (node.isStandby) return STANDBY_REFUSAL;
+  }
+  const { store, revision } = machine;
+  const pin = new ExpiringRevisionPin(machine, clock, revision);
+  try {
+    const plan = await runStepsOnQueue(queue, call, planPage(store, query, revision), pin);
+    // The entries and their encoding exist at the same time.
+    const keptBytes = 2 * plan.bytes + ENTRY_OVERHEAD_BYTES * plan.ids.length;
+    if (keptBytes > SMALL_RESPONSE_BYTES) await call.memory.enterGate({ keptBytes, chunkBytes: 0 });
+    return await runStepsOnQueue(queue, call, readPage(store, query, plan), pin);
+  } finally {
+    pin.release();
+  }
+}
+
+function* planPage(store: StoreReader, query: ListQuery, revision: Revision): Steps<PagePlan> {
+  const ids: VersionId[] = [];
+  let bytes = 0;
+  let hasMore = false;
+  yield* store.visitKeysAt(query.range, revision, false, store.newWorkBudget(), (id) => {
+    const entryBytes = store.numericField(id, "keyLength") + listedValueLength(store, query, id);
+    hasMore = ids.length === query.limit || (ids.length > 0 && bytes + entryBytes > MAX_PAGE_BYTES);
+    if (hasMore) return false;
+    ids.push(id);
+    bytes += entryBytes;
+    return true;
+  });
+  return { revision, ids, bytes, hasMore };
+}
+
+function* readPage(store: StoreReader, query: ListQuery, plan: PagePlan): Steps<Partial<ListReply>> {
+  const pace = store.newWorkBudget();
+  const entries: ListEntry[] = [];
+  let lastKey: ByteString = "";
+  for (const id of plan.ids) {
+    const key = store.keyOf(id);
+    const entry = {
+      key: Buffer.from(key, "latin1"),
+      value: Buffer.allocUnsafe(listedValueLength(store, query, id)),
+    };
+    if (!query.keysOnly) yield* retryAfterRepair(() => store.readValue(id, entry.value));
+    // Most clients cannot decode a message with a string that is not UTF-8.
+    if (!isUtf8(entry.key) || !isUtf8(entry.value)) {
+      if (entries.length === 0)
+        return refusalOfBinaryEntry(key, isUtf8(entry.key) ? "value of the key" : "key");
+      break;
+    }
+    entries.push(entry);
+    lastKey = key;
+    if (pace.chargeAndCheckExhausted(1 + entry.value.length / BYTES_PER_WORK_UNIT)) yield;
+  }
+  const hasMore = plan.hasMore || entries.length < plan.ids.length;
+  return { code: "OK", entries, cursor: hasMore ? cursorAfter(lastKey) : "", revision: plan.revision };
+}
+
+function listedValueLength(store: StoreReader, { keysOnly }: ListQuery, id: VersionId): number {
+  return keysOnly ? 0 : store.numericField(id, "valueLength");
+}
+
+function refusalOfBinaryEntry(key: ByteString, part: string): Partial<ListReply> {
+  return {
+    code: "FAILED_PRECONDITION",
+    error: `the ${part} ${formatKey(key)} is not UTF-8 text: read it with etcd's API, or skip it with the cursor of this reply`,
+    cursor: cursorAfter(key),
+  };
+}
