@@ -26,7 +26,7 @@ find_bun() {
     done
   done
   [ "$(bun --version 2>/dev/null)" = "$wanted" ] && command -v bun && return
-  fail "Bun $wanted is missing or does not run here: install raftkv again without --omit and --legacy-peer-deps"
+  fail "Bun $wanted is missing or does not run here: install raftkv again without --omit=optional"
 }
 
 is_current() {

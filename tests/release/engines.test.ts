@@ -23,10 +23,16 @@ test("no package that npm installs with raftkv excludes Node.js 20.19", () => {
     const { name, engines, dependencies, peerDependencies, peerDependenciesMeta } = readManifest(directory);
     if (!Bun.semver.satisfies("20.19.0", engines?.node ?? "*")) excluding.push(name);
     for (const needed of Object.keys({ ...dependencies, ...peerDependencies })) {
-      if (needed === "bun" || peerDependenciesMeta?.[needed]?.optional === true) continue;
+      if (peerDependenciesMeta?.[needed]?.optional === true) continue;
       directories.add(findPackage(needed, directory));
     }
   }
   expect(directories.size).toBeGreaterThan(50);
   expect(excluding).toEqual([]);
+});
+
+// npm nests a dependency that conflicts with the project's version, but fails with ERESOLVE for a peer dependency.
+test("the package brings its own Bun, whichever Bun a project has", () => {
+  const { engines, dependencies, peerDependencies } = readManifest(ROOT);
+  expect([dependencies.bun, peerDependencies]).toEqual([engines.bun, undefined]);
 });
