@@ -150,7 +150,13 @@ while read -r line; do groups=$line; done
 for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 [ -z "$groups" ] || sleep 0.2
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
-var WAIT_THEN_EXEC_SCRIPT = 'read -r line && exec "$@"';
+var SUPERVISOR_SCRIPT = `
+trap : TERM
+trap 'kill -s KILL "\${!:-$$}"' USR1
+read -r line || exit
+"$@" &
+while wait "$!"; status=$?; kill -0 "$!" 2>/dev/null; do :; done
+exit "$status"`;
 var UNINHERITED_ENV_PATTERN = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
 var LOG_TAIL_LINES = 20;
 
@@ -178,18 +184,25 @@ class SandboxProcess {
     this.childProcess.unref();
   }
   signal(name) {
-    if (this.exitReason !== null || this.childProcess.pid === undefined)
+    const { pid } = this.childProcess;
+    if (this.exitReason !== null || pid === undefined)
       return;
-    try {
-      process.kill(-this.childProcess.pid, name);
-    } catch (error) {
-      if (error.code !== "ESRCH")
-        throw error;
-    }
+    if (name !== "SIGKILL")
+      return sendSignal(-pid, name);
+    sendSignal(pid, "SIGUSR1");
+    sendSignal(pid, "SIGCONT");
   }
   waitForExit() {
     this.childProcess.ref();
     return this.#exitPromise;
+  }
+}
+function sendSignal(pid, name) {
+  try {
+    process.kill(pid, name);
+  } catch (error) {
+    if (!["ESRCH", "EPERM"].includes(error.code ?? ""))
+      throw error;
   }
 }
 
@@ -207,13 +220,15 @@ class Sandbox {
     import_node_fs.mkdirSync(this.directory, { recursive: true, mode: 448 });
     const log = import_node_fs.openSync(import_node_path2.join(this.directory, `${name}.log`), "w");
     try {
-      const child = new SandboxProcess(WAIT_THEN_EXEC_SCRIPT, command, log);
-      if (child.childProcess.pid === undefined)
+      const child = new SandboxProcess(SUPERVISOR_SCRIPT, command, log);
+      const { pid } = child.childProcess;
+      if (pid === undefined)
         return child;
       this.#stopSignalByChild.set(child, signal);
       this.#sendPidsToWatchdog(() => child.childProcess.stdin?.end(`
 `));
       child.childProcess.on("exit", () => {
+        sendSignal(-pid, "SIGKILL");
         this.#stopSignalByChild.delete(child);
         this.#sendPidsToWatchdog();
       });

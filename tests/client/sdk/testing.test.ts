@@ -44,6 +44,26 @@ longTest("three members are paused, killed and restarted one by one", async () =
   await cluster.leader();
 });
 
+longTest("a test that times out leaves the cluster of beforeAll running", async () => {
+  await using temporary = await temporaryDirectory();
+  const tests = `
+    import { afterAll, beforeAll, test } from "bun:test";
+    import { startCluster } from ${JSON.stringify(import.meta.resolve("../../../src/client/sdk/testing/index.ts"))};
+    let cluster;
+    beforeAll(async () => (cluster = await startCluster()), 120_000);
+    afterAll(() => cluster.stop(), 120_000);
+    test("hangs", () => new Promise(() => {}), 10);
+    test("goes on", async () => {
+      await Bun.sleep(300);
+      await cluster.leader();
+      await cluster.restart(0);
+    }, 120_000);`;
+  await Bun.write(`${temporary.path}/own.test.js`, tests);
+  const env = { ...process.env, RAFTKV_EXECUTABLE: executable };
+  const { stderr } = await Bun.$`${process.execPath} test`.cwd(temporary.path).env(env).nothrow().quiet();
+  expect(stderr.toString()).toMatch(/timed out after 10ms.* 1 pass\n 1 fail/s);
+});
+
 const ENTRIES = [
   [process.execPath, "../../../src/client/sdk/testing/index.ts"],
   ["node", "../../../src/release/generated/testing.mjs"],

@@ -21,10 +21,19 @@ for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
 
 /**
- * A shell script that waits for a line on stdin before it runs a program, so that WATCHDOG_SCRIPT learns the pid before
- * the program starts.
+ * A shell script that runs a program as its child. When a test times out, `bun test` sends SIGTERM to all children of
+ * the test process, also to those of `beforeAll`. This script takes that signal in place of the program.
+ *
+ * It first waits for a line on stdin, so that WATCHDOG_SCRIPT learns the pid before the program starts. On SIGUSR1 it
+ * kills the program. It exits only after the program, whose ports and files are then free.
  */
-const WAIT_THEN_EXEC_SCRIPT = 'read -r line && exec "$@"';
+const SUPERVISOR_SCRIPT = `
+trap : TERM
+trap 'kill -s KILL "\${!:-$$}"' USR1
+read -r line || exit
+"$@" &
+while wait "$!"; status=$?; kill -0 "$!" 2>/dev/null; do :; done
+exit "$status"`;
 
 /** Environment variables that children do not inherit, because they would change a member's configuration. */
 const UNINHERITED_ENV_PATTERN = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
@@ -58,18 +67,28 @@ export class SandboxProcess {
     this.childProcess.unref();
   }
 
+  /** Sends a signal to the program of SUPERVISOR_SCRIPT. */
   signal(name: NodeJS.Signals): void {
-    if (this.exitReason !== null || this.childProcess.pid === undefined) return;
-    try {
-      process.kill(-this.childProcess.pid, name);
-    } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== "ESRCH") throw error;
-    }
+    const { pid } = this.childProcess;
+    if (this.exitReason !== null || pid === undefined) return;
+    if (name !== "SIGKILL") return sendSignal(-pid, name);
+    sendSignal(pid, "SIGUSR1");
+    // The script is paused together with its program.
+    sendSignal(pid, "SIGCONT");
   }
 
   waitForExit(): Promise<void> {
     this.childProcess.ref();
     return this.#exitPromise;
+  }
+}
+
+/** Ignores a process or group that has ended. For one that has not been reaped yet, macOS reports EPERM. */
+function sendSignal(pid: number, name: NodeJS.Signals): void {
+  try {
+    process.kill(pid, name);
+  } catch (error) {
+    if (!["ESRCH", "EPERM"].includes((error as NodeJS.ErrnoException).code ?? "")) throw error;
   }
 }
 
@@ -91,12 +110,15 @@ export class Sandbox {
     mkdirSync(this.directory, { recursive: true, mode: 0o700 });
     const log = openSync(join(this.directory, `${name}.log`), "w");
     try {
-      const child = new SandboxProcess(WAIT_THEN_EXEC_SCRIPT, command, log);
-      if (child.childProcess.pid === undefined) return child;
+      const child = new SandboxProcess(SUPERVISOR_SCRIPT, command, log);
+      const { pid } = child.childProcess;
+      if (pid === undefined) return child;
       this.#stopSignalByChild.set(child, signal);
       this.#sendPidsToWatchdog(() => child.childProcess.stdin?.end("\n"));
       // The watchdog must forget a process that has exited, because the system reuses its pid.
       child.childProcess.on("exit", () => {
+        // If the executable is a wrapper script, its children may be left.
+        sendSignal(-pid, "SIGKILL");
         this.#stopSignalByChild.delete(child);
         this.#sendPidsToWatchdog();
       });
