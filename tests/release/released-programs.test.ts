@@ -23,9 +23,16 @@ await flags.update(["a", "b"], () => [{ state: "on" }, { state: "off" }]);
 await flags.update(["a", "b"], async ([a]) => [{ state: "on" }, a ?? { state: "off" }]);
 await kv.json<"on" | "off">().update("a", () => "on");
 await kv.json<[number, string]>().update("a", () => [1, ""]);
+await new Promise<void>(async (resolve) => (await kv.mirror({ prefix: "" })).onChange(resolve));
 "a" satisfies Parameters<typeof kv.update>[0];
 (await kv.update.call(kv, "a", () => "")).value;
 `;
+
+/** No added method lets these compile: one lists all methods, and one passes the internal client of 0.7 as a `Client`. */
+const TIED_TO_THE_SET_OF_METHODS = new Set([
+  "tests/sdk/network/calls.ts",
+  "tests/sdk/sessions/background.test.ts",
+]);
 
 function withCurrentImports(code: string): string {
   return code
@@ -41,7 +48,7 @@ longTest("the tests and examples of release 0.7 compile", async () => {
   const programs = new Map([["inferences.mts", INFERENCES]]);
   for (const path of new Bun.Glob("tests/**/*.{ts,mts}").scanSync(project.path)) {
     const code = await fileAt(path).text();
-    if (withCurrentImports(code) !== code) programs.set(path, code);
+    if (withCurrentImports(code) !== code && !TIED_TO_THE_SET_OF_METHODS.has(path)) programs.set(path, code);
   }
   for (const page of ["README.md", "docs/clients.md"]) {
     const text = await fileAt(page).text();

@@ -77,6 +77,7 @@ export const RPCS = {
   revoke: typedRpc("etcdserverpb.Lease", "LeaseRevoke"),
   /** LeaseKeepAlive is a stream, but with one request and one response it can be called like a unary method. */
   renew: typedRpc("etcdserverpb.Lease", "LeaseKeepAlive"),
+  timeToLive: typedRpc("etcdserverpb.Lease", "LeaseTimeToLive"),
   members: typedRpc("etcdserverpb.Cluster", "MemberList"),
   status: typedRpc("etcdserverpb.Maintenance", "Status"),
   authenticate: typedRpc("etcdserverpb.Auth", "Authenticate"),

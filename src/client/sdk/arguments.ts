@@ -19,22 +19,29 @@ export function parseBytesArgument(given: Bytes, what: string): Buffer {
   return Buffer.from(given);
 }
 
-export function parseKeyArgument(key: Bytes): Buffer {
+/** Returns the key as it is stored. `keyPrefix` is that of a view. */
+export function parseKeyArgument(key: Bytes, keyPrefix?: Buffer): Buffer {
   const bytes = parseBytesArgument(key, "a key");
   if (bytes.length === 0) throw invalidArgument("a key must not be empty");
-  return bytes;
+  return storedKey(bytes, keyPrefix);
 }
 
-export function parseRangeArgument(keys: Bytes | Keys): Range {
+export function storedKey(key: Buffer, keyPrefix: Buffer | undefined): Buffer {
+  return keyPrefix === undefined ? key : Buffer.concat([keyPrefix, key]);
+}
+
+export function parseRangeArgument(keys: Bytes | Keys, keyPrefix?: Buffer): Range {
   if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array)
-    return { key: parseKeyArgument(keys) };
+    return { key: parseKeyArgument(keys, keyPrefix) };
   if ((keys.key === undefined) === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
-  if (keys.key !== undefined) return { key: parseKeyArgument(keys.key) };
-  const prefix = parseBytesArgument(keys.prefix, "a prefix");
+  if (keys.key !== undefined) return { key: parseKeyArgument(keys.key, keyPrefix) };
+  const given = parseBytesArgument(keys.prefix, "a prefix");
+  const prefix = storedKey(given, keyPrefix);
   const last = prefix.findLastIndex((byte) => byte < 0xff);
   const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
-  return { key: prefix.length === 0 ? ZERO_BYTE : prefix, range_end: end };
+  // No key is empty, so a view does not contain the key that equals its prefix.
+  return { key: given.length === 0 ? keyAfter(prefix) : prefix, range_end: end };
 }
 
 export function keyAfter(key: Uint8Array): Buffer {

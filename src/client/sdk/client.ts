@@ -17,8 +17,8 @@ import {
 import { KeptAliveRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
 import { UpdateQueues } from "./update-queues.ts";
-import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
-import { BYTES_CODEC, TEXT_CODEC } from "./values.ts";
+import type { Bytes, CallOptions, Client, CloseOptions, LeaseOptions, Store, View } from "./types.ts";
+import { BYTES_CODEC, TEXT_CODEC, withKeyPrefix, type Codec } from "./values.ts";
 import { jsonCodec } from "./json/codec.ts";
 import { warn } from "./warning.ts";
 
@@ -26,6 +26,17 @@ export function newClient(connection: FailoverConnection): Client {
   const resources = new ClientResources(connection);
   const { closingSignal } = resources;
   const updateQueues = new UpdateQueues();
+
+  const newView = (text: Codec<string, Bytes>): View => {
+    const storeOf = <Value, Input>(codec: Codec<Value, Input>): Store<Value, Input> =>
+      newStore(connection, { ...codec, keyPrefix: text.keyPrefix }, resources, updateQueues);
+    return {
+      ...storeOf(text),
+      bytes: storeOf(BYTES_CODEC),
+      json: (schema) => storeOf(jsonCodec(schema)),
+      withPrefix: (prefix) => newView(withKeyPrefix(text, prefix)),
+    };
+  };
 
   const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): LockContender => {
     requireLockName(name);
@@ -71,9 +82,7 @@ export function newClient(connection: FailoverConnection): Client {
     resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
 
   return {
-    ...newStore(connection, TEXT_CODEC, resources, updateQueues),
-    bytes: newStore(connection, BYTES_CODEC, resources, updateQueues),
-    json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
+    ...newView(TEXT_CODEC),
     async lease(options = {}) {
       rejectUnknownOptions(options, "ttl");
       const lease = await resources.grantLease(options.ttl, connection.newTimeBudget(options));

@@ -5,6 +5,7 @@ import type { Client, ConnectOptions } from "./types.ts";
 
 export { KvError, type KvErrorCode } from "../core/errors.ts";
 export type * from "./types.ts";
+export { DELETE } from "./values.ts";
 
 /** Resolves when an endpoint has answered, and has accepted the login. Rejects with KvError. */
 export async function connect(options: ConnectOptions = {}): Promise<Client> {

@@ -1,17 +1,18 @@
-import { parseIntegerArgument, parseKeyArgument, leaseIdOf, rejectUnknownOptions } from "./arguments.ts";
+import { parseIntegerArgument, parseKeyArgument, rejectUnknownOptions } from "./arguments.ts";
 import type { FailoverConnection } from "../core/connection.ts";
-import { KvError, invalidArgument } from "../core/errors.ts";
+import { KvError } from "../core/errors.ts";
 import type { ClientResources } from "./client-resources.ts";
-import { requestLease } from "./lease.ts";
+import { createPutMethod } from "./put.ts";
 import { history, watch } from "./reading/changes.ts";
 import { count, listEntries, listKeyNames } from "./reading/lists.ts";
 import { LiveMirror } from "./reading/mirror.ts";
 import { RPCS, responseRevision } from "../core/rpcs.ts";
 import { sendGuardedTxn, transactionRequest } from "./transaction.ts";
+import { remainingTtl, sendTxnWithTtls } from "./ttl.ts";
 import type { UpdateQueues } from "./update-queues.ts";
 import type { Store } from "./types.ts";
 import { createUpdateMethod } from "./update.ts";
-import { decodeKeyValue, type Codec } from "./values.ts";
+import { decodeKeyValue, withKeyPrefix, type Codec } from "./values.ts";
 
 /**
  * Returns the key-value methods for one codec.
@@ -29,26 +30,23 @@ export function newStore<Value, Input>(
     async get(key, options = {}) {
       rejectUnknownOptions(options, "revision");
       const request = {
-        key: parseKeyArgument(key),
+        key: parseKeyArgument(key, codec.keyPrefix),
         revision: parseIntegerArgument(options.revision, "revision"),
       };
       const [kv] = (await connection.read(RPCS.range, request, connection.newTimeBudget(options))).kvs;
       return kv && decodeKeyValue(kv, codec);
     },
 
-    async put(key, value, options = {}) {
-      rejectUnknownOptions(options, "ttl", "lease", "guard");
-      const { ttl, lease, guard } = options;
-      if (ttl !== undefined && lease !== undefined) throw invalidArgument("give either ttl or lease");
-      const budget = connection.newTimeBudget(options);
-      const put = { key: parseKeyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
-      if (ttl !== undefined) put.lease = (await requestLease(connection, ttl, budget)).ID;
-      const written =
-        guard === undefined
-          ? connection.write(RPCS.put, put, budget)
-          : sendGuardedTxn(connection, { success: [{ request_put: put }] }, guard, budget);
-      return { revision: responseRevision(await written) };
+    async ttl(key, options = {}) {
+      rejectUnknownOptions(options);
+      return remainingTtl(
+        connection,
+        parseKeyArgument(key, codec.keyPrefix),
+        connection.newTimeBudget(options),
+      );
     },
+
+    put: createPutMethod(connection, codec),
 
     async delete(keys, options = {}) {
       rejectUnknownOptions(options, "guard");
@@ -70,7 +68,7 @@ export function newStore<Value, Input>(
     async transaction(transaction, options = {}) {
       rejectUnknownOptions(options, "guard");
       const budget = connection.newTimeBudget(options);
-      const response = await sendGuardedTxn(
+      const response = await sendTxnWithTtls(
         connection,
         await transactionRequest(transaction, codec),
         options.guard,
@@ -93,11 +91,12 @@ export function newStore<Value, Input>(
     },
 
     list: (options) => listEntries(connection, options, codec),
-    keys: (options) => listKeyNames(connection, options),
-    count: (options) => count(connection, options),
+    keys: (options) => listKeyNames(connection, options, codec),
+    count: (options) => count(connection, options, codec.keyPrefix),
     mirror: (options) => LiveMirror.open(connection, options, codec),
     watch: (options) => watch(connection, options, codec, resources.closingSignal),
     history: (options) => history(connection, options, codec),
+    withPrefix: (prefix) => newStore(connection, withKeyPrefix(codec, prefix), resources, updateQueues),
   };
   return {
     ...store,

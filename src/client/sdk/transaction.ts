@@ -1,5 +1,5 @@
 /** Builds etcd Txn requests, and can make them conditional on a lock being held. */
-import type { Compare, RequestOp, TxnRequest, TxnResponse } from "../../../proto/etcd/rpc.ts";
+import type { Compare, PutRequest, RequestOp, TxnRequest, TxnResponse } from "../../../proto/etcd/rpc.ts";
 import {
   parseIntegerArgument,
   parseKeyArgument,
@@ -21,12 +21,21 @@ const NUMERIC_COMPARE_TARGETS = [
   ["modRevision", "MOD", "mod_revision"],
 ] as const;
 
+/** An operation whose put may still need a lease, of `ttl` seconds. */
+export type PlannedOperation = RequestFields<RequestOp> & { readonly ttl?: number | undefined };
+
+export interface PlannedTxn {
+  readonly compare?: readonly RequestFields<Compare>[];
+  readonly success?: readonly PlannedOperation[];
+  readonly failure?: readonly PlannedOperation[];
+}
+
 export async function transactionRequest<Input>(
   transaction: Transaction<Input>,
   codec: Codec<unknown, Input>,
-): Promise<RequestFields<TxnRequest>> {
+): Promise<PlannedTxn> {
   rejectUnknownFields(transaction, "compare", "success", "failure");
-  const requestsOf = (all: readonly Operation<Input>[] = []): Promise<RequestFields<RequestOp>[]> =>
+  const requestsOf = (all: readonly Operation<Input>[] = []): Promise<PlannedOperation[]> =>
     Promise.all(all.map((each) => operationToRequestOp(each, codec)));
   const comparisons = Promise.all(
     (transaction.compare ?? []).map((each) => conditionToCompares(each, codec)),
@@ -49,8 +58,7 @@ export async function sendGuardedTxn(
   const send = (sent: RequestFields<TxnRequest>): Promise<TxnResponse> =>
     connection[isReadOnlyTxnRequest(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined) return send(request);
-  if (typeof guard?.key !== "string" || parseIntegerArgument(guard.fencingToken, "fencingToken") === 0)
-    throw invalidArgument("guard must be that of a lock");
+  requireGuard(guard);
   const isHeld = {
     key: parseKeyArgument(guard.key),
     target: "CREATE",
@@ -63,6 +71,11 @@ export async function sendGuardedTxn(
   return { ...response, header };
 }
 
+export function requireGuard(guard: Guard): void {
+  if (typeof guard?.key !== "string" || parseIntegerArgument(guard.fencingToken, "fencingToken") === 0)
+    throw invalidArgument("guard must be that of a lock");
+}
+
 export function isReadOnlyTxnRequest({ success = [], failure = [] }: RequestFields<TxnRequest>): boolean {
   return [...success, ...failure].every((each) => "request_range" in each);
 }
@@ -72,7 +85,10 @@ async function conditionToCompares<Input>(
   codec: Codec<unknown, Input>,
 ): Promise<readonly RequestFields<Compare>[]> {
   rejectUnknownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
-  const [key, result] = [parseKeyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
+  const [key, result] = [
+    parseKeyArgument(condition.key, codec.keyPrefix),
+    COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="],
+  ];
   if (result === undefined)
     throw invalidArgument(`is must be one of ${Object.keys(COMPARE_RESULT_BY_OPERATOR).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
@@ -92,22 +108,26 @@ async function conditionToCompares<Input>(
 async function operationToRequestOp<Input>(
   operation: Operation<Input>,
   codec: Codec<unknown, Input>,
-): Promise<RequestFields<RequestOp>> {
+): Promise<PlannedOperation> {
   if ("put" in operation) {
-    rejectUnknownFields(operation, "put", "value", "lease");
-    return {
-      request_put: {
-        key: parseKeyArgument(operation.put),
-        lease: leaseIdOf(operation.lease),
-        value: await codec.encode(operation.value),
-      },
-    };
+    rejectUnknownFields(operation, "put", "value", "lease", "ttl");
+    return putOperation(operation, codec);
   }
   if (Object.keys(operation).length === 1 && "get" in operation)
-    return { request_range: { key: parseKeyArgument(operation.get) } };
+    return { request_range: { key: parseKeyArgument(operation.get, codec.keyPrefix) } };
   if (Object.keys(operation).length > 1 || !("delete" in operation))
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;
   if (typeof keys === "object" && !(keys instanceof Uint8Array)) rejectUnknownFields(keys, "key", "prefix");
-  return { request_delete_range: parseRangeArgument(keys) };
+  return { request_delete_range: parseRangeArgument(keys, codec.keyPrefix) };
+}
+
+export async function putOperation<Input>(
+  { put, value, ttl, lease }: Extract<Operation<Input>, { readonly put: unknown }>,
+  codec: Codec<unknown, Input>,
+): Promise<PlannedOperation & { readonly request_put: RequestFields<PutRequest> }> {
+  if (ttl !== undefined && lease !== undefined) throw invalidArgument("give either ttl or lease");
+  parseIntegerArgument(ttl, "ttl");
+  const key = parseKeyArgument(put, codec.keyPrefix);
+  return { ttl, request_put: { key, lease: leaseIdOf(lease), value: await codec.encode(value) } };
 }

@@ -44,6 +44,22 @@ export interface PutOptions extends WriteOptions {
   readonly lease?: Lease | bigint | undefined;
 }
 
+export interface ConditionalPutOptions extends PutOptions {
+  /** The put takes effect only if the key's `modRevision` is this one. 0 means that the key must not exist. */
+  readonly ifRevision: number;
+}
+
+export interface UpdateOptions extends WriteOptions {
+  /**
+   * Deletes each key that has no lease yet after this many seconds. A key that has a TTL or another lease keeps it, so
+   * further updates do not postpone the deletion.
+   */
+  readonly ttl?: number | undefined;
+}
+
+/** The type of `DELETE`. */
+export type Deletion = symbol & { readonly raftkv: "delete" };
+
 export interface ChangesOptions extends CallOptions {
   /** The first revision whose changes are wanted. */
   readonly fromRevision?: number | undefined;
@@ -66,6 +82,8 @@ export interface ListOptions extends ReadOptions {
    * `reverse` at the next lower key.
    */
   readonly start?: Bytes | undefined;
+  /** The key to stop before, including the prefix. With `reverse`, only higher keys are listed. */
+  readonly end?: Bytes | undefined;
   /** Yields the highest key first. */
   readonly reverse?: boolean | undefined;
 }
@@ -142,6 +160,11 @@ export interface KeyListing extends AsyncIterable<string> {
   revision(): Promise<number>;
 }
 
+/** A change of one entry of a mirror. `previous` is undefined if the mirror did not have the key. */
+export type MirrorChange<Value> = { readonly key: string; readonly previous: Value | undefined } & (
+  { readonly type: "put"; readonly value: Value } | { readonly type: "delete"; readonly value?: undefined }
+);
+
 /**
  * A local, continuously updated copy of the keys under a prefix. It never changes while synchronous code runs, so
  * consecutive reads see the same revision until the next `await`.
@@ -156,7 +179,12 @@ export interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposab
    * clears when that value is corrected. Other errors are permanent. Outages and restores cause no error.
    */
   readonly error: KvError | undefined;
-  /** Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it. */
+  /**
+   * Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it.
+   * `changes` is empty if no entry has changed. After the mirror has reloaded its keys, it has the entries that differ.
+   */
+  onChange(listener: (changes: readonly MirrorChange<Value>[]) => unknown): () => void;
+  /** Accepts a listener such as the `resolve` of a `Promise<void>`. */
   onChange(listener: () => unknown): () => void;
   /**
    * Resolves when the mirror has this revision or a later one. Rejects with "clusterChanged" if the cluster is restored
@@ -186,7 +214,7 @@ export interface Condition<Value> {
 
 export type Operation<Value> =
   | { readonly get: Bytes }
-  | { readonly put: Bytes; readonly value: Value; readonly lease?: Lease | bigint | undefined }
+  | ({ readonly put: Bytes; readonly value: Value } & Pick<PutOptions, "ttl" | "lease">)
   | { readonly delete: Bytes | Keys };
 
 export interface Transaction<Value> {
@@ -209,6 +237,14 @@ export interface TransactionResult<Value> {
 /** The keys of a cluster, with values that are read as `Value` and written as `Input`. */
 export interface Store<Value, Input = Value> {
   get(key: Bytes, options?: ReadOptions): Promise<Entry<Value> | undefined>;
+  /** Resolves to the whole seconds until the key expires, to Infinity if it has no lease, or to undefined if it is missing. */
+  ttl(key: Bytes, options?: CallOptions): Promise<number | undefined>;
+  /** Puts the key if it has the revision `ifRevision`. Otherwise nothing is written, and `succeeded` is false. */
+  put(
+    key: Bytes,
+    value: Input,
+    options: ConditionalPutOptions,
+  ): Promise<{ readonly revision: number; readonly succeeded: boolean }>;
   put(key: Bytes, value: Input, options?: PutOptions): Promise<{ readonly revision: number }>;
   delete(
     keys: Bytes | Keys,
@@ -217,18 +253,33 @@ export interface Store<Value, Input = Value> {
   /**
    * Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. In JSON,
    * what `change` leaves alone or cannot see stays as it is stored, or the update rejects with "invalidValue".
+   * An unchanged value is not written. If nothing is written, `revision` is one at which the key had that value.
    */
   update(
     key: Bytes,
     change: (old: Value | undefined) => Input | Promise<Input>,
-    options?: WriteOptions,
+    options?: UpdateOptions,
   ): Promise<{ readonly revision: number; readonly value: Input }>;
   /** Replaces the values of several keys in one revision. `change` gets and returns the values in the same order as `keys`. */
   update<KeyList extends readonly Bytes[] | []>(
     keys: KeyList,
     change: (old: Each<KeyList, Value | undefined>) => readonly Input[] | Promise<readonly Input[]>,
-    options?: WriteOptions,
+    options?: UpdateOptions,
   ): Promise<{ readonly revision: number; readonly values: Each<KeyList, Input> }>;
+  /** Deletes the key if `change` returns `DELETE`. `value` is then undefined. */
+  update(
+    key: Bytes,
+    change: (old: Value | undefined) => Input | Deletion | Promise<Input | Deletion>,
+    options?: UpdateOptions,
+  ): Promise<{ readonly revision: number; readonly value: Input | undefined }>;
+  /** Deletes the keys for which `change` returns `DELETE`, and replaces the others, in one revision. */
+  update<KeyList extends readonly Bytes[] | []>(
+    keys: KeyList,
+    change: (
+      old: Each<KeyList, Value | undefined>,
+    ) => readonly (Input | Deletion)[] | Promise<readonly (Input | Deletion)[]>,
+    options?: UpdateOptions,
+  ): Promise<{ readonly revision: number; readonly values: Each<KeyList, Input | undefined> }>;
   /**
    * Repeats the first overload, which must be both first and last: TypeScript keeps literal types only for the first
    * overload, and `Parameters<>` sees only the last.
@@ -236,7 +287,7 @@ export interface Store<Value, Input = Value> {
   update(
     key: Bytes,
     change: (old: Value | undefined) => Input | Promise<Input>,
-    options?: WriteOptions,
+    options?: UpdateOptions,
   ): Promise<{ readonly revision: number; readonly value: Input }>;
   transaction(transaction: Transaction<Input>, options?: WriteOptions): Promise<TransactionResult<Value>>;
   /** Yields the entries in the order of their keys, all at one revision. */
@@ -250,6 +301,8 @@ export interface Store<Value, Input = Value> {
   watch(options: Keys & WatchOptions): AsyncIterableIterator<WatchEvent<Value>>;
   /** Yields the changes that are not compacted, oldest first. etcd does not have this call. */
   history(options: Keys & ChangesOptions & InvalidOptions): AsyncIterableIterator<PastChange<Value>>;
+  /** Returns a view of the keys under a prefix. Its calls add the prefix to every key, and remove it from their results. */
+  withPrefix(prefix: Bytes): Store<Value, Input>;
 }
 
 /** A lease that the client renews until it is revoked. */
@@ -320,11 +373,16 @@ type SchemaResult<Output> =
       }[];
     };
 
-/** A client of one cluster. Its key-value methods return values as text, and accept text or bytes. */
-export interface Client extends Store<string, Bytes>, AsyncDisposable {
+/** The keys of a cluster, or those under a prefix. Its methods return values as text, and accept text or bytes. */
+export interface View extends Store<string, Bytes> {
   readonly bytes: Store<Uint8Array, Bytes>;
   /** Returns a view whose values are JSON. The schema checks what is written and what is read. */
   json<Input = unknown, Output = Input>(schema?: Schema<Input, Output>): Store<Output, Input>;
+  withPrefix(prefix: Bytes): View;
+}
+
+/** A client of one cluster. */
+export interface Client extends View, AsyncDisposable {
   lease(options?: LeaseOptions): Promise<Lease>;
   /**
    * Puts a key under a lease. If the lease is lost, puts the key again under a new lease. `timeoutMs` and `signal`

@@ -2,21 +2,27 @@
 import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import { describeError } from "../../base/errors.ts";
-import { parseBytesArgument } from "./arguments.ts";
+import { parseBytesArgument, storedKey } from "./arguments.ts";
 import { KvError, hasCode } from "../core/errors.ts";
-import type { Bytes, Change, Entry, InvalidOptions } from "./types.ts";
+import type { Bytes, Change, Deletion, Entry, InvalidOptions } from "./types.ts";
+
+/** The function of an `update` returns this instead of a value to delete the key. */
+export const DELETE: Deletion = Symbol.for("raftkv.delete") as Deletion;
 
 export interface Codec<Value, Input> {
+  /** Set in a view under a prefix. The stored keys begin with it, and the program's keys lack it. */
+  readonly keyPrefix?: Buffer | undefined;
   encode(value: Input): Buffer | Promise<Buffer>;
   decode(bytes: Buffer): Value | Promise<Value>;
   /**
    * Set if decoding can lose a part of a value. Takes the stored values and their decoded forms. Returns a function that
-   * encodes changed values, and keeps what they have not changed. That function rejects with KvError "invalidValue".
+   * encodes changed values, and keeps what they have not changed. That function returns null for DELETE, and rejects
+   * with KvError "invalidValue".
    */
   beginChange?(
     stored: readonly (Buffer | undefined)[],
     seen: readonly (Value | undefined)[],
-  ): (changed: readonly Input[]) => Promise<readonly Buffer[]>;
+  ): (changed: readonly (Input | Deletion)[]) => Promise<readonly (Buffer | null)[]>;
 }
 
 const strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -32,24 +38,39 @@ export const TEXT_CODEC: Codec<string, Bytes> = {
   decode: (bytes) => strictUtf8Decoder.decode(bytes),
 };
 
+export function isDeletion(value: unknown): value is Deletion {
+  return value === DELETE;
+}
+
+/** Returns the codec of a view under `prefix`. */
+export function withKeyPrefix<Value, Input>(codec: Codec<Value, Input>, prefix: Bytes): Codec<Value, Input> {
+  return { ...codec, keyPrefix: storedKey(parseBytesArgument(prefix, "a prefix"), codec.keyPrefix) };
+}
+
+/** Returns the key without the prefix of the view. */
+export function keyInView({ key }: KeyValue, { keyPrefix }: Codec<unknown, never>): Buffer {
+  return keyPrefix === undefined ? key : key.subarray(keyPrefix.length);
+}
+
 /** Converts a key to a unique string. In a key that is not UTF-8, each byte from 0x80 on becomes a lone surrogate. */
 export function keyToString(key: Buffer): string {
   if (isUtf8(key)) return key.toString();
   return Array.from(key, (byte) => String.fromCharCode(byte < 0x80 ? byte : 0xdc00 + byte)).join("");
 }
 
-export function invalidValue(kv: KeyValue, cause: unknown): KvError {
-  const key = keyToString(kv.key);
-  const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
+export function invalidValue(kv: KeyValue, codec: Codec<unknown, never>, cause: unknown): KvError {
+  const key = keyToString(keyInView(kv, codec));
+  const message = `the value of ${JSON.stringify(keyToString(kv.key))} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
   return new KvError("invalidValue", message, { cause, key, revision: Number(kv.mod_revision) });
 }
 
 /** Decodes a key-value pair. Rejects with KvError "invalidValue". */
 export async function decodeKeyValue<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Entry<Value>> {
+  const key = keyInView(kv, codec);
   try {
     return withToJson({
-      key: kv.key.toString(),
-      keyBytes: new Uint8Array(kv.key),
+      key: key.toString(),
+      keyBytes: new Uint8Array(key),
       value: await codec.decode(kv.value),
       createRevision: Number(kv.create_revision),
       modRevision: Number(kv.mod_revision),
@@ -57,7 +78,7 @@ export async function decodeKeyValue<Value>(kv: KeyValue, codec: Codec<Value, ne
       lease: kv.lease === 0n ? undefined : kv.lease,
     });
   } catch (cause) {
-    throw invalidValue(kv, cause);
+    throw invalidValue(kv, codec, cause);
   }
 }
 
@@ -69,7 +90,8 @@ export async function decodeKeyChange<Value>(
   const revision = Number(kv.mod_revision);
   if (kv.version > 0n)
     return withToJson({ type: "put" as const, revision, ...(await decodeKeyValue(kv, codec)) });
-  return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
+  const key = keyInView(kv, codec);
+  return { type: "delete", revision, key: key.toString(), keyBytes: new Uint8Array(key) };
 }
 
 /** Resolves to the decoded item. If the value is invalid and `onInvalid` is set, calls it and resolves to undefined. */

@@ -71,6 +71,7 @@ var __export = (target, all) => {
 // src/client/sdk/index.ts
 var exports_index = {};
 __export(exports_index, {
+  DELETE: () => DELETE,
   KvError: () => KvError,
   connect: () => connect2
 });
@@ -107,23 +108,27 @@ function parseBytesArgument(given, what) {
     throw invalidArgument(`${what} has a lone surrogate, which UTF-8 cannot express`);
   return Buffer.from(given);
 }
-function parseKeyArgument(key) {
+function parseKeyArgument(key, keyPrefix) {
   const bytes = parseBytesArgument(key, "a key");
   if (bytes.length === 0)
     throw invalidArgument("a key must not be empty");
-  return bytes;
+  return storedKey(bytes, keyPrefix);
 }
-function parseRangeArgument(keys) {
+function storedKey(key, keyPrefix) {
+  return keyPrefix === undefined ? key : Buffer.concat([keyPrefix, key]);
+}
+function parseRangeArgument(keys, keyPrefix) {
   if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array)
-    return { key: parseKeyArgument(keys) };
+    return { key: parseKeyArgument(keys, keyPrefix) };
   if (keys.key === undefined === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
   if (keys.key !== undefined)
-    return { key: parseKeyArgument(keys.key) };
-  const prefix = parseBytesArgument(keys.prefix, "a prefix");
+    return { key: parseKeyArgument(keys.key, keyPrefix) };
+  const given = parseBytesArgument(keys.prefix, "a prefix");
+  const prefix = storedKey(given, keyPrefix);
   const last = prefix.findLastIndex((byte) => byte < 255);
   const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
-  return { key: prefix.length === 0 ? ZERO_BYTE : prefix, range_end: end };
+  return { key: given.length === 0 ? keyAfter(prefix) : prefix, range_end: end };
 }
 function keyAfter(key) {
   return Buffer.concat([key, ZERO_BYTE]);
@@ -1237,6 +1242,7 @@ var RPCS = {
   grant: typedRpc("etcdserverpb.Lease", "LeaseGrant"),
   revoke: typedRpc("etcdserverpb.Lease", "LeaseRevoke"),
   renew: typedRpc("etcdserverpb.Lease", "LeaseKeepAlive"),
+  timeToLive: typedRpc("etcdserverpb.Lease", "LeaseTimeToLive"),
   members: typedRpc("etcdserverpb.Cluster", "MemberList"),
   status: typedRpc("etcdserverpb.Maintenance", "Status"),
   authenticate: typedRpc("etcdserverpb.Auth", "Authenticate"),
@@ -1568,8 +1574,7 @@ async function sendGuardedTxn(connection, request, guard, budget) {
   const send = (sent) => connection[isReadOnlyTxnRequest(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined)
     return send(request);
-  if (typeof guard?.key !== "string" || parseIntegerArgument(guard.fencingToken, "fencingToken") === 0)
-    throw invalidArgument("guard must be that of a lock");
+  requireGuard(guard);
   const isHeld = {
     key: parseKeyArgument(guard.key),
     target: "CREATE",
@@ -1581,12 +1586,19 @@ async function sendGuardedTxn(connection, request, guard, budget) {
     throw new KvError("lockLost", `the lock ${guard.key} is no longer held: nothing was written`);
   return { ...response, header };
 }
+function requireGuard(guard) {
+  if (typeof guard?.key !== "string" || parseIntegerArgument(guard.fencingToken, "fencingToken") === 0)
+    throw invalidArgument("guard must be that of a lock");
+}
 function isReadOnlyTxnRequest({ success = [], failure = [] }) {
   return [...success, ...failure].every((each) => "request_range" in each);
 }
 async function conditionToCompares(condition, codec) {
   rejectUnknownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
-  const [key, result] = [parseKeyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
+  const [key, result] = [
+    parseKeyArgument(condition.key, codec.keyPrefix),
+    COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]
+  ];
   if (result === undefined)
     throw invalidArgument(`is must be one of ${Object.keys(COMPARE_RESULT_BY_OPERATOR).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
@@ -1600,23 +1612,24 @@ async function conditionToCompares(condition, codec) {
 }
 async function operationToRequestOp(operation, codec) {
   if ("put" in operation) {
-    rejectUnknownFields(operation, "put", "value", "lease");
-    return {
-      request_put: {
-        key: parseKeyArgument(operation.put),
-        lease: leaseIdOf(operation.lease),
-        value: await codec.encode(operation.value)
-      }
-    };
+    rejectUnknownFields(operation, "put", "value", "lease", "ttl");
+    return putOperation(operation, codec);
   }
   if (Object.keys(operation).length === 1 && "get" in operation)
-    return { request_range: { key: parseKeyArgument(operation.get) } };
+    return { request_range: { key: parseKeyArgument(operation.get, codec.keyPrefix) } };
   if (Object.keys(operation).length > 1 || !("delete" in operation))
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;
   if (typeof keys === "object" && !(keys instanceof Uint8Array))
     rejectUnknownFields(keys, "key", "prefix");
-  return { request_delete_range: parseRangeArgument(keys) };
+  return { request_delete_range: parseRangeArgument(keys, codec.keyPrefix) };
+}
+async function putOperation({ put, value, ttl, lease }, codec) {
+  if (ttl !== undefined && lease !== undefined)
+    throw invalidArgument("give either ttl or lease");
+  parseIntegerArgument(ttl, "ttl");
+  const key = parseKeyArgument(put, codec.keyPrefix);
+  return { ttl, request_put: { key, lease: leaseIdOf(lease), value: await codec.encode(value) } };
 }
 
 // src/client/sdk/lock-queue.ts
@@ -2459,8 +2472,75 @@ class KeptAliveRegistration {
   }
 }
 
+// src/client/sdk/ttl.ts
+var REVOKE_TIMEOUT_MS = 1000;
+async function sendTxnWithTtls(connection, { compare, success = [], failure = [] }, guard, budget) {
+  if (guard !== undefined)
+    requireGuard(guard);
+  const successLeases = new Map;
+  const failureLeases = new Map;
+  try {
+    const request = {
+      compare,
+      success: await attachLeases(connection, success, successLeases, budget),
+      failure: await attachLeases(connection, failure, failureLeases, budget)
+    };
+    const response = await sendGuardedTxn(connection, request, guard, budget);
+    await tryToRevoke(connection, [...(response.succeeded ? failureLeases : successLeases).values()], budget);
+    return response;
+  } catch (error) {
+    if (!hasCode(error, "unknownOutcome"))
+      await tryToRevoke(connection, [...successLeases.values(), ...failureLeases.values()], budget);
+    throw error;
+  }
+}
+async function attachLeases(connection, operations, leasesByTtl, budget) {
+  for (const { ttl } of operations)
+    if (ttl !== undefined && !leasesByTtl.has(ttl))
+      leasesByTtl.set(ttl, (await requestLease(connection, ttl, budget)).ID);
+  return operations.map(({ ttl, ...operation }) => ttl === undefined ? operation : { request_put: { ...operation.request_put, lease: leasesByTtl.get(ttl) } });
+}
+async function tryToRevoke(connection, leases, { deadline, signal }) {
+  const budget = { deadline: Math.min(deadline, performance.now() + REVOKE_TIMEOUT_MS), signal };
+  await Promise.allSettled(leases.map((ID) => connection.read(RPCS.revoke, { ID }, budget)));
+}
+async function remainingTtl(connection, key, budget) {
+  for (;; ) {
+    const [kv] = (await connection.read(RPCS.range, { key }, budget)).kvs;
+    if (kv === undefined)
+      return;
+    if (kv.lease === 0n)
+      return Infinity;
+    const { TTL, grantedTTL } = await connection.read(RPCS.timeToLive, { ID: kv.lease }, budget);
+    if (grantedTTL > 0n)
+      return Math.max(0, Number(TTL));
+  }
+}
+
+// src/client/sdk/put.ts
+function createPutMethod(connection, codec) {
+  return async (key, value, options = {}) => {
+    rejectUnknownOptions(options, "ttl", "lease", "guard", "ifRevision");
+    const { ttl, lease, guard, ifRevision } = options;
+    if ("ifRevision" in options && ifRevision === undefined)
+      throw invalidArgument("ifRevision is undefined: give 0 for a key that must not exist");
+    const budget = connection.newTimeBudget(options);
+    if (ifRevision === undefined && guard === undefined) {
+      const { request_put: put } = await putOperation({ put: key, value, ttl, lease }, codec);
+      const leased = ttl === undefined ? put : { ...put, lease: (await requestLease(connection, ttl, budget)).ID };
+      return { revision: responseRevision(await connection.write(RPCS.put, leased, budget)) };
+    }
+    const compare = ifRevision === undefined ? [] : [{ key, modRevision: parseIntegerArgument(ifRevision, "ifRevision", 0) }];
+    const request = await transactionRequest({ compare, success: [{ put: key, value, ttl, lease }] }, codec);
+    const response = await sendTxnWithTtls(connection, request, guard, budget);
+    const revision = responseRevision(response);
+    return ifRevision === undefined ? { revision } : { revision, succeeded: response.succeeded };
+  };
+}
+
 // src/client/sdk/values.ts
 var import_node_buffer = require("node:buffer");
+var DELETE = Symbol.for("raftkv.delete");
 var strictUtf8Decoder2 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 var BYTES_CODEC = {
   encode: (value) => parseBytesArgument(value, "a value"),
@@ -2470,21 +2550,31 @@ var TEXT_CODEC = {
   encode: BYTES_CODEC.encode,
   decode: (bytes) => strictUtf8Decoder2.decode(bytes)
 };
+function isDeletion(value) {
+  return value === DELETE;
+}
+function withKeyPrefix(codec, prefix) {
+  return { ...codec, keyPrefix: storedKey(parseBytesArgument(prefix, "a prefix"), codec.keyPrefix) };
+}
+function keyInView({ key }, { keyPrefix }) {
+  return keyPrefix === undefined ? key : key.subarray(keyPrefix.length);
+}
 function keyToString(key) {
   if (import_node_buffer.isUtf8(key))
     return key.toString();
   return Array.from(key, (byte) => String.fromCharCode(byte < 128 ? byte : 56320 + byte)).join("");
 }
-function invalidValue(kv, cause) {
-  const key = keyToString(kv.key);
-  const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
+function invalidValue(kv, codec, cause) {
+  const key = keyToString(keyInView(kv, codec));
+  const message = `the value of ${JSON.stringify(keyToString(kv.key))} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
   return new KvError("invalidValue", message, { cause, key, revision: Number(kv.mod_revision) });
 }
 async function decodeKeyValue(kv, codec) {
+  const key = keyInView(kv, codec);
   try {
     return withToJson({
-      key: kv.key.toString(),
-      keyBytes: new Uint8Array(kv.key),
+      key: key.toString(),
+      keyBytes: new Uint8Array(key),
       value: await codec.decode(kv.value),
       createRevision: Number(kv.create_revision),
       modRevision: Number(kv.mod_revision),
@@ -2492,14 +2582,15 @@ async function decodeKeyValue(kv, codec) {
       lease: kv.lease === 0n ? undefined : kv.lease
     });
   } catch (cause) {
-    throw invalidValue(kv, cause);
+    throw invalidValue(kv, codec, cause);
   }
 }
 async function decodeKeyChange(kv, codec) {
   const revision = Number(kv.mod_revision);
   if (kv.version > 0n)
     return withToJson({ type: "put", revision, ...await decodeKeyValue(kv, codec) });
-  return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
+  const key = keyInView(kv, codec);
+  return { type: "delete", revision, key: key.toString(), keyBytes: new Uint8Array(key) };
 }
 function skipIfInvalidValue(decoded, { onInvalid }) {
   if (onInvalid === undefined)
@@ -2523,7 +2614,7 @@ function watch(connection, options, codec, closing) {
   rejectUnknownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireTypeIfDefined(options.previous, "boolean", "previous");
   requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
-  const range = parseRangeArgument(options);
+  const range = parseRangeArgument(options, codec.keyPrefix);
   return abortableGenerator(options.signal, (signal) => decodeWatchEvents(new ResumingWatch(connection, range, { ...options, signal }), options, codec), closing);
 }
 async function* decodeWatchEvents(source, options, codec) {
@@ -2565,7 +2656,7 @@ function history(connection, options, codec) {
   return abortableGenerator(options.signal, (signal) => pastChanges(connection, { ...options, signal }, codec));
 }
 async function* pastChanges(connection, options, codec) {
-  const { key: start, range_end: rangeEnd } = parseRangeArgument(options);
+  const { key: start, range_end: rangeEnd } = parseRangeArgument(options, codec.keyPrefix);
   const request = {
     key: start,
     rangeEnd,
@@ -2602,31 +2693,35 @@ async function* pastChanges(connection, options, codec) {
 }
 
 // src/client/sdk/reading/lists.ts
-var LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "reverse"];
+var LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "end", "reverse"];
 var UNBOUNDED_RANGE_END = Buffer.from([0]);
 function listEntries(connection, options, codec) {
   rejectUnknownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
   requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
-  return paginatedListing(connection, firstPageRequest(options), options, (kv) => skipIfInvalidValue(decodeKeyValue(kv, codec), options));
+  return paginatedListing(connection, firstPageRequest(options, codec.keyPrefix), options, (kv) => skipIfInvalidValue(decodeKeyValue(kv, codec), options));
 }
-function listKeyNames(connection, options) {
+function listKeyNames(connection, options, codec) {
   rejectUnknownOptions(options, ...LIST_OPTION_NAMES);
-  return paginatedListing(connection, { ...firstPageRequest(options), keys_only: true }, options, async ({ key }) => keyToString(key));
+  return paginatedListing(connection, { ...firstPageRequest(options, codec.keyPrefix), keys_only: true }, options, async (kv) => keyToString(keyInView(kv, codec)));
 }
-async function count(connection, options) {
+async function count(connection, options, keyPrefix) {
   rejectUnknownOptions(options, "prefix", "revision");
   const request = {
-    ...parseRangeArgument(options),
+    ...parseRangeArgument(options, keyPrefix),
     revision: parseIntegerArgument(options.revision, "revision"),
     count_only: true
   };
   return Number((await connection.read(RPCS.range, request, connection.newTimeBudget(options))).count);
 }
-function firstPageRequest(options) {
-  const { start, reverse = false } = options;
+function firstPageRequest(options, keyPrefix) {
+  const { reverse = false } = options;
   requireTypeIfDefined(reverse, "boolean", "reverse");
-  const all = parseRangeArgument(options);
-  const range = start === undefined ? all : rangeStartingAt(all, parseBytesArgument(start, "start"), reverse);
+  const all = parseRangeArgument(options, keyPrefix);
+  const [start, end] = ["start", "end"].map((name) => {
+    const given = options[name];
+    return given === undefined ? undefined : storedKey(parseBytesArgument(given, name), keyPrefix);
+  });
+  const range = reverse ? narrowRange(all, end && keyAfter(end), start && keyAfter(start)) : narrowRange(all, start, end);
   return {
     ...range ?? { key: all.key, count_only: true },
     limit: Math.min(FIRST_PAGE_KEY_LIMIT, parseIntegerArgument(options.limit, "limit") || Infinity),
@@ -2634,13 +2729,13 @@ function firstPageRequest(options) {
     sort_order: reverse ? "DESCEND" : undefined
   };
 }
-function rangeStartingAt(range, start, isReverse) {
-  const { key, range_end: end = UNBOUNDED_RANGE_END } = range;
-  if (start.compare(key) < 0)
-    return isReverse ? null : range;
-  if (!end.equals(UNBOUNDED_RANGE_END) && start.compare(end) >= 0)
-    return isReverse ? range : null;
-  return isReverse ? { key, range_end: keyAfter(start) } : { key: start, range_end: end };
+function narrowRange(range, from, below) {
+  const key = from !== undefined && from.compare(range.key) > 0 ? from : range.key;
+  const ownEnd = range.range_end?.equals(UNBOUNDED_RANGE_END) === true ? undefined : range.range_end;
+  const [end] = [ownEnd, below].filter((each) => each !== undefined).toSorted(Buffer.compare);
+  if (end === undefined)
+    return { key, range_end: UNBOUNDED_RANGE_END };
+  return key.compare(end) < 0 ? { key, range_end: end } : null;
 }
 function paginatedListing(connection, request, options, itemOf) {
   const { timeoutMs, limit = Infinity } = options;
@@ -2684,6 +2779,7 @@ function paginatedListing(connection, request, options, itemOf) {
 }
 
 // src/client/sdk/reading/replica.ts
+var import_node_util = require("node:util");
 var STAGED_DELETION = /* @__PURE__ */ Symbol("absent");
 
 class MirrorEntries {
@@ -2699,14 +2795,14 @@ class MirrorEntries {
   }
   async stage(kvs) {
     for (const kv of kvs) {
-      const key = keyToString(kv.key);
+      const key = keyToString(keyInView(kv, this.#codec));
       let value = STAGED_DELETION;
       try {
         if (kv.version > 0n)
           value = await this.#codec.decode(kv.value);
         this.decodingErrorsByKey.delete(key);
       } catch (cause) {
-        const error = invalidValue(kv, cause);
+        const error = invalidValue(kv, this.#codec, cause);
         this.decodingErrorsByKey.set(key, error);
         this.#onInvalidValue(error);
       }
@@ -2717,15 +2813,29 @@ class MirrorEntries {
     }
   }
   applyStagedChanges() {
-    const hasChanges = this.#stagedChanges.size > 0;
-    for (const [key, value] of this.#stagedChanges)
-      if (value === STAGED_DELETION)
-        this.entries.delete(key);
+    const changes = Array.from(this.#stagedChanges, ([key, value]) => this.#changeOf(key, value));
+    for (const change of changes)
+      if (change.type === "delete")
+        this.entries.delete(change.key);
       else
-        this.entries.set(key, value);
+        this.entries.set(change.key, change.value);
     this.#stagedChanges.clear();
     this.keyCountIncludingInvalid = this.entries.size + this.decodingErrorsByKey.size;
-    return hasChanges;
+    return changes;
+  }
+  differencesTo({ entries: reloaded }) {
+    const changes = [];
+    for (const key of this.entries.keys())
+      if (!reloaded.has(key))
+        changes.push(this.#changeOf(key, STAGED_DELETION));
+    for (const [key, value] of reloaded)
+      if (!this.entries.has(key) || !import_node_util.isDeepStrictEqual(this.entries.get(key), value))
+        changes.push(this.#changeOf(key, value));
+    return changes;
+  }
+  #changeOf(key, value) {
+    const previous = this.entries.get(key);
+    return value === STAGED_DELETION ? { type: "delete", key, previous } : { type: "put", key, value, previous };
   }
 }
 
@@ -2762,8 +2872,8 @@ class LiveMirror {
   #nextScanForChangesAtMs = 0;
   constructor(connection, options, codec) {
     this.#connection = connection;
-    this.#range = parseRangeArgument(options);
-    this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
+    this.#range = parseRangeArgument(options, codec.keyPrefix);
+    this.#labelForWarnings = `a mirror of ${JSON.stringify(storedKey(Buffer.from(options.prefix), codec.keyPrefix).toString())}`;
     this.#codec = codec;
     this.#onInvalidValue = options.onInvalid;
     this.#cache = this.#newCache();
@@ -2838,7 +2948,7 @@ class LiveMirror {
   onChange(listener) {
     if (typeof listener !== "function")
       throw invalidArgument("a listener must be a function");
-    const own = () => listener();
+    const own = (changes) => listener(changes);
     this.#listeners.add(own);
     return () => void this.#listeners.delete(own);
   }
@@ -2947,11 +3057,13 @@ class LiveMirror {
     this.#setError(this.#onInvalidValue === undefined ? replica.decodingErrorsByKey.values().next().value : undefined);
     if (this.#error !== undefined)
       return this.#notifyListeners();
-    const hasChanges = replica.applyStagedChanges() || replica !== this.#cache;
+    const applied = replica.applyStagedChanges();
+    const isReload = replica !== this.#cache;
+    const changes = isReload && this.#listeners.size > 0 ? this.#cache.differencesTo(replica) : applied;
     this.#cache = replica;
     this.#revisionInCurrentCluster = revision;
     this.#revision = revision;
-    this.#notifyListeners(hasChanges);
+    this.#notifyListeners(changes, isReload);
   }
   async #pollStoreRevision() {
     const request = { key: this.#range.key, count_only: true };
@@ -3056,16 +3168,16 @@ class LiveMirror {
       warn(`${this.#labelForWarnings} stays at revision ${this.#revision}: ${error.message}`);
     this.#error = error;
   }
-  #notifyListeners(hasChanges = false) {
+  #notifyListeners(changes = [], isReload = false) {
     for (const waiter of this.#revisionWaiters)
       waiter();
     const { isInTouch, error } = this;
-    if (!hasChanges && isInTouch === this.#lastNotifiedStatus.isInTouch && error === this.#lastNotifiedStatus.error)
+    if (changes.length === 0 && !isReload && isInTouch === this.#lastNotifiedStatus.isInTouch && error === this.#lastNotifiedStatus.error)
       return;
     this.#lastNotifiedStatus = { isInTouch, error };
     for (const listener of Array.from(this.#listeners))
       if (this.#listeners.has(listener))
-        callAndWarnOnError(listener);
+        callAndWarnOnError(() => listener(changes));
   }
 }
 function readBothClocks() {
@@ -3089,15 +3201,17 @@ var MAX_VALUE_COMPARISONS_PER_TXN = 63;
 function createUpdateMethod(connection, codec, queues) {
   const view = queues.allocateStoreViewId();
   const queueUpdate = (given, change, options) => {
-    rejectUnknownOptions(options, "guard");
-    const keys = Array.from(given, parseKeyArgument);
+    rejectUnknownOptions(options, "guard", "ttl");
+    const { guard, ttl } = options;
+    parseIntegerArgument(ttl, "ttl");
+    const keys = Array.from(given, (key) => parseKeyArgument(key, codec.keyPrefix));
     const budget = connection.newTimeBudget(options);
     const names = keys.map((key) => key.toString("latin1"));
     if (keys.length === 0)
       throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length)
       throw invalidArgument("the keys of an update must differ");
-    return queues.enqueueAndRun(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
+    return queues.enqueueAndRun(view, names, budget, (call) => update({ connection, codec, keys, guard, ttl, budget }, (old) => call(() => change(old))));
   };
   return async (keys, change, options = {}) => {
     if (typeof change !== "function")
@@ -3109,7 +3223,7 @@ function createUpdateMethod(connection, codec, queues) {
     return { revision, value: values[0] };
   };
 }
-async function update({ connection, codec, keys, guard, budget }, change) {
+async function update({ connection, codec, keys, guard, ttl, budget }, change) {
   for (let conflicts = 1;; conflicts++) {
     const startMs = performance.now();
     const old = await readKeysAtOneRevision(connection, keys, budget);
@@ -3121,11 +3235,11 @@ async function update({ connection, codec, keys, guard, budget }, change) {
       if (!Array.isArray(changed) || changed.length !== keys.length)
         throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
       return {
-        values: changed,
-        encoded: await (encodeChanged?.(changed) ?? Promise.all(Array.from(changed, (each) => codec.encode(each))))
+        values: changed.map((each) => isDeletion(each) ? undefined : each),
+        encoded: await (encodeChanged?.(changed) ?? Promise.all(Array.from(changed, (each) => isDeletion(each) ? null : codec.encode(each))))
       };
     });
-    const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
+    const response = await sendTxnWithTtls(connection, compareAndSwapTxn(keys, old, encoded, ttl), guard, budget);
     if (response.succeeded)
       return { revision: responseRevision(response), values };
     await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
@@ -3142,22 +3256,33 @@ async function readKeysAtOneRevision(connection, keys, budget) {
   const { responses } = await sendGuardedTxn(connection, { success }, undefined, budget);
   return responses.map((each) => each.response_range?.kvs[0]);
 }
-function compareAndSwapTxn(keys, old, values) {
+function compareAndSwapTxn(keys, old, values, ttl) {
   const compare = keys.map((key, at) => ({
     key,
     target: "MOD",
     mod_revision: old[at]?.mod_revision ?? 0
   }));
-  const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
+  const bytes = values.reduce((sum, value, at) => sum + (value?.length ?? 0) + (old[at]?.value.length ?? 0), 0);
   if (bytes <= MAX_VALUE_BYTES_TO_COMPARE_IN_TXN && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
     for (const kv of old)
       if (kv !== undefined)
         compare.push({ key: kv.key, target: "VALUE", value: kv.value });
   }
-  const success = keys.map((key, at) => ({
-    request_put: { key, value: values[at], ignore_lease: old[at] !== undefined }
-  }));
-  return { compare, success };
+  const writes = keys.flatMap((key, at) => writesOfKey(key, old[at], values[at] ?? null, ttl));
+  return {
+    compare,
+    success: writes.length > 0 ? writes : [{ request_range: { key: keys[0], count_only: true } }]
+  };
+}
+function writesOfKey(key, old, value, ttl) {
+  if (value === null)
+    return old === undefined ? [] : [{ request_delete_range: { key } }];
+  const hasLease = old !== undefined && old.lease !== 0n;
+  if (ttl !== undefined && !hasLease)
+    return [{ request_put: { key, value }, ttl }];
+  if (old?.value.equals(value) === true)
+    return [];
+  return [{ request_put: { key, value, ignore_lease: old !== undefined } }];
 }
 async function runWithinBudget(connection, budget, work) {
   const stop = linkedAbortController(budget.signal, connection.closed);
@@ -3179,24 +3304,17 @@ function newStore(connection, codec, resources, updateQueues) {
     async get(key, options = {}) {
       rejectUnknownOptions(options, "revision");
       const request = {
-        key: parseKeyArgument(key),
+        key: parseKeyArgument(key, codec.keyPrefix),
         revision: parseIntegerArgument(options.revision, "revision")
       };
       const [kv] = (await connection.read(RPCS.range, request, connection.newTimeBudget(options))).kvs;
       return kv && decodeKeyValue(kv, codec);
     },
-    async put(key, value, options = {}) {
-      rejectUnknownOptions(options, "ttl", "lease", "guard");
-      const { ttl, lease, guard } = options;
-      if (ttl !== undefined && lease !== undefined)
-        throw invalidArgument("give either ttl or lease");
-      const budget = connection.newTimeBudget(options);
-      const put = { key: parseKeyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
-      if (ttl !== undefined)
-        put.lease = (await requestLease(connection, ttl, budget)).ID;
-      const written = guard === undefined ? connection.write(RPCS.put, put, budget) : sendGuardedTxn(connection, { success: [{ request_put: put }] }, guard, budget);
-      return { revision: responseRevision(await written) };
+    async ttl(key, options = {}) {
+      rejectUnknownOptions(options);
+      return remainingTtl(connection, parseKeyArgument(key, codec.keyPrefix), connection.newTimeBudget(options));
     },
+    put: createPutMethod(connection, codec),
     async delete(keys, options = {}) {
       rejectUnknownOptions(options, "guard");
       const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
@@ -3210,7 +3328,7 @@ function newStore(connection, codec, resources, updateQueues) {
     async transaction(transaction, options = {}) {
       rejectUnknownOptions(options, "guard");
       const budget = connection.newTimeBudget(options);
-      const response = await sendGuardedTxn(connection, await transactionRequest(transaction, codec), options.guard, budget);
+      const response = await sendTxnWithTtls(connection, await transactionRequest(transaction, codec), options.guard, budget);
       const kvs = response.responses.map((each) => each.response_range?.kvs[0]);
       const entries = await Promise.all(kvs.map((kv) => kv && decodeKeyValue(kv, codec))).catch((error) => error);
       return {
@@ -3224,11 +3342,12 @@ function newStore(connection, codec, resources, updateQueues) {
       };
     },
     list: (options) => listEntries(connection, options, codec),
-    keys: (options) => listKeyNames(connection, options),
-    count: (options) => count(connection, options),
+    keys: (options) => listKeyNames(connection, options, codec),
+    count: (options) => count(connection, options, codec.keyPrefix),
     mirror: (options) => LiveMirror.open(connection, options, codec),
     watch: (options) => watch(connection, options, codec, resources.closingSignal),
-    history: (options) => history(connection, options, codec)
+    history: (options) => history(connection, options, codec),
+    withPrefix: (prefix) => newStore(connection, withKeyPrefix(codec, prefix), resources, updateQueues)
   };
   return {
     ...store,
@@ -3290,7 +3409,7 @@ class UpdateQueues {
 }
 
 // src/client/sdk/json/codec.ts
-var import_node_util = require("node:util");
+var import_node_util2 = require("node:util");
 
 // src/client/sdk/json/origin.ts
 function childOrigin(origin, name) {
@@ -3542,7 +3661,10 @@ function jsonCodec(schema) {
     encode: (value) => stringify(value, parse).then((json) => Buffer.from(json), refuseToWrite),
     beginChange(stored, seen) {
       const merge = prepareMerge(stored.map((bytes) => bytes?.toString()), seen, parse);
-      return (changed) => merge(changed).then((all) => all.map((json) => Buffer.from(json)), refuseToWrite);
+      return async (changed) => {
+        const merged = await merge(changed).catch(refuseToWrite);
+        return merged.map((json, at) => isDeletion(changed[at]) ? null : Buffer.from(json));
+      };
     }
   };
 }
@@ -3555,7 +3677,7 @@ async function stringify(value, parse) {
   return json;
 }
 function prepareMerge(stored, seen, parse) {
-  const stringifyAll = (changed) => Promise.all(Array.from(changed, (value) => stringify(value, parse)));
+  const stringifyAll = (changed) => Promise.all(Array.from(changed, (value) => isDeletion(value) ? "null" : stringify(value, parse)));
   const seenJson = seen.map(describeOutput);
   if (stored.every((json, at) => json === undefined || json === seenJson[at]))
     return stringifyAll;
@@ -3572,9 +3694,9 @@ function prepareMerge(stored, seen, parse) {
     const written = wanted.map((json, at) => ({ value: changed[at], node: parseJsonTree(json) }));
     for (const writesDefaults of [false, true]) {
       const merged = new JsonMerge(origins, writesDefaults).run(roots, written);
-      const checks = wanted.map((json, at) => readsTheSame(merged[at] ?? json, json, parse));
+      const checks = wanted.map((json, at) => isDeletion(changed[at]) || readsTheSame(merged[at] ?? json, json, parse));
       if ((await Promise.all(checks)).every(Boolean))
-        return merged;
+        return merged.map((json, at) => json === roots[at]?.stored.text ? stored[at] ?? json : json);
     }
     throw new Error("the fields that the function cannot see would change how the schema reads the new value: use `put` to replace them");
   };
@@ -3583,7 +3705,7 @@ async function readsTheSame(merged, wanted, parse) {
   if (merged === wanted)
     return true;
   const read = async (json) => JSON.parse(describeOutput(await parse(json)));
-  return Promise.all([read(merged), read(wanted)]).then(([a, b]) => import_node_util.isDeepStrictEqual(a, b), () => false);
+  return Promise.all([read(merged), read(wanted)]).then(([a, b]) => import_node_util2.isDeepStrictEqual(a, b), () => false);
 }
 function describeOutput(output) {
   const json = JSON.stringify(output, (_, value) => {
@@ -3617,6 +3739,15 @@ function newClient(connection) {
   const resources = new ClientResources(connection);
   const { closingSignal } = resources;
   const updateQueues = new UpdateQueues;
+  const newView = (text) => {
+    const storeOf = (codec) => newStore(connection, { ...codec, keyPrefix: text.keyPrefix }, resources, updateQueues);
+    return {
+      ...storeOf(text),
+      bytes: storeOf(BYTES_CODEC),
+      json: (schema) => storeOf(jsonCodec(schema)),
+      withPrefix: (prefix) => newView(withKeyPrefix(text, prefix))
+    };
+  };
   const contenderOf = (name, value, { ttl }) => {
     requireLockName(name);
     return { connection, name, value, newLease: (budget) => resources.grantLease(ttl, budget) };
@@ -3644,9 +3775,7 @@ function newClient(connection) {
   };
   const close = async (options) => resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
   return {
-    ...newStore(connection, TEXT_CODEC, resources, updateQueues),
-    bytes: newStore(connection, BYTES_CODEC, resources, updateQueues),
-    json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
+    ...newView(TEXT_CODEC),
     async lease(options = {}) {
       rejectUnknownOptions(options, "ttl");
       const lease = await resources.grantLease(options.ttl, connection.newTimeBudget(options));
@@ -4847,6 +4976,6 @@ async function connect2(options = {}) {
   return connectThrough(dialSettingsFor, options);
 }
 // Annotate the CommonJS export names for ESM import in node:
-0 && (module.exports = { KvError: null, connect: null });
+0 && (module.exports = { DELETE: null, KvError: null, connect: null });
 if (lacksRequire) delete globalThis.require;
-0 && (module.exports = { KvError, connect });
+0 && (module.exports = { DELETE, KvError, connect });

@@ -80,6 +80,21 @@ interface PutOptions extends WriteOptions {
     /** Deletes the key when this lease ends. */
     readonly lease?: Lease | bigint | undefined;
 }
+interface ConditionalPutOptions extends PutOptions {
+    /** The put takes effect only if the key's `modRevision` is this one. 0 means that the key must not exist. */
+    readonly ifRevision: number;
+}
+interface UpdateOptions extends WriteOptions {
+    /**
+     * Deletes each key that has no lease yet after this many seconds. A key that has a TTL or another lease keeps it, so
+     * further updates do not postpone the deletion.
+     */
+    readonly ttl?: number | undefined;
+}
+/** The type of `DELETE`. */
+type Deletion = symbol & {
+    readonly raftkv: "delete";
+};
 interface ChangesOptions extends CallOptions {
     /** The first revision whose changes are wanted. */
     readonly fromRevision?: number | undefined;
@@ -100,6 +115,8 @@ interface ListOptions extends ReadOptions {
      * `reverse` at the next lower key.
      */
     readonly start?: Bytes | undefined;
+    /** The key to stop before, including the prefix. With `reverse`, only higher keys are listed. */
+    readonly end?: Bytes | undefined;
     /** Yields the highest key first. */
     readonly reverse?: boolean | undefined;
 }
@@ -167,6 +184,17 @@ interface KeyListing extends AsyncIterable<string> {
     /** Resolves to the revision at which the keys are read. */
     revision(): Promise<number>;
 }
+/** A change of one entry of a mirror. `previous` is undefined if the mirror did not have the key. */
+type MirrorChange<Value> = {
+    readonly key: string;
+    readonly previous: Value | undefined;
+} & ({
+    readonly type: "put";
+    readonly value: Value;
+} | {
+    readonly type: "delete";
+    readonly value?: undefined;
+});
 /**
  * A local, continuously updated copy of the keys under a prefix. It never changes while synchronous code runs, so
  * consecutive reads see the same revision until the next `await`.
@@ -181,7 +209,12 @@ interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
      * clears when that value is corrected. Other errors are permanent. Outages and restores cause no error.
      */
     readonly error: KvError | undefined;
-    /** Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it. */
+    /**
+     * Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it.
+     * `changes` is empty if no entry has changed. After the mirror has reloaded its keys, it has the entries that differ.
+     */
+    onChange(listener: (changes: readonly MirrorChange<Value>[]) => unknown): () => void;
+    /** Accepts a listener such as the `resolve` of a `Promise<void>`. */
     onChange(listener: () => unknown): () => void;
     /**
      * Resolves when the mirror has this revision or a later one. Rejects with "clusterChanged" if the cluster is restored
@@ -210,11 +243,10 @@ interface Condition<Value> {
 }
 type Operation<Value> = {
     readonly get: Bytes;
-} | {
+} | ({
     readonly put: Bytes;
     readonly value: Value;
-    readonly lease?: Lease | bigint | undefined;
-} | {
+} & Pick<PutOptions, "ttl" | "lease">) | {
     readonly delete: Bytes | Keys;
 };
 interface Transaction<Value> {
@@ -235,6 +267,13 @@ interface TransactionResult<Value> {
 /** The keys of a cluster, with values that are read as `Value` and written as `Input`. */
 interface Store<Value, Input = Value> {
     get(key: Bytes, options?: ReadOptions): Promise<Entry<Value> | undefined>;
+    /** Resolves to the whole seconds until the key expires, to Infinity if it has no lease, or to undefined if it is missing. */
+    ttl(key: Bytes, options?: CallOptions): Promise<number | undefined>;
+    /** Puts the key if it has the revision `ifRevision`. Otherwise nothing is written, and `succeeded` is false. */
+    put(key: Bytes, value: Input, options: ConditionalPutOptions): Promise<{
+        readonly revision: number;
+        readonly succeeded: boolean;
+    }>;
     put(key: Bytes, value: Input, options?: PutOptions): Promise<{
         readonly revision: number;
     }>;
@@ -245,21 +284,32 @@ interface Store<Value, Input = Value> {
     /**
      * Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. In JSON,
      * what `change` leaves alone or cannot see stays as it is stored, or the update rejects with "invalidValue".
+     * An unchanged value is not written. If nothing is written, `revision` is one at which the key had that value.
      */
-    update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: WriteOptions): Promise<{
+    update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: UpdateOptions): Promise<{
         readonly revision: number;
         readonly value: Input;
     }>;
     /** Replaces the values of several keys in one revision. `change` gets and returns the values in the same order as `keys`. */
-    update<KeyList extends readonly Bytes[] | []>(keys: KeyList, change: (old: Each<KeyList, Value | undefined>) => readonly Input[] | Promise<readonly Input[]>, options?: WriteOptions): Promise<{
+    update<KeyList extends readonly Bytes[] | []>(keys: KeyList, change: (old: Each<KeyList, Value | undefined>) => readonly Input[] | Promise<readonly Input[]>, options?: UpdateOptions): Promise<{
         readonly revision: number;
         readonly values: Each<KeyList, Input>;
+    }>;
+    /** Deletes the key if `change` returns `DELETE`. `value` is then undefined. */
+    update(key: Bytes, change: (old: Value | undefined) => Input | Deletion | Promise<Input | Deletion>, options?: UpdateOptions): Promise<{
+        readonly revision: number;
+        readonly value: Input | undefined;
+    }>;
+    /** Deletes the keys for which `change` returns `DELETE`, and replaces the others, in one revision. */
+    update<KeyList extends readonly Bytes[] | []>(keys: KeyList, change: (old: Each<KeyList, Value | undefined>) => readonly (Input | Deletion)[] | Promise<readonly (Input | Deletion)[]>, options?: UpdateOptions): Promise<{
+        readonly revision: number;
+        readonly values: Each<KeyList, Input | undefined>;
     }>;
     /**
      * Repeats the first overload, which must be both first and last: TypeScript keeps literal types only for the first
      * overload, and `Parameters<>` sees only the last.
      */
-    update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: WriteOptions): Promise<{
+    update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: UpdateOptions): Promise<{
         readonly revision: number;
         readonly value: Input;
     }>;
@@ -277,6 +327,8 @@ interface Store<Value, Input = Value> {
     watch(options: Keys & WatchOptions): AsyncIterableIterator<WatchEvent<Value>>;
     /** Yields the changes that are not compacted, oldest first. etcd does not have this call. */
     history(options: Keys & ChangesOptions & InvalidOptions): AsyncIterableIterator<PastChange<Value>>;
+    /** Returns a view of the keys under a prefix. Its calls add the prefix to every key, and remove it from their results. */
+    withPrefix(prefix: Bytes): Store<Value, Input>;
 }
 /** A lease that the client renews until it is revoked. */
 interface Lease extends AsyncDisposable {
@@ -345,11 +397,15 @@ type SchemaResult<Output> = {
         })[] | undefined;
     }[];
 };
-/** A client of one cluster. Its key-value methods return values as text, and accept text or bytes. */
-interface Client extends Store<string, Bytes>, AsyncDisposable {
+/** The keys of a cluster, or those under a prefix. Its methods return values as text, and accept text or bytes. */
+interface View extends Store<string, Bytes> {
     readonly bytes: Store<Uint8Array, Bytes>;
     /** Returns a view whose values are JSON. The schema checks what is written and what is read. */
     json<Input = unknown, Output = Input>(schema?: Schema<Input, Output>): Store<Output, Input>;
+    withPrefix(prefix: Bytes): View;
+}
+/** A client of one cluster. */
+interface Client extends View, AsyncDisposable {
     lease(options?: LeaseOptions): Promise<Lease>;
     /**
      * Puts a key under a lease. If the lease is lost, puts the key again under a new lease. `timeoutMs` and `signal`
@@ -376,8 +432,11 @@ interface Client extends Store<string, Bytes>, AsyncDisposable {
     close(): Promise<void>;
 }
 
+/** The function of an `update` returns this instead of a value to delete the key. */
+declare const DELETE: Deletion;
+
 /** Resolves when an endpoint has answered, and has accepted the login. Rejects with KvError. */
 declare function connect(options?: ConnectOptions): Promise<Client>;
 
-export { KvError, connect };
-export type { Bytes, CallOptions, Change, ChangesOptions, Client, CloseOptions, Condition, ConnectOptions, Entry, Guard, InvalidOptions, KeyListing, Keys, KvErrorCode, Leader, Lease, LeaseOptions, ListOptions, Listing, Lock, LockOptions, Mirror, MirrorOptions, Named, Operation, PastChange, PutOptions, ReadOptions, Registration, Schema, Store, Transaction, TransactionResult, WatchEvent, WatchOptions, WriteOptions };
+export { DELETE, KvError, connect };
+export type { Bytes, CallOptions, Change, ChangesOptions, Client, CloseOptions, Condition, ConditionalPutOptions, ConnectOptions, Deletion, Entry, Guard, InvalidOptions, KeyListing, Keys, KvErrorCode, Leader, Lease, LeaseOptions, ListOptions, Listing, Lock, LockOptions, Mirror, MirrorChange, MirrorOptions, Named, Operation, PastChange, PutOptions, ReadOptions, Registration, Schema, Store, Transaction, TransactionResult, UpdateOptions, View, WatchEvent, WatchOptions, WriteOptions };

@@ -1,4 +1,4 @@
-/** Runs the four programs of docs/clients.md unchanged, on Node.js with the installed package, and checks them for sdk.ts. */
+/** Runs the first four programs of docs/clients.md unchanged, on Node.js with the installed package, and checks them for sdk.ts. */
 import assert from "node:assert/strict";
 import { spawn, type ChildProcessWithoutNullStreams } from "node:child_process";
 import { once } from "node:events";

@@ -4,7 +4,7 @@ import { describeError } from "../../../base/errors.ts";
 import { KvError } from "../../core/errors.ts";
 import { builtInTypeOf } from "../arguments.ts";
 import type { Schema } from "../types.ts";
-import { TEXT_CODEC, type Codec } from "../values.ts";
+import { TEXT_CODEC, isDeletion, type Codec } from "../values.ts";
 import { JsonMerge, recordOrigins, type OriginsByIdentity } from "./merge.ts";
 import type { Origin } from "./origin.ts";
 import { JSON_TOKEN_PATTERN, parseJsonTree } from "./tree.ts";
@@ -32,7 +32,10 @@ export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefin
         seen,
         parse,
       );
-      return (changed) => merge(changed).then((all) => all.map((json) => Buffer.from(json)), refuseToWrite);
+      return async (changed) => {
+        const merged = await merge(changed).catch(refuseToWrite);
+        return merged.map((json, at) => (isDeletion(changed[at]) ? null : Buffer.from(json)));
+      };
     },
   };
 }
@@ -48,14 +51,17 @@ async function stringify(value: unknown, parse: Parse<unknown>): Promise<string>
   return json;
 }
 
-/** Returns the function that converts changed values to JSON, and keeps the parts of `stored` that were not changed. */
+/**
+ * Returns the function that converts changed values to JSON, and keeps the parts of `stored` that were not changed. A
+ * deletion is merged as null, which the schema does not get to see.
+ */
 function prepareMerge(
   stored: readonly (string | undefined)[],
   seen: readonly unknown[],
   parse: Parse<unknown>,
 ): (changed: readonly unknown[]) => Promise<readonly string[]> {
   const stringifyAll = (changed: readonly unknown[]): Promise<string[]> =>
-    Promise.all(Array.from(changed, (value) => stringify(value, parse)));
+    Promise.all(Array.from(changed, (value) => (isDeletion(value) ? "null" : stringify(value, parse))));
   const seenJson = seen.map(describeOutput);
   if (stored.every((json, at) => json === undefined || json === seenJson[at])) return stringifyAll;
   const origins: OriginsByIdentity = new Map();
@@ -71,8 +77,12 @@ function prepareMerge(
     // A default that differs at each read, such as a random id, must be stored.
     for (const writesDefaults of [false, true]) {
       const merged = new JsonMerge(origins, writesDefaults).run(roots, written);
-      const checks = wanted.map((json, at) => readsTheSame(merged[at] ?? json, json, parse));
-      if ((await Promise.all(checks)).every(Boolean)) return merged;
+      const checks = wanted.map(
+        (json, at) => isDeletion(changed[at]) || readsTheSame(merged[at] ?? json, json, parse),
+      );
+      // An unchanged value keeps its white space, so that the update need not write it.
+      if ((await Promise.all(checks)).every(Boolean))
+        return merged.map((json, at) => (json === roots[at]?.stored.text ? (stored[at] ?? json) : json));
     }
     throw new Error(
       "the fields that the function cannot see would change how the schema reads the new value: use `put` to replace them",

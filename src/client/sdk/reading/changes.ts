@@ -31,7 +31,7 @@ export function watch<Value>(
   rejectUnknownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireTypeIfDefined(options.previous, "boolean", "previous");
   requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
-  const range = parseRangeArgument(options);
+  const range = parseRangeArgument(options, codec.keyPrefix);
   return abortableGenerator(
     options.signal,
     (signal) =>
@@ -104,7 +104,7 @@ async function* pastChanges<Value>(
   options: Keys & ChangesOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<PastChange<Value>> {
-  const { key: start, range_end: rangeEnd } = parseRangeArgument(options);
+  const { key: start, range_end: rangeEnd } = parseRangeArgument(options, codec.keyPrefix);
   const request = {
     key: start,
     rangeEnd,

@@ -7,6 +7,7 @@ import {
   parseRangeArgument,
   rejectUnknownOptions,
   requireTypeIfDefined,
+  storedKey,
   type Range,
 } from "../arguments.ts";
 import { abortError, raceAgainstDeadline } from "../../core/budget.ts";
@@ -15,10 +16,10 @@ import { abortableGenerator } from "../abortable-generator.ts";
 import { hasCode } from "../../core/errors.ts";
 import { RPCS } from "../../core/rpcs.ts";
 import type { InvalidOptions, KeyListing, Listing, ListOptions } from "../types.ts";
-import { decodeKeyValue, keyToString, skipIfInvalidValue, type Codec } from "../values.ts";
+import { decodeKeyValue, keyInView, keyToString, skipIfInvalidValue, type Codec } from "../values.ts";
 import { FIRST_PAGE_KEY_LIMIT, readPage, type Page, type PageRequest } from "./pages.ts";
 
-const LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "reverse"];
+const LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "end", "reverse"];
 /** In etcd's API, a `range_end` of one zero byte means no upper bound. */
 const UNBOUNDED_RANGE_END = Buffer.from([0]);
 
@@ -29,36 +30,50 @@ export function listEntries<Value>(
 ): Listing<Value> {
   rejectUnknownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
   requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
-  return paginatedListing(connection, firstPageRequest(options), options, (kv) =>
+  return paginatedListing(connection, firstPageRequest(options, codec.keyPrefix), options, (kv) =>
     skipIfInvalidValue(decodeKeyValue(kv, codec), options),
   );
 }
 
-export function listKeyNames(connection: FailoverConnection, options: ListOptions): KeyListing {
+export function listKeyNames(
+  connection: FailoverConnection,
+  options: ListOptions,
+  codec: Codec<unknown, never>,
+): KeyListing {
   rejectUnknownOptions(options, ...LIST_OPTION_NAMES);
   return paginatedListing(
     connection,
-    { ...firstPageRequest(options), keys_only: true },
+    { ...firstPageRequest(options, codec.keyPrefix), keys_only: true },
     options,
-    async ({ key }) => keyToString(key),
+    async (kv) => keyToString(keyInView(kv, codec)),
   );
 }
 
-export async function count(connection: FailoverConnection, options: ListOptions): Promise<number> {
+export async function count(
+  connection: FailoverConnection,
+  options: ListOptions,
+  keyPrefix: Buffer | undefined,
+): Promise<number> {
   rejectUnknownOptions(options, "prefix", "revision");
   const request = {
-    ...parseRangeArgument(options),
+    ...parseRangeArgument(options, keyPrefix),
     revision: parseIntegerArgument(options.revision, "revision"),
     count_only: true,
   };
   return Number((await connection.read(RPCS.range, request, connection.newTimeBudget(options))).count);
 }
 
-function firstPageRequest(options: ListOptions): PageRequest {
-  const { start, reverse = false } = options;
+function firstPageRequest(options: ListOptions, keyPrefix: Buffer | undefined): PageRequest {
+  const { reverse = false } = options;
   requireTypeIfDefined(reverse, "boolean", "reverse");
-  const all = parseRangeArgument(options);
-  const range = start === undefined ? all : rangeStartingAt(all, parseBytesArgument(start, "start"), reverse);
+  const all = parseRangeArgument(options, keyPrefix);
+  const [start, end] = (["start", "end"] as const).map((name) => {
+    const given = options[name];
+    return given === undefined ? undefined : storedKey(parseBytesArgument(given, name), keyPrefix);
+  });
+  const range = reverse
+    ? narrowRange(all, end && keyAfter(end), start && keyAfter(start))
+    : narrowRange(all, start, end);
   return {
     // An empty range still needs a request, to learn the list's revision.
     ...(range ?? { key: all.key, count_only: true }),
@@ -68,12 +83,13 @@ function firstPageRequest(options: ListOptions): PageRequest {
   };
 }
 
-/** Returns the part of `range` that a listing covers if it begins at `start`, or null if that part is empty. */
-function rangeStartingAt(range: Range, start: Buffer, isReverse: boolean): Range | null {
-  const { key, range_end: end = UNBOUNDED_RANGE_END } = range;
-  if (start.compare(key) < 0) return isReverse ? null : range;
-  if (!end.equals(UNBOUNDED_RANGE_END) && start.compare(end) >= 0) return isReverse ? range : null;
-  return isReverse ? { key, range_end: keyAfter(start) } : { key: start, range_end: end };
+/** Returns the keys of `range` that are at least `from` and below `below`, or null if there can be none. */
+function narrowRange(range: Range, from: Buffer | undefined, below: Buffer | undefined): Range | null {
+  const key = from !== undefined && from.compare(range.key) > 0 ? from : range.key;
+  const ownEnd = range.range_end?.equals(UNBOUNDED_RANGE_END) === true ? undefined : range.range_end;
+  const [end] = [ownEnd, below].filter((each) => each !== undefined).toSorted(Buffer.compare);
+  if (end === undefined) return { key, range_end: UNBOUNDED_RANGE_END };
+  return key.compare(end) < 0 ? { key, range_end: end } : null;
 }
 
 /**

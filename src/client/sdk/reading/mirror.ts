@@ -14,6 +14,7 @@ import {
   parseRangeArgument,
   rejectUnknownOptions,
   requireTypeIfDefined,
+  storedKey,
   type Range,
 } from "../arguments.ts";
 import {
@@ -28,7 +29,7 @@ import {
 import type { FailoverConnection } from "../../core/connection.ts";
 import { KvError, hasCode, invalidArgument } from "../../core/errors.ts";
 import { RPCS, responseRevision } from "../../core/rpcs.ts";
-import type { CallOptions, Mirror, MirrorOptions } from "../types.ts";
+import type { CallOptions, Mirror, MirrorChange, MirrorOptions } from "../types.ts";
 import type { Codec } from "../values.ts";
 import { warn } from "../warning.ts";
 import { ResumingWatch, clusterChanged, falseIfTransient } from "../watch.ts";
@@ -67,6 +68,8 @@ interface EntriesAtRevision<Value> {
   revision: number;
 }
 
+type Listener<Value> = (changes: readonly MirrorChange<Value>[]) => unknown;
+
 export class LiveMirror<Value> implements Mirror<Value> {
   #connection: FailoverConnection;
   readonly #range: Range;
@@ -76,7 +79,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   readonly #stopController: AbortController;
   #syncAbortController: AbortController;
   readonly #callTimeoutMs: number | undefined;
-  readonly #listeners = new Set<() => unknown>();
+  readonly #listeners = new Set<Listener<Value>>();
   /** Callbacks that wake the pending calls of `reach`. */
   readonly #revisionWaiters = new Set<() => void>();
   #cache: MirrorEntries<Value>;
@@ -98,8 +101,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   private constructor(connection: FailoverConnection, options: MirrorOptions, codec: Codec<Value, never>) {
     this.#connection = connection;
-    this.#range = parseRangeArgument(options);
-    this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
+    this.#range = parseRangeArgument(options, codec.keyPrefix);
+    this.#labelForWarnings = `a mirror of ${JSON.stringify(storedKey(Buffer.from(options.prefix), codec.keyPrefix).toString())}`;
     this.#codec = codec;
     this.#onInvalidValue = options.onInvalid;
     this.#cache = this.#newCache();
@@ -194,9 +197,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
     return { revision: this.revision, isInTouch: this.isInTouch, entries: this.#cache.entries };
   }
 
-  onChange(listener: () => unknown): () => void {
+  onChange(listener: Listener<Value>): () => void {
     if (typeof listener !== "function") throw invalidArgument("a listener must be a function");
-    const own = (): unknown => listener();
+    const own: Listener<Value> = (changes) => listener(changes);
     this.#listeners.add(own);
     return () => void this.#listeners.delete(own);
   }
@@ -321,11 +324,13 @@ export class LiveMirror<Value> implements Mirror<Value> {
       this.#onInvalidValue === undefined ? replica.decodingErrorsByKey.values().next().value : undefined,
     );
     if (this.#error !== undefined) return this.#notifyListeners();
-    const hasChanges = replica.applyStagedChanges() || replica !== this.#cache;
+    const applied = replica.applyStagedChanges();
+    const isReload = replica !== this.#cache;
+    const changes = isReload && this.#listeners.size > 0 ? this.#cache.differencesTo(replica) : applied;
     this.#cache = replica;
     this.#revisionInCurrentCluster = revision;
     this.#revision = revision;
-    this.#notifyListeners(hasChanges);
+    this.#notifyListeners(changes, isReload);
   }
 
   async #pollStoreRevision(): Promise<void> {
@@ -464,11 +469,12 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#error = error;
   }
 
-  #notifyListeners(hasChanges: boolean = false): void {
+  #notifyListeners(changes: readonly MirrorChange<Value>[] = [], isReload: boolean = false): void {
     for (const waiter of this.#revisionWaiters) waiter();
     const { isInTouch, error } = this;
     if (
-      !hasChanges &&
+      changes.length === 0 &&
+      !isReload &&
       isInTouch === this.#lastNotifiedStatus.isInTouch &&
       error === this.#lastNotifiedStatus.error
     )
@@ -476,7 +482,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#lastNotifiedStatus = { isInTouch, error };
     // The set is copied, because a listener may add and remove listeners.
     for (const listener of Array.from(this.#listeners))
-      if (this.#listeners.has(listener)) void callAndWarnOnError(listener);
+      if (this.#listeners.has(listener)) void callAndWarnOnError(() => listener(changes));
   }
 }
 

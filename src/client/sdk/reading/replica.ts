@@ -1,7 +1,9 @@
 /** The entries of a mirror. Changes are decoded asynchronously into a staging map, and then published in one synchronous step. */
+import { isDeepStrictEqual } from "node:util";
 import type { KeyValue } from "../../../../proto/etcd/kv.ts";
 import type { KvError } from "../../core/errors.ts";
-import { invalidValue, keyToString, type Codec } from "../values.ts";
+import type { MirrorChange } from "../types.ts";
+import { invalidValue, keyInView, keyToString, type Codec } from "../values.ts";
 
 /** Marks a staged deletion. undefined cannot do that, because a schema may decode a value to undefined. */
 const STAGED_DELETION = Symbol("absent");
@@ -23,13 +25,13 @@ export class MirrorEntries<Value> {
 
   async stage(kvs: readonly KeyValue[]): Promise<void> {
     for (const kv of kvs) {
-      const key = keyToString(kv.key);
+      const key = keyToString(keyInView(kv, this.#codec));
       let value: Value | typeof STAGED_DELETION = STAGED_DELETION;
       try {
         if (kv.version > 0n) value = await this.#codec.decode(kv.value);
         this.decodingErrorsByKey.delete(key);
       } catch (cause) {
-        const error = invalidValue(kv, cause);
+        const error = invalidValue(kv, this.#codec, cause);
         this.decodingErrorsByKey.set(key, error);
         this.#onInvalidValue(error);
       }
@@ -40,14 +42,32 @@ export class MirrorEntries<Value> {
     }
   }
 
-  /** Applies the staged changes to `entries`. Returns whether there were any. */
-  applyStagedChanges(): boolean {
-    const hasChanges = this.#stagedChanges.size > 0;
-    for (const [key, value] of this.#stagedChanges)
-      if (value === STAGED_DELETION) this.entries.delete(key);
-      else this.entries.set(key, value);
+  /** Applies the staged changes to `entries`, and returns them. */
+  applyStagedChanges(): readonly MirrorChange<Value>[] {
+    const changes = Array.from(this.#stagedChanges, ([key, value]) => this.#changeOf(key, value));
+    for (const change of changes)
+      if (change.type === "delete") this.entries.delete(change.key);
+      else this.entries.set(change.key, change.value);
     this.#stagedChanges.clear();
     this.keyCountIncludingInvalid = this.entries.size + this.decodingErrorsByKey.size;
-    return hasChanges;
+    return changes;
+  }
+
+  /** Returns the changes that lead from these entries to `reloaded`. It compares values, because a restore can reuse revisions. */
+  differencesTo({ entries: reloaded }: MirrorEntries<Value>): readonly MirrorChange<Value>[] {
+    const changes: MirrorChange<Value>[] = [];
+    for (const key of this.entries.keys())
+      if (!reloaded.has(key)) changes.push(this.#changeOf(key, STAGED_DELETION));
+    for (const [key, value] of reloaded)
+      if (!this.entries.has(key) || !isDeepStrictEqual(this.entries.get(key), value))
+        changes.push(this.#changeOf(key, value));
+    return changes;
+  }
+
+  #changeOf(key: string, value: Value | typeof STAGED_DELETION): MirrorChange<Value> {
+    const previous = this.entries.get(key);
+    return value === STAGED_DELETION
+      ? { type: "delete", key, previous }
+      : { type: "put", key, value, previous };
   }
 }

@@ -44,8 +44,9 @@ async function contend({ other, key }: Scene, take: () => Promise<Lock | undefin
 }
 
 /** The type makes a new method of the client fail the build until it is listed. */
-const METHODS: Record<Exclude<keyof Client, symbol | "bytes" | "json">, Call> = {
+const METHODS: Record<Exclude<keyof Client, symbol | "bytes" | "json" | "withPrefix">, Call> = {
   get: ({ kv, key, signal }) => kv.get(key, { signal }),
+  ttl: ({ kv, key, signal }) => kv.ttl(key, { signal }),
   put: ({ kv, key, signal }) => kv.put(key, "", { signal, ttl }),
   delete: ({ kv, key, signal }) => kv.delete(key, { signal }),
   update: ({ kv, key, signal }) => kv.update(key, (old) => `${old}+`, { signal }),

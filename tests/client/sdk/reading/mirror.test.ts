@@ -72,6 +72,32 @@ withEachServer(({ it, long }) => {
     expect(mirror.get("m/new")).toBe(2);
   });
 
+  it("a mirror reports what has changed, also after a reload", async ({ kv, address, compact }) => {
+    await putAll(kv, { "m/same": "[1]", "m/changed": "[1]", "m/gone": "[1]" });
+    using proxy = await startProxy(address);
+    await using client = await connect({ endpoints: proxy.address, timeoutMs });
+    await using mirror = await client.withPrefix(prefix).json().mirror({ prefix: "" });
+    const reports: unknown[] = [];
+    mirror.onChange((changes) => changes.length > 0 && reports.push(changes));
+    await mirror.reach((await kv.put("m/changed", "[2]")).revision);
+    proxy.cutsAt = () => true;
+    await kv.delete("m/gone");
+    const { revision } = await putAll(kv, { "m/changed": "[3]", "m/new": "null" });
+    await compact();
+    proxy.cutsAt = () => false;
+    await mirror.reach(revision);
+    await mirror.reach((await kv.delete("m/same")).revision);
+    expect(reports).toEqual([
+      [{ type: "put", key: "changed", value: [2], previous: [1] }],
+      [
+        { type: "delete", key: "gone", previous: [1] },
+        { type: "put", key: "changed", value: [3], previous: [2] },
+        { type: "put", key: "new", value: null, previous: undefined },
+      ],
+      [{ type: "delete", key: "same", previous: [1] }],
+    ]);
+  });
+
   it("an invalid value holds a mirror until it is corrected, or is skipped with onInvalid", async ({
     kv,
   }) => {

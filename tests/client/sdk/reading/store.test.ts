@@ -154,7 +154,7 @@ withEachServer(({ it, isRaftKv }) => {
     for (const count of [128, 127, 64, 63])
       await kv.update(
         numbered("u/", count),
-        (old) => old.map(String),
+        (old) => old.map((each) => `${each}+`),
         count < 128 ? { guard: lock.guard } : {},
       );
     expect((await kv.get("u/000"))?.version).toBe(4);
