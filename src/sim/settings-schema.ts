@@ -152,6 +152,8 @@ export const settingsSchema = lazyZodSchema((z) => {
     administrators: z.int().min(0).max(100),
     /** The number of clients that send random operations on key ranges, with values of up to about `maxValueBytes`. */
     rangeClients: z.int().min(0).max(100),
+    /** Whether the programs that use the TypeScript client also write keys with a TTL, through a view. */
+    programsUseTtls: z.boolean(),
     /**
      * The number of clients that log in as non-root users. If there are any, a root client enables authentication and
      * keeps changing those users' permissions and limits.

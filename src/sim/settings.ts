@@ -160,6 +160,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
     windowBytes: random.pick([0, 0, 2000, 30_000, 4_000_000]),
     heldBytes: random.pick([0, 3000, 1_000_000]),
     tinyBudgetBytes: random.pick([null, null, null, null, 400_000, 1_000_000, null, null]),
+    programsUseTtls: random.chance(0.2),
   };
 }
 

@@ -15,6 +15,7 @@ import type { SimCluster } from "../cluster.ts";
 import type { HostProcess } from "../os/host-process.ts";
 import type { Workload } from "./direct-client.ts";
 import type { SimEndpoint } from "./etcd-call.ts";
+import { ExpiringKeyUser } from "./expiring-keys.ts";
 import { SdkChannel } from "./sdk-channel.ts";
 
 const CALL_TIMEOUT_MS = 3000;
@@ -78,6 +79,7 @@ export class SimProgram implements Workload {
       const kv = client;
       // Tenants revoke the leases of others, and the client cannot know of a lease clock that runs fast.
       const canKeepLeases = settings.tenants === 0 && settings.leaseSpeed === 1;
+      const expiringKeys = new ExpiringKeyUser(this.name, kv, this.#model, random);
       await Promise.all([
         this.#repeat(maxThinkTimeMs, () => this.#useKey(kv)),
         this.#repeat(maxThinkTimeMs, () => this.#useKey(kv)),
@@ -85,6 +87,7 @@ export class SimProgram implements Workload {
         this.#repeat(100, () => (random.chance(0.7) ? this.#watch(kv) : this.#mirror(kv))),
         canKeepLeases && this.#repeat(300, () => this.#holdLease(kv)),
         canKeepLeases && this.#repeat(300, () => this.#holdLock(kv)),
+        settings.programsUseTtls && this.#repeat(maxThinkTimeMs, () => expiringKeys.step()),
       ]);
       await kv.close({ timeoutMs: 500 });
     }
@@ -180,10 +183,16 @@ export class SimProgram implements Workload {
     );
   }
 
-  /** Checks that a mirror has the keys of the revision that it reports, and catches up when it is asked to. */
+  /** Checks that a mirror has the keys of the revision that it reports, catches up when it is asked to, and reports each change. */
   async #mirror(kv: Client): Promise<void> {
     const { signal } = this.#stop;
     await using mirror = await kv.mirror({ prefix: "k", signal });
+    const replayed = new Map(mirror);
+    mirror.onChange((changes) => {
+      for (const change of changes)
+        if (change.type === "put") replayed.set(change.key, change.value);
+        else replayed.delete(change.key);
+    });
     for (; !signal.aborted && mirror.error === undefined; await pause(this.#process, 200)) {
       const wanted = this.#model.revision;
       await mirror.reach(wanted, { signal });
@@ -192,6 +201,11 @@ export class SimProgram implements Workload {
         pairs.length === mirror.size && pairs.every(({ key, value }) => mirror.get(key) === value);
       check("Watches", isEqual && mirror.revision >= wanted, () => {
         return `the mirror of ${this.name} has ${[...mirror].join(" ")} at revision ${mirror.revision}, after waiting for ${wanted}`;
+      });
+      const isReported =
+        replayed.size === pairs.length && pairs.every(({ key, value }) => replayed.get(key) === value);
+      check("Watches", isReported, () => {
+        return `the mirror of ${this.name} has ${[...mirror].join(" ")}, but has reported ${[...replayed].join(" ")}`;
       });
     }
   }
