@@ -29,7 +29,7 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
 
     const status = await raftkv(["status", "--address", `127.0.0.1:${frontendPort}`]);
     expect(status).toMatchObject({
-      exitCode: 1,
+      exitCode: 3,
       stderr: 'raftkv: there is no cluster: create one with "raftkv new-cluster 3" or StartRaft\n',
     });
 
@@ -81,7 +81,7 @@ test("a frontend with --servers prints the addresses of the cluster, starts no s
   const at = ["--address", `127.0.0.1:${frontendPort}`];
   const start = await raftkv(["new-cluster", "3", "--erase", ...at]);
   expect([start.exitCode, start.stderr]).toEqual([
-    1,
+    6,
     expect.stringMatching(/^raftkv: this frontend starts no servers: [^\n]+\n$/),
   ]);
   frontend.kill("SIGTERM");
