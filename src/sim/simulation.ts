@@ -41,7 +41,7 @@ import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
 import type { SimulationResult } from "./result.ts";
 import { awaitDamageDetection } from "./faults/damage/latent-damage.ts";
-import { SimProgram } from "./world/clients/program.ts";
+import { SimProgram } from "./world/clients/programs/program.ts";
 
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 3_000_000;

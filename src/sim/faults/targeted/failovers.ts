@@ -5,7 +5,7 @@
 import { SimClient } from "../../world/clients/client.ts";
 import { runLockContender } from "../../world/clients/contender.ts";
 import { startWorkload, type Workload } from "../../world/clients/direct-client.ts";
-import { SimProgram } from "../../world/clients/program.ts";
+import { SimProgram } from "../../world/clients/programs/program.ts";
 import { runBulkWorkload, runRangeWorkload } from "../../world/clients/range-client.ts";
 import { SimWatcher } from "../../world/clients/watcher.ts";
 import { range } from "../../world/cluster.ts";

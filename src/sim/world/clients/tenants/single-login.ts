@@ -9,7 +9,7 @@ import type { DirectToServerClient } from "../direct-client.ts";
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import type { SimEndpoint } from "../etcd-call.ts";
 import { etcdRequest } from "../etcd-messages.ts";
-import type { SimProgram } from "../program.ts";
+import type { SimProgram } from "../programs/program.ts";
 import { hasLostSigningKey } from "./tenant-call.ts";
 
 const LIFETIME_US = 1000 * TOKEN_LIFETIME_MS;

@@ -4,13 +4,13 @@
  */
 import { EventEmitter } from "node:events";
 import * as grpc from "@grpc/grpc-js";
-import type { Channel } from "../../../client/core/channel.ts";
-import type { ClientCall } from "../../../net/grpc/client/client-call.ts";
-import { openPlaintextSocket } from "../../../net/grpc/client/client-socket.ts";
-import { GrpcClient } from "../../../net/grpc/client/client.ts";
-import { frameMessage } from "../../../net/grpc/message.ts";
-import { REASON_TRAILER, STATUS } from "../../../net/grpc/status.ts";
-import type { ByteStream } from "../../../net/grpc/tcp-socket.ts";
+import type { Channel } from "../../../../client/core/channel.ts";
+import type { ClientCall } from "../../../../net/grpc/client/client-call.ts";
+import { openPlaintextSocket } from "../../../../net/grpc/client/client-socket.ts";
+import { GrpcClient } from "../../../../net/grpc/client/client.ts";
+import { frameMessage } from "../../../../net/grpc/message.ts";
+import { REASON_TRAILER, STATUS } from "../../../../net/grpc/status.ts";
+import type { ByteStream } from "../../../../net/grpc/tcp-socket.ts";
 
 interface CallListener {
   onReceiveMessage(message: Buffer): void;

@@ -1,20 +1,20 @@
 /** A program that uses the TypeScript client, as in the README. It checks the guarantees that the client gives it. */
 import * as grpc from "@grpc/grpc-js";
-import { pause } from "../../../base/clock.ts";
-import { hasCode, KvError, type KvErrorCode } from "../../../client/core/errors.ts";
-import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
-import { NO_LEASE } from "../../../engine/kv/key-version.ts";
-import { connectThrough } from "../../../client/sdk/connect.ts";
-import type { HeldLease } from "../../../client/sdk/lease.ts";
-import type { CallOptions, Client, Entry } from "../../../client/sdk/types.ts";
-import { WatchEventChecker, type ReceivedWatchEvent } from "../../checks/expected-events.ts";
-import { check } from "../../checks/violation.ts";
-import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
-import type { StoreModel } from "../../model/store-model.ts";
-import type { SimCluster } from "../cluster.ts";
-import type { HostProcess } from "../os/host-process.ts";
-import type { Workload } from "./direct-client.ts";
-import type { SimEndpoint } from "./etcd-call.ts";
+import { pause } from "../../../../base/clock.ts";
+import { hasCode, KvError, type KvErrorCode } from "../../../../client/core/errors.ts";
+import { prefixKeyRange } from "../../../../engine/kv/key-range.ts";
+import { NO_LEASE } from "../../../../engine/kv/key-version.ts";
+import { connectThrough } from "../../../../client/sdk/connect.ts";
+import type { HeldLease } from "../../../../client/sdk/lease.ts";
+import type { CallOptions, Client, Entry } from "../../../../client/sdk/types.ts";
+import { WatchEventChecker, type ReceivedWatchEvent } from "../../../checks/expected-events.ts";
+import { check } from "../../../checks/violation.ts";
+import { describeKeyValue, type KeyValue } from "../../../model/key-history.ts";
+import type { StoreModel } from "../../../model/store-model.ts";
+import type { SimCluster } from "../../cluster.ts";
+import type { HostProcess } from "../../os/host-process.ts";
+import type { Workload } from "../direct-client.ts";
+import type { SimEndpoint } from "../etcd-call.ts";
 import { ExpiringKeyUser } from "./expiring-keys.ts";
 import { SdkChannel } from "./sdk-channel.ts";
 

@@ -1,12 +1,12 @@
 /** A program's calls on keys with a TTL, through a view under a prefix. Each result is checked against the model. */
-import type { Random } from "../../../base/random.ts";
-import type { Client, View } from "../../../client/sdk/types.ts";
-import { DELETE } from "../../../client/sdk/values.ts";
-import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
-import { NO_LEASE } from "../../../engine/kv/key-version.ts";
-import { check } from "../../checks/violation.ts";
-import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
-import type { StoreModel } from "../../model/store-model.ts";
+import type { Random } from "../../../../base/random.ts";
+import type { Client, View } from "../../../../client/sdk/types.ts";
+import { DELETE } from "../../../../client/sdk/values.ts";
+import { prefixKeyRange } from "../../../../engine/kv/key-range.ts";
+import { NO_LEASE } from "../../../../engine/kv/key-version.ts";
+import { check } from "../../../checks/violation.ts";
+import { describeKeyValue, type KeyValue } from "../../../model/key-history.ts";
+import type { StoreModel } from "../../../model/store-model.ts";
 
 const PREFIX = "expiring/";
 const KEYS = ["a", "b"] as const;
