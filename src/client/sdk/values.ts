@@ -3,7 +3,7 @@ import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import { describeError } from "../../base/errors.ts";
 import { parseBytesArgument, storedKey } from "./arguments.ts";
-import { KvError, hasCode } from "../core/errors.ts";
+import { KvError, hasCode, invalidArgument } from "../core/errors.ts";
 import type { Bytes, Change, Deletion, Entry, InvalidOptions } from "./types.ts";
 
 /** The function of an `update` returns this instead of a value to delete the key. */
@@ -44,7 +44,10 @@ export function isDeletion(value: unknown): value is Deletion {
 
 /** Returns the codec of a view under `prefix`. */
 export function withKeyPrefix<Value, Input>(codec: Codec<Value, Input>, prefix: Bytes): Codec<Value, Input> {
-  return { ...codec, keyPrefix: storedKey(parseBytesArgument(prefix, "a prefix"), codec.keyPrefix) };
+  const bytes = parseBytesArgument(prefix, "a prefix");
+  // Clearing such a view, for example that of a tenant whose name is missing, would delete the keys of all others.
+  if (bytes.length === 0) throw invalidArgument("the prefix of a view must not be empty");
+  return { ...codec, keyPrefix: storedKey(bytes, codec.keyPrefix) };
 }
 
 /** Returns the key without the prefix of the view. */

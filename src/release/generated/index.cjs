@@ -2554,7 +2554,10 @@ function isDeletion(value) {
   return value === DELETE;
 }
 function withKeyPrefix(codec, prefix) {
-  return { ...codec, keyPrefix: storedKey(parseBytesArgument(prefix, "a prefix"), codec.keyPrefix) };
+  const bytes = parseBytesArgument(prefix, "a prefix");
+  if (bytes.length === 0)
+    throw invalidArgument("the prefix of a view must not be empty");
+  return { ...codec, keyPrefix: storedKey(bytes, codec.keyPrefix) };
 }
 function keyInView({ key }, { keyPrefix }) {
   return keyPrefix === undefined ? key : key.subarray(keyPrefix.length);

@@ -6,6 +6,8 @@ withEachServer(({ it, isRaftKv }) => {
   it("a view adds its prefix to every call, and removes it from every result", async ({ kv }) => {
     await putAll(kv, { "a/b": "outside", "a/b/": "outside", "a/b0": "outside", k: "outside" });
     const view = kv.withPrefix("a/").json<number>().withPrefix("b/");
+    expect(() => kv.withPrefix("")).toThrow("must not be empty");
+    expect(() => view.withPrefix("")).toThrow("must not be empty");
     const events = view.watch({ prefix: "", previous: true });
     await view.put("k", 1, { ifRevision: 0 });
     await view.update("k", (old = 0) => old + 1);
