@@ -99,6 +99,11 @@ const WEBSOCKET_UNSUPPORTED_ERROR = new GrpcError(
   "WebSockets are not supported: send a POST to this path and read its lines, or use gRPC",
 );
 
+const QUERY_UNSUPPORTED_ERROR = new GrpcError(
+  STATUS.invalidArgument,
+  "this call takes no query string: give its arguments as JSON in the body",
+);
+
 /** Returns the gateway's HTTP handler. `serve` attaches an in-memory connection to this process's gRPC server. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
@@ -110,6 +115,7 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
       return jsonErrorResponse(WEBSOCKET_UNSUPPORTED_ERROR);
     if (request.method !== "POST")
       return jsonErrorResponse(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
+    if (isKeyCall(method) && request.target.includes("?")) return jsonErrorResponse(QUERY_UNSUPPORTED_ERROR);
     let claim: MemoryReservation | null = null;
     try {
       const { mayHaveLargeResponse = false, mayBlockIndefinitely = false } = METHODS.get(`/${method}`) ?? {};

@@ -53,7 +53,7 @@ export function jsonToProtobuf(
   });
 }
 
-/** Checks the top-level fields of a request. */
+/** Checks the top-level fields of a request. A put must state its value, so that a mistake does not empty the key. */
 function requireKnownFields(type: protobuf.Type, json: Json): void {
   if (json.kind !== "object") return;
   for (const [name] of json.members)
@@ -61,6 +61,9 @@ function requireKnownFields(type: protobuf.Type, json: Json): void {
       throw invalidArgumentError(
         `${JSON.stringify(name.slice(0, MAX_SHOWN_NAME_LENGTH))} is not a field of ${type.name}: see raft.proto`,
       );
+  const hasValue = json.members.some(([name, value]) => name === "value" && value.kind !== "null");
+  if (!hasValue && findFieldByName(type, "value") !== undefined)
+    throw invalidArgumentError('"value" is missing');
 }
 
 /**

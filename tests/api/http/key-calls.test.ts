@@ -14,7 +14,10 @@ longTest("curl puts, gets, lists and deletes plain strings, at a frontend and at
   await using cluster = await Deployment.create();
   await cluster.startFrontend();
   const frontend = cluster.frontendAddress;
-  expect(await post(frontend, "Put", { key: "k" })).toMatchObject({ status: 400, code: "NO_CLUSTER" });
+  expect(await post(frontend, "Put", { key: "k", value: "" })).toMatchObject({
+    status: 400,
+    code: "NO_CLUSTER",
+  });
   await cluster.startRaft(1);
   const entry = { key: "app/ü", value: '\ufeff"😀"\n\0' };
   for (const address of [frontend, cluster.clientAddress(0)]) {
@@ -23,6 +26,9 @@ longTest("curl puts, gets, lists and deletes plain strings, at a frontend and at
       status: 400,
       message: expect.stringContaining('"val"'),
     });
+    for (const value of [undefined, null])
+      expect(await post(address, "Put", { key: entry.key, value })).toMatchObject({ status: 400 });
+    expect(await post(address, "List?prefix=other/", {})).toMatchObject({ status: 400 });
     expect(await post(address, "Get", { key: entry.key })).toMatchObject({ value: entry.value, found: true });
     expect(await post(address, "List", { prefix: "app/" })).toMatchObject({ entries: [entry], cursor: "" });
     expect(await post(address, "Delete", {})).toMatchObject({ status: 400, error: "the key is empty" });
