@@ -113,7 +113,11 @@ export const memberUpdateCommand = defineClientCommand({
     if (urls === null) throw new UsageError("--peer-urls is missing");
     const id = await resolveUnambiguousServerId(frontend, given);
     const { members } = await frontend.call("Status", {});
-    const etcdId = members.find((member) => member.id === id)?.etcdId;
+    const { etcdId, supervised } = members.find((member) => member.id === id) ?? {};
+    if (supervised) {
+      const what = `server ${id} is run by this frontend, which sets its address: nothing was changed`;
+      throw new RaftKvError("failedPrecondition", what);
+    }
     if (!etcdId)
       throw new RaftKvError("invalidArgument", `server ${id} has no etcd id in "raftkv member list"`);
     const peerURLs = urls.map(formatUrl);

@@ -1,5 +1,7 @@
+import { RaftKvError } from "../../../base/errors.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { MEMBER_ARGUMENT } from "../../shared/options.ts";
+import { errorAfterPartialWork } from "../../shared/process/exit-codes.ts";
 import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
 
@@ -14,7 +16,12 @@ export const startServerCommand = defineClientCommand({
   examples: ["start-server 2"],
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
-    await frontend.call("StartServer", { arg: id });
+    await frontend.call("StartServer", { arg: id }).catch((error: unknown) => {
+      // The frontend may have launched the process, and given up waiting for it.
+      throw error instanceof RaftKvError && error.code === "unavailable"
+        ? errorAfterPartialWork(error)
+        : error;
+    });
     return successResult(`server ${id} is running`, { ok: true, id });
   },
 });

@@ -12,6 +12,10 @@ import { putIfRevision } from "./conditional-put.ts";
 
 const MAX_FILE_NAME_CHARS = 64;
 
+/** An editor that ends sooner has probably only opened a window. */
+const MIN_EDIT_MS = 1000;
+const EDITOR_MUST_WAIT_HINT = 'the editor returned at once: make it wait, as in EDITOR="code --wait"';
+
 export const editCommand = defineClientCommand({
   name: "edit",
   summary: "Change a value in an editor",
@@ -32,13 +36,15 @@ export const editCommand = defineClientCommand({
     const expected = Number(found?.mod_revision ?? 0);
     using _ = ignoreKeyboardSignals();
     await using draft = await Draft.create(key, original);
+    const startMs = performance.now();
     const problem = await runEditor(draft.path);
     const value = await draft.read();
     draft.isKept = !value.equals(original);
     const note = draft.isKept ? `. Your edit is in ${draft.path}` : "";
     if (problem !== null) throw new RaftKvError("io", `nothing was written: ${problem}${note}`);
     const json = { ok: true, key: keyToJson(key), changed: false, revision: expected };
-    if (!draft.isKept) return successResult("unchanged", json);
+    const hint = performance.now() - startMs < MIN_EDIT_MS ? EDITOR_MUST_WAIT_HINT : null;
+    if (!draft.isKept) return successResult("unchanged", json, hint);
     // A new connection, because the first may have broken during a long edit.
     using writer = new EtcdClient(addresses, timeout, dialer);
     const put = { key, value, ignore_lease: found !== undefined };

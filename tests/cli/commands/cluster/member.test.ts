@@ -38,3 +38,12 @@ longTest("member update changes the peer URLs", async () => {
   expect(code).toBe(0);
   expect(await at.call(0, "cluster/member/list")).toMatchObject({ members: [{ peerURLs: [at.peerUrl(1)] }] });
 });
+
+longTest("member update does not cut off a server that a frontend runs", async () => {
+  await using at = await Deployment.create();
+  await at.startFrontend();
+  await at.startRaft(1);
+  const { code, stderr } = await at.run("member", "update", "0", "--peer-urls", at.peerUrl(1));
+  expect([code, stderr]).toEqual([6, expect.stringContaining("is run by this frontend")]);
+  expect((await at.leader([0])).members).toMatchObject([{ address: at.address(0) }]);
+});
