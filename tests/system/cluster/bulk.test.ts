@@ -109,7 +109,7 @@ function putsOf({ frontendAddress }: Deployment, bytes: number): Promise<readonl
 longTest("put has one limit whatever the data, and max_value_bytes raises it", async () => {
   expect([await putsOf(cluster, 1_200_000), await putsOf(cluster, 1_600_000)]).toEqual([
     [0, 0, 0],
-    [1, 1, 1],
+    [6, 6, 6],
   ]);
   await using raised = await Deployment.create({ settings: "[Limits]\nmax_value_bytes = 3000000\n" });
   await raised.startFrontend();
