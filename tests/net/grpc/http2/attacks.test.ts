@@ -211,7 +211,11 @@ test("complete requests whose calls do not end count as held", async () => {
       for (let at = 0; at < message.length; at += 16_000) peer.data(id, message.subarray(at, at + 16_000));
     }
     peer.flush();
-    await waitFor("the connection is closed", () => peer.isClosed);
+    // If the bytes arrive in small reads, the server refuses the later calls before the connection exceeds the budget.
+    const isLastRefused = () => peer.headersOf(511)["grpc-status"] === `${STATUS.resourceExhausted}`;
+    await waitFor("the connection is closed, or gets no more calls", () => peer.isClosed || isLastRefused());
+    for (let id = 1; id < 512; id += 2) peer.out.appendFrame(FRAME_TYPE.resetStream, 0, id, Buffer.alloc(4));
+    if (!peer.isClosed) peer.flush();
   });
   await waitFor("nothing is held", () => server.chargedMemoryBytes === 0);
 });
