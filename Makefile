@@ -28,7 +28,7 @@ $(error RAFTKV_COMPILER must be aot, jit or hardened, not "$(COMPILER)")
 endif
 
 # The release from which a running cluster can be upgraded.
-LAST_RELEASE := fe22a866
+LAST_RELEASE := 9f757db6
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 SYSTEM = $(shell uname -sm | tr 'A-Z ' 'a-z-' | sed 's/x86_64/x64/; s/aarch64/arm64/')

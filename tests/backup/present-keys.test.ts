@@ -20,18 +20,25 @@ async function readAll(keys: SnapshotKeyReader): Promise<readonly LiveKeyInSnaps
   return pages.flatMap((page) => Array.from(page, contentOf));
 }
 
-test.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b", "fe22a866"])(
-  "O1: a snapshot of %s has the same keys with and without an index",
-  async (commit) => {
-    const fs = (await recordedDisk(commit)).mount();
-    await using backup = await readBackupFile(fs, "/backup");
-    await using keys = await openSnapshotKeyReader(fs, "/backup", tmpdir());
-    const { store } = backup.state;
-    const versions = Array.from(store.versionsAt(FULL_KEY_RANGE, store.revision));
-    expect(await readAll(keys)).toEqual(versions.filter((version) => version !== null).map(contentOf));
-    expect(await countLiveKeys(keys)).toBe(store.keyCount);
-  },
-);
+test.each([
+  "d319305",
+  "08cada9",
+  "c2b57a4",
+  "aa9af30c",
+  "afa4fc6c",
+  "95f98a20",
+  "08ae288b",
+  "fe22a866",
+  "9f757db6",
+])("O1: a snapshot of %s has the same keys with and without an index", async (commit) => {
+  const fs = (await recordedDisk(commit)).mount();
+  await using backup = await readBackupFile(fs, "/backup");
+  await using keys = await openSnapshotKeyReader(fs, "/backup", tmpdir());
+  const { store } = backup.state;
+  const versions = Array.from(store.versionsAt(FULL_KEY_RANGE, store.revision));
+  expect(await readAll(keys)).toEqual(versions.filter((version) => version !== null).map(contentOf));
+  expect(await countLiveKeys(keys)).toBe(store.keyCount);
+});
 
 test("S5: a damaged value is not read", async () => {
   const fs = (await recordedDisk("95f98a20")).mount();

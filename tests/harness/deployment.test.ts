@@ -14,7 +14,7 @@ import { waitFor } from "./waiting.ts";
 // A first run builds etcd.
 setDefaultTimeout(900_000);
 
-const RELEASE = "fe22a866";
+const RELEASE = "9f757db6";
 const HAS_RELEASE =
   (await $`git -C ${import.meta.dir} cat-file -e ${RELEASE}`.quiet().nothrow()).exitCode === 0;
 const HAS_GO = Bun.which("go") !== null;

@@ -1,4 +1,4 @@
-/** An installation of the chart of release 0.5, 0.6 or 0.7 can be upgraded with the values that it has. */
+/** An installation of the chart of release 0.5 to 0.8 can be upgraded with the values that it has. */
 import { $ } from "bun";
 import { describe, expect } from "bun:test";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
@@ -9,6 +9,7 @@ const CHARTS = {
   "0.5": "95f98a20:src/release/chart",
   "0.6": "08ae288b:src/release/chart",
   "0.7": "fe22a866:src/release/chart",
+  "0.8": "9f757db6:src/release/chart",
 } as const;
 const VALUES_OF_0_5 = `${import.meta.dir}/released-values.yaml`;
 const VALUES_OF_0_6 = [VALUES_OF_0_5, `${import.meta.dir}/released-values-0.6.yaml`];
@@ -17,6 +18,7 @@ const ALL_VALUES = {
   "0.5": [VALUES_OF_0_5],
   "0.6": VALUES_OF_0_6,
   "0.7": VALUES_OF_0_6,
+  "0.8": VALUES_OF_0_6,
 } as const;
 const { longTest } = needsProgram("helm");
 
@@ -65,7 +67,7 @@ function hasPath(values: unknown, path: string): boolean {
   return path.split(".").reduce((parent, name) => Object(parent)[name], values) !== undefined;
 }
 
-describe.each(["0.5", "0.6", "0.7"] as const)("release %s", (release) => {
+describe.each(["0.5", "0.6", "0.7", "0.8"] as const)("release %s", (release) => {
   longTest("the files of released values set every value in its schema", async () => {
     const files = await Promise.all(
       ALL_VALUES[release].map(async (path) => Bun.YAML.parse(await Bun.file(path).text())),

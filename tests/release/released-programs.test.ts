@@ -1,4 +1,4 @@
-/** Compiles what release 0.7 has itself written against its client, with today's declarations in place of its own. */
+/** Compiles what release 0.8 has itself written against its client, with today's declarations in place of its own. */
 import { $ } from "bun";
 import { expect } from "bun:test";
 import { symlinkSync } from "node:fs";
@@ -28,22 +28,22 @@ await new Promise<void>(async (resolve) => (await kv.mirror({ prefix: "" })).onC
 (await kv.update.call(kv, "a", () => "")).value;
 `;
 
-/** No added method lets these compile: one lists all methods, and one passes the internal client of 0.7 as a `Client`. */
+/** No added method lets these compile: one lists all methods, and one passes the internal client of 0.8 as a `Client`. */
 const TIED_TO_THE_SET_OF_METHODS = new Set([
-  "tests/sdk/network/calls.ts",
-  "tests/sdk/sessions/background.test.ts",
+  "tests/client/sdk/network/calls.ts",
+  "tests/client/sdk/sessions/background.test.ts",
 ]);
 
 function withCurrentImports(code: string): string {
   return code
-    .replaceAll(/from "(raftkv|raftkv-client|[./]+src\/sdk\/(index|types)\.ts)"/g, `from ${INDEX}`)
-    .replaceAll(/from "(raftkv\/testing|[./]+src\/sdk\/testing(\/index)?\.ts)"/g, `from ${TESTING}`);
+    .replaceAll(/from "(raftkv|raftkv-client|[./]+src\/client\/sdk\/(index|types)\.ts)"/g, `from ${INDEX}`)
+    .replaceAll(/from "(raftkv\/testing|[./]+src\/client\/sdk\/testing(\/index)?\.ts)"/g, `from ${TESTING}`);
 }
 
-longTest("the tests and examples of release 0.7 compile", async () => {
+longTest("the tests and examples of release 0.8 compile", async () => {
   await using project = await temporaryDirectory();
   const fileAt = (path: string): Bun.BunFile => Bun.file(join(project.path, path));
-  await $`git archive fe22a866 | tar -x -C ${project.path}`.cwd(ROOT);
+  await $`git archive 9f757db6 | tar -x -C ${project.path}`.cwd(ROOT);
   symlinkSync(join(ROOT, "node_modules"), join(project.path, "node_modules"));
   const programs = new Map([["inferences.mts", INFERENCES]]);
   for (const path of new Bun.Glob("tests/**/*.{ts,mts}").scanSync(project.path)) {
@@ -56,10 +56,8 @@ longTest("the tests and examples of release 0.7 compile", async () => {
       programs.set(`${page}.${at}.mts`, code.includes("connect(") ? code : PRELUDE + code);
   }
   const files = [...programs.keys()];
-  expect(files).toContainValues(["tests/sdk/client.test.ts", "docs/clients.md.0.mts"]);
+  expect(files).toContainValues(["tests/client/sdk/client.test.ts", "docs/clients.md.0.mts"]);
   for (const [path, code] of programs) await fileAt(path).write(withCurrentImports(code));
-  // The sources of that release import a package that this one no longer installs.
-  await fileAt("src/former-packages.d.ts").write('declare module "reflect-metadata";');
   const compilerOptions = { noUnusedLocals: false };
   await fileAt("programs.json").write(
     JSON.stringify({ extends: "./tsconfig.json", compilerOptions, files, include: ["src/**/*.d.ts"] }),

@@ -7,10 +7,10 @@ import { TSC } from "./try-tools.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 
-longTest.each(["index", "testing"])("%s.d.cts can replace the declarations of release 0.7", async (name) => {
+longTest.each(["index", "testing"])("%s.d.cts can replace the declarations of release 0.8", async (name) => {
   await using project = await temporaryDirectory();
   const path = `src/release/generated/${name}.d.cts`;
-  const released = await $`git show fe22a866:${path}`.cwd(ROOT).text();
+  const released = await $`git show 9f757db6:${path}`.cwd(ROOT).text();
   const exported = Array.from(
     released.matchAll(/^export (?:type )?\{[^}]+\}/gm),
     ([list]) => `${list} from "./current.cjs";`,

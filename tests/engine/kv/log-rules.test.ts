@@ -11,7 +11,7 @@ import { ALL_KEYS, fixtureOf, replay, type Recording } from "./released-log/repl
 
 const IDS = { request: null, routed: null };
 
-for (const commit of ["08cada9", "afa4fc6c", "95f98a20", "08ae288b"]) {
+for (const commit of ["08cada9", "afa4fc6c", "95f98a20", "08ae288b", "9f757db6"]) {
   const packed = await Bun.file(fixtureOf(commit)).bytes();
   const recordings: Recording[] = JSON.parse(brotliDecompressSync(packed).toString());
   test.each(recordings)(`D1: a log of ${commit} keeps its meaning: $name`, ({ log, outcome }) => {

@@ -15,8 +15,8 @@ export const FOLDER = join(tmpdir(), "raftkv-node");
 export const STATE = join(FOLDER, "state");
 /** The commit of release 0.4. */
 const RELEASED = "afa4fc6c";
-/** The commit of release 0.7. A rollout must begin there, even if the manifests are older. */
-const LAST_RELEASE = "fe22a866";
+/** The commit of release 0.8. A rollout must begin there, even if the manifests are older. */
+const LAST_RELEASE = "9f757db6";
 
 export async function isNodeRunning(): Promise<boolean> {
   return existsSync(STATE) && (await $`flock --nonblock ${FOLDER}/lock true`.nothrow()).exitCode !== 0;
@@ -52,7 +52,7 @@ export async function stopProgram(name: "kube-apiserver" | "coredns"): Promise<A
   return { [Symbol.asyncDispose]: () => Bun.file(`${STATE}/stopped/${name}`).delete() };
 }
 
-/** Resolves to the name of an image: of this build, of its target "etcd", or of release 0.7. The node builds each only once. */
+/** Resolves to the name of an image: of this build, of its target "etcd", or of release 0.8. The node builds each only once. */
 export async function buildImage(kind: "raftkv" | "etcd" | "released"): Promise<string> {
   await using release = await mkdtempDisposable(`${STATE}/tmp/release-`);
   const { path } = release;

@@ -40,7 +40,7 @@ test("every metric of the alert rules is declared, and every alert has a case", 
   expect(rules.filter(({ alert }) => !cases.includes(`"${alert}"`))).toEqual([]);
 });
 
-longTest.each(["95f98a20", "08ae288b", "fe22a866"])(
+longTest.each(["95f98a20", "08ae288b", "fe22a866", "9f757db6"])(
   "the alerts of release %s keep their names and labels, by which users route them",
   async (commit) => {
     const text = await $`git show ${commit}:src/release/chart/alerts.yaml`.cwd(SOURCE).text();

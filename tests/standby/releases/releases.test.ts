@@ -39,7 +39,7 @@ async function expectOpen(pair: Pair, revision: number, users = ["alice"]) {
   expect(await put(standby, "own", "")).toMatchObject({ header: { revision: String(revision + 1) } });
 }
 
-describe.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866"])("the files of %s", (commit) => {
+describe.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866", "9f757db6"])("the files of %s", (commit) => {
   longTest.each([
     ["loading", 7],
     ["following", 4],

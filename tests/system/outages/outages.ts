@@ -12,7 +12,7 @@ import type { Job } from "./run/worker.ts";
 import { describeEvent, KIND_NAMES, kindNamed, scheduleOf, type Schedule } from "./schedule.ts";
 import { isSuspect, safetyGoals, sum, timeGoals } from "./verdict.ts";
 
-const LAST_RELEASE = "fe22a866";
+const LAST_RELEASE = "9f757db6";
 /** Starts cost the most CPU time, so the first jobs do not begin together. */
 const STAGGER_MS = 2000;
 

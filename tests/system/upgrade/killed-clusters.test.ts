@@ -11,7 +11,16 @@ import { earlierRelease } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { needs } from "../../needs.ts";
 
-const RELEASES = ["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b", "fe22a866"];
+const RELEASES = [
+  "08cada9",
+  "c2b57a4",
+  "aa9af30c",
+  "afa4fc6c",
+  "95f98a20",
+  "08ae288b",
+  "fe22a866",
+  "9f757db6",
+];
 const HAS_HISTORY = (await $`git -C ${import.meta.dir} cat-file -e 08cada9`.quiet().nothrow()).exitCode === 0;
 const OPTIONS = { peers: [0, 1, 2], flags: ["--snapshot-count=20"] };
 const LEASE = "7";

@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { brotliCompressSync } from "node:zlib";
 import { LOGS } from "./logs.ts";
 import { LOCK_CLAIM_LOGS, SELF_JOINED_LOGS, VERSION_4_LOGS } from "./version-4-logs.ts";
+import { VERSION_5_LOGS } from "./version-5-logs.ts";
 import { fixtureOf, replay, type Recording } from "./replay.ts";
 
 const IN_ENGINE = {
@@ -25,6 +26,7 @@ const RELEASES = new Map([
   ["afa4fc6c", { logs: VERSION_4_LOGS, ...IN_ENGINE }],
   ["95f98a20", { logs: SELF_JOINED_LOGS, ...IN_ENGINE }],
   ["08ae288b", { logs: LOCK_CLAIM_LOGS, ...IN_ENGINE }],
+  ["9f757db6", { logs: VERSION_5_LOGS, ...IN_ENGINE }],
 ]);
 
 const commit = Bun.argv[2] ?? "";

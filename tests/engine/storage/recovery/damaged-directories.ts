@@ -24,6 +24,7 @@ const RELEASES = [
   "95f98a20",
   "08ae288b",
   "fe22a866",
+  "9f757db6",
 ];
 const RECORDED = await Promise.all(RELEASES.map(recordedDisk));
 

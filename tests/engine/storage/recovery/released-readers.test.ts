@@ -7,7 +7,7 @@ import { longTest } from "../../../long-test.ts";
 import { damagedDirectory } from "./damaged-directories.ts";
 
 const ROOT = `${import.meta.dir}/../../../..`;
-const RELEASE = "fe22a866";
+const RELEASE = "9f757db6";
 const DIRECTORIES = Number(process.env["DIRECTORIES"] ?? 200);
 const MODULES = [
   "backup/inspection",

@@ -33,6 +33,7 @@ const DISKS = {
   "95f98a20": await recordedDisk("95f98a20"),
   "08ae288b": await recordedDisk("08ae288b"),
   fe22a866: await recordedDisk("fe22a866"),
+  "9f757db6": await recordedDisk("9f757db6"),
 };
 const bytes = (text: string): string => Buffer.from(text).toString("latin1");
 const FIRST_KEYS = {
@@ -80,6 +81,7 @@ describe.each([
   "95f98a20",
   "08ae288b",
   "fe22a866",
+  "9f757db6",
 ] as const)("the files of %s", (commit) => {
   const disk = DISKS[commit];
   const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
@@ -92,6 +94,7 @@ describe.each([
     "95f98a20": 2,
     "08ae288b": 2,
     fe22a866: 2,
+    "9f757db6": 2,
   }[commit];
   // From format 5 on, each server lays out its segments in its own way.
   const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
@@ -165,6 +168,7 @@ describe.each([
         "95f98a20": 34,
         "08ae288b": 33,
         fe22a866: 33,
+        "9f757db6": 34,
       }[commit],
       null,
     ]);
@@ -177,16 +181,22 @@ describe.each([
   });
 });
 
-test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20", "08ae288b", "fe22a866"] as const)(
-  "O1: %s keeps its history, leases and users",
-  async (commit) => {
-    const { store, auth } = (await replay(DISKS[commit].copyDurableState().mount(), "/snapshots", 1)).machine;
-    expect(store.getAtRevision("deleted", store.revision - 1)?.value).toBe("soon");
-    expect(store.getAtRevision("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
-    expect(store.leases.get(store.get("leased")?.lease ?? 0n)?.ttlSeconds).toBe(3600);
-    expect(auth.users.get("alice")?.roles).toEqual(["readers"]);
-  },
-);
+test.each([
+  "08cada9",
+  "c2b57a4",
+  "aa9af30c",
+  "afa4fc6c",
+  "95f98a20",
+  "08ae288b",
+  "fe22a866",
+  "9f757db6",
+] as const)("O1: %s keeps its history, leases and users", async (commit) => {
+  const { store, auth } = (await replay(DISKS[commit].copyDurableState().mount(), "/snapshots", 1)).machine;
+  expect(store.getAtRevision("deleted", store.revision - 1)?.value).toBe("soon");
+  expect(store.getAtRevision("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
+  expect(store.leases.get(store.get("leased")?.lease ?? 0n)?.ttlSeconds).toBe(3600);
+  expect(auth.users.get("alice")?.roles).toEqual(["readers"]);
+});
 
 longTest.each([
   ["aa9af30c", 32, 1_798_371_795_572],
@@ -195,6 +205,7 @@ longTest.each([
   ["95f98a20", 34, 1_798_747_173_100],
   ["08ae288b", 33, 1_798_919_898_920],
   ["fe22a866", 33, 1_799_154_631_536],
+  ["9f757db6", 34, 1_799_422_484_228],
 ] as const)(
   "O1: the archive of %s gives the hashes and the state that its cluster had",
   async (commit, index, timeMs) => {

@@ -86,7 +86,7 @@ export async function tryAdoption(cluster: Installation, steps: Steps): Promise<
   const manifests = await releasedFile("src/release/kubernetes.yaml");
   const image = await buildImage("released");
   await steps.run("apply the manifests of 0.4", () => install(cluster, steps, manifests, image));
-  await steps.run("adopt them: a rollout from 0.7", async () => {
+  await steps.run("adopt them: a rollout from 0.8", async () => {
     const ids = await cluster.memberIds();
     await cluster.helm("install", "--values=chart/adopt.yaml", "--take-ownership", "--force-conflicts");
     await cluster.rolledOut();
