@@ -3,7 +3,7 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
 
 /** Returns an auth state in which clients must log in, and no login succeeds. `tokenKey` must be secret. */
 export function authStateThatDeniesEveryone(tokenKey: string): AuthState {
-  return new AuthState({ revision: 1, tokenKey, users: new Map(), roles: new Map() });
+  return new AuthState({ revision: 1, tokenKey, users: new Map(), roles: new Map(), revocations: [] });
 }
 
 /**

@@ -138,6 +138,7 @@ function hashStateIgnoringPasswords(
     revision: own.revision,
     roles: own.roles,
     users,
+    revocations: own.revocations,
     tokenKey: own.tokenKey && "some",
   });
   const hash = new IncrementalStateHash({

@@ -29,7 +29,7 @@ export function importAuthState(bolt: BoltReader): AuthState {
   const tokenKey = isEnabled ? deriveTokenSigningKey(users) : null;
   // Validate with the loader used at startup, so that inconsistent users fail the import rather than the next start.
   const loader = new AuthLoader();
-  const sections = authSectionItems(new AuthState({ revision, tokenKey, users, roles }));
+  const sections = authSectionItems(new AuthState({ revision, tokenKey, users, roles, revocations: [] }));
   const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
   if (auth === null) throw bolt.corruptionError(null, "the users and roles do not fit together");
   return auth;

@@ -94,8 +94,11 @@ export class SourceSnapshot implements AsyncDisposable {
     // etcd's cannot represent every password hash.
     const own = (await readRaftkvBucket(this.bolt))?.state.auth;
     const { revision, users, roles, isEnabled } = own?.revision === imported.revision ? own : imported;
+    const revocations = own?.revocations ?? [];
     const textWith = (key: string): string =>
-      encodeAuthStateJson(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
+      encodeAuthStateJson(
+        new AuthState({ revision, users, roles, revocations, tokenKey: isEnabled ? key : null }),
+      );
     return {
       users: textWith(this.#dependencies.generateAuthTokenKey()),
       usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),

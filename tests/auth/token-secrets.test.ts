@@ -124,6 +124,7 @@ test("a frontend takes the replicated key only from servers that still sign with
   await using cluster = await Deployment.create({ style: "etcd" });
   const root = { passwordHash: null, passwordRevision: 2, roles: ["root"] };
   const auth = new AuthState({
+    revocations: [],
     revision: 3,
     tokenKey: "k",
     users: new Map([["root", root]]),
@@ -223,7 +224,7 @@ longTest("B14: a cluster that StartRaft begins with the users of 0.7 saves its s
   await using cluster = await Deployment.create();
   const root = { passwordHash: null, passwordRevision: 2, roles: ["root"] };
   const users = new Map([["root", root]]);
-  const auth = new AuthState({ revision: 3, tokenKey: "k", users, roles: new Map() });
+  const auth = new AuthState({ revocations: [], revision: 3, tokenKey: "k", users, roles: new Map() });
   const stateDir = join(cluster.directory, "raft_state");
   mkdirSync(stateDir);
   await saveUsers(fs, stateDir, { clusterId: "c", serverId: 0 }, auth, null);

@@ -248,13 +248,13 @@ test("`raftkv help put` is `raftkv put --help`, and --version is a command, too"
   expect(await runCommand(["help"])).toEqual(await runCommand(["--help"]));
   expect(await runCommand(["help", "put"])).toEqual(await runCommand(["put", "--help"]));
   expect((await runCommand(["--version"])).output).toEqual({
-    stdout: `raftkv dev (file format 8, cluster version 5, compiler jit, Bun ${engines.bun})`,
+    stdout: `raftkv dev (file format 9, cluster version 6, compiler jit, Bun ${engines.bun})`,
     stderr: null,
     json: {
       version: "dev",
       commit: null,
-      fileFormat: 8,
-      clusterVersion: 5,
+      fileFormat: 9,
+      clusterVersion: 6,
       compiler: "jit",
       bun: engines.bun,
     },

@@ -14,6 +14,7 @@
  *       a standby
  *   5   release 0.8: tokens are signed with a secret that is not part of the replicated state; a deletion can have
  *       a request id
+ *   6   release 0.9: client certificates can be revoked
  *
  * Nothing serves below version 4. The earlier versions only decide how old files are read, and old entries applied.
  */
@@ -58,8 +59,11 @@ export const MIN_VERSION_FOR_TOKEN_SECRETS = 5;
  */
 export const MIN_VERSION_FOR_DELETE_REQUEST_IDS = 5;
 
+/** The first version whose auth state has revoked certificates (auth/revocations.ts). */
+export const MIN_VERSION_FOR_REVOCATIONS = 6;
+
 /** The highest cluster version that this program understands. */
-export const MAX_SUPPORTED_CLUSTER_VERSION = 5;
+export const MAX_SUPPORTED_CLUSTER_VERSION = 6;
 
 /** Returns the version that a peer's message reports. An absent field means the first version. */
 export function clusterVersionOrDefault(field: number | undefined): number {

@@ -389,6 +389,7 @@ export class KvStateMachine {
     const after = yield* applyStandbyCommand(
       {
         ...before,
+        clusterVersion: this.#clusterInfo.version,
         logIndex: this.#appliedIndex + 1,
         shouldTimestampRevisions: this.#currentEntryAuthor !== null,
         createEmptyStore: newStore,

@@ -17,6 +17,7 @@ import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Members } from "../../api/members.ts";
 import { unreachable } from "../../base/assert.ts";
+import { ALL_OF_NAME, type RevocationTarget } from "../../engine/kv/auth/revocations.ts";
 import { ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS } from "../../engine/node/feed/archive-progress.ts";
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
@@ -65,9 +66,18 @@ function describeAuthChange(change: AuthChange): string {
       return `role ${quoted(change.role)} may ${ACCESS_TEXTS[change.access]} ${rangeText(change.range)}`;
     case "revokePermission":
       return `role ${quoted(change.role)} lost its permission for ${rangeText(change.range)}`;
+    case "revokeCertificate":
+      return `${revokedText(change.revocation)} ${change.revocation.id === ALL_OF_NAME ? "so far were" : "was"} revoked`;
+    case "unrevokeCertificate":
+      return `the revocation of ${revokedText(change.revocation)} was taken back`;
     default:
       return unreachable(change);
   }
+}
+
+function revokedText({ id, name }: RevocationTarget): string {
+  if (id === ALL_OF_NAME) return `all certificates of ${quoted(name)}`;
+  return `the certificate ${id}${name === "" ? "" : ` of ${quoted(name)}`}`;
 }
 
 /**

@@ -44,8 +44,15 @@ export function leasesDigest(leases: Leases): string {
 }
 
 /** Returns a digest of the users and roles that ignores the order in which they were added. */
-export function authDigest({ revision, tokenKey, users, roles }: AuthState): string {
+export function authDigest({ revision, tokenKey, users, roles, revocations }: AuthState): string {
   const lines = [
+    ...revocations.map(({ id, name, revokedAtMs, expiresAtMs }) => [
+      "revoked",
+      id,
+      name,
+      revokedAtMs,
+      expiresAtMs,
+    ]),
     ...Array.from(users, ([name, user]) => [
       "user",
       name,

@@ -63,6 +63,7 @@ const INITIAL_STATE: ModelSnapshot = {
     rolesByUser: new Map(),
     passwords: new Map(),
     permissionsByRole: new Map(),
+    revocations: new Map(),
   },
   limits: [],
 };

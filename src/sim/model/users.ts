@@ -13,6 +13,8 @@ export interface ModelAuthState {
   readonly passwords: Map<string, string | null>;
   /** Maps each role to its permissions, which are indexed by key range. */
   readonly permissionsByRole: Map<string, Map<string, Permission>>;
+  /** The time of each revocation, by the id of its certificate, or by "*" and a name. */
+  readonly revocations: Map<string, number>;
 }
 
 export const USER_NOT_FOUND = "user name not found";
@@ -21,7 +23,7 @@ const INVALID_AUTH_MANAGEMENT_MESSAGE = "invalid auth management";
 
 /** Applies a change of users or roles to `state`. Returns etcd's error message, or null on success. */
 export function applyModelAuthChange(state: ModelAuthState, change: AuthChange): string | null {
-  const { isEnabled, rolesByUser, passwords, permissionsByRole } = state;
+  const { isEnabled, rolesByUser, passwords, permissionsByRole, revocations } = state;
   const held = "user" in change ? rolesByUser.get(change.user) : rolesByUser.get("root");
   const permissions = "role" in change ? permissionsByRole.get(change.role) : undefined;
   const concernsRoot =
@@ -74,6 +76,17 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
       return permissions.delete(`${change.range.start} ${change.range.end}`)
         ? null
         : "permission is not granted to the role";
+    case "revokeCertificate": {
+      const { id, name, revokedAtMs } = change.revocation;
+      if (id === "*") revocations.set(id + name, Math.max(revocations.get(id + name) ?? 0, revokedAtMs));
+      else revocations.getOrInsert(id, revokedAtMs);
+      return null;
+    }
+    case "unrevokeCertificate": {
+      const { id, name } = change.revocation;
+      revocations.delete(id === "*" ? id + name : id);
+      return null;
+    }
     default:
       return unreachable(change);
   }

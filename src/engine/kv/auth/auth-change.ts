@@ -6,6 +6,7 @@ import type { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ACCESS_TYPES, type Access } from "./permission.ts";
+import type { Revocation, RevocationTarget } from "./revocations.ts";
 
 export type AuthChange =
   /** Enables authentication. `tokenKey` is random text, chosen by the proposer (see `AuthState.tokenKey`). */
@@ -25,7 +26,10 @@ export type AuthChange =
       readonly range: KeyRange;
       readonly access: Access;
     }
-  | { readonly kind: "revokePermission"; readonly role: ByteString; readonly range: KeyRange };
+  | { readonly kind: "revokePermission"; readonly role: ByteString; readonly range: KeyRange }
+  /** These two need cluster version 6. */
+  | { readonly kind: "revokeCertificate"; readonly revocation: Revocation }
+  | { readonly kind: "unrevokeCertificate"; readonly revocation: RevocationTarget };
 
 /** The log encodes a kind as its index in this list, so the list is append-only. */
 const CHANGE_KINDS = [
@@ -40,6 +44,8 @@ const CHANGE_KINDS = [
   "deleteRole",
   "grantPermission",
   "revokePermission",
+  "revokeCertificate",
+  "unrevokeCertificate",
 ] as const satisfies readonly AuthChange["kind"][];
 
 /** Protobuf field numbers. */
@@ -51,9 +57,14 @@ const RANGE_START_FIELD = 5;
 const RANGE_END_FIELD = 6;
 const RANGE_HAS_NO_END_FIELD = 7;
 const ACCESS_FIELD = 8;
+const CERTIFICATE_ID_FIELD = 9;
+const COMMON_NAME_FIELD = 10;
+const REVOKED_AT_FIELD = 11;
+const EXPIRES_AT_FIELD = 12;
 
 export function encodeAuthChange(change: AuthChange): Buffer {
   const { range = null } = "range" in change ? change : {};
+  const revocation: Partial<Revocation> = "revocation" in change ? change.revocation : {};
   return encodeMessage([
     [KIND_FIELD, CHANGE_KINDS.indexOf(change.kind)],
     [USER_FIELD, "user" in change ? change.user : ""],
@@ -63,6 +74,10 @@ export function encodeAuthChange(change: AuthChange): Buffer {
     [RANGE_END_FIELD, range?.end ?? ""],
     [RANGE_HAS_NO_END_FIELD, Number(range?.end === null)],
     [ACCESS_FIELD, "access" in change ? ACCESS_TYPES.indexOf(change.access) : 0],
+    [CERTIFICATE_ID_FIELD, revocation.id ?? ""],
+    [COMMON_NAME_FIELD, revocation.name ?? ""],
+    [REVOKED_AT_FIELD, revocation.revokedAtMs ?? 0],
+    [EXPIRES_AT_FIELD, revocation.expiresAtMs ?? 0],
   ]);
 }
 
@@ -107,7 +122,22 @@ export function decodeAuthChange(fields: ProtoFields): AuthChange {
       return { kind, role, range, access };
     case "revokePermission":
       return { kind, role, range };
+    case "revokeCertificate":
+      return { kind, revocation: decodeRevocation(fields) };
+    case "unrevokeCertificate": {
+      const { id, name } = decodeRevocation(fields);
+      return { kind, revocation: { id, name } };
+    }
     default:
       return unreachable(kind);
   }
+}
+
+function decodeRevocation(fields: ProtoFields): Revocation {
+  const id = fields.byteStringField(CERTIFICATE_ID_FIELD);
+  const revokedAtMs = fields.integerField(REVOKED_AT_FIELD);
+  const expiresAtMs = fields.integerField(EXPIRES_AT_FIELD);
+  if (id === "" || ![revokedAtMs, expiresAtMs].every((ms) => Number.isSafeInteger(ms) && ms >= 0))
+    throw invalidArgumentError("a revocation needs an id, and times since the epoch");
+  return { id, name: fields.byteStringField(COMMON_NAME_FIELD), revokedAtMs, expiresAtMs };
 }

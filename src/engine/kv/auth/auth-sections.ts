@@ -7,14 +7,18 @@
  *   {"permissions":["reader","a","b","read"]}      role, range start, range end (null if unbounded), access
  *   {"users":["ann","<hash>",7]}                   user, password hash ("" if none), auth revision when it was set
  *   {"userRoles":["ann","reader"]}                 user, granted role
+ *   {"revocations":["*","ann",17,0]}               certificate id, name, revoked at, expires at (revocations.ts)
+ *
+ * The last section is omitted while it is empty, because releases before cluster version 6 do not know it.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { ROOT_NAME } from "../log-rules.ts";
 import { AuthState, type User } from "./auth-state.ts";
 import { ACCESS_TYPES, comparePermissionRanges, type Permission } from "./permission.ts";
+import { revocationKey, type Revocation } from "./revocations.ts";
 import { isNonNegativeInteger } from "../state/sections.ts";
 
-export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;
+export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles", "revocations"] as const;
 
 export type AuthSectionName = (typeof AUTH_SECTIONS)[number];
 
@@ -28,6 +32,7 @@ const TUPLE_LENGTH_BY_SECTION: Readonly<Record<AuthSectionName, number>> = {
   permissions: 4,
   users: 3,
   userRoles: 2,
+  revocations: 4,
 };
 
 /** Serializes the users and roles. Returns one pair for each section: its name, and the values of all its items. */
@@ -43,12 +48,19 @@ export function authSectionValues(state: AuthState): readonly (readonly [AuthSec
     users.push(name, passwordHash ?? "", passwordRevision);
     for (const role of roles) userRoles.push(name, role);
   });
+  const revocations = state.revocations.flatMap(({ id, name, revokedAtMs, expiresAtMs }) => [
+    id,
+    name,
+    revokedAtMs,
+    expiresAtMs,
+  ]);
   return [
     ["auth", [state.revision, state.tokenKey ?? ""]],
     ["roles", [...state.roles.keys()]],
     ["permissions", permissions],
     ["users", users],
     ["userRoles", userRoles],
+    ...(revocations.length === 0 ? [] : [["revocations", revocations] as const]),
   ];
 }
 
@@ -69,6 +81,7 @@ export class AuthLoader {
   #tokenKey: string | null = null;
   readonly #users = new Map<ByteString, User & { readonly roles: ByteString[] }>();
   readonly #roles = new Map<ByteString, Permission[]>();
+  readonly #revocationsByKey = new Map<string, Revocation>();
 
   /** Loads the next snapshot section. Returns false if its content is invalid. */
   add(section: AuthSectionName, values: readonly unknown[]): boolean {
@@ -83,7 +96,8 @@ export class AuthLoader {
   /** Returns the loaded state, or null if authentication is enabled without a root user that has the root role. */
   finish(): AuthState | null {
     const [revision, tokenKey, users, roles] = [this.#revision, this.#tokenKey, this.#users, this.#roles];
-    const state = new AuthState({ revision, tokenKey, users, roles });
+    const revocations = [...this.#revocationsByKey.values()];
+    const state = new AuthState({ revision, tokenKey, users, roles, revocations });
     return state.isEnabled && !state.isRoot(ROOT_NAME) ? null : state;
   }
 
@@ -121,7 +135,18 @@ export class AuthLoader {
         roles.push(second);
         return true;
       }
+      case "revocations":
+        return this.#addRevocation(first, second, third, fourth);
     }
+  }
+
+  #addRevocation(id: string, name: unknown, revokedAtMs: unknown, expiresAtMs: unknown): boolean {
+    if (typeof name !== "string" || !isNonNegativeInteger(revokedAtMs) || !isNonNegativeInteger(expiresAtMs))
+      return false;
+    const key = revocationKey({ id, name });
+    if (this.#revocationsByKey.has(key)) return false;
+    this.#revocationsByKey.set(key, { id, name, revokedAtMs, expiresAtMs });
+    return true;
   }
 
   #addPermission(role: ByteString, start: unknown, end: unknown, granted: unknown): boolean {

@@ -5,6 +5,7 @@ import type { KeyRange } from "../key-range.ts";
 import { ROOT_NAME } from "../log-rules.ts";
 import type { AuthChange } from "./auth-change.ts";
 import { comparePermissionRanges, PermittedKeys, type Permission } from "./permission.ts";
+import { withoutRevocation, withRevocation, type Revocation } from "./revocations.ts";
 
 export interface User {
   /** The hash of the password, or null if the user cannot log in with a password. */
@@ -38,6 +39,8 @@ interface AuthContent {
   readonly tokenKey: string | null;
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
+  /** The revoked client certificates. They are refused whether or not authentication is enabled. */
+  readonly revocations: readonly Revocation[];
 }
 
 interface EffectivePermissions {
@@ -60,7 +63,13 @@ export function retiredTokenKey(tokenKey: string): string {
   return RETIRED_TOKEN_KEY_PREFIX + hash("sha256", `cluster ${tokenKey}`, "base64url");
 }
 
-const INITIAL_AUTH_CONTENT: AuthContent = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
+const INITIAL_AUTH_CONTENT: AuthContent = {
+  revision: 1,
+  tokenKey: null,
+  users: new Map(),
+  roles: new Map(),
+  revocations: [],
+};
 
 /** Users, roles, and whether authentication is enabled. The state is immutable, so a snapshot needs no copy. */
 export class AuthState implements AuthContent {
@@ -68,14 +77,16 @@ export class AuthState implements AuthContent {
   readonly tokenKey: string | null;
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
+  readonly revocations: readonly Revocation[];
   /** A lazily filled cache of each user's merged permissions. */
   readonly #permissionsByUser = new Map<ByteString, EffectivePermissions>();
 
-  constructor({ revision, tokenKey, users, roles }: AuthContent = INITIAL_AUTH_CONTENT) {
+  constructor({ revision, tokenKey, users, roles, revocations }: AuthContent = INITIAL_AUTH_CONTENT) {
     this.revision = revision;
     this.tokenKey = tokenKey;
     this.users = users;
     this.roles = roles;
+    this.revocations = revocations;
   }
 
   /** Whether users and roles have never been changed. */
@@ -100,9 +111,9 @@ export class AuthState implements AuthContent {
 
   /** Returns the state with `retiredTokenKey`. Users and roles do not change, so the revision stays. */
   withRetiredTokenKey(): AuthState {
-    const { revision, tokenKey, users, roles } = this;
+    const { revision, tokenKey, users, roles, revocations } = this;
     if (tokenKey === null || tokenKey === DUMMY_TOKEN_SIGNING_KEY) return this;
-    return new AuthState({ revision, tokenKey: retiredTokenKey(tokenKey), users, roles });
+    return new AuthState({ revision, tokenKey: retiredTokenKey(tokenKey), users, roles, revocations });
   }
 
   /** Returns the state after a change, or why the change is refused. */
@@ -135,6 +146,10 @@ export class AuthState implements AuthContent {
         const isMissing = others.length === permissions.length;
         return isMissing ? "permissionNotGranted" : this.#withRole(change.role, others);
       }
+      case "revokeCertificate":
+        return this.#withRevocations(withRevocation(this.revocations, change.revocation));
+      case "unrevokeCertificate":
+        return this.#withRevocations(withoutRevocation(this.revocations, change.revocation));
       default:
         return this.#withUserChange(change);
     }
@@ -200,9 +215,13 @@ export class AuthState implements AuthContent {
     return this.#withChangesAndNextRevision({ roles: new Map(this.roles).set(name, permissions) });
   }
 
+  #withRevocations(revocations: readonly Revocation[]): AuthState {
+    return revocations === this.revocations ? this : this.#withChangesAndNextRevision({ revocations });
+  }
+
   #withChangesAndNextRevision(changed: Partial<AuthContent>): AuthState {
-    const { revision, tokenKey, users, roles } = this;
-    return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
+    const { revision, tokenKey, users, roles, revocations } = this;
+    return new AuthState({ tokenKey, users, roles, revocations, ...changed, revision: revision + 1 });
   }
 
   /** Returns the permissions of all roles of a user. */

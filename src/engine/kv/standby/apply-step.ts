@@ -26,6 +26,7 @@ interface StateAfterStandbyCommand {
 interface StandbyCommandContext extends Omit<StateAfterStandbyCommand, "standby"> {
   readonly standby: StandbyState | null;
   /** The log index of the command being applied. */
+  readonly clusterVersion: number;
   readonly logIndex: number;
   /** Whether new revisions are stamped with the time of this log entry. */
   readonly shouldTimestampRevisions: boolean;
@@ -52,7 +53,7 @@ export function* applyStandbyCommand(
   const loadIndex = standby === null || action === "load" ? context.logIndex : standby.loadIndex;
   return {
     store,
-    auth: users === auth ? auth : withSourceUsers(auth, users),
+    auth: users === auth ? auth : withSourceUsers(auth, users, context.clusterVersion),
     standby: { agent, sequence, loads, loadIndex, isOpen: action === "open", notes },
   };
 }

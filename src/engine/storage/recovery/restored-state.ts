@@ -2,7 +2,7 @@
 import { createHmac } from "node:crypto";
 import { AuthState, DUMMY_TOKEN_SIGNING_KEY } from "../../kv/auth/auth-state.ts";
 import { clusterInfoAfter } from "../../kv/cluster-info.ts";
-import { MIN_SERVING_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
+import { MIN_SERVING_CLUSTER_VERSION, MIN_VERSION_FOR_REVOCATIONS } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import type { InitialServerState } from "../server-storage.ts";
 import type { ServerIdentity } from "../identity.ts";
@@ -17,7 +17,9 @@ export function restoredInitialState(
   // A standby's backup may contain a partly received copy of its source. Drop that, because the restored cluster is not
   // a standby.
   state.store.stagedStandbyChunks.clear();
-  const version = Math.max(firstVersion, MIN_SERVING_CLUSTER_VERSION);
+  const neededVersion =
+    auth.revocations.length > 0 ? MIN_VERSION_FOR_REVOCATIONS : MIN_SERVING_CLUSTER_VERSION;
+  const version = Math.max(firstVersion, neededVersion);
   const clusterInfo = clusterInfoAfter("restore", state.clusterInfo, { version });
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
@@ -34,7 +36,7 @@ export function restoredInitialState(
  */
 export function withDerivedTokenKey(auth: AuthState, clusterId: string): AuthState {
   if (auth.tokenKey === null || auth.tokenKey === DUMMY_TOKEN_SIGNING_KEY) return auth;
-  const { revision, users, roles } = auth;
+  const { revision, users, roles, revocations } = auth;
   const tokenKey = createHmac("sha256", auth.tokenKey).update(`cluster ${clusterId}`).digest("base64url");
-  return new AuthState({ revision, tokenKey, users, roles });
+  return new AuthState({ revision, tokenKey, users, roles, revocations });
 }

@@ -41,6 +41,14 @@ export function etcdRequestForAuthChange(change: AuthChange): SimEtcdRequest {
         [1, change.role],
         ...keyRangeFields(change.range, 2, 3),
       );
+    case "revokeCertificate": {
+      const { id, name, revokedAtMs } = change.revocation;
+      return etcdRequest("raft.Certificates/RevokeCertificate", [1, id], [2, name], [3, revokedAtMs]);
+    }
+    case "unrevokeCertificate": {
+      const { id, name } = change.revocation;
+      return etcdRequest("raft.Certificates/UnrevokeCertificate", [1, id], [2, name]);
+    }
     default:
       return unreachable(change);
   }

@@ -8,6 +8,8 @@ const role = fc.constantFrom("root", "reader", "\xc3\xb6");
 const passwordHash = fc.constantFrom(null, "hash 1", "hash 2");
 const key = fc.constantFrom("a", "b", "b\0", "c", "\xff");
 const range = fc.record({ start: key, end: fc.option(key) });
+const certificateId = fc.constantFrom("*", "0123456789abcdef0123");
+const timeMs = fc.constantFrom(0, 1_800_000_000_000, 1_800_000_000_001);
 
 /** Changes with few different names and ranges, so that many are refused. */
 export const authChange: fc.Arbitrary<AuthChange> = fc.oneof(
@@ -24,6 +26,14 @@ export const authChange: fc.Arbitrary<AuthChange> = fc.oneof(
     access: fc.constantFrom(...ACCESS_TYPES),
   }),
   fc.record({ kind: fc.constant("revokePermission" as const), role, range }),
+  fc.record({
+    kind: fc.constant("revokeCertificate" as const),
+    revocation: fc.record({ id: certificateId, name: user, revokedAtMs: timeMs, expiresAtMs: timeMs }),
+  }),
+  fc.record({
+    kind: fc.constant("unrevokeCertificate" as const),
+    revocation: fc.record({ id: certificateId, name: user }),
+  }),
 );
 
 export function authCommand(change: AuthChange): AuthCommand {

@@ -17,6 +17,6 @@ test("only users whose password has another hash need a new one for etcd", () =>
       { passwordHash, passwordRevision: 2, roles: [] },
     ]),
   );
-  const auth = new AuthState({ revision: 2, tokenKey: null, users, roles: new Map() });
+  const auth = new AuthState({ revocations: [], revision: 2, tokenKey: null, users, roles: new Map() });
   expect(usersWithoutBcrypt(auth)).toEqual(["ann", "zoe"]);
 });

@@ -175,7 +175,7 @@ test("the users of a restored source get a later revision, and only a new passwo
     const users = new Map([["root", { passwordHash, passwordRevision: revision, roles: ["root"] }]]);
     step({
       users: encodeAuthStateJson(
-        new AuthState({ revision, tokenKey: `${revision}`, users, roles: new Map() }),
+        new AuthState({ revocations: [], revision, tokenKey: `${revision}`, users, roles: new Map() }),
       ),
     });
     return [machine.auth.revision, machine.auth.users.get("root")?.passwordRevision, machine.auth.tokenKey];

@@ -96,10 +96,10 @@ onBothFileSystems((fresh) => {
     expect((await refusal(readSnapshotFile(fs, path))).message).toBe(`${path}: there is no such file`);
     await fs.writeFile(path, new Uint8Array());
     expect((await refusal(readSnapshotFile(fs, path))).code).toBe("corruption");
-    await fs.writeFile(path, Buffer.from(encodeTextRecord('{"format":9}')));
+    await fs.writeFile(path, Buffer.from(encodeTextRecord(`{"format":${NEWEST_FILE_FORMAT + 1}}`)));
     expect(await refusal(readSnapshotFile(fs, path))).toMatchObject({
       code: "failedPrecondition",
-      message: `${path}: has format 9; this version of raftkv reads format ${NEWEST_FILE_FORMAT}. A newer raftkv wrote it: use that version or a later one`,
+      message: `${path}: has format ${NEWEST_FILE_FORMAT + 1}; this version of raftkv reads format ${NEWEST_FILE_FORMAT}. A newer raftkv wrote it: use that version or a later one`,
     });
     expect((await refusal(readSnapshotFile(fs, directory))).code).toBe("io");
   });

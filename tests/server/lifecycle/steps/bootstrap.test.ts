@@ -102,7 +102,7 @@ test("servers that are started one after another create their cluster when all a
   expect(others).toEqual([clusterId, clusterId]);
   for (const server of servers) {
     expect(await recover(server)).toMatchObject({
-      identity: { clusterId, serverId: server.id, members: membersOf([0, 1, 2]), firstVersion: 5 },
+      identity: { clusterId, serverId: server.id, members: membersOf([0, 1, 2]), firstVersion: 6 },
       hardState: { currentTerm: 0, votedFor: null, abstainsUntil: null },
     });
   }
