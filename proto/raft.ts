@@ -840,7 +840,6 @@ export interface InstallSnapshotReply {
 
 export interface ReadIndexArgs {
   readonly clusterId: string;
-  readonly supportedVersion?: number;
   readonly askerId: number;
   readonly askerTerm: number;
   readonly runId?: number;
@@ -940,7 +939,6 @@ export interface AskLeaderArgs {
 export interface BootstrapArgs {
   readonly clusterId: string;
   readonly peers: string;
-  readonly hasLongIds: boolean;
   readonly firstVersion?: number;
   readonly revision: number;
 }

@@ -206,7 +206,7 @@ export class ClusterSecret {
 }
 
 function computeHmacProof(key: string, host: string, port: number, timeMs: number): string {
-  // Omit the host for 127.0.0.1 as release 0.7 does, so that proofs stay valid during a rolling upgrade.
+  // Omit the host for 127.0.0.1 as release 0.8 does, so that proofs stay valid during a rolling upgrade.
   const address = host === "127.0.0.1" ? port : `${host} ${port}`;
   return `${timeMs}.${createHmac("sha256", key).update(`${address} ${timeMs}`).digest("hex")}`;
 }

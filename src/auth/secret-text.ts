@@ -25,7 +25,7 @@ export function passwordsToTry(bytes: Buffer): readonly string[] {
 /**
  * Returns the content of a secret file, without a UTF-8 byte order mark or surrounding white space.
  *
- * Even a UTF-16 file is read as UTF-8, as release 0.7 reads it. Decoding it properly would give old and new members
+ * Even a UTF-16 file is read as UTF-8, as release 0.8 reads it. Decoding it properly would give old and new members
  * different keys, and they would refuse each other during a rolling upgrade.
  */
 export function parseClusterSecret(bytes: Buffer): string {

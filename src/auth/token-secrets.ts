@@ -6,7 +6,7 @@
  * Secrets belong to one value of the replicated `AuthState.tokenKey`. That value changes when authentication is enabled
  * and when a cluster is restored or forced, which ends all tokens.
  */
-import type { SavedTokenSecrets } from "../engine/storage/users-file.ts";
+import { usableSecrets, type SavedTokenSecrets } from "../engine/storage/users-file.ts";
 
 export class TokenSecrets {
   #secretsByTokenKey: SavedTokenSecrets;
@@ -16,16 +16,16 @@ export class TokenSecrets {
   }
 
   /**
-   * Returns the secrets that verify tokens. The first signs new ones. There are several after an upgrade, or if a
-   * leader had to draw one before it learned of an earlier one.
+   * Returns the secrets that verify tokens. The first signs new ones. There are several if a leader had
+   * to draw one before it learned of an earlier one.
    */
   of(tokenKey: string | null): readonly string[] {
     return this.#secretsByTokenKey.get(tokenKey ?? "") ?? [];
   }
 
-  /** Replaces all secrets, and returns whether they have changed. Duplicates are dropped. */
+  /** Replaces all secrets, and returns whether they have changed. Only the usable ones are kept. */
   replace(tokenKey: string, secrets: readonly string[]): boolean {
-    const distinct = [...new Set(secrets)];
+    const distinct = usableSecrets(tokenKey, secrets);
     if (distinct.join() === this.of(tokenKey).join()) return false;
     this.#secretsByTokenKey = new Map([[tokenKey, distinct]]);
     return true;

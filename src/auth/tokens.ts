@@ -111,19 +111,12 @@ export class Tokens {
       [4, issuedMs],
       [5, login[0]],
     ]).toString("base64url");
-    const token = `${claim}.${signatureOf(claim, key)}`;
-    // A converted or forced cluster drops the replicated key soon after its start. The cache then keeps the token valid here.
-    if (key === tokenKey) {
-      this.#clearCacheIfKeyWasReplaced(tokenKey);
-      if (!this.#verifiedTokens.has(token)) this.#verifyAndCache(token, tokenKey);
-    }
-    return token;
+    return `${claim}.${signatureOf(claim, key)}`;
   }
 
-  /** Retiring a key does not count as replacing it. */
   #clearCacheIfKeyWasReplaced(tokenKey: string): void {
     if (tokenKey === this.#cachedTokenKey) return;
-    if (tokenKey !== retiredTokenKey(this.#cachedTokenKey ?? "")) this.#verifiedTokens.clear();
+    this.#verifiedTokens.clear();
     this.#cachedTokenKey = tokenKey;
   }
 

@@ -10,7 +10,6 @@ import type { MethodDeclaration } from "../net/declaration.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { createUnaryMethod } from "../net/grpc/server/unary-method.ts";
-import { STATUS } from "../net/grpc/status.ts";
 import { parseListQuery } from "../net/wire/list-query.ts";
 import { RPC } from "../net/methods.ts";
 import { errorOfStatus } from "../net/rpc-client.ts";
@@ -21,7 +20,7 @@ import { schemaDecoder } from "../api/calls/request.ts";
 import { sendReply } from "../api/calls/responses.ts";
 import { responseSizeEstimator } from "../api/etcd/kv/answer-size.ts";
 import { classifyPutReply } from "../routing/calls/attempt-outcome.ts";
-import { failedReply, refusedReply, type ReplyFromFrontend } from "../routing/calls/frontend-reply.ts";
+import { refusedReply, type ReplyFromFrontend } from "../routing/calls/frontend-reply.ts";
 import type { LeaderCallKind } from "../routing/calls/leader-call.ts";
 import { relayAnswer } from "./answer-relay.ts";
 import type { Router, UnaryRoute } from "./router.ts";
@@ -35,11 +34,6 @@ const RETRY_ID_FIELDS = {
   PutMany: { routerId: 16, routerCall: 17, pending: 18 },
   Delete: { routerId: 17, routerCall: 18, pending: 19 },
 };
-
-const OLD_LEADER_REPLY = failedReply(
-  "FAILED_PRECONDITION",
-  "the leader runs release 0.7, which lacks this call: upgrade all members, or use etcd's API",
-);
 
 export function nativeRoutes(router: Router, queue: FairScheduler): readonly ServedMethod[] {
   const { limits } = router.options;
@@ -119,7 +113,6 @@ const classifyList: UnaryRoute["classify"] = (answer, end, address) => {
 };
 
 const classifyReply: UnaryRoute["classify"] = (answer, end, address) => {
-  if (end.error?.status === STATUS.unimplemented) return { kind: "answered", reply: OLD_LEADER_REPLY };
   const result = decodeOrError("raft.Reply", answer, end, address);
   if (result instanceof RaftKvError) return classifyPutReply(result);
   return answer !== null && result.code === "OK"

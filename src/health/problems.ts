@@ -4,7 +4,7 @@
  */
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
-import { OLD_RELEASE_ADVICE, whyReleaseIsTooOld } from "../net/old-release.ts";
+import { OLD_RELEASE_ADVICE, whyClusterVersionIsTooOld, whyReleaseIsTooOld } from "../net/old-release.ts";
 import { clockWarnings } from "./clocks.ts";
 import { hasDnsTlsOrAddressFault, peerConnectionWarnings } from "./connections.ts";
 import { resourceWarnings } from "./vital-warnings.ts";
@@ -80,6 +80,7 @@ const PROBLEM_KINDS = {
   certificateExpires: { severity: "warning", title: "Certificate expires" },
   repaired: { severity: "warning", title: "Damage repaired" },
   backupAmbiguous: { severity: "warning", title: "Restore needs a choice" },
+  oldClusterVersion: { severity: "warning", title: "Cluster version too old" },
   mixedVersions: { severity: "warning", title: "Mixed versions" },
 } as const;
 
@@ -228,6 +229,7 @@ export function clusterProblems(
       .flatMap((archive) => archiveWarnings(archive, flags))
       .map(([kind, text]) => problem(kind, null, text)),
     ...(standby ? standbyProblems(standby, flags) : []).map(({ kind, text }) => problem(kind, null, text)),
+    ...clusterVersionProblems(servers),
     ...versionProblems(servers, naming),
     ...members.flatMap(memberProblems),
   ]);
@@ -297,6 +299,13 @@ export function informationalClusterNotices(
 export function maxBackupLagMs(members: readonly MemberStatus[]): number | null {
   const lags = mergeArchiveStatuses(members).map(({ lagMs }) => lagMs);
   return lags.length === 0 ? null : Math.max(...lags);
+}
+
+/** The highest version counts, because a member that catches up may not have applied it yet. */
+function clusterVersionProblems(servers: readonly ServerStatus[]): readonly Problem[] {
+  const versions = servers.flatMap(({ clusterVersion }) => clusterVersion ?? []);
+  const why = versions.length === 0 ? null : whyClusterVersionIsTooOld(Math.max(...versions));
+  return why === null ? [] : [problem("oldClusterVersion", null, `${why}.`)];
 }
 
 function versionProblems(servers: readonly ServerStatus[], naming: MemberLabeler): readonly Problem[] {

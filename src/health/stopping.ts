@@ -52,7 +52,11 @@ export function assessSafeToStop(
       (each) =>
         `${named(each.id)} has damaged values, and this member may have the only copy. Wait for their repair.`,
     );
-  objections.push(...problems.filter(({ kind }) => kind === "oldRelease").map(({ text }) => text));
+  objections.push(
+    ...problems
+      .filter(({ kind }) => kind === "oldRelease" || kind === "oldClusterVersion")
+      .map(({ text }) => text),
+  );
   if (problems.some(({ kind }) => kind === "corrupt"))
     objections.push("The alarm CORRUPT is active, and this member may have the only correct data.");
   if (member?.voter === false)

@@ -4,7 +4,7 @@ import type { Dialer } from "./dialer.ts";
 import { flushConnections } from "./grpc/http2/flush-queue.ts";
 import type { UploadProgressListener } from "./grpc/http2/pacer.ts";
 import type { TrafficCounters } from "./grpc/http2/stream.ts";
-import { clusterVersionOrDefault, MAX_SUPPORTED_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
+import { clusterVersionOrDefault } from "../engine/kv/cluster-version.ts";
 import { msUntilNextPoll, type Timer } from "../base/clock.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { DisconnectReason, Transport } from "../engine/node/transport.ts";
@@ -170,7 +170,6 @@ export class PeerTransport implements Transport {
       case "readIndex": {
         const args = {
           clusterId: this.#clusterId,
-          supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
           askerId: request.asker?.id ?? 0,
           askerTerm: request.asker?.term ?? 0,
           runId: request.runId,

@@ -25,11 +25,7 @@ import { rebuildIfDamaged, replaceFilesOfEarlierIncarnation } from "./lifecycle/
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { recoverIfFilesWereCopied } from "./lifecycle/steps/copied-member.ts";
-import {
-  loadEarlierTokenKeys,
-  loadTokenSecrets,
-  type SavedTokenSecrets,
-} from "../engine/storage/users-file.ts";
+import { loadTokenSecrets, type SavedTokenSecrets } from "../engine/storage/users-file.ts";
 import type { FilesCondition } from "./lifecycle/model/facts.ts";
 
 export interface MemberFiles extends Pick<
@@ -40,7 +36,6 @@ export interface MemberFiles extends Pick<
   /** A view of `fs` whose I/O is left out of the disk metrics. */
   readonly unmeteredFs: FileSystem;
   readonly savedTokenSecrets: SavedTokenSecrets;
-  readonly earlierTokenKeys: readonly string[];
   readonly identity: ServerIdentity;
   /** The users and roles with the highest auth revision among those saved in the state directory. Null if they are damaged. */
   readonly savedAuthState: AuthState | null;
@@ -139,7 +134,6 @@ async function openStorageFiles(
     reserve,
     identity,
     savedAuthState: saved,
-    earlierTokenKeys: await loadEarlierTokenKeys(fs, stateDirectory),
     savedTokenSecrets: await loadTokenSecrets(fs, stateDirectory),
   };
 }

@@ -226,31 +226,23 @@ function createMetricSeriesRecorder(
 
 function buildAuthComponents(
   { options, log, authenticator, system }: MemberComponents,
-  { fs, identity, savedAuthState, savedTokenSecrets, earlierTokenKeys, storage }: MemberFiles,
+  { fs, identity, savedAuthState, savedTokenSecrets, storage }: MemberFiles,
   engine: Engine,
 ): AuthComponents {
   const { node, machine, addAppliedListener } = engine;
   const { config, stateDirectory } = options;
   const secrets = new TokenSecrets(savedTokenSecrets);
-  // The former key of a converted cluster follows from its password hashes, which every backup has.
-  const formerKeys = identity.longIds?.keptCluster ? [] : earlierTokenKeys;
   const users: LatestAuthStateTracker = new LatestAuthStateTracker(
     machine,
     savedAuthState,
     () => system.generateSecureRandomString(),
     (auth) =>
-      saveUsers(
-        fs,
-        stateDirectory,
-        identity,
-        auth,
-        exchange.signsWithFormerKey(auth.tokenKey) ? null : secrets.of(auth.tokenKey),
-      ).catch((error: unknown) =>
+      saveUsers(fs, stateDirectory, identity, auth, secrets.of(auth.tokenKey)).catch((error: unknown) =>
         log.error("users and roles were not saved: after StartRaft they may be old", { error }),
       ),
   );
   addAppliedListener(() => users.saveIfChanged());
-  const exchange = new TokenSecretExchange(engine, system, users, secrets, formerKeys);
+  const exchange = new TokenSecretExchange(engine, system, users, secrets);
   const path = usersPath(stateDirectory, identity.serverId);
   const usersFile = repairableUsersFile(fs, path, () => users.rewriteUsersFile());
   storage.fileScrubber?.addFileRepairableFromMemory({
@@ -260,7 +252,7 @@ function buildAuthComponents(
   });
   const tokens = new Tokens(users, system.nowEpochMs, options.tokens.lifetimeMs ?? config.tokenLifetimeMs, {
     ...options.tokens,
-    signingKeysOf: (tokenKey) => exchange.signingKeysOf(tokenKey),
+    signingKeysOf: (tokenKey) => secrets.of(tokenKey),
   });
   authenticator.recordTokenUse = (call) => tokens.proofOfRenewal(tokenOf(call) ?? "");
   const authority = createUserAuthView(users, tokens.userForToken.bind(tokens));

@@ -3,7 +3,6 @@
  * its data instead, because it may have their only copy.
  */
 import { RaftKvError } from "../base/errors.ts";
-import { isUnimplemented } from "../client/core/classify.ts";
 import { typedRpc } from "../client/core/rpcs.ts";
 import { countKeysAtRevision, fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { StandbyWriter, type StandbySyncContext } from "./claim.ts";
@@ -160,9 +159,7 @@ async function keepCopyOfStandby(
     dependencies.log.warn("the standby's former data is saved", { member: copy.serverId, file: copy.path });
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    // A standby of release 0.7 cannot save a copy, and must go on following during an upgrade.
-    if (isOptional || isUnimplemented(error))
-      return dependencies.log.warn("the standby's former data is not saved", { error });
+    if (isOptional) return dependencies.log.warn("the standby's former data is not saved", { error });
     if (error.code === "unavailable") throw error;
     throw standbyPreconditionError(
       `the standby needs a snapshot of the source, but cannot save its own data first: ${error.message}. Correct that, or run "raftkv follow run --reload"`,

@@ -3,16 +3,11 @@ import { expect, test } from "bun:test";
 import { createHmac } from "node:crypto";
 import { mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { TokenSecrets } from "../../src/auth/token-secrets.ts";
 import { AuthState, retiredTokenKey } from "../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { withDerivedTokenKey } from "../../src/engine/storage/recovery/restored-state.ts";
-import {
-  loadEarlierTokenKeys,
-  loadLatestUsers,
-  loadSigningKeys,
-  loadTokenSecrets,
-  saveUsers,
-} from "../../src/engine/storage/users-file.ts";
+import { loadLatestUsers, loadSigningKeys, saveUsers } from "../../src/engine/storage/users-file.ts";
 import { runCommand } from "../cli/command-answer.ts";
 import { earlierRelease, EXECUTABLE } from "../harness/programs.ts";
 import { Deployment } from "../harness/deployment.ts";
@@ -120,70 +115,64 @@ longTest(
   },
 );
 
-test("a frontend takes the replicated key only from servers that still sign with it", async () => {
+test("B14: the key of 0.7 is taken neither from the files of 0.8 nor from its members", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   const root = { passwordHash: null, passwordRevision: 2, roles: ["root"] };
+  const tokenKey = retiredTokenKey("old");
   const auth = new AuthState({
     revocations: [],
     revision: 3,
-    tokenKey: "k",
+    tokenKey,
     users: new Map([["root", root]]),
     roles: new Map(),
   });
-  const keysAfterSaving = async (serverId: number, secrets?: readonly string[] | null) => {
-    await saveUsers(fs, cluster.directory, { clusterId: "c", serverId }, auth, secrets);
-    return loadSigningKeys(fs, cluster.directory, "k");
-  };
-  expect(await keysAfterSaving(0)).toEqual([]);
-  expect(await keysAfterSaving(0, null)).toEqual(["k"]);
-  expect(await keysAfterSaving(1, ["secret"])).toEqual(["secret"]);
+  await saveUsers(fs, cluster.directory, { clusterId: "c", serverId: 0 }, auth, ["secret", "old"]);
+  expect(await loadSigningKeys(fs, cluster.directory, tokenKey)).toEqual(["secret"]);
   expect(await loadSigningKeys(fs, cluster.directory, "another")).toEqual([]);
+  const secrets = new TokenSecrets();
+  secrets.replace(tokenKey, ["secret", "old"]);
+  expect(secrets.of(tokenKey)).toEqual(["secret"]);
 });
 
-longTest(
-  "B14: an upgrade ends no token, and takes the old key out of new backups until it is replaced",
-  async () => {
+longTest.each([
+  ["a start", []],
+  ["0.8", []],
+  ["a force", ["--force-new-cluster"]],
+  ["a restore", ["--restore=old.backup"]],
+] as const)(
+  "B14: after %s, neither the key of 0.7 nor one that follows from it verifies a token",
+  async (way, flags) => {
     await using cluster = await Deployment.create({ style: "etcd" });
-    const address = ["--address", cluster.clientAddress(0), "--secret=m0.etcd/secret"];
+    const save = ["snapshot", "save", "--address", cluster.clientAddress(0), LOGIN];
     await cluster.start(0, { program: earlierRelease("fe22a866") });
     await enableAuthentication(cluster);
-    const token = await logIn(cluster, 0);
+    const oldToken = await logIn(cluster, 0);
+    const inBackups = await loadLatestUsers(fs, cluster.dataDirectory(0));
     const oldKey = await replicatedKeyOf(cluster);
-    expect(signedWith(oldKey, token)).toBe(token);
+    expect(signedWith(oldKey, oldToken)).toBe(oldToken);
+    expect((await cluster.run(...save, "old.backup")).code).toBe(0);
     await cluster.stop([0]);
-    await cluster.start(0);
-    await waitFor("the version rises", async () => ((await cluster.status(0)).clusterVersion ?? 0) >= 5);
-    const later = await logIn(cluster, 0);
-    expect(signedWith(oldKey, later)).not.toBe(later);
-    expect((await cluster.run("snapshot", "save", "backup", ...address)).code).toBe(0);
-    expect(readFileSync(join(cluster.directory, "backup")).includes(oldKey)).toBe(false);
+    const keptTokens: string[] = [];
+    if (way === "0.8") {
+      await cluster.start(0, { program: earlierRelease("9f757db6") });
+      await waitFor("the version rises", async () => (await cluster.status(0)).clusterVersion === 5);
+      keptTokens.push(await logIn(cluster, 0));
+      expect(await use(cluster, 0, oldToken)).toBe("accepted");
+      await cluster.stop([0]);
+    }
+    if (way === "a restore") rmSync(cluster.dataDirectory(0), { recursive: true });
+    await cluster.start(0, { flags: [...flags] });
+    const token = await logIn(cluster, 0);
+    expect((await cluster.run(...save, "new.backup")).code).toBe(0);
+    expect(readFileSync(join(cluster.directory, "new.backup")).includes(oldKey)).toBe(false);
     await cluster.kill([0]);
     await cluster.start(0);
-    for (const each of [token, later]) expect(await use(cluster, 0, each)).toBe("accepted");
-    for (const step of ["disable", "enable"])
-      expect((await cluster.run("auth", step, ...address)).code).toBe(0);
-    expect(await use(cluster, 0, token)).toContain("invalid auth token");
+    for (const each of [token, ...keptTokens]) expect(await use(cluster, 0, each)).toBe("accepted");
+    const derivedKey = withDerivedTokenKey(inBackups, (await cluster.status(0)).clusterId).tokenKey ?? "";
+    for (const key of [oldKey, derivedKey, await replicatedKeyOf(cluster)])
+      expect(await use(cluster, 0, signedWith(key, token))).toContain("invalid auth token");
   },
 );
-
-longTest("B14: the key that a force derives from the files of 0.7 verifies no token", async () => {
-  await using cluster = await Deployment.create({ style: "etcd" });
-  await cluster.start(0, { program: earlierRelease("fe22a866") });
-  await enableAuthentication(cluster);
-  await logIn(cluster, 0);
-  await cluster.stop([0]);
-  const inBackups = await loadLatestUsers(fs, cluster.dataDirectory(0));
-  await cluster.start(0, { flags: ["--force-new-cluster"] });
-  await waitFor("the version rises", async () => ((await cluster.status(0)).clusterVersion ?? 0) >= 5);
-  const derivedKey = withDerivedTokenKey(inBackups, (await cluster.status(0)).clusterId).tokenKey ?? "";
-  await waitFor(
-    "the key is retired",
-    async () => (await replicatedKeyOf(cluster)) === retiredTokenKey(derivedKey),
-  );
-  const token = await logIn(cluster, 0);
-  expect(await use(cluster, 0, token)).toBe("accepted");
-  expect(await use(cluster, 0, signedWith(derivedKey, token))).toContain("invalid auth token");
-});
 
 longTest("B14: the key that snapshot restore derives from a backup verifies no token", async () => {
   await using source = await Deployment.create({ style: "etcd" });
@@ -202,24 +191,6 @@ longTest("B14: the key that snapshot restore derives from a backup verifies no t
   expect(await use(cluster, 0, signedWith(derivedKey, token))).toContain("invalid auth token");
 });
 
-longTest("B14: the old key outlasts a change of users and a restart during an upgrade", async () => {
-  await using cluster = await Deployment.create({ style: "etcd" });
-  const peers = [0, 1];
-  await cluster.bootstrap(peers, { program: earlierRelease("fe22a866") });
-  await enableAuthentication(cluster);
-  const token = await logIn(cluster, 0);
-  const oldKey = await replicatedKeyOf(cluster);
-  await cluster.stop([0]);
-  await cluster.start(0, { peers });
-  const address = ["--address", cluster.clientAddress(0), LOGIN];
-  expect((await cluster.run("role", "add", "web", ...address)).code).toBe(0);
-  await cluster.stop(peers);
-  expect(await loadEarlierTokenKeys(fs, cluster.dataDirectory(0))).toEqual([oldKey]);
-  await cluster.bootstrap(peers);
-  await waitFor("the key is retired", async () => (await replicatedKeyOf(cluster)) !== oldKey);
-  for (const n of peers) expect(await use(cluster, n, token)).toBe("accepted");
-});
-
 longTest("B14: a cluster that StartRaft begins with the users of 0.7 saves its secret", async () => {
   await using cluster = await Deployment.create();
   const root = { passwordHash: null, passwordRevision: 2, roles: ["root"] };
@@ -227,8 +198,8 @@ longTest("B14: a cluster that StartRaft begins with the users of 0.7 saves its s
   const auth = new AuthState({ revocations: [], revision: 3, tokenKey: "k", users, roles: new Map() });
   const stateDir = join(cluster.directory, "raft_state");
   mkdirSync(stateDir);
-  await saveUsers(fs, stateDir, { clusterId: "c", serverId: 0 }, auth, null);
+  await saveUsers(fs, stateDir, { clusterId: "c", serverId: 0 }, auth);
   await cluster.startFrontend("--start=1");
-  await waitFor("a secret is saved", async () => (await loadTokenSecrets(fs, stateDir)).has("k"));
+  await waitFor("a secret is saved", async () => (await loadSigningKeys(fs, stateDir, "k")).length > 0);
   expect(await loadSigningKeys(fs, stateDir, "k")).not.toContain("k");
 });

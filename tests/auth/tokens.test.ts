@@ -186,16 +186,3 @@ test("a full cache forgets the tokens that it can verify again, but not one that
   time.nowMs += DAY_MS * 0.75;
   expect([tokens.userForToken(token), tokens.userForToken(usedOnce)]).toEqual(["ann", "ann"]);
 });
-
-test("B14: a token outlasts the dropping of the replicated key at the member that has issued it", () => {
-  const { machine, time } = loggedIn();
-  const member = () =>
-    new Tokens(machine, () => time.nowMs, DAY_MS, { signingKeysOf: (key) => [key === "k" ? key : "secret"] });
-  const issuer = member();
-  const token = issuer.issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
-  const change = { kind: "version", version: 5 } as const;
-  applyAll(machine, [{ kind: "clusterInfo", change, request: null, routed: null }]);
-  expect(machine.auth.tokenKey).not.toBe("k");
-  expect(issuer.userForToken(token)).toBe("ann");
-  expect(() => member().userForToken(token)).toThrow("invalid auth token");
-});

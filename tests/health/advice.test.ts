@@ -4,7 +4,7 @@ import { informationalClusterNotices, clusterProblems } from "../../src/health/p
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import { members, vitals } from "./fake-members.ts";
 
-const NEW = { clusterVersion: 4 };
+const NEW = { clusterVersion: 5 };
 const FOLLOWER = { ...NEW, role: "follower" };
 
 const textOf = (all: readonly MemberStatus[]): string =>

@@ -26,6 +26,8 @@ test.each<[string, boolean, number, readonly MemberStatus[]]>([
   ["no leader", false, 1, members({ role: "candidate" }, {}, {})],
   ["the only copy", false, 1, members({}, {}, { damagedValues: 1 })],
   ["the only copy", false, 1, withLearner(members({ damagedValues: 1 }, {}))],
+  ["only from version 5 on", false, 1, members({ clusterVersion: 4 }, { clusterVersion: 4 }, {})],
+  ["are ready", true, 1, members({ clusterVersion: 5 }, { clusterVersion: 5 }, {})],
   ["the only correct data", false, 1, members({ alarms: ["CORRUPT"] }, {}, {})],
 ])("with the reason %j, the answer is %j for server %d", (reason, expected, id, all) => {
   const { canStop, reasons } = assessSafeToStop(all, id, 5);

@@ -4,7 +4,6 @@
  */
 import type { EtcdWriteCommand } from "../../engine/kv/commands/command.ts";
 import { validateFrontendRetryIds, validateRequestId } from "../../engine/kv/commands/write-ids.ts";
-import { MIN_VERSION_FOR_DELETE_REQUEST_IDS } from "../../engine/kv/cluster-version.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import { singleKeyDeleteOperation } from "../../net/requests/request-format.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
@@ -33,7 +32,7 @@ export function createMemberKeyHandlers(context: NativeKeyValueServiceContext): 
 
 /** Unlike Put, it keeps the request's retry ids, because a frontend forwards a Delete to this method. */
 async function deleteKey(
-  { node, access, authorizer, limits, requestTimeoutMs }: NativeKeyValueServiceContext,
+  { access, limits, requestTimeoutMs }: NativeKeyValueServiceContext,
   request: GetKey,
   call: CallContext,
 ): Promise<ReplyFromFrontend> {
@@ -43,19 +42,6 @@ async function deleteKey(
     request: validateRequestId(request),
     routed: validateFrontendRetryIds(request),
   };
-  const lacksVersion = (): boolean =>
-    command.request !== null && node.clusterVersion < MIN_VERSION_FOR_DELETE_REQUEST_IDS;
-  // This member may not have applied the latest version yet.
-  if (lacksVersion())
-    await access.prepareLinearizableRead(
-      withDeadlineLeavingTimeToReply(call, requestTimeoutMs),
-      authorizer.lazyPermissionsNeededForCommand(command),
-    );
-  if (lacksVersion())
-    return failedReply(
-      "FAILED_PRECONDITION",
-      `a Delete with clientId or requestId needs cluster version ${MIN_VERSION_FOR_DELETE_REQUEST_IDS}: upgrade all members, or leave the ids out`,
-    );
   return replyForWriteOutcome(
     await access.routeWrite(withDeadlineLeavingTimeToReply(call, requestTimeoutMs), command, false),
   );

@@ -12,8 +12,6 @@ import {
   requestVoteFromWire,
   timeoutNowRequestFromWire,
 } from "../../net/wire/codec.ts";
-import { socketsWithOldClientSettings } from "../../net/grpc/http2/stream-limit.ts";
-import { OLD_RELEASE_ADVICE } from "../../net/old-release.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
 import { leaderReplyToWire, leaderOnlyRequestFromWire } from "../../routing/writes/grpc-link.ts";
@@ -23,6 +21,7 @@ import { notLeaderRefusal, leaderIdUnlessSelf, refusalForMemberChange } from "..
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { admitJoiningServer, type MemberAdmissionContext } from "./admission.ts";
 import { listMemberAtNewUrl } from "./member-move.ts";
+import { OldSenderCheck } from "./old-senders.ts";
 import { tellProcessItBelongsToCluster } from "./peer-check.ts";
 import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
@@ -64,16 +63,19 @@ type PeerMethod =
 
 export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore">, PeerMethod> {
   const { node, identity } = context;
-  return refusingOldMembers<Pick<Handlers<"KeyValueStore">, PeerMethod>>({
-    AppendEntries: async (args) => {
+  const senders = new OldSenderCheck(context);
+  return {
+    AppendEntries: async (args, call) => {
       checkRecipient(identity, args);
+      if (senders.mayBeOld) await senders.refuseIfOld(args.leaderId, call.connection);
       const reply = await node.handleRequest(appendEntriesRequestFromWire(args));
       if (reply.kind !== "appendEntriesReply") throw new TypeError(`AppendEntries answered by ${reply.kind}`);
       return appendEntriesReplyToWire(reply);
     },
 
-    RequestVote: async (args) => {
+    RequestVote: async (args, call) => {
       checkRecipient(identity, args);
+      if (senders.mayBeOld) await senders.refuseIfOld(args.candidateId, call.connection);
       const reply = await node.handleRequest(requestVoteFromWire(args));
       if (reply.kind !== "requestVoteReply") throw new TypeError(`RequestVote answered by ${reply.kind}`);
       return { term: reply.term, voteGranted: reply.voteGranted, timeOfDayMs: reply.timeOfDayMs };
@@ -87,8 +89,9 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
     },
 
-    TimeoutNow: async (args) => {
+    TimeoutNow: async (args, call) => {
       checkRecipient(identity, args);
+      if (senders.mayBeOld) await senders.refuseIfOld(args.leaderId, call.connection);
       const reply = await node.handleRequest(timeoutNowRequestFromWire(args));
       if (reply.kind !== "timeoutNowReply") throw new TypeError(`TimeoutNow answered by ${reply.kind}`);
       return reply;
@@ -180,8 +183,9 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       return {};
     },
 
-    InstallSnapshot: async (args) => {
+    InstallSnapshot: async (args, call) => {
       checkRecipient(identity, args);
+      if (senders.mayBeOld) await senders.refuseIfOld(args.leaderId, call.connection);
       const reply = await node.handleRequest(chunkFromWire(args));
       if (reply.kind !== "snapshotChunkReply")
         throw new TypeError(`InstallSnapshot answered by ${reply.kind}`);
@@ -189,21 +193,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     },
 
     CheckPeer: async (_, call) => context.checkPeer(call),
-  });
-}
-
-type PeerHandler = (request: never, call: CallContext) => Promise<unknown>;
-
-/** Makes each handler refuse a member of release 0.6 or earlier. Only members name a cluster in these requests. */
-function refusingOldMembers<T extends Record<PeerMethod, PeerHandler>>(handlers: T): T {
-  const refusal = `a member of release 0.6 or earlier cannot work with 0.8 or later. ${OLD_RELEASE_ADVICE}`;
-  const guarded =
-    (handler: PeerHandler): PeerHandler =>
-    (request, call) =>
-      socketsWithOldClientSettings.has(call.connection) && (request as Partial<Recipient>).clusterId
-        ? Promise.reject(new RaftKvError("failedPrecondition", refusal))
-        : handler(request, call);
-  return Object.fromEntries(Object.entries(handlers).map(([name, handler]) => [name, guarded(handler)])) as T;
+  };
 }
 
 /**

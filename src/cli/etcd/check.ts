@@ -6,6 +6,8 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import { configureLogging } from "../../base/observability/logger.ts";
 import { hasEtcdFiles } from "../../etcd-files/member-directory.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
+import { readClusterVersion } from "../../engine/storage/state-file.ts";
+import { whyClusterVersionIsTooOld } from "../../net/old-release.ts";
 import {
   checkConversion,
   type ConversionPlan,
@@ -29,6 +31,11 @@ import { findServerIdInDirectory } from "../../server/lifecycle/facts/read-local
 export const PREFLIGHT_CHECK_FLAG: Parameter<boolean> = booleanFlag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",
 );
+
+interface StartPlan extends ConversionPlan {
+  /** Whether one refusal is the cluster version, which does not keep the process from starting. */
+  readonly hasOldVersion?: boolean;
+}
 
 const STDERR = 2;
 const EMPTY_CONVERSION_PLAN: ConversionPlan = { convertedMembers: null, data: null, isIncomplete: false };
@@ -92,7 +99,7 @@ async function checkDataDirectory(
   flags: EtcdFlags,
   authenticatesPeers: boolean,
   findings: ConversionFindings,
-): Promise<ConversionPlan> {
+): Promise<StartPlan> {
   const [fs, path] = [new OsFileSystem(), dataDirectoryOf(flags)];
   if (await hasEtcdFiles(fs, path)) {
     const directory = {
@@ -103,11 +110,15 @@ async function checkDataDirectory(
     };
     return checkConversion({ ...directory, authenticatesPeers }, findings);
   }
-  if ((await findServerIdInDirectory(new OsFileSystem(), path)) !== null) {
+  const id = await findServerIdInDirectory(fs, path);
+  if (id !== null) {
+    const version = await readClusterVersion(fs, path, id);
+    const tooOld = version === null ? null : whyClusterVersionIsTooOld(version);
+    if (tooOld !== null) findings.refusals.push(tooOld);
     findings.warnings.push(
       `${path} has files of RaftKV, so nothing would be converted. "raftkv inspect" checks those`,
     );
-    return EMPTY_CONVERSION_PLAN;
+    return { ...EMPTY_CONVERSION_PLAN, hasOldVersion: tooOld !== null };
   }
   findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
   const callsOthers = flags["auto-join"] || flags.rejoin || flags["initial-cluster-state"] === "existing";
@@ -138,7 +149,7 @@ async function runCheckAndRecordRefusal<T>(
 
 function findingsToCliResult(
   findings: ConversionFindings,
-  { convertedMembers, data, isIncomplete }: ConversionPlan,
+  { convertedMembers, data, isIncomplete, hasOldVersion = false }: StartPlan,
 ): FinishedCommand {
   // Deduplicate the refusals, because two checks can fail for the same reason.
   const [refusals, warnings] = [[...new Set(findings.refusals)], findings.warnings];
@@ -151,6 +162,10 @@ function findingsToCliResult(
   const verdict = isIncomplete
     ? "Nothing that could be checked would be refused."
     : "Nothing would be refused.";
+  const refusedVerdict =
+    hasOldVersion && refusals.length === 1
+      ? "This member is not ready for a rolling upgrade."
+      : "This member would not start.";
   const lines = [
     ...members.map(({ name, address, isVoter, isThisMember }) => {
       const role = isVoter ? "a voter, which must take part" : "no vote";
@@ -159,7 +174,7 @@ function findingsToCliResult(
     ...(data === null ? [] : [`data: revision ${data.revision}, ${data.keys} keys, ${data.bytes} bytes`]),
     ...warnings.map((warning) => `warning: ${warning}`),
     ...refusals.map((refusal) => `refused: ${refusal}`),
-    refusals.length === 0 ? verdict : "This member would not start.",
+    refusals.length === 0 ? verdict : refusedVerdict,
   ];
   const json = { refusals, warnings, members, data, isIncomplete };
   return verdictResult(refusals.length === 0, lines.join("\n"), json);

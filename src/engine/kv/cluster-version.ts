@@ -16,7 +16,7 @@
  *       a request id
  *   6   release 0.9: client certificates can be revoked
  *
- * Nothing serves below version 4. The earlier versions only decide how old files are read, and old entries applied.
+ * Nothing serves below version 5. The earlier versions only decide how old files are read, and old entries applied.
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -27,7 +27,7 @@ export const FIRST_CLUSTER_VERSION = 1;
  * The lowest version at which a member serves clients or takes snapshots, and at which a new cluster begins. The leader
  * of an older cluster raises it to this version at once (rule V5).
  */
-export const MIN_SERVING_CLUSTER_VERSION = 4;
+export const MIN_SERVING_CLUSTER_VERSION = 5;
 
 /** The first version whose snapshots are checkpoints, which list segments instead of containing keys. */
 export const MIN_VERSION_FOR_SEGMENTS = 2;
@@ -52,12 +52,6 @@ export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
 
 /** The first version in which tokens are signed with secrets that no backup holds (auth/token-secrets.ts). */
 export const MIN_VERSION_FOR_TOKEN_SECRETS = 5;
-
-/**
- * The first version in which a deletion may be proposed with a client's request id. Release 0.7 gives all deletions the
- * same fingerprint, so it would drop the deletion of another key as a retry.
- */
-export const MIN_VERSION_FOR_DELETE_REQUEST_IDS = 5;
 
 /** The first version whose auth state has revoked certificates (auth/revocations.ts). */
 export const MIN_VERSION_FOR_REVOCATIONS = 6;

@@ -263,3 +263,15 @@ function isOnlyFormatFieldDamaged(fields: object, checksum: string): boolean {
 function checksumOf(fields: object): string {
   return checksumText(crc32(JSON.stringify(fields)));
 }
+
+/** Returns the highest cluster version in a server's files, or null if its state file is missing or damaged. Needs no lock. */
+export async function readClusterVersion(
+  fs: FileSystem,
+  stateDir: string,
+  serverId: number,
+): Promise<number | null> {
+  const path = serverPaths(stateDir, serverId).stateFile;
+  const bytes = await fs.readFile(path);
+  const content = bytes && decodeStateFileOrNull(path, bytes);
+  return content && clusterVersionAt(content.raisedAt);
+}

@@ -14,7 +14,7 @@
  */
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import { authSectionValues, AuthLoader, type AuthSectionName } from "../kv/auth/auth-sections.ts";
-import { AuthState } from "../kv/auth/auth-state.ts";
+import { AuthState, retiredTokenKey } from "../kv/auth/auth-state.ts";
 import type { FileRepairableFromMemory } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
@@ -28,14 +28,14 @@ type ClusterAndServerId = Pick<ServerIdentity, "clusterId" | "serverId">;
 interface UsersFileJson {
   readonly clusterId: string;
   readonly users: readonly (readonly [AuthSectionName, readonly unknown[]])[];
-  /** Absent in the files of releases that sign tokens with the replicated key, and null while that key is still in use. */
+  /** Absent or null in files that were written below cluster version 5. */
   readonly tokenSecrets?: readonly string[] | null;
 }
 
 interface SavedUsers {
   readonly clusterId: string;
   readonly auth: AuthState;
-  readonly tokenSecrets: readonly string[] | null;
+  readonly tokenSecrets: readonly string[];
 }
 
 /** The secrets that sign tokens, by the `AuthState.tokenKey` to which they belong. */
@@ -49,7 +49,7 @@ export async function saveUsers(
   stateDir: string,
   { clusterId, serverId }: ClusterAndServerId,
   auth: AuthState,
-  tokenSecrets: readonly string[] | null = [],
+  tokenSecrets: readonly string[] = [],
 ): Promise<void> {
   const content: UsersFileJson = { clusterId, users: authSectionValues(auth), tokenSecrets };
   await replaceFile(fs, usersPath(stateDir, serverId), encodeTextRecord(JSON.stringify(content)));
@@ -96,32 +96,33 @@ export async function loadTokenSecrets(fs: FileSystem, stateDir: string): Promis
   return secretsIn(await readIntactUsersFiles(fs, stateDir));
 }
 
-/** Returns the replicated keys with which an earlier release has signed tokens in this directory. */
-export async function loadEarlierTokenKeys(fs: FileSystem, stateDir: string): Promise<readonly string[]> {
-  return earlierKeysIn(await readIntactUsersFiles(fs, stateDir));
-}
-
 /** Returns the keys with which the servers in the directory sign tokens, for a process that cannot ask them. */
 export async function loadSigningKeys(
   fs: FileSystem,
   stateDir: string,
   tokenKey: string,
 ): Promise<readonly string[]> {
-  const files = await readIntactUsersFiles(fs, stateDir);
-  return secretsIn(files).get(tokenKey) ?? (earlierKeysIn(files).includes(tokenKey) ? [tokenKey] : []);
-}
-
-function earlierKeysIn(files: readonly SavedUsers[]): readonly string[] {
-  return files.flatMap(({ auth, tokenSecrets }) => (tokenSecrets === null ? (auth.tokenKey ?? []) : []));
+  return (await loadTokenSecrets(fs, stateDir)).get(tokenKey) ?? [];
 }
 
 function secretsIn(files: readonly SavedUsers[]): SavedTokenSecrets {
   const secrets = new Map<string, readonly string[]>();
-  for (const { auth, tokenSecrets } of files) {
-    if (auth.tokenKey === null || !tokenSecrets?.length) continue;
-    secrets.set(auth.tokenKey, [...new Set([...(secrets.get(auth.tokenKey) ?? []), ...tokenSecrets])]);
+  for (const {
+    auth: { tokenKey },
+    tokenSecrets,
+  } of files) {
+    if (tokenKey !== null)
+      secrets.set(tokenKey, usableSecrets(tokenKey, [...(secrets.get(tokenKey) ?? []), ...tokenSecrets]));
   }
   return secrets;
+}
+
+/**
+ * Returns the secrets without duplicates, and without the replicated key that `tokenKey` has retired. Release 0.8 keeps that key
+ * among its secrets, although older backups reveal it.
+ */
+export function usableSecrets(tokenKey: string, secrets: readonly string[]): readonly string[] {
+  return [...new Set(secrets)].filter((secret) => retiredTokenKey(secret) !== tokenKey);
 }
 
 async function readIntactUsersFiles(fs: FileSystem, stateDir: string): Promise<readonly SavedUsers[]> {
@@ -164,8 +165,8 @@ function decode(bytes: Buffer): SavedUsers | null {
   const json = decodeTextRecord(bytes, 0, bytes.length - 1);
   if (json === null) return null;
   // The checksum matches, so RaftKV wrote the record, and its shape needs no validation.
-  const { clusterId, users, tokenSecrets = null } = JSON.parse(json) as UsersFileJson;
+  const { clusterId, users, tokenSecrets } = JSON.parse(json) as UsersFileJson;
   const loader = new AuthLoader();
   for (const [section, values] of users) loader.add(section, values);
-  return { clusterId, auth: loader.finish() ?? new AuthState(), tokenSecrets };
+  return { clusterId, auth: loader.finish() ?? new AuthState(), tokenSecrets: tokenSecrets ?? [] };
 }

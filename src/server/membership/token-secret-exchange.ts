@@ -3,15 +3,10 @@
  *
  * Once in each term, a member sends its secrets to the leader, and gets the leader's. The leader draws a secret if
  * neither has one. A secret is lost only with all members that have it, and clients then log in again.
- *
- * A key with which an earlier release has signed tokens becomes one of the secrets, so that clients stay logged in through
- * an upgrade. It verifies tokens until the operator replaces it, but signs none. No other replicated key is kept, because
- * that of a restored, forced or converted cluster follows from a backup.
  */
 import type { LatestAuthStateTracker } from "../../auth/known-users.ts";
 import type { TokenSecrets } from "../../auth/token-secrets.ts";
 import { raceTimer } from "../../base/clock.ts";
-import { RETIRED_TOKEN_KEY_PREFIX, retiredTokenKey } from "../../engine/kv/auth/auth-state.ts";
 import { MIN_VERSION_FOR_TOKEN_SECRETS } from "../../engine/kv/cluster-version.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Engine } from "../engine.ts";
@@ -29,24 +24,15 @@ export class TokenSecretExchange {
   readonly #system: OperatingSystem;
   readonly #users: LatestAuthStateTracker;
   readonly #secrets: TokenSecrets;
-  /** The replicated keys with which an earlier release has signed tokens that must stay valid. */
-  readonly #formerKeys: readonly string[];
   #lastExchange: { readonly term: number; readonly tokenKey: string } | null = null;
   #pendingExchange: Promise<void> | null = null;
   #isRunning = false;
 
-  constructor(
-    engine: Engine,
-    system: OperatingSystem,
-    users: LatestAuthStateTracker,
-    secrets: TokenSecrets,
-    formerKeys: readonly string[],
-  ) {
+  constructor(engine: Engine, system: OperatingSystem, users: LatestAuthStateTracker, secrets: TokenSecrets) {
     this.#engine = engine;
     this.#system = system;
     this.#users = users;
     this.#secrets = secrets;
-    this.#formerKeys = formerKeys;
     engine.routing.forwardHandler.registerHandler(TOKEN_SECRETS_TOPIC, (body) => this.#answerAsLeader(body));
     engine.addAppliedListener(() => void this.#exchangeIfDue());
   }
@@ -57,29 +43,10 @@ export class TokenSecretExchange {
     void this.#exchangeIfDue();
   }
 
-  /** Whether the replicated key still signs tokens, because the cluster may have members that know no other. */
-  get #usesReplicatedKey(): boolean {
-    const { tokenKey } = this.#users.auth;
-    return (
-      this.#engine.machine.clusterInfo.version < MIN_VERSION_FOR_TOKEN_SECRETS &&
-      !tokenKey?.startsWith(RETIRED_TOKEN_KEY_PREFIX) &&
-      this.#secrets.of(tokenKey).length === 0
-    );
-  }
-
-  /** Returns whether `tokenKey` comes from an earlier release, and still signs tokens. */
-  signsWithFormerKey(tokenKey: string | null): boolean {
-    return this.#usesReplicatedKey && this.#formerKeys.includes(tokenKey ?? "");
-  }
-
   /** Returns a promise for the end of an attempt to get the secrets, or null if this member has them. */
   fetchIfMissing(): Promise<void> | null {
     const { tokenKey } = this.#users.auth;
     return tokenKey === null || this.#secrets.of(tokenKey).length > 0 ? null : this.#exchangeIfDue();
-  }
-
-  signingKeysOf(tokenKey: string): readonly string[] {
-    return this.#usesReplicatedKey ? [tokenKey] : this.#secrets.of(tokenKey);
   }
 
   /** Returns a promise for the end of an attempt, or null if no exchange is due. A failed attempt is repeated. */
@@ -102,10 +69,7 @@ export class TokenSecretExchange {
     const { clock } = this.#system;
     // An applied listener runs within a turn of the node, which must end before the node is called again.
     await Promise.resolve();
-    const request = Buffer.from(
-      [tokenKey, ...this.#secrets.of(tokenKey), ...this.#formerKeyOf(tokenKey)].join(" "),
-      "latin1",
-    );
+    const request = Buffer.from([tokenKey, ...this.#secrets.of(tokenKey)].join(" "), "latin1");
     const answer = await this.#engine.routing.leaderOnlyRequestRouting.askLeader(
       TOKEN_SECRETS_TOPIC,
       request,
@@ -128,14 +92,10 @@ export class TokenSecretExchange {
     // This also refuses a call that was admitted without credentials, just before authentication was enabled.
     if (tokenKey !== this.#engine.machine.auth.tokenKey)
       throw new GrpcError(STATUS.failedPrecondition, "the member has other users than the leader");
-    const known = [...this.#secrets.of(tokenKey), ...received, ...this.#formerKeyOf(tokenKey)];
-    const canSign = known[0] !== undefined && retiredTokenKey(known[0]) !== tokenKey;
-    this.#store(tokenKey, canSign ? known : [this.#system.generateSecureRandomString(), ...known]);
+    this.#store(tokenKey, [...this.#secrets.of(tokenKey), ...received]);
+    if (this.#secrets.of(tokenKey).length === 0)
+      this.#store(tokenKey, [this.#system.generateSecureRandomString()]);
     return Buffer.from(this.#secrets.of(tokenKey).join(" "), "latin1");
-  }
-
-  #formerKeyOf(tokenKey: string): readonly string[] {
-    return this.#formerKeys.filter((key) => retiredTokenKey(key) === tokenKey);
   }
 
   #store(tokenKey: string, secrets: readonly string[]): void {

@@ -18,7 +18,7 @@ class Service {
   /** The addresses that were probed. */
   readonly probed: string[] = [];
   /** The result of every probe. */
-  answer: MemberProbeResult = { kind: "answered", status: { supportedVersion: 4 } as ServerStatus };
+  answer: MemberProbeResult = { kind: "answered", status: { supportedVersion: 5 } as ServerStatus };
 
   private constructor(servers: number) {
     this.cluster = new NodeCluster(servers);
@@ -80,10 +80,10 @@ test("M5: an added server catches up as a non-voter and is then promoted", async
 test("V4: a server that is too old for the cluster is not added", async () => {
   const service = await Service.start();
   const { cluster } = service;
-  for (const id of [0, 1, 2, 3]) cluster.versions.set(id, 5);
-  await cluster.until(() => cluster.node(0).clusterVersion === 5);
+  for (const id of [0, 1, 2, 3]) cluster.versions.set(id, 6);
+  await cluster.until(() => cluster.node(0).clusterVersion === 6);
   expect((await service.add(3)).error).toStartWith("server 3 is too old for its cluster");
-  service.answer = { kind: "answered", status: { supportedVersion: 5 } as ServerStatus };
+  service.answer = { kind: "answered", status: { supportedVersion: 6 } as ServerStatus };
   expect(await service.add(3)).toEqual({ success: true });
 });
 

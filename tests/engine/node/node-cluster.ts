@@ -46,7 +46,7 @@ export class NodeCluster {
   latencyMs = 1;
   /** For servers that start from now on. */
   corruptCheckMs = 0;
-  /** What the programs support, if not cluster version 4. */
+  /** What the programs support, if not cluster version 5. */
   readonly versions = new Map<MemberId, number>();
   /** For servers that start from now on without a snapshot. */
   firstVersion = MIN_SERVING_CLUSTER_VERSION;

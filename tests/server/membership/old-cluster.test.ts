@@ -20,15 +20,15 @@ function startAt(clusterVersion: number): { clientGate: ClientGate; apply: (vers
   return { clientGate, apply };
 }
 
-test("V5: a member refuses clients until it has applied cluster version 4", () => {
+test("V5: a member refuses clients until it has applied cluster version 5", () => {
   const { clientGate, apply } = startAt(1);
   expect(clientGate.isClosed).toBe(true);
-  apply(3);
-  expect(clientGate.isClosed).toBe(true);
   apply(4);
+  expect(clientGate.isClosed).toBe(true);
+  apply(5);
   expect(clientGate.isClosed).toBe(false);
 });
 
-test("V5: a member that starts at cluster version 4 serves at once", () => {
-  expect(startAt(4).clientGate.isClosed).toBe(false);
+test("V5: a member that starts at cluster version 5 serves at once", () => {
+  expect(startAt(5).clientGate.isClosed).toBe(false);
 });

@@ -1,14 +1,15 @@
 import { expect } from "bun:test";
+import { raftkv } from "../../cli/raftkv-process.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { earlierRelease, EXECUTABLE } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 
 const peers = [0, 1, 2];
-const REFUSAL = /it runs release 0\.6\.0.*Stop all members.*0\.7 first/;
+const REFUSAL = /it runs release 0\.7\.0.*Stop all members.*0\.8 first/;
 
-longTest("V4: a member of release 0.6 is refused with advice, and no write is lost", async () => {
-  const old = { peers, program: earlierRelease("08ae288b") };
+longTest("V4: a member of release 0.7 is refused with advice, and no write is lost", async () => {
+  const old = { peers, program: earlierRelease("fe22a866") };
   const present = { peers, program: EXECUTABLE };
   await using cluster = await Deployment.create({ style: "etcd" });
   const put = (n: number, key: string) =>
@@ -44,7 +45,7 @@ longTest("V4: a member of release 0.6 is refused with advice, and no write is lo
   await put(0, "b");
   await expectRefusal(2, 0);
   expect(await cluster.status(2)).not.toHaveProperty("leaderId");
-  await expectKeys(2, 1, true);
+  expect((await cluster.status(2)).keys).toBeLessThan(2);
   expect((await cluster.run("check", "--address", cluster.clientAddress(0))).stdout).toMatch(REFUSAL);
   await cluster.stop([2]);
   await cluster.start(2, old);
@@ -61,3 +62,28 @@ longTest("V4: a member of release 0.6 is refused with advice, and no write is lo
   await cluster.start(2, present);
   await expectKeys(2, 3);
 });
+
+longTest(
+  "V5: check and etcd --check demand version 5 of a cluster of 0.8 that a missing member holds back",
+  async () => {
+    const last = { peers, program: earlierRelease("9f757db6") };
+    await using cluster = await Deployment.create({ style: "etcd" });
+    const runChecks = async () => {
+      const answers = await Promise.all([
+        cluster.run("check", "--address", cluster.clientAddress(0)),
+        cluster.run("check", "--stop", "m1", "--address", cluster.clientAddress(0)),
+        raftkv(["etcd", "--check", "--data-dir", cluster.dataDirectory(0)]).then(({ exitCode, stdout }) => ({
+          code: exitCode,
+          stdout,
+        })),
+      ]);
+      return answers.map(({ code, stdout }) => [code, stdout.includes("The cluster has version 4")]);
+    };
+    await cluster.bootstrap(peers, { peers, program: earlierRelease("fe22a866") });
+    await cluster.stop(peers);
+    await Promise.all([0, 1].map((n) => cluster.start(n, last)));
+    expect(await runChecks()).toEqual(peers.map(() => [1, true]));
+    await cluster.start(2, last);
+    await waitFor("all checks pass", async () => (await runChecks()).every(([code]) => code === 0));
+  },
+);

@@ -1,5 +1,4 @@
 import { basename, dirname } from "node:path";
-import { isUnimplemented } from "../../../client/core/classify.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeWtf8 } from "../../../base/text.ts";
 import type { FrontendClient } from "../../../client/commands/frontend-client.ts";
@@ -39,11 +38,7 @@ export const newClusterCommand = defineClientCommand({
     if (erase && setsAside) throw new UsageError("--set-aside and --erase exclude each other");
     let oldFiles: string | null = null;
     if (erase) {
-      // At a frontend of release 0.7, StartRaft erases.
-      await frontend.call("EraseCluster", { arg: servers }).catch((error: unknown) => {
-        if (!isUnimplemented(error)) throw error;
-        return frontend.call("StartRaft", { arg: servers });
-      });
+      await frontend.call("EraseCluster", { arg: servers });
     } else {
       const present = await fetchExistingMembers(frontend, setsAside);
       if (present !== null && !setsAside) throw clusterExistsError(present);

@@ -33,8 +33,8 @@ interface AuthContent {
   /** The auth revision. It starts at 1 and grows with each change. */
   readonly revision: number;
   /**
-   * Null while authentication is disabled. A new value ends all tokens. Below cluster version 5, it signs them. From then
-   * on it only selects the secrets that do (auth/token-secrets.ts), because backups contain it.
+   * Null while authentication is disabled. A new value ends all tokens. Backups contain it, so it signs no token, and only
+   * selects the secrets that do (auth/token-secrets.ts).
    */
   readonly tokenKey: string | null;
   readonly users: ReadonlyMap<ByteString, User>;

@@ -77,7 +77,7 @@ export class SocketConnection implements ClientConnection {
       role: "client",
       memory: unlimitedMemory.get(),
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
-      // A server opens no streams. With 0, it would take this client for an old one (`needsFixedStreamLimit`).
+      // A server opens no streams. With 0, a member of release 0.8 would take this client for one of 0.6, and refuse it.
       maxStreams: 1,
       handshakeTimeoutMs: timeoutMs,
       keepaliveIntervalMs: settings.keepaliveIntervalMs ?? 60_000,

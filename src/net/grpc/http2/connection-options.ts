@@ -16,8 +16,6 @@ export interface Http2ConnectionOptions extends LivenessOptions {
   readonly streamWindowBytes: number;
   /** The limit on concurrent streams that the peer opens. */
   readonly maxStreams: number;
-  /** Whether `maxStreams` applies however little memory there is (stream-limit.ts). */
-  readonly isStreamLimitFixed?: boolean;
   /** Called on a server with the headers of a new request. Must set `stream.listener`. */
   readonly onIncomingStream?: (stream: Stream, fields: readonly HeaderField[], isLast: boolean) => void;
   /** Called when the peer's first frame has arrived, which shows that it speaks HTTP/2. */

@@ -13,23 +13,6 @@ import { SETTING_ID } from "./settings.ts";
 import type { StreamTable } from "./stream-table.ts";
 import type { Http2ConnectionOptions } from "./connection-options.ts";
 
-/** How the clients of releases up to 0.6 begin their SETTINGS frame: its header, no push, and no streams of the server. */
-const OLD_CLIENT_SETTINGS = Buffer.from(
-  ["000018040000000000", "000200000000", "000300000000"].join(""),
-  "hex",
-);
-
-/**
- * Returns whether these first frames come from the client of a release up to 0.6. It does not notice when the limit rises, so
- * calls that it has queued could wait for ever.
- */
-export function needsFixedStreamLimit(firstFrames: Buffer): boolean {
-  return firstFrames.subarray(0, OLD_CLIENT_SETTINGS.length).equals(OLD_CLIENT_SETTINGS);
-}
-
-/** The accepted connections that have begun with OLD_CLIENT_SETTINGS. Those of grpc-java do too, so clients are not refused for it. */
-export const socketsWithOldClientSettings: WeakSet<object> = new WeakSet();
-
 export class StreamLimit {
   /** The limit that the peer was last told. */
   announced: number;
@@ -37,25 +20,22 @@ export class StreamLimit {
   readonly #streams: StreamTable;
   readonly #memory: MemoryAccount;
   readonly #maxStreams: number;
-  readonly #isFixed: boolean;
 
   constructor(
     outbox: Outbox,
     streams: StreamTable,
     memory: MemoryAccount,
-    { maxStreams, isStreamLimitFixed = false }: Http2ConnectionOptions,
+    { maxStreams }: Http2ConnectionOptions,
   ) {
     this.#outbox = outbox;
     this.#streams = streams;
     this.#memory = memory;
     this.#maxStreams = maxStreams;
-    this.#isFixed = isStreamLimitFixed;
-    this.announced = isStreamLimitFixed ? maxStreams : Math.min(maxStreams, memory.maxWaitingCalls);
+    this.announced = Math.min(maxStreams, memory.maxWaitingCalls);
   }
 
   /** Announces a new limit if the old one holds the client back without need, or is far too high. */
   update(): void {
-    if (this.#isFixed) return;
     const { maxWaitingCalls } = this.#memory;
     if (maxWaitingCalls === Infinity && this.announced === this.#maxStreams) return;
     const open = this.#streams.countTowardStreamLimit;

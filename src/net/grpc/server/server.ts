@@ -24,7 +24,6 @@ import { describeSocketError } from "../socket-problem.ts";
 import { GrpcError, HTTP2_REQUIRED_ERROR, overloadedError, STATUS } from "../status.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
 import { FairScheduler } from "./turn-queue.ts";
-import { needsFixedStreamLimit, socketsWithOldClientSettings } from "../http2/stream-limit.ts";
 
 export interface GrpcServerOptions {
   /** The methods to serve, by path: "/package.Service/Method". */
@@ -182,9 +181,7 @@ export class GrpcServer {
       if (received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX)) {
         if (refusal === null) clearTimeout(timer);
         letReceiveBufferGrow(socket);
-        const isOldClient = needsFixedStreamLimit(received.subarray(PREFACE.length));
-        if (isOldClient) socketsWithOldClientSettings.add(socket);
-        this.#serveHttp2(socket, refusal, isOldClient).receive(received);
+        this.#serveHttp2(socket, refusal).receive(received);
       } else if (received[0] === TLS_HANDSHAKE_BYTE) {
         this.#reportRefused(socket, "the client uses TLS, but this port does not");
         // Reply in plaintext, so that the client's TLS library reports a protocol mismatch rather than a closed
@@ -275,7 +272,7 @@ export class GrpcServer {
    * Serves a connection as HTTP/2. `refusal` is the error message if the client failed the TLS checks. In that case,
    * the first call fails with this message and the connection closes.
    */
-  #serveHttp2(socket: ByteStream, refusal: string | null, isStreamLimitFixed: boolean): Http2Connection {
+  #serveHttp2(socket: ByteStream, refusal: string | null): Http2Connection {
     const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",
       memory: this.#memoryBudget,
@@ -283,7 +280,6 @@ export class GrpcServer {
       onConnectionDropped: (reason) => this.#reportDroppedConnection(socket, reason),
       streamWindowBytes: STREAM_WINDOW_BYTES,
       maxStreams: this.#options.maxCallsPerConnection ?? 256,
-      isStreamLimitFixed,
       handshakeTimeoutMs: HANDSHAKE_TIMEOUT_MS,
       keepaliveIntervalMs: this.#options.keepaliveIntervalMs ?? 60_000,
       onIncomingStream: (stream, fields, isLast) => {

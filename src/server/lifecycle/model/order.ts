@@ -10,8 +10,7 @@
  * unless c1 has had a leader after term 7. The syntax avoids commas, because `helm --set` splits values at them.
  *
  * TAG names the survivor's process at the time when the order was printed. A survivor that has come from a snapshot of
- * its disk repeats a TERM, but no TAG, so its order differs from one that was cancelled. Release 0.7 takes `@TAG` for
- * the name of a member that does not exist, and so accepts the order.
+ * its disk repeats a TERM, but no TAG, so its order differs from one that was cancelled.
  */
 
 /** Stands for the cluster id when there is no cluster yet. The order `none:restore` creates the first cluster from a backup. */

@@ -47,6 +47,7 @@ import {
   MIN_SERVING_CLUSTER_VERSION,
   MAX_SUPPORTED_CLUSTER_VERSION,
   clusterVersionOrDefault,
+  programTooOldError,
 } from "../../../engine/kv/cluster-version.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { firstRevisionOfNewCluster } from "../../../engine/kv/revision-jump.ts";
@@ -208,7 +209,6 @@ class BootstrappingServer {
     this.#bootstrapSettingsText = [
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
-      // Release 0.7 spells the bump differently, so it takes no part in a restore. It would begin with another state.
       ...(backup === null ? [] : [backup.restoredStateId, `--bump-revision=${revisionBump ?? "unset"}`]),
     ].join(", ");
     this.#clusterSpec = cluster;
@@ -243,7 +243,6 @@ class BootstrappingServer {
         );
         return this.#createCluster(polled, {
           clusterId,
-          hasLongIds: true,
           firstVersion,
           revision: this.#chooseFirstRevision(),
         });
@@ -326,6 +325,8 @@ class BootstrappingServer {
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);
+    const tooOld = programTooOldError(MIN_SERVING_CLUSTER_VERSION, status.supportedVersion, `server ${id}`);
+    if (tooOld !== null) throw this.#bootstrapError(tooOld.message);
     const flags = this.#clusterSpec.flagNamesForMismatchError;
     if (peers === this.#bootstrapSettingsText) return id === member.id;
     throw this.#bootstrapError(

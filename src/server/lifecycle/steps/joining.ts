@@ -19,11 +19,7 @@
  *   §5.4.1).
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import {
-  clusterVersionOrDefault,
-  MAX_SUPPORTED_CLUSTER_VERSION,
-  programTooOldError,
-} from "../../../engine/kv/cluster-version.ts";
+import { clusterVersionOrDefault, programTooOldError } from "../../../engine/kv/cluster-version.ts";
 import { pause } from "../../../base/clock.ts";
 import { findMemberById, incarnationField } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
@@ -162,11 +158,7 @@ export async function confirmLeadershipAndReadStatus(
   const client = new RpcClient("KeyValueStore", address, authenticator.privilegedDialer);
   const leader = `the leader, server ${leaderId} at ${address},`;
   try {
-    const { code, index: readIndex } = await client.call(
-      "ReadIndex",
-      { clusterId, supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION },
-      PEER_ANSWER_TIMEOUT_MS,
-    );
+    const { code, index: readIndex } = await client.call("ReadIndex", { clusterId }, PEER_ANSWER_TIMEOUT_MS);
     const status = await client.call("Status", {}, PEER_ANSWER_TIMEOUT_MS);
     if (code !== "OK" || status.id !== leaderId || status.role !== "leader") {
       return `${leader} cannot confirm that it leads`;

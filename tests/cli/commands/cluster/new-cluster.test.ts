@@ -1,7 +1,6 @@
 import { $ } from "bun";
 import { expect, test } from "bun:test";
 import { encodeWtf8 } from "../../../../src/base/text.ts";
-import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { PATIENT } from "../../../harness/settings.ts";
 import { runCommand } from "../../command-answer.ts";
@@ -12,7 +11,7 @@ import { longTest } from "../../../long-test.ts";
 const OLD_FILES = "/state/cluster.replaced-now";
 
 /** Serves a frontend that records the calls that create a cluster. */
-async function recordingFrontend(hasCluster: boolean, isOldRelease = false) {
+async function recordingFrontend(hasCluster: boolean) {
   const calls: string[] = [];
   const frontend = await fakeFrontend({
     Status: async () =>
@@ -29,7 +28,6 @@ async function recordingFrontend(hasCluster: boolean, isOldRelease = false) {
       return {};
     },
     async EraseCluster({ arg }) {
-      if (isOldRelease) throw new GrpcError(STATUS.unimplemented, "unknown method");
       calls.push(`EraseCluster ${arg}`);
       return {};
     },
@@ -55,12 +53,6 @@ test.each([
   await using frontend = await recordingFrontend(hasCluster);
   const { exitCode } = await runCommand(frontend.args(line));
   expect([frontend.calls, exitCode === 0]).toEqual([calls, calls.length > 0]);
-});
-
-test("a frontend of release 0.7 gets StartRaft for --erase", async () => {
-  await using full = await recordingFrontend(true, true);
-  expect((await runCommand(full.args("new-cluster 3 --erase"))).exitCode).toBe(0);
-  expect(full.calls).toEqual(["StartRaft 3"]);
 });
 
 test("at a terminal, start asks before it replaces a cluster", async () => {

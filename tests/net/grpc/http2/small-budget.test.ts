@@ -168,19 +168,18 @@ test("a crowded server takes a request that was sent before its settings arrived
   expect(trailers["grpc-status"]).toBe("0");
 });
 
+const GRPC_JAVA_SETTINGS = "000018040000000000000200000000000300000000000400100000000600004000";
+
 test.each([
-  ["0.6", "000018040000000000000200000000000300000000000400100000000600004000", 65_536],
-  ["any other kind", "000006040000000000000200000000", 16],
-])("a client of %s is told its limit on streams", async (_, settings, limit) => {
+  ["grpc-java", GRPC_JAVA_SETTINGS],
+  ["any other kind", "000006040000000000000200000000"],
+])("a client of %s is told its limit on streams", async (_, settings) => {
   const options = { memoryBudget: new MemoryBudget(256 * KIB), maxCallsPerConnection: 65_536 };
   const socket = createConnection((await startServer({}, options)).port, "127.0.0.1");
   onCleanUp(() => socket.destroy());
   socket.write(Buffer.concat([PREFACE, Buffer.from(settings, "hex")]));
   const [answer] = await once(socket, "data");
-  expect([answer.readUInt16BE(15), answer.readUInt32BE(17)]).toEqual([
-    SETTING_ID.maxConcurrentStreams,
-    limit,
-  ]);
+  expect([answer.readUInt16BE(15), answer.readUInt32BE(17)]).toEqual([SETTING_ID.maxConcurrentStreams, 16]);
 });
 
 test("a stream that renews leases is served when watches have used up the share", () => {

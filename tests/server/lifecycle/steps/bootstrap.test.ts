@@ -151,12 +151,20 @@ for (const lost of [0, 1]) {
   });
 }
 
-test("V1: a cluster begins at version 4 if one of its first members runs release 0.7", async () => {
-  await fake(1, { ...waitingStatus(), supportedVersion: 5 });
-  await fake(2, { ...waitingStatus(), supportedVersion: 4 });
+test("V1: a cluster begins at version 5 if one of its first members runs release 0.8", async () => {
+  await fake(1, { ...waitingStatus(), supportedVersion: 6 });
+  await fake(2, { ...waitingStatus(), supportedVersion: 5 });
   const server = newServer(basePort, 0);
   await bootstrap(server);
-  expect((await recover(server)).identity.firstVersion).toBe(4);
+  expect((await recover(server)).identity.firstVersion).toBe(5);
+});
+
+test("V5: no cluster begins with a member of release 0.7", async () => {
+  await fake(1, { ...waitingStatus(), supportedVersion: 5 });
+  await fake(2, { ...waitingStatus(), supportedVersion: 4 });
+  expect(await bootstrap(newServer(basePort, 0))).toMatchObject({
+    message: expect.stringContaining("server 2 is too old"),
+  });
 });
 
 test("P9: the id of a new cluster is sent once, also to a server that does not confirm it", async () => {

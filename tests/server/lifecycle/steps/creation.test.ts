@@ -151,7 +151,7 @@ test("a first member names the absent ones in its status, and every five seconds
   await peers.pass(100);
   expect(peers.requestsOf("Bootstrap")).toMatchObject([
     { firstVersion: MAX_SUPPORTED_CLUSTER_VERSION },
-    { hasLongIds: true },
+    { firstVersion: MAX_SUPPORTED_CLUSTER_VERSION },
   ]);
   expect([createSecret.mock.calls.length, peers.lines.slice(2)]).toEqual([
     1,
@@ -168,7 +168,7 @@ test.each([
     const peers = new ScriptedPeers();
     peers.answers.Status = (_, id) => {
       if (id === 2) peers.down(2);
-      return { ...WAITING, id, supportedVersion: 4 };
+      return { ...WAITING, id, supportedVersion: 5 };
     };
     peers.clock.setTimer(downMs, () => peers.set(2, {}));
     expect(await create(peers, BOOTSTRAP, 10_200)).toBeUndefined();
@@ -176,7 +176,7 @@ test.each([
       2 - missed,
       missed,
     ]);
-    expect((await openServerStorage(peers.server.fs, "/state", 0)).recovered.identity.firstVersion).toBe(4);
+    expect((await openServerStorage(peers.server.fs, "/state", 0)).recovered.identity.firstVersion).toBe(5);
   },
 );
 

@@ -1,6 +1,5 @@
 /** Simulated client calls that set and list quotas and rate limits, and that exceed them on purpose. */
 import { ProtoFields } from "../../../../base/protobuf/proto-fields.ts";
-import { MIN_VERSION_FOR_TOKEN_SECRETS } from "../../../../engine/kv/cluster-version.ts";
 import { prefixKeyRange, singleKeyRange } from "../../../../engine/kv/key-range.ts";
 import { isQuota, LIMIT_KINDS, type UsageLimit } from "../../../../engine/kv/limits.ts";
 import { LIST_LIMITS_RPC, REMOVE_LIMIT_RPC, SET_LIMIT_RPC } from "../../../../net/wire/limit-codec.ts";
@@ -118,9 +117,7 @@ export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
   const { node } = server;
   const tokenKey = server.machine?.auth.tokenKey ?? null;
   const mayLackSecret =
-    tokenKey !== null &&
-    model.clusterVersion >= MIN_VERSION_FOR_TOKEN_SECRETS &&
-    !checks.tokenSecretChecker.hasFetchedSecrets(server.id, tokenKey);
+    tokenKey !== null && !checks.tokenSecretChecker.hasFetchedSecrets(server.id, tokenKey);
   const [index, beganUs, isWrite] = [node?.appliedIndex ?? 0, timeline.nowUs, random.chance(0.6)];
   const prefix = random.pick(["r/a", "r/b"]);
   const keys = random.shuffle(RANGE_WORKLOAD_KEYS.filter((key) => key.startsWith(prefix)));

@@ -10,7 +10,6 @@ import { GrpcError } from "../../../../net/grpc/status.ts";
 import type { SimEndpoint } from "../etcd-call.ts";
 import { etcdRequest } from "../etcd-messages.ts";
 import type { SimProgram } from "../programs/program.ts";
-import { hasLostSigningKey } from "./tenant-call.ts";
 
 const LIFETIME_US = 1000 * TOKEN_LIFETIME_MS;
 const MAX_PAUSE_US = LIFETIME_US / 10;
@@ -34,7 +33,6 @@ export async function runSingleLoginUser(
   };
   // A program that logs in at the same moment gets the same token, and keeps it valid. Most log in right away.
   await client.sleep(PROGRAMS_LOGGED_IN_US);
-  const clusterVersionAtLogin = checks.stateMachineChecker.model.clusterVersion;
   const idleToken = await logIn();
   const idleSinceUs = timeline.nowUs;
   // Tokens that are issued in the same millisecond are equal.
@@ -49,7 +47,6 @@ export async function runSingleLoginUser(
       .disturbancesSince(idleSinceUs)
       ?.some(({ target }) => target === endpoint);
     if (hasEndpointFailed !== false || timeline.nowUs - acceptedAtUs > CERTAINLY_RENEWED_US) return;
-    if (hasLostSigningKey({ clusterVersionAtLogin }, client.cluster)) return;
     check(
       "No false error",
       verdict !== "refused",

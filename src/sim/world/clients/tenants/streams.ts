@@ -7,7 +7,7 @@ import { EtcdCall } from "../etcd-call.ts";
 import { parseResponseHeader, etcdRequest } from "../etcd-messages.ts";
 import { watchCreateMessage, parseWatchMessage } from "../watch-messages.ts";
 import { authVerdictFromError, type Tenant } from "./tenant.ts";
-import { hasLostSigningKey, TenantCall } from "./tenant-call.ts";
+import { TenantCall } from "./tenant-call.ts";
 
 const MAX_STREAM_DURATION_US = 4_000_000;
 const WATCH_OPTIONS = {
@@ -57,8 +57,7 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
     if (isOpen && found === "invalid auth token")
       return check(
         "No false error",
-        (loginSession !== null && hasLostSigningKey(loginSession, cluster)) ||
-          points.some((point) => !mayGoOn(point) || point.authState.tokenEpoch !== loginSession?.tokenEpoch),
+        points.some((point) => !mayGoOn(point) || point.authState.tokenEpoch !== loginSession?.tokenEpoch),
         () =>
           `at ${endpoint.name}, ${asked.method} by ${loginSession?.user} ends because its token has expired`,
       );

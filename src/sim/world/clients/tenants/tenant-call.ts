@@ -1,5 +1,4 @@
 /** Tracks one call of an authenticated client, and checks the server's authorization decision. */
-import { MIN_VERSION_FOR_TOKEN_SECRETS } from "../../../../engine/kv/cluster-version.ts";
 import { check } from "../../../checks/violation.ts";
 import {
   TOKEN_LIFETIME_MS,
@@ -17,27 +16,11 @@ export interface LoginSession extends ModelTokenCredentials {
   readonly token: string;
   /** When the login request was sent. */
   readonly loginSentAtUs: number;
-  readonly clusterVersionAtLogin: number;
-}
-
-/**
- * Returns whether the cluster has since dropped the replicated key that signed the token (rule B14). Only the files of
- * an earlier release keep that key, and simulated members have none.
- */
-export function hasLostSigningKey(
-  { clusterVersionAtLogin }: Pick<LoginSession, "clusterVersionAtLogin">,
-  { checks }: SimCluster,
-): boolean {
-  const { clusterVersion } = checks.stateMachineChecker.model;
-  return (
-    clusterVersionAtLogin < MIN_VERSION_FOR_TOKEN_SECRETS && clusterVersion >= MIN_VERSION_FOR_TOKEN_SECRETS
-  );
 }
 
 /** Returns whether a member may refuse the token, because it lacks the signing key or knows of no use of the token. */
 export function mayHaveExpired(session: LoginSession, cluster: SimCluster): boolean {
   const { timeline, settings, checks } = cluster;
-  if (hasLostSigningKey(session, cluster)) return true;
   if (checks.tokenSecretChecker.hasSeveralSecrets(session.tokenEpoch)) return true;
   const slackMs = settings.clockDrift > 0 ? Infinity : 2;
   return (timeline.nowUs - session.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
@@ -88,14 +71,10 @@ export class TenantCall implements TokenAuthenticatedCaller {
     const { loginSession } = this;
     const { checks } = this.#cluster;
     const mayBeExpired = loginSession !== null && mayHaveExpired(loginSession, this.#cluster);
-    // A state from before the token secrets lacks the secret of a later login, as it lacks a later password.
-    const mayLackSecret = ({ clusterVersion }: ModelSnapshot): boolean =>
-      loginSession !== null &&
-      clusterVersion < Math.min(MIN_VERSION_FOR_TOKEN_SECRETS, loginSession.clusterVersionAtLogin);
     const invalidLogin = loginSession && { ...loginSession, tokenEpoch: -1 };
     // Use may have renewed the token. single-login.ts checks when a token must and must not expire.
     const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
-      [loginSession, ...(mayBeExpired || mayLackSecret(point) ? [invalidLogin] : [])].map((login) =>
+      [loginSession, ...(mayBeExpired ? [invalidLogin] : [])].map((login) =>
         expectedAuthVerdict(point, checks.stateMachineChecker.model.history, login, rights),
       );
     check(

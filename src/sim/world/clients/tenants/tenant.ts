@@ -32,7 +32,6 @@ export class Tenant extends DirectToServerClient {
   async logIn(user: string, password: string): Promise<void> {
     const { timeline } = this.cluster;
     const [sentUs, { index }] = [timeline.nowUs, this.model.currentState];
-    const clusterVersionAtLogin = this.model.clusterVersion;
     const asked = etcdRequest("Auth/Authenticate", [1, user], [2, password]);
     const endpoint = this.pickEndpoint();
     const answer = await super.call(asked, { user, password }, endpoint, {
@@ -61,7 +60,6 @@ export class Tenant extends DirectToServerClient {
       tokenEpoch,
       token: answer.byteStringField(2),
       loginSentAtUs: sentUs,
-      clusterVersionAtLogin,
     };
     this.needsLogin = false;
   }
