@@ -44,6 +44,7 @@ export interface Profile {
   readonly serialNumber?: string;
   readonly maxPathLength?: number;
   readonly isExpired?: boolean;
+  readonly notAfter?: Date;
   readonly extensions?: readonly x509.Extension[];
 }
 
@@ -61,6 +62,7 @@ export async function issue(directory: string, name: string, profile: Profile): 
     issuer: issuer?.certificate.subject ?? `CN=${commonName}`,
     notBefore: new Date(Date.now() - 60_000),
     ...(profile.isExpired ? { notAfter: new Date(Date.now() - 30_000) } : {}),
+    ...(profile.notAfter && { notAfter: profile.notAfter }),
     publicKey: keys.publicKey,
     signingKey: (issuer ?? keys).privateKey,
     signingAlgorithm: EC,

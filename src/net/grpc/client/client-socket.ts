@@ -11,6 +11,7 @@ import {
   type AllowedNames,
   type RevocationList,
 } from "../tls/tls-admission.ts";
+import { certifiedConnectionsOf } from "../tls/certified-connections.ts";
 import { presentedChain, verifyCertificateChain } from "../tls/tls-chain.ts";
 import type { TlsCredentials } from "../tls/tls-credentials.ts";
 import {
@@ -106,8 +107,11 @@ function createTlsSocketHandler(address: string, tls: ClientTls): SocketHandler<
         expectedCertificateHost(address),
         tls,
       );
-      if (refusal === null) socket.data.onReady();
-      else fail(socket.data, new Error(refusal));
+      if (refusal !== null) return fail(socket.data, new Error(refusal));
+      // The expiry of a server's certificate ends no connection, because that would stop a working cluster.
+      if (tls.revoked !== undefined && tls.trustsAnyServer !== true)
+        certifiedConnectionsOf(tls).add(socket.data, presentedChain(peerCertificate(socket)), false);
+      socket.data.onReady();
     },
     data({ data }, bytes) {
       if (!data.destroyed) data.emit("data", bytes);

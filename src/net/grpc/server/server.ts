@@ -2,6 +2,7 @@
  * A gRPC server. Its ports also serve plain HTTP/1 and HTTP/2 requests. The protocol is detected from the first bytes
  * of each connection.
  */
+import type { X509Certificate } from "node:crypto";
 import type { ByteStream } from "../tcp-socket.ts";
 import { Http1Connection, type HttpHandler } from "../http1/http1.ts";
 import { HttpCall } from "../http1/http-call.ts";
@@ -22,6 +23,7 @@ import { ServerCall, type GrpcMethodImplementation } from "./server-call.ts";
 import { letReceiveBufferGrow, limitSocketBuffers } from "./socket-buffers.ts";
 import { describeSocketError } from "../socket-problem.ts";
 import { GrpcError, HTTP2_REQUIRED_ERROR, overloadedError, STATUS } from "../status.ts";
+import { CERTIFICATE_END_EVENT, type CertificateEnd } from "../tls/certified-connections.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
 import { FairScheduler } from "./turn-queue.ts";
 
@@ -62,7 +64,7 @@ export interface GrpcServerOptions {
   readonly memoryBudget?: MemoryBudget;
   /** A header that only proxies send. Their connections get a larger share of the memory. */
   readonly proxyHeader?: string;
-  /** Called when a connection is closed because its client misbehaved or holds too much memory. */
+  /** Called when a connection is closed because its client misbehaved or holds too much memory, or its certificate has ended. */
   readonly onConnectionDropped?: (clientAddress: string, reason: string) => void;
   /** The fair scheduler for the connections' work. By default the server creates its own. */
   readonly scheduler?: FairScheduler;
@@ -94,6 +96,8 @@ export class GrpcServer {
   readonly #listener: SocketListener;
   readonly #admissionControl: PortAdmissionControl;
   readonly #connections = new Map<{ drain(): void }, ByteStream>();
+  /** The JSON gateway's connections, which share the certificate object of the HTTP connection that they serve. */
+  readonly #gatewayConnectionsByCertificate = new WeakMap<X509Certificate, Set<Http2Connection>>();
   readonly #memoryBudget: MemoryBudget;
   readonly #scheduler: FairScheduler;
   readonly #maxBodyBytes: number;
@@ -159,6 +163,8 @@ export class GrpcServer {
     const failed = (error: Error): void => this.#reportRefused(socket, describeSocketError(error));
     socket.on("error", failed);
     socket.once("end", giveUp);
+    let served: Http1Connection | Http2Connection | null = null;
+    socket.on(CERTIFICATE_END_EVENT, (end: CertificateEnd) => this.#endForCertificate(socket, served, end));
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
@@ -181,7 +187,8 @@ export class GrpcServer {
       if (received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX)) {
         if (refusal === null) clearTimeout(timer);
         letReceiveBufferGrow(socket);
-        this.#serveHttp2(socket, refusal).receive(received);
+        served = this.#serveHttp2(socket, refusal);
+        served.receive(received);
       } else if (received[0] === TLS_HANDSHAKE_BYTE) {
         this.#reportRefused(socket, "the client uses TLS, but this port does not");
         // Reply in plaintext, so that the client's TLS library reports a protocol mismatch rather than a closed
@@ -201,6 +208,7 @@ export class GrpcServer {
           setCloseTimeout: closeAfter,
           maxBodyBytes: this.#maxBodyBytes,
         });
+        served = connection;
         this.#trackConnection(socket, connection);
         connection.receive(received);
         if (refusal !== null || this.#state !== "serving") connection.drain();
@@ -241,6 +249,22 @@ export class GrpcServer {
     await this.#listener.waitForConnectionsToClose(graceMs);
   }
 
+  /** Ends a connection whose certificate has expired or is revoked. Unless `isGraceful`, its calls end in this turn. */
+  #endForCertificate(
+    socket: ByteStream,
+    connection: Http1Connection | Http2Connection | null,
+    { reason, isGraceful }: CertificateEnd,
+  ): void {
+    if (reason !== null) this.#reportDroppedConnection(socket, reason);
+    if (isGraceful && connection instanceof Http2Connection) return connection.announceDrain();
+    if (isGraceful && connection !== null) return connection.drain();
+    const why = reason ?? "the client's certificate has expired";
+    if (connection instanceof Http2Connection) connection.close(why);
+    else socket.destroy();
+    const ofGateway = socket.certificate && this.#gatewayConnectionsByCertificate.get(socket.certificate);
+    for (const each of ofGateway ?? []) each.close(why);
+  }
+
   #trackConnection(socket: ByteStream, connection: { drain(): void }): void {
     this.#connections.set(connection, socket);
     socket.once("close", () => this.#connections.delete(connection));
@@ -273,6 +297,10 @@ export class GrpcServer {
    * the first call fails with this message and the connection closes.
    */
   #serveHttp2(socket: ByteStream, refusal: string | null): Http2Connection {
+    const siblings =
+      socket.isInProcess === true && socket.certificate
+        ? this.#gatewayConnectionsByCertificate.getOrInsertComputed(socket.certificate, () => new Set())
+        : null;
     const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",
       memory: this.#memoryBudget,
@@ -285,8 +313,12 @@ export class GrpcServer {
       onIncomingStream: (stream, fields, isLast) => {
         if (!this.#dispatchRequest(socket, stream, fields, isLast) || refusal !== null) connection.drain();
       },
-      onClose: () => this.#connections.delete(connection),
+      onClose: () => {
+        this.#connections.delete(connection);
+        siblings?.delete(connection);
+      },
     });
+    siblings?.add(connection);
     connection.memory.reportRefusal = (reason) => this.#reportRefused(socket, reason);
     this.#connections.set(connection, socket);
     if (this.#state === "closing") connection.drain();

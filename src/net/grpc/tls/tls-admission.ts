@@ -72,12 +72,27 @@ export class RevocationList {
     } catch {
       return "the server cannot read its certificate revocation list";
     }
-    const revoked = chain.find((each, at) =>
-      this.#revokedSerials.some((list) => isRevoked(each, at === 0, list)),
-    );
-    return revoked === undefined
+    const revoked = this.findRevoked(chain);
+    return revoked === null
       ? null
       : `the certificate with the serial number ${revoked.serialNumber} is revoked`;
+  }
+
+  /** Returns the first certificate of the chain that the last readable content of the file revokes, or null. */
+  findRevoked(chain: CertificateList): X509Certificate | null {
+    return (
+      chain.find((each, at) => this.#revokedSerials.some((list) => isRevoked(each, at === 0, list))) ?? null
+    );
+  }
+
+  /** Reloads the file if it is readable, and returns a text that changes with the content in use. */
+  lastReadableVersion(): string {
+    try {
+      this.#reloadIfFileChanged();
+    } catch {
+      // The next handshake reports it.
+    }
+    return this.#fileStatFingerprint;
   }
 
   #reloadIfFileChanged(): void {

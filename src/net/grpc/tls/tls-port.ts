@@ -3,7 +3,8 @@ import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, throwError, TcpSocket, type ByteStream } from "../tcp-socket.ts";
 import { reasonToRejectCertificateNames, type AllowedNames, type RevocationList } from "./tls-admission.ts";
-import { presentedChain, verifyCertificateChain } from "./tls-chain.ts";
+import { certifiedConnectionsOf } from "./certified-connections.ts";
+import { presentedChain, verifyCertificateChain, type CertificateList } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 import {
   isTlsProtocolError,
@@ -63,8 +64,8 @@ const schedulerForRejectedClients = new FairScheduler();
 /** Used to enforce MAX_BYTES_FROM_REJECTED_CLIENT. */
 const bytesReceivedPerRejectedClient = new WeakMap<TcpSocket, number>();
 
-/** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
-const dataAwaitingSourceIpCheck = new WeakMap<TcpSocket, Buffer[]>();
+/** Bytes received while a certificate is checked against the source address or fresh revocations. The socket is paused, so they are few. */
+const dataAwaitingAdmission = new WeakMap<TcpSocket, Buffer[]>();
 
 /** Like `listenTcp`, but with TLS. Plaintext clients are refused unless `tls.allowsPlain` is set. */
 export function listenTls(
@@ -102,7 +103,7 @@ export function listenTls(
  */
 function emitReceivedBytes(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
-  const waiting = dataAwaitingSourceIpCheck.get(connection);
+  const waiting = dataAwaitingAdmission.get(connection);
   if (waiting !== undefined) return void waiting.push(Buffer.from(bytes));
   const before = bytesReceivedPerRejectedClient.get(connection) ?? 0;
   if (before >= MAX_BYTES_FROM_REJECTED_CLIENT) return;
@@ -187,31 +188,41 @@ function createTlsSocketHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls)
 function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
   const { data: connection } = socket;
   if (!tls.needsClientCertificate) return void (connection.refusal = null);
-  const certificate = clientCertificateOrRefusalReason(socket, tls);
-  if (typeof certificate === "string")
-    return void (connection.refusal = `this port needs a client certificate: ${certificate}`);
+  const verified = clientCertificateOrRefusalReason(socket, tls);
+  if (typeof verified === "string")
+    return void (connection.refusal = `this port needs a client certificate: ${verified}`);
+  const { certificate, chain } = verified;
+  const certified = certifiedConnectionsOf(tls);
+  const admit = (): string | null => {
+    const refusal = certified.refusalOf(certificate);
+    if (refusal === null) certified.add(connection, chain, true);
+    return refusal;
+  };
   connection.certificate = certificate;
   trackClientCertificateExpiry(connection, certificate);
   // A Unix socket has no source address.
-  if (tls.sourceRefusal === undefined || connection.unixSocketPath !== null)
-    return void (connection.refusal = null);
+  const sourceRefusal = connection.unixSocketPath === null ? tls.sourceRefusal : undefined;
+  const { refresh } = certified.policy;
+  if (sourceRefusal === undefined && refresh === undefined) return void (connection.refusal = admit());
   const waiting: Buffer[] = [];
-  dataAwaitingSourceIpCheck.set(connection, waiting);
+  dataAwaitingAdmission.set(connection, waiting);
   connection.pause();
   const release = (verdict: string | null): void => {
-    dataAwaitingSourceIpCheck.delete(connection);
-    connection.refusal = verdict;
+    dataAwaitingAdmission.delete(connection);
+    connection.refusal = verdict ?? admit();
     connection.resume();
     for (const bytes of waiting) if (!connection.destroyed) emitReceivedBytes(connection, bytes);
   };
-  void tls.sourceRefusal(certificate, connection.remoteAddress ?? "").then(release);
+  void Promise.all([sourceRefusal?.(certificate, connection.remoteAddress ?? ""), refresh?.()]).then(
+    ([verdict]) => release(verdict ?? null),
+  );
 }
 
 /** Returns the client's certificate if it passes all checks, or else the reason to refuse the client. */
 function clientCertificateOrRefusalReason(
   socket: Socket<TcpSocket>,
   tls: ServerTls,
-): X509Certificate | string {
+): { readonly certificate: X509Certificate; readonly chain: CertificateList } | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return "there was none";
   const error = tlsVerificationErrorCode(socket.authorized, socket.getAuthorizationError());
@@ -224,7 +235,6 @@ function clientCertificateOrRefusalReason(
   if (typeof verified === "string") return verified;
   return (
     reasonToRejectCertificateNames(certificate, tls.allowedNames) ??
-    tls.revoked?.revocationError(verified) ??
-    certificate
+    tls.revoked?.revocationError(verified) ?? { certificate, chain: verified }
   );
 }
