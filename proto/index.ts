@@ -130,6 +130,14 @@ export interface Messages {
   readonly "raft.ReadHashReply": raft.ReadHashReply;
   readonly "raft.ForgetArchiveArgs": raft.ForgetArchiveArgs;
   readonly "raft.ReportArchivedArgs": raft.ReportArchivedArgs;
+  readonly "raft.RevocationArgs": raft.RevocationArgs;
+  readonly "raft.RevocationReply": raft.RevocationReply;
+  readonly "raft.RevokedCertificates": raft.RevokedCertificates;
+  readonly "raft.RevokedCertificate": raft.RevokedCertificate;
+  readonly "raft.RevocationDigestsArgs": raft.RevocationDigestsArgs;
+  readonly "raft.RevocationDigests": raft.RevocationDigests;
+  readonly "raft.RevocationDigest": raft.RevocationDigest;
+  readonly "raft.CertificateDigest": raft.CertificateDigest;
   readonly "raft.ReadStandbyArgs": raft.ReadStandbyArgs;
   readonly "raft.StandbyReply": raft.StandbyReply;
   readonly "raft.StepArgs": raft.StepArgs;
@@ -331,6 +339,12 @@ export interface Services {
     readonly ReadLineage: { request: raft.BackupTarget; response: raft.LogReply };
     readonly ForgetArchive: { request: raft.ForgetArchiveArgs; response: raft.Empty };
     readonly ReportArchived: { request: raft.ReportArchivedArgs; response: raft.Empty };
+  };
+  readonly "raft.Certificates": {
+    readonly RevokeCertificate: { request: raft.RevocationArgs; response: raft.RevocationReply };
+    readonly UnrevokeCertificate: { request: raft.RevocationArgs; response: raft.RevocationReply };
+    readonly ListRevocations: { request: raft.Empty; response: raft.RevokedCertificates };
+    readonly ReadRevocationDigests: { request: raft.RevocationDigestsArgs; response: raft.RevocationDigests };
   };
   readonly "raft.Standby": {
     readonly ReadStandby: { request: raft.ReadStandbyArgs; response: raft.StandbyReply };

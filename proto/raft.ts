@@ -1129,6 +1129,55 @@ export interface ReportArchivedArgs {
   readonly gaps?: string;
 }
 
+export interface RevocationArgs {
+  readonly id: string;
+  readonly name: string;
+  readonly revokedAtMs: number;
+  readonly certificate: string;
+}
+
+export interface RevocationReply {
+  readonly revocation: RevokedCertificate | null;
+  readonly isRevokedByName: boolean;
+}
+
+export interface RevokedCertificates {
+  readonly revocations: readonly RevokedCertificate[];
+}
+
+export interface RevokedCertificate {
+  readonly id: string;
+  readonly name: string;
+  readonly revokedAtMs: number;
+  readonly expiresAtMs: number;
+}
+
+export interface RevocationDigestsArgs {
+  readonly clusterId: string;
+  readonly revision: number;
+  readonly withOwnCertificates: boolean;
+}
+
+export interface RevocationDigests {
+  readonly clusterId: string;
+  readonly revision: number;
+  readonly isUnchanged: boolean;
+  readonly revocations: readonly RevocationDigest[];
+  readonly ownCertificates: readonly CertificateDigest[];
+}
+
+export interface RevocationDigest {
+  readonly id: string;
+  readonly nameDigest: string;
+  readonly issuedUntilMs: number;
+}
+
+export interface CertificateDigest {
+  readonly id: string;
+  readonly nameDigest: string;
+  readonly issuedAtMs: number;
+}
+
 export interface ReadStandbyArgs {
   readonly withLeases: boolean;
 }

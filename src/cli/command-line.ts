@@ -3,6 +3,7 @@ import { backupRunCommand } from "./commands/backup/backup-run.ts";
 import { backupStatusCommand } from "./commands/backup/backup-status.ts";
 import { backupVerifyCommand } from "./commands/backup/backup-verify.ts";
 import { benchCommand } from "./commands/bench/bench.ts";
+import { certRevokeCommand, certRevokedCommand, certUnrevokeCommand } from "./commands/users/cert-revoke.ts";
 import { certCaCommand, certClientCommand, certServerCommand } from "./commands/users/cert.ts";
 import { chartSecretsCommand } from "./commands/users/chart-secrets.ts";
 import { completionCommand } from "./commands/completion.ts";
@@ -136,7 +137,14 @@ export const COMMAND_GROUPS: CommandGroups = {
     roleRevokeCommand,
     roleDeleteCommand,
   ],
-  Certificates: [certServerCommand, certClientCommand, certCaCommand],
+  Certificates: [
+    certServerCommand,
+    certClientCommand,
+    certCaCommand,
+    certRevokeCommand,
+    certRevokedCommand,
+    certUnrevokeCommand,
+  ],
   "A standby": [followRunCommand, followStatusCommand, followTakeoverCommand, followFenceCommand],
   "Backups and files": [
     snapshotSaveCommand,

@@ -5,6 +5,12 @@
  *   a blocking call     such as Lock is repeated at the next leader (waiting-calls.ts).
  *   a stream            resumes at the next leader where it left off (stream-relay.ts, repeated-stream.ts).
  */
+import {
+  certificateDigestOf,
+  CLIENT_CERTIFICATE_HEADER,
+  formatCertificateDigest,
+} from "../auth/revocation-index.ts";
+import type { Metadata } from "../net/grpc/metadata.ts";
 import { requireDefined } from "../base/assert.ts";
 import { integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { RANGE_REQUEST_FIELDS } from "../engine/kv/txn/etcd-fields.ts";
@@ -66,13 +72,16 @@ export function etcdRoutes(
     if (connection?.leader) connection.forgetLeader(connection.leader);
     return forwardedCallOutcome(answer, end);
   };
+  const extraMetadataByPath = new Map<string, UnaryRoute["metadataFor"]>([
+    [RPC.Cluster.MemberList.path, (call) => describeFrontendToMember(call, port)],
+    [RPC.Certificates.RevokeCertificate.path, describeClientCertificate],
+  ]);
   const routeOf = ({ path }: MethodDeclaration): UnaryRoute => ({
     path,
     reportsErrorsInReply: false,
     classify: path === RPC.Maintenance.MoveLeader.path ? classifyAndForgetLeader : forwardedCallOutcome,
     defaultTimeoutMs: path === RPC.Auth.Authenticate.path ? LOGIN_TIMEOUT_MS : undefined,
-    metadataFor:
-      path === RPC.Cluster.MemberList.path ? (call) => describeFrontendToMember(call, port) : undefined,
+    metadataFor: extraMetadataByPath.get(path),
   });
   const grantLease: LeaseGrantSender = async (request, call) => {
     const routed = { route: routeOf(RPC.Lease.LeaseGrant), kind: "write", call, request } as const;
@@ -115,6 +124,16 @@ export function etcdRoutes(
       relayStream(leaders, RPC.Lease.LeaseKeepAlive.path, () => new RelayedLeaseKeepAlives()),
     ],
     [RPC.Watch.Watch.path, relayStream(leaders, RPC.Watch.Watch.path, () => new RelayedWatches())],
+  ];
+}
+
+/** Lets the member refuse to revoke the certificate of the caller, which only the frontend sees. */
+function describeClientCertificate({ connection: { certificate } }: ServerCall): Metadata {
+  return [
+    [
+      CLIENT_CERTIFICATE_HEADER,
+      certificate ? formatCertificateDigest(certificateDigestOf(certificate)) : "none",
+    ],
   ];
 }
 

@@ -45,6 +45,7 @@ import {
 import { MembershipProxy } from "../routing/calls/membership.ts";
 import { reflectionService } from "../api/reflection.ts";
 import { nativeRoutes } from "./native-routes.ts";
+import { RevocationPoller } from "./revocation-poller.ts";
 import { Router } from "./router.ts";
 import { TokenRenewals } from "./token-renewals.ts";
 import { createCompareMembersHandler } from "../api/native/member-comparison.ts";
@@ -198,6 +199,7 @@ export async function startFrontendWithoutSupervisor(options: RoutingFrontendOpt
   const stop = new AbortController();
   const search = async (): Promise<void> => {
     const cluster = await findCluster(authenticator.dialer, seeds, logger, stop.signal);
+    if (cluster !== null) await serving.revocations.askAddresses(seeds.map(({ address }) => address));
     if (cluster === null || stop.signal.aborted) return;
     logger.info("cluster found", { ...cluster });
     current.set(cluster);
@@ -227,7 +229,7 @@ async function startFrontendServices(
   }: Pick<FrontendOptions, keyof CommonFrontendOptions | "version" | "webPageHandler">,
   current: CurrentCluster,
   servers: ServerProcessManager,
-): Promise<Pick<RpcServer, "drain" | "close">> {
+): Promise<Pick<RpcServer, "drain" | "close"> & { readonly revocations: RevocationPoller }> {
   const router = new Router({ currentCluster: current, limits: config.limits, ...config.frontEnd });
   const renewals = new TokenRenewals(current);
   authenticator.recordTokenUse = (call) => renewals.recordUse(call);
@@ -309,6 +311,8 @@ async function startFrontendServices(
   rpcServer.addMethods(reflectionService("frontend", rpcServer.queue));
   rpcServer.addMethods(nativeRoutes(router, rpcServer.queue));
   rpcServer.addMethods(etcdRoutes(router, rpcServer.queue, { port: config.frontEnd.port, isEncrypted }));
+  const revocations = new RevocationPoller(tls, current);
+  await revocations.start(() => loadLatestUsers(fs, config.stateDirectory));
   await rpcServer.listen(hosts, config.frontEnd.port);
   const unwatchCertificates = certificates.start();
   const refreshing = setInterval(
@@ -316,9 +320,11 @@ async function startFrontendServices(
     MEMBER_REFRESH_INTERVAL_MS,
   );
   return {
+    revocations,
     drain: () => rpcServer.drain(),
     close: async () => {
       clearInterval(refreshing);
+      revocations.stop();
       unwatchCertificates();
       await rpcServer.close();
       // Send the cancellations of the relayed calls before the process exits. A member that only loses its connection

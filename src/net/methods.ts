@@ -192,6 +192,20 @@ export const RPC = {
       check: "inHandler",
     }),
   }),
+  Certificates: declareService("raft.Certificates", {
+    RevokeCertificate: declareRpc("cluster", KEYLESS_SPEC, "write", ["raftkv/RevokeCertificate"], {
+      check: "linearizable",
+    }),
+    UnrevokeCertificate: declareRpc("cluster", KEYLESS_SPEC, "write", ["raftkv/UnrevokeCertificate"], {
+      check: "linearizable",
+    }),
+    ListRevocations: declareRpc("cluster", KEYLESS_SPEC, "read", ["raftkv/ListRevocations"], {
+      check: "linearizable",
+    }),
+    ReadRevocationDigests: declareRpc("open", KEYLESS_SPEC, "localRead", [], {
+      isOmittedFromClientLoad: true,
+    }),
+  }),
   Standby: declareService("raft.Standby", {
     ReadStandby: declareRpc("cluster", KEYLESS_SPEC, "read", [], { check: "linearizable" }),
     KeepCopy: declareRpc("cluster", KEYLESS_SPEC, "read", [], {

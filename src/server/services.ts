@@ -27,6 +27,7 @@ import { createReadFileRpcHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { StandbyCopies } from "../standby/kept-copies.ts";
+import { followRevocations, memberCertificates } from "./revoked-certificates.ts";
 import { encodeAuthState } from "./lifecycle/steps/first-users.ts";
 import type { MemberComponents } from "./options.ts";
 import { startRateLimiting, type RateLimitingService } from "./rate-limits.ts";
@@ -112,6 +113,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     audit: server.audit,
     streamActivityReporter: finished,
     members,
+    certificates: memberCertificates(options, users),
     standbyCopies: new StandbyCopies({
       ...engine,
       ...files,
@@ -267,6 +269,7 @@ function buildAuthComponents(
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const authorizer = new Authorizer(guard, node, machine, users);
+  followRevocations(options, users, authorizer);
   authorizer.fetchMissingTokenSecrets = () => exchange.fetchIfMissing();
   if (!rules.mustPeersAuthenticate) warnOfUnauthenticatedPeers(log, authorizer, users);
   return {

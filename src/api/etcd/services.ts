@@ -38,6 +38,7 @@ import type { Routing } from "../../routing/writes/routing.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
+import { certificateService, type MemberCertificates } from "../native/certificate-service.ts";
 import { standbyService, type StandbyCopyKeeper } from "../native/standby-service.ts";
 import { WaitingLockCalls } from "./locks/waiting-calls.ts";
 
@@ -46,6 +47,7 @@ export interface EtcdServicesOptions {
   readonly machine: StateReader;
   readonly capacity: StoreCapacity;
   readonly members: Members;
+  readonly certificates: MemberCertificates;
   readonly standbyCopies: StandbyCopyKeeper;
   readonly log: Logger;
   /** How often idle watches get a progress notification. */
@@ -57,7 +59,7 @@ export interface EtcdServicesOptions {
   readonly routing: Routing;
   readonly clock: Clock;
   /** Returns the wall-clock time in milliseconds. */
-  readonly nowEpochMs?: () => number;
+  readonly nowEpochMs: () => number;
   /** The clock for lease expiry, which the simulator can run faster. Defaults to `clock`. */
   readonly leaseTimeSource?: Clock;
   /** The size of the slices in which WatchHub delivers changes. */
@@ -153,6 +155,7 @@ export class EtcdServices {
       ...usageLimitService({ ...context, limitViolationTracker: this.limitViolationTracker, quotaUsage }),
       ...historyService(context, options.nowEpochMs),
       createPrefixSizesMethod(context),
+      ...certificateService(context),
       ...standbyService(context),
       [RPC.Watch.Watch.path, createWatchMethod(context)],
     ];

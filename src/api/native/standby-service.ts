@@ -6,6 +6,7 @@ import { NO_SPACE_ALARM } from "../../engine/kv/cluster-info.ts";
 import { encodeCopiedLease } from "../../engine/kv/standby/items.ts";
 import { addsData, decodeStandbyUpdate, type StandbyUpdate } from "../../engine/kv/standby/standby-step.ts";
 import { visitCopiedVersionsAndLeases } from "../../engine/kv/standby/apply-step.ts";
+import { MIN_VERSION_FOR_REVOCATIONS } from "../../engine/kv/cluster-version.ts";
 import { parseAuthStateJson } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
@@ -111,8 +112,12 @@ async function validateStandbyUpdate(
 ): Promise<void> {
   const { machine, capacity, queue } = context;
   decodeStandbyNotes(step.notes);
-  if (step.users !== "" && !machine.auth.isEnabled && parseAuthStateJson(step.users)?.isEnabled)
-    await context.checkPeersCanAuthenticate();
+  const users = step.users === "" ? null : parseAuthStateJson(step.users);
+  if (users?.revocations.length && machine.clusterInfo.version < MIN_VERSION_FOR_REVOCATIONS) {
+    const why = `the source has revoked certificates, which need cluster version ${MIN_VERSION_FOR_REVOCATIONS}`;
+    throw new RaftKvError("failedPrecondition", `${why}: upgrade all members of the standby`);
+  }
+  if (users?.isEnabled && !machine.auth.isEnabled) await context.checkPeersCanAuthenticate();
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;

@@ -3,6 +3,7 @@ import { KeyObject, randomUUID } from "node:crypto";
 import { isIP } from "node:net";
 import type { Extension, X509CertificateCreateParams } from "@peculiar/x509";
 import { DAY_MS } from "../../base/time.ts";
+import { BACKDATING_MS, timedSerialNumber } from "../../net/grpc/tls/certificate-id.ts";
 
 /** A certificate and its private key, in PEM format. */
 export interface CertificateWithKey {
@@ -81,10 +82,18 @@ async function generateSigningKeyPair(): Promise<CryptoKeyPair> {
   return crypto.subtle.generateKey(SIGNING_ALGORITHM, true, ["sign", "verify"]) as Promise<CryptoKeyPair>;
 }
 
-/** Returns a validity period that begins yesterday, because the clocks of other machines may be behind. */
-function validityPeriod(days: number): { readonly notBefore: Date; readonly notAfter: Date } {
+/** Returns a backdated validity period, and a serial number that tells the true time of issue. */
+function validityPeriod(days: number): {
+  readonly serialNumber: string;
+  readonly notBefore: Date;
+  readonly notAfter: Date;
+} {
   const nowMs = Date.now();
-  return { notBefore: new Date(nowMs - DAY_MS), notAfter: new Date(nowMs + days * DAY_MS) };
+  return {
+    serialNumber: timedSerialNumber(nowMs),
+    notBefore: new Date(nowMs - BACKDATING_MS),
+    notAfter: new Date(nowMs + days * DAY_MS),
+  };
 }
 
 async function signCertificate(

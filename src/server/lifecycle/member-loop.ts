@@ -33,6 +33,7 @@ import {
 import { STATE_REPORTED_IF_FILES_UNKNOWN, stateToReportWhileWaiting } from "./model/own-peer-state.ts";
 import type { StepWithSideEffects, ServeStep, WaitStep } from "./model/step.ts";
 import { appendOperatorAdvice } from "./next-step.ts";
+import { applySavedRevocations } from "../revoked-certificates.ts";
 import { RepeatSuppressingLog } from "./repeating-log.ts";
 import { LifecycleLoopWhileServing } from "./serving-loop.ts";
 import { StartingMember } from "./starting-member.ts";
@@ -56,6 +57,7 @@ const RESTART_AFTER_FAILED_START_MS = 30_000;
 export async function startMember(options: ServerOptionsWithoutId): Promise<ServingMember> {
   const member = new StartingMember(options);
   try {
+    await applySavedRevocations(options, member.fs);
     return await new MemberLifecycleLoop(member).run();
   } catch (error) {
     await member.ports.close();

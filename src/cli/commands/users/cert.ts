@@ -7,6 +7,7 @@ import { isPeerCertificate } from "../../../auth/identity.ts";
 import { timestampedSetAsidePath } from "../../../frontend/supervisor/stopped-servers.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
+import { certificateIdOf } from "../../../net/grpc/tls/certificate-id.ts";
 import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
@@ -116,13 +117,18 @@ async function issueCertificateFiles(directory: string, subject: CertificateSubj
       : null;
   await writeFiles(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
   const until = new Date(Date.now() + subject.validityDays * 86_400_000).toISOString().slice(0, 10);
+  const id = certificateIdOf(new X509Certificate(cert));
+  const replacesClient = old !== null && subject.hosts.length === 0 && !isForeign;
   const lines = [
     ...(isNew ? [`created a CA: keep ${CA_KEY_PATH} secret`] : []),
     `created ${directory}/, valid until ${until}: use it with --tls ${directory}`,
+    ...(replacesClient
+      ? [`the previous certificate stays valid: end it with "raftkv cert revoke ${certificateIdOf(old)}"`]
+      : []),
     ...(isForeign ? ["the previous certificate has another CA, whose servers refuse the new one"] : []),
     ...(oldFiles === null ? [] : [`the previous files are in ${oldFiles}/`]),
   ];
-  return successResult(lines.join("\n"), { ok: true, directory, until, oldFiles });
+  return successResult(lines.join("\n"), { ok: true, directory, id, until, oldFiles });
 }
 
 /**

@@ -19,12 +19,22 @@ export interface Revocation extends RevocationTarget {
   readonly expiresAtMs: number;
 }
 
+/** The bound of the table, which is checked before a revocation is proposed. It holds about 3,500 revocations. */
+export const MAX_REVOCATION_TABLE_BYTES = 256 * 1024;
+
+/** What a snapshot needs for a revocation, besides its name. */
+const BYTES_PER_REVOCATION = 64;
+
+export function revocationTableBytes(table: readonly RevocationTarget[]): number {
+  return table.reduce((sum, { name }) => sum + BYTES_PER_REVOCATION + name.length, 0);
+}
+
 /** Returns a text that is equal for two revocations of the same certificate or name. */
 export function revocationKey({ id, name }: RevocationTarget): string {
   return id === ALL_OF_NAME ? id + name : id;
 }
 
-function findRevocation(table: readonly Revocation[], target: RevocationTarget): Revocation | null {
+export function findRevocation(table: readonly Revocation[], target: RevocationTarget): Revocation | null {
   const key = revocationKey(target);
   return table.find((each) => revocationKey(each) === key) ?? null;
 }

@@ -12,9 +12,9 @@ import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.t
 import { saveUsers } from "../../../engine/storage/users-file.ts";
 import type { MemberSetupContext } from "./new-server.ts";
 
-/** Encodes the users and roles for a CheckPeer response; "" if authentication is disabled. */
+/** Encodes the users and roles for a CheckPeer response; "" if they restrict nobody. */
 export function encodeAuthState(auth: AuthState): string {
-  return auth.isEnabled ? JSON.stringify(authSectionItems(auth)) : "";
+  return auth.isEnabled || auth.revocations.length > 0 ? JSON.stringify(authSectionItems(auth)) : "";
 }
 
 /** Parses the result of `encodeAuthState`. Throws a RaftKvError that names the sender's `address` if the users are invalid. */

@@ -90,13 +90,13 @@ async function fetchUsersFromPeers(
   recovered: RecoveredStorage,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
-  const mayMissEnabling = entriesBeyondReplay(recovered).some(enablesAuth);
+  const mayMissRestriction = entriesBeyondReplay(recovered).some(restrictsAccess);
   const answers = await askAll(others, async (member): Promise<readonly AuthState[]> => {
     const address = addresses.addressToDial(member);
     const { authEnabled, users } = await askIfPeerAuthWouldSucceed(authenticator, address);
-    if (authEnabled) return users === "" ? [] : [decodeAuthState(users, address)];
+    if (users !== "") return [decodeAuthState(users, address)];
     // If authentication is disabled, it is safe to start without users. Applying the log restores them.
-    return mayMissEnabling ? [] : [new AuthState()];
+    return authEnabled || mayMissRestriction ? [] : [new AuthState()];
   });
   return (
     successfulAnswers(answers)
@@ -112,16 +112,16 @@ function entriesBeyondReplay({ snapshot, log, committed }: RecoveredStorage): re
 }
 
 /**
- * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if authentication is
- * disabled throughout the log, or if every change to users since the snapshot is applied by the log replay, which runs
+ * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if the log neither
+ * enables authentication nor revokes a certificate, or if every change to users since the snapshot is applied by the log replay, which runs
  * before the ports open. A log that ends before this member has joined proves neither.
  */
 function snapshotAuthStateIfReplaySuffices(recovered: RecoveredStorage): AuthState | null {
   const { hardState, snapshot, log, identity } = recovered;
   if (!latestConfiguration(recovered).some(({ id }) => id === identity.serverId)) return null;
   const auth = snapshot?.state.auth ?? new AuthState();
-  const mayBeEnabled = auth.isEnabled || log.entries.some(enablesAuth);
-  const mayBeOutdated = mayBeEnabled && entriesBeyondReplay(recovered).some(isAuthCommandEntry);
+  const mayRestrict = auth.isEnabled || log.entries.some(restrictsAccess);
+  const mayBeOutdated = mayRestrict && entriesBeyondReplay(recovered).some(isAuthCommandEntry);
   return mayBeOutdated || hardState.abstainsUntil !== null ? null : auth;
 }
 
@@ -151,8 +151,10 @@ function isAuthCommandEntry(entry: Entry): boolean {
   return authChangeOf(entry) !== null;
 }
 
-function enablesAuth(entry: Entry): boolean {
-  return authChangeOf(entry)?.kind === "enable";
+/** Returns whether the entry restricts access although authentication is disabled before it. */
+function restrictsAccess(entry: Entry): boolean {
+  const kind = authChangeOf(entry)?.kind;
+  return kind === "enable" || kind === "revokeCertificate";
 }
 
 function authChangeOf({ payload }: Entry): AuthChange | null {
