@@ -261,3 +261,16 @@ longTest("Y7: a takeover with stale users serves them, and warns until the opera
     expect(await warningOf(pair)).toBeUndefined();
   }),
 );
+
+longTest("B16: a standby copies a revocation, and that it was taken back, without authentication", () =>
+  withSource(async (source) => {
+    const revocation = { id: "*", name: "pay", revokedAtMs: 0, expiresAtMs: 0 };
+    const pair = await followingWith(source, [{ kind: "revokeCertificate", revocation }]);
+    expect(standbyState(pair).auth.revocations).toMatchObject([{ id: "*", name: "pay" }]);
+    await rationAgent(pair, { hasSnapshot: true });
+    await send(source, etcdRequestForAuthChange({ kind: "unrevokeCertificate", revocation }));
+    await putSecret(source, "new");
+    await pair.waitForStandbyCatchUp();
+    expect(standbyState(pair).auth.revocations).toEqual([]);
+  }),
+);

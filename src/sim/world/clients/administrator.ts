@@ -7,6 +7,7 @@ import { check } from "../../checks/violation.ts";
 import { NOSPACE_ALARM } from "../../model/store-model.ts";
 import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelAuthState } from "../../model/users.ts";
 import type { DirectToServerClient } from "./direct-client.ts";
+import { etcdRequestForAuthChange } from "./auth-messages.ts";
 import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { etcdRequest } from "./etcd-messages.ts";
 import { sendAndCheckWrite } from "./checked-calls.ts";
@@ -22,6 +23,8 @@ const NOSPACE_ALARM_CHANCE = 0.1;
  * disks fill up.
  */
 const FAKE_ALARM_MEMBER_ID = 1000;
+/** One in so many auth changes is followed by a change of the revoked certificates. */
+const REVOCATION_ODDS = 5;
 /** The values of etcd's AlarmAction. */
 const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];
 
@@ -50,11 +53,41 @@ export async function runAuthAdministrator(client: DirectToServerClient): Promis
       { kind: "disable" },
     ]);
     await Promise.all([sendAndCheckWrite(client, { kind: "auth", change }), checkAuthQuery(client, user)]);
+    // The bits of the secret choose the change.
+    if (Number(secret) % REVOCATION_ODDS === 0) await changeAndCheckRevocations(client, Number(secret), user);
     if (random.chance(NOSPACE_ALARM_CHANCE)) await sendAndCheckAlarmRequest(client, ACTIVATE);
     if (checks.stateMachineChecker.model.noSpaceAlarmMembers.size === 0) continue;
     await sendAndCheckAlarmRequest(client, LIST);
     await sendAndCheckAlarmRequest(client, DEACTIVATE);
   }
+}
+
+/** Revokes a certificate or a name, or takes that back, and compares the list with the model. The simulator has no TLS. */
+async function changeAndCheckRevocations(
+  client: DirectToServerClient,
+  bits: number,
+  name: string,
+): Promise<void> {
+  const { authStateHistory } = client.cluster.checks.stateMachineChecker.model;
+  const revocation = { id: bits & 1 ? "*" : "c".repeat(20), name, revokedAtMs: 0, expiresAtMs: 0 };
+  const change: AuthChange = { kind: bits & 6 ? "revokeCertificate" : "unrevokeCertificate", revocation };
+  await client.call(etcdRequestForAuthChange(change), change);
+  const first = authStateHistory.length - 1;
+  const answer = await client.call(etcdRequest("raft.Certificates/ListRevocations"), {});
+  if (!(answer instanceof ProtoFields)) return;
+  const listed = answer
+    .repeatedMessageField(1)
+    .map((each) => [each.byteStringField(1) || `*${each.byteStringField(2)}`, each.integerField(3)].join())
+    .toSorted()
+    .join();
+  const possible = authStateHistory
+    .slice(first)
+    .map(({ revocations }) => Array.from(revocations, String).toSorted().join());
+  check(
+    "Users",
+    possible.includes(listed),
+    () => `ListRevocations gets "${listed}" instead of "${possible.at(-1)}"`,
+  );
 }
 
 interface AuthQuery {

@@ -41,13 +41,12 @@ export function etcdRequestForAuthChange(change: AuthChange): SimEtcdRequest {
         [1, change.role],
         ...keyRangeFields(change.range, 2, 3),
       );
-    case "revokeCertificate": {
-      const { id, name, revokedAtMs } = change.revocation;
-      return etcdRequest("raft.Certificates/RevokeCertificate", [1, id], [2, name], [3, revokedAtMs]);
-    }
+    case "revokeCertificate":
     case "unrevokeCertificate": {
+      // The time is left out, so the member takes it from its own clock.
       const { id, name } = change.revocation;
-      return etcdRequest("raft.Certificates/UnrevokeCertificate", [1, id], [2, name]);
+      const method = change.kind === "revokeCertificate" ? "RevokeCertificate" : "UnrevokeCertificate";
+      return etcdRequest(`raft.Certificates/${method}`, id === "*" ? [2, name] : [1, id]);
     }
     default:
       return unreachable(change);
