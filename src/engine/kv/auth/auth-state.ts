@@ -43,11 +43,13 @@ interface AuthContent {
   readonly revocations: readonly Revocation[];
 }
 
-interface EffectivePermissions {
-  readonly isRoot: boolean;
-  readonly read: PermittedKeys;
-  readonly write: PermittedKeys;
-}
+/**
+ * The merged ranges of each role, by its list of permissions. An entry is no larger than twice its list, and goes with it.
+ * Nothing is kept for a user or a combination of roles, because memory would then grow with users times permissions.
+ */
+const mergedRoles = new WeakMap<readonly Permission[], Readonly<Record<"read" | "write", PermittedKeys>>>();
+
+const NO_PERMISSIONS: readonly Permission[] = [];
 
 /**
  * An import from etcd derives the token signing key from the users' password hashes. If no user has a password, it uses
@@ -78,8 +80,6 @@ export class AuthState implements AuthContent {
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
   readonly revocations: readonly Revocation[];
-  /** A lazily filled cache of each user's merged permissions. */
-  readonly #permissionsByUser = new Map<ByteString, EffectivePermissions>();
 
   constructor({ revision, tokenKey, users, roles, revocations }: AuthContent = INITIAL_AUTH_CONTENT) {
     this.revision = revision;
@@ -100,13 +100,17 @@ export class AuthState implements AuthContent {
 
   /** Returns whether the user may do everything. */
   isRoot(user: ByteString): boolean {
-    return this.#permissionsOf(user).isRoot;
+    return this.users.get(user)?.roles.includes(ROOT_NAME) === true;
   }
 
   /** Returns whether the user may read, or write, every key of the range. */
   permits(user: ByteString, access: "read" | "write", range: KeyRange): boolean {
-    const rights = this.#permissionsOf(user);
-    return rights.isRoot || rights[access].covers(range);
+    const roles = this.users.get(user)?.roles ?? [];
+    if (roles.includes(ROOT_NAME)) return true;
+    const sets = roles.map(
+      (role) => mergedRoles.getOrInsertComputed(this.roles.get(role) ?? NO_PERMISSIONS, mergeRole)[access],
+    );
+    return PermittedKeys.coverTogether(sets, range);
   }
 
   /** Returns the state with `retiredTokenKey`. Users and roles do not change, so the revision stays. */
@@ -228,22 +232,10 @@ export class AuthState implements AuthContent {
   permissionsGrantedTo(user: ByteString): readonly Permission[] {
     return this.users.get(user)?.roles.flatMap((role) => this.roles.get(role) ?? []) ?? [];
   }
+}
 
-  #permissionsOf(user: ByteString): EffectivePermissions {
-    let rights = this.#permissionsByUser.get(user);
-    if (rights === undefined) {
-      const roles = this.users.get(user)?.roles ?? [];
-      const permissions = roles.flatMap((role) => this.roles.get(role) ?? []);
-      rights = {
-        isRoot: roles.includes(ROOT_NAME),
-        read: new PermittedKeys(permissions, "read"),
-        write: new PermittedKeys(permissions, "write"),
-      };
-      // Unknown users are not cached, because any client could grow the cache with made-up names.
-      if (this.users.has(user)) this.#permissionsByUser.set(user, rights);
-    }
-    return rights;
-  }
+function mergeRole(permissions: readonly Permission[]): Readonly<Record<"read" | "write", PermittedKeys>> {
+  return { read: new PermittedKeys(permissions, "read"), write: new PermittedKeys(permissions, "write") };
 }
 
 function isSameRange(a: KeyRange, b: KeyRange): boolean {

@@ -30,12 +30,32 @@ export class PermittedKeys {
     this.#ranges = ranges;
   }
 
+  /** Returns whether every key of the range is in one of the sets. */
+  static coverTogether(sets: readonly PermittedKeys[], range: KeyRange): boolean {
+    if (sets.some((set) => set.covers(range))) return true;
+    if (sets.length < 2) return false;
+    const parts = sets.flatMap((set) => set.#rangesNear(range));
+    return new PermittedKeys(
+      parts.map((part) => ({ range: part, access: "read" })),
+      "read",
+    ).covers(range);
+  }
+
   /** Returns whether every key of the range is permitted. `start` must be permitted even if the range is empty. */
   covers({ start, end }: KeyRange): boolean {
-    const ranges = this.#ranges;
-    const range =
-      ranges[binarySearchFirst(0, ranges.length, (at) => (ranges[at] as KeyRange).start > start) - 1];
+    const range = this.#ranges[this.#countBeginningUpTo(start) - 1];
     return range !== undefined && isInRange(start, range) && !isRangeEndBefore(range.end, end);
+  }
+
+  /** Returns all ranges that overlap the given one, and at most two others. */
+  #rangesNear({ start, end }: KeyRange): readonly KeyRange[] {
+    const first = Math.max(0, this.#countBeginningUpTo(start) - 1);
+    return this.#ranges.slice(first, end === null ? undefined : this.#countBeginningUpTo(end));
+  }
+
+  #countBeginningUpTo(key: ByteString): number {
+    const ranges = this.#ranges;
+    return binarySearchFirst(0, ranges.length, (at) => (ranges[at] as KeyRange).start > key);
   }
 }
 

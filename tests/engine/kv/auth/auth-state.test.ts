@@ -1,9 +1,10 @@
-import { expect, spyOn, test } from "bun:test";
+import { heapStats } from "bun:jsc";
+import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { AuthLoader } from "../../../../src/engine/kv/auth/auth-sections.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
-import { PermittedKeys } from "../../../../src/engine/kv/auth/permission.ts";
+import { PermittedKeys, type Permission } from "../../../../src/engine/kv/auth/permission.ts";
 import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import {
   isInRange,
@@ -86,11 +87,39 @@ test("a deleted role is taken from its users, and does not come back with a new 
   expect(renewed.permits("u", "read", range)).toBe(false);
 });
 
-test("permissions are cached for a user, but not for a made-up name", () => {
-  const state = stateAfter(addUser);
-  const lookUp = spyOn(state.users, "get");
-  for (const name of ["u", "u", "made-up", "made-up"]) state.permits(name, "read", range);
-  expect(lookUp.mock.calls.flat()).toEqual(["u", "made-up", "made-up"]);
+function permissionsOf(role: number): readonly Permission[] {
+  return Array.from({ length: 1500 }, (_, at) => ({
+    range: prefixKeyRange(`/${1000 + at}/${role}/`),
+    access: "readWrite",
+  }));
+}
+
+function liveObjects(): number {
+  Bun.gc(true);
+  return heapStats().objectCount;
+}
+
+test.each([
+  ["share one role", (): readonly number[] => [0]],
+  [
+    "each have another combination of roles",
+    (user: number) => [...Array(10).keys()].filter((bit) => (user >> bit) & 1),
+  ],
+])("the memory for permissions does not grow with 900 users that %s", (_, rolesOf) => {
+  const roles = new Map(Array.from({ length: 10 }, (__, role) => [`${role}`, permissionsOf(role)]));
+  const users = new Map(
+    Array.from({ length: 900 }, (__, at) => [
+      `u${at}`,
+      { passwordHash: null, passwordRevision: 1, roles: rolesOf(at + 1).map(String) },
+    ]),
+  );
+  const state = new AuthState({ revision: 2, tokenKey: "k", users, roles, revocations: [] });
+  const before = liveObjects();
+  for (const [name, user] of users)
+    expect(state.permits(name, "read", singleKeyRange(`/1001/${user.roles.at(-1)}/k`))).toBe(true);
+  // The roles have 15,000 permissions. One copy for each user would be more than a million objects.
+  expect(liveObjects() - before).toBeLessThan(100_000);
+  expect(state.isEnabled).toBe(true);
 });
 
 test("a user that is deleted and created again has a new password revision", () => {
@@ -147,9 +176,40 @@ test("a range is permitted exactly if each of its keys is, by one permission or 
       fc.pre(concerned.length > 0);
       const expected = concerned.every((each) => readable.some((one) => isInRange(each, one)));
       expect(new PermittedKeys(permissions, "read").covers(asked)).toBe(expected);
+      for (const count of [2, 5]) {
+        const roles = Array.from({ length: count }, (_, role) =>
+          permissions.filter((__, at) => at % count === role),
+        );
+        const sets = roles.map((each) => new PermittedKeys(each, "read"));
+        expect(PermittedKeys.coverTogether(sets, asked)).toBe(expected);
+      }
     }),
     { numRuns: 2000 },
   );
+});
+
+test.each([
+  ["b", "f", true],
+  ["c", "e", true],
+  ["b", "g", false],
+  ["a", "f", false],
+  ["b", null, false],
+])("the roles of a user together permit the range from %p to %p: %p", (start, end, expected) => {
+  const grants = ["bc", "cd", "de", "ef", "gh"].map(([from = "", to = ""], at): AuthChange => ({
+    kind: "grantPermission",
+    role: `r${at % 2}`,
+    range: { start: from, end: to },
+    access: "read",
+  }));
+  const roles = ["r0", "r1"].flatMap((role): AuthChange[] => [
+    { kind: "addRole", role },
+    { kind: "grantRole", user: "u", role },
+  ]);
+  const state = stateAfter(addUser, ...roles, ...grants);
+  expect([state.permits("u", "read", { start, end }), state.permits("u", "write", { start, end })]).toEqual([
+    expected,
+    false,
+  ]);
 });
 
 test("an empty range needs a right to its first key", () => {
