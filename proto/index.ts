@@ -318,6 +318,9 @@ export interface Services {
   readonly "raft.Sizes": {
     readonly Children: { request: raft.ChildrenArgs; response: raft.ChildrenReply };
   };
+  readonly "raft.Tokens": {
+    readonly ReplaceTokenKey: { request: raft.Empty; response: raft.Empty };
+  };
   readonly "raft.Limits": {
     readonly SetLimit: { request: raft.Limit; response: raft.LimitChange };
     readonly RemoveLimit: { request: raft.Limit; response: raft.LimitChange };

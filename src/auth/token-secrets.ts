@@ -3,8 +3,8 @@
  * in neither. Members get them from the leader (server/membership/token-secret-exchange.ts), and keep them in their
  * users files.
  *
- * Secrets belong to one value of the replicated `AuthState.tokenKey`. That value changes when authentication is enabled
- * and when a cluster is restored or forced, which ends all tokens.
+ * Secrets belong to one value of the replicated `AuthState.tokenKey`. That value changes when authentication is enabled,
+ * with `raftkv auth replace-key`, and when a cluster is restored or forced, which ends all tokens.
  */
 import { usableSecrets, type SavedTokenSecrets } from "../engine/storage/users-file.ts";
 

@@ -218,7 +218,7 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
   }
   if (command.kind !== "auth") return command;
   const { change } = command;
-  if (change.kind === "enable") return { ...command, change: { ...change, tokenKey: REDACTED_TEXT } };
+  if ("tokenKey" in change) return { ...command, change: { ...change, tokenKey: REDACTED_TEXT } };
   const hasPassword = "passwordHash" in change && change.passwordHash !== null;
   return hasPassword ? { ...command, change: { ...change, passwordHash: REDACTED_TEXT } } : command;
 }

@@ -1,4 +1,9 @@
-import { authDisableCommand, authEnableCommand, authStatusCommand } from "./commands/users/auth.ts";
+import {
+  authDisableCommand,
+  authEnableCommand,
+  authReplaceKeyCommand,
+  authStatusCommand,
+} from "./commands/users/auth.ts";
 import { backupRunCommand } from "./commands/backup/backup-run.ts";
 import { backupStatusCommand } from "./commands/backup/backup-status.ts";
 import { backupVerifyCommand } from "./commands/backup/backup-verify.ts";
@@ -122,6 +127,7 @@ export const COMMAND_GROUPS: CommandGroups = {
   "Users and roles": [
     authEnableCommand,
     authDisableCommand,
+    authReplaceKeyCommand,
     authStatusCommand,
     userListCommand,
     userGetCommand,

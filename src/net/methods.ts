@@ -174,6 +174,11 @@ export const RPC = {
       isOmittedFromClientLoad: true,
     }),
   }),
+  Tokens: declareService("raft.Tokens", {
+    ReplaceTokenKey: declareRpc("cluster", KEYLESS_SPEC, "write", ["raftkv/ReplaceTokenKey"], {
+      check: "linearizable",
+    }),
+  }),
   Limits: declareService("raft.Limits", {
     SetLimit: declareRpc("cluster", requestSpecFromCodec(SET_LIMIT_RPC), "write", ["raftkv/SetLimit"], {
       check: "linearizable",

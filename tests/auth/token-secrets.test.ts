@@ -4,6 +4,7 @@ import { createHmac } from "node:crypto";
 import { mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { TokenSecrets } from "../../src/auth/token-secrets.ts";
+import { connect } from "../../src/client/sdk/index.ts";
 import { AuthState, retiredTokenKey } from "../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { withDerivedTokenKey } from "../../src/engine/storage/recovery/restored-state.ts";
@@ -34,9 +35,13 @@ function signedWith(key: string, token: string): string {
 }
 
 /** Resolves to "accepted", or to the error of a read. */
-async function use(cluster: Deployment, n: number, token: string): Promise<string> {
+function use(cluster: Deployment, n: number, token: string): Promise<string> {
+  return useAt(cluster.clientUrl(n), token);
+}
+
+async function useAt(url: string, token: string): Promise<string> {
   const request = { method: "POST", headers: { authorization: token }, body: '{"key":"aw=="}' };
-  const response = await fetch(`${cluster.clientUrl(n)}/v3/kv/range`, request);
+  const response = await fetch(`${url}/v3/kv/range`, request);
   return response.ok ? "accepted" : response.text();
 }
 
@@ -202,4 +207,65 @@ longTest("B14: a cluster that StartRaft begins with the users of 0.7 saves its s
   await cluster.startFrontend("--start=1");
   await waitFor("a secret is saved", async () => (await loadSigningKeys(fs, stateDir, "k")).length > 0);
   expect(await loadSigningKeys(fs, stateDir, "k")).not.toContain("k");
+});
+
+longTest(
+  "B14: replace-key ends all tokens at members and frontends, and a client logs in again",
+  async () => {
+    await using cluster = await Deployment.create();
+    const peers = [0, 1, 2];
+    await cluster.startFrontend("--start=3");
+    const address = cluster.frontendAddress;
+    const replaceKey = (...flags: readonly string[]) =>
+      cluster.run("auth", "replace-key", "--address", address, ...flags);
+    expect((await replaceKey()).stderr).toContain("authentication is disabled");
+    await waitFor("a leader", () => cluster.call(0, "auth/user/add", { name: "alice", password: "a" }));
+    await enableAuthentication(cluster);
+    await using client = await connect({ endpoints: [address], user: "root", password: "password" });
+    await client.put("k", "before");
+    const token = await logIn(cluster, 0);
+    const stateDir = join(cluster.directory, "raft_state");
+    const [secret = ""] = await loadSigningKeys(
+      fs,
+      stateDir,
+      (await loadLatestUsers(fs, stateDir)).tokenKey ?? "",
+    );
+    const urls = [`http://${address}`, ...peers.map((n) => cluster.clientUrl(n))];
+    const useEverywhere = (each: string) => Promise.all(urls.map((url) => useAt(url, each)));
+    expect((await replaceKey("--user=alice:a")).stderr).toContain("root");
+    expect(await useEverywhere(signedWith(secret, token))).toEqual(urls.map(() => "accepted"));
+
+    expect(await replaceKey(LOGIN)).toMatchObject({ code: 0 });
+    const later = await logIn(cluster, 1);
+    for (const each of [token, signedWith(secret, later)])
+      expect(await useEverywhere(each)).toEqual(
+        urls.map(() => expect.stringContaining("invalid auth token")),
+      );
+    expect(await useEverywhere(later)).toEqual(urls.map(() => "accepted"));
+    await client.put("k", "after");
+    // The frontend verifies the token of this call itself.
+    const request = { method: "POST", headers: { authorization: token }, body: '{"arg":2}' };
+    expect(await (await fetch(`http://${address}/v3/raftkv/StopServer`, request)).text()).toContain(
+      "invalid auth token",
+    );
+    const { stdout } = await cluster.run("events", "--address", address, LOGIN);
+    expect(stdout).toContain("the key that signs tokens was replaced");
+    expect(stdout).not.toContain("authentication was disabled");
+  },
+);
+
+longTest("V1: replace-key waits for cluster version 6 while a member runs 0.8", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const peers = [0, 1];
+  await Promise.all([
+    cluster.start(0, { peers }),
+    cluster.start(1, { peers, program: earlierRelease("9f757db6") }),
+  ]);
+  await enableAuthentication(cluster);
+  const token = await logIn(cluster, 0);
+  const replaceKeyAt = (n: number) =>
+    cluster.run("auth", "replace-key", "--address", cluster.clientAddress(n), LOGIN);
+  expect((await replaceKeyAt(0)).stderr).toContain("the cluster version is 5, and replacing the key needs 6");
+  expect((await replaceKeyAt(1)).stderr).toContain("of this release");
+  for (const n of peers) expect(await use(cluster, n, token)).toBe("accepted");
 });

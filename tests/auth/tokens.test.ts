@@ -54,6 +54,7 @@ test.each<[what: string, changes: readonly AuthChange[]]>([
     ],
   ],
   ["the end of authentication", [{ kind: "disable" }]],
+  ["a replaced key", [{ kind: "replaceTokenKey", tokenKey: "other" }]],
   ["another key", [{ kind: "disable" }, { kind: "enable", tokenKey: "other" }]],
 ])("%s ends a token", (_, changes) => {
   const { tokens, token, change } = loggedIn();

@@ -48,6 +48,8 @@ function describeAuthChange(change: AuthChange): string {
     case "enable":
     case "disable":
       return `authentication was ${change.kind}d`;
+    case "replaceTokenKey":
+      return "the key that signs tokens was replaced";
     case "addUser":
       return `user ${quoted(change.user)} was added`;
     case "setPassword":

@@ -5,7 +5,7 @@ import type { Permission } from "../../engine/kv/auth/permission.ts";
 
 export interface ModelAuthState {
   isEnabled: boolean;
-  /** The number of times that authentication has been enabled. Enabling it invalidates all earlier tokens. */
+  /** The number of times that authentication has been enabled, or its key replaced. Each invalidates all earlier tokens. */
   tokenEpoch: number;
   /** The roles of each user. */
   readonly rolesByUser: Map<string, Set<string>>;
@@ -37,6 +37,9 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
       return null;
     case "disable":
       state.isEnabled = false;
+      return null;
+    case "replaceTokenKey":
+      if (isEnabled) state.tokenEpoch += 1;
       return null;
     case "addUser":
       if (held !== undefined) return "user name already exists";

@@ -1,5 +1,7 @@
 /** etcd's Auth service, which manages users and roles, and issues login tokens. */
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { MIN_VERSION_FOR_REPLACING_TOKEN_KEY } from "../../../engine/kv/cluster-version.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ROOT_NAME } from "../../../engine/kv/log-rules.ts";
 import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
@@ -115,6 +117,23 @@ function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
   ];
 }
 
+async function replaceTokenKey(context: AuthContext, call: ServerCall): Promise<object> {
+  const { access, machine } = context;
+  const { version } = machine.clusterInfo;
+  if (version < MIN_VERSION_FOR_REPLACING_TOKEN_KEY) {
+    const why = `the cluster version is ${version}, and replacing the key needs ${MIN_VERSION_FOR_REPLACING_TOKEN_KEY}`;
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${why}: upgrade and start all members, and the version rises by itself`,
+    );
+  }
+  const change = { kind: "replaceTokenKey", tokenKey: context.generateSecureRandomString() } as const;
+  await access.write(call, { kind: "auth", change });
+  // A frontend on this machine verifies tokens with the users file when it starts or stops members.
+  await access.awaitDiskWriteWithTimeout(context.waitUntilUsersSavedToDisk());
+  return {};
+}
+
 export function authService(context: AuthContext): readonly ServedMethod[] {
   const { headerEncoder, machine, access } = context;
 
@@ -165,6 +184,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
 
   return [
     ...authChangeMethods(context),
+    serveUnary(context, RPC.Tokens.ReplaceTokenKey, (_, call) => replaceTokenKey(context, call)),
     serveUnary(context, RPC.Auth.Authenticate, authenticate),
     read(RPC.Auth.AuthStatus, "AuthStatusResponse", (_, call) => {
       const token = tokenOf(call);

@@ -1,4 +1,7 @@
-/** `raftkv auth …`: enables and disables authentication. */
+/** `raftkv auth …`: enables and disables authentication, and replaces the key that signs tokens. */
+import { RaftKvError } from "../../../base/errors.ts";
+import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
+import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { successResult } from "../../shared/result.ts";
 
@@ -37,6 +40,24 @@ export const authDisableCommand = defineClientCommand({
   async run({ etcd }) {
     await etcd.call("Auth/AuthDisable", {});
     return successResult("authentication is disabled", { ok: true });
+  },
+});
+
+export const authReplaceKeyCommand = defineClientCommand({
+  name: "auth replace-key",
+  summary: "Replace the key that signs tokens, which ends all tokens",
+  details:
+    "Use it if a token or a copy of a member's directory has leaked. Authentication stays enabled throughout. " +
+    "Clients with a password log in again by themselves, and those with a certificate notice nothing.\n\n" +
+    "Open watches go on: to end those of a user, change the user's password. JWTs of another issuer stay valid. " +
+    "The command needs cluster version 6.",
+  defaultTimeoutSeconds: 5,
+  async run({ etcd, address, timeout, dialer }) {
+    if (!(await etcd.isAuthEnabled()))
+      throw new RaftKvError("failedPrecondition", "authentication is disabled, so there are no tokens");
+    using connection = new FrontendConnection(address, timeout, dialer);
+    await connection.call(nativeRpcDescriptor("Tokens", "ReplaceTokenKey"), {});
+    return successResult("the key is replaced, and all tokens have ended", { ok: true });
   },
 });
 

@@ -12,6 +12,8 @@ export type AuthChange =
   /** Enables authentication. `tokenKey` is random text, chosen by the proposer (see `AuthState.tokenKey`). */
   | { readonly kind: "enable"; readonly tokenKey: string }
   | { readonly kind: "disable" }
+  /** Ends all tokens, and changes nothing while authentication is disabled. Needs cluster version 6. */
+  | { readonly kind: "replaceTokenKey"; readonly tokenKey: string }
   /** A user whose `passwordHash` is null can log in only with a certificate. */
   | { readonly kind: "addUser"; readonly user: ByteString; readonly passwordHash: string | null }
   | { readonly kind: "setPassword"; readonly user: ByteString; readonly passwordHash: string | null }
@@ -46,6 +48,7 @@ const CHANGE_KINDS = [
   "revokePermission",
   "revokeCertificate",
   "unrevokeCertificate",
+  "replaceTokenKey",
 ] as const satisfies readonly AuthChange["kind"][];
 
 /** Protobuf field numbers. */
@@ -82,7 +85,7 @@ export function encodeAuthChange(change: AuthChange): Buffer {
 }
 
 function tokenKeyOrPasswordHash(change: AuthChange): string {
-  if (change.kind === "enable") return change.tokenKey;
+  if ("tokenKey" in change) return change.tokenKey;
   return "passwordHash" in change ? (change.passwordHash ?? "") : "";
 }
 
@@ -103,6 +106,7 @@ export function decodeAuthChange(fields: ProtoFields): AuthChange {
   const passwordHash = secret === "" ? null : secret;
   switch (kind) {
     case "enable":
+    case "replaceTokenKey":
       return { kind, tokenKey: secret };
     case "disable":
       return { kind };

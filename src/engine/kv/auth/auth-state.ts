@@ -131,6 +131,8 @@ export class AuthState implements AuthContent {
           : "rootRoleMissing";
       case "disable":
         return this.isEnabled ? this.#withChangesAndNextRevision({ tokenKey: null }) : this;
+      case "replaceTokenKey":
+        return this.isEnabled ? this.#withChangesAndNextRevision({ tokenKey: change.tokenKey }) : this;
       case "addRole":
         return this.roles.has(change.role) ? "roleExists" : this.#withRole(change.role, []);
       case "deleteRole":

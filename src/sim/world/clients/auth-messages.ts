@@ -13,6 +13,8 @@ export function etcdRequestForAuthChange(change: AuthChange): SimEtcdRequest {
       return etcdRequest("Auth/AuthEnable");
     case "disable":
       return etcdRequest("Auth/AuthDisable");
+    case "replaceTokenKey":
+      return etcdRequest("raft.Tokens/ReplaceTokenKey");
     case "addUser":
       return etcdRequest("Auth/UserAdd", [1, change.user], [2, change.passwordHash ?? ""]);
     case "setPassword":

@@ -13,7 +13,10 @@ const timeMs = fc.constantFrom(0, 1_800_000_000_000, 1_800_000_000_001);
 
 /** Changes with few different names and ranges, so that many are refused. */
 export const authChange: fc.Arbitrary<AuthChange> = fc.oneof(
-  fc.record({ kind: fc.constant("enable" as const), tokenKey: fc.constantFrom("key 1", "key 2") }),
+  fc.record({
+    kind: fc.constantFrom("enable" as const, "replaceTokenKey" as const),
+    tokenKey: fc.constantFrom("key 1", "key 2"),
+  }),
   fc.record({ kind: fc.constant("disable" as const) }),
   fc.record({ kind: fc.constantFrom("addUser" as const, "setPassword" as const), user, passwordHash }),
   fc.record({ kind: fc.constant("deleteUser" as const), user }),

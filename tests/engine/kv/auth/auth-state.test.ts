@@ -122,6 +122,14 @@ test.each([
   expect(state.isEnabled).toBe(true);
 });
 
+test("a new token key neither disables nor enables authentication", () => {
+  const replace = { kind: "replaceTokenKey", tokenKey: "new" } as const;
+  expect([stateAfter(...ENABLED, replace).tokenKey, stateAfter(...ROOT_USER, replace).tokenKey]).toEqual([
+    "new",
+    null,
+  ]);
+});
+
 test("a user that is deleted and created again has a new password revision", () => {
   const first = stateAfter(addUser);
   const second = stateAfter(addUser, { kind: "deleteUser", user: "u" }, addUser);

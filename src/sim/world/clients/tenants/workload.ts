@@ -18,6 +18,7 @@ import {
   renewLeaseAndCheck,
   queryLeaseTtlAndCheck,
 } from "../leases/leaseholder.ts";
+import { etcdRequestForAuthChange } from "../auth-messages.ts";
 import { RandomOperations } from "../random-operations.ts";
 import { sendRandomRead, sendRandomWrite } from "../range-client.ts";
 import {
@@ -76,11 +77,18 @@ async function runRootUser(root: DirectToServerClient, maxPauseUs: number): Prom
       sendAndCheckWrite(root, { kind: "auth", change }).catch(fail);
     if (random.chance(0.6))
       sendAndCheckWrite(root, { kind: "auth", change: randomAuthChange(cluster) }).catch(fail);
+    if (random.chance(0.03)) replaceTokenKey(root).catch(fail);
     (random.chance(0.4)
       ? changeRandomLimit(root, random.pick(USERS))
       : random.pick([fetchAndCheckLimits, fetchAndCheckLimits, checkReadBytesLimit])(root)
     ).catch(fail);
   }
+}
+
+/** The answer has no content. The calls of tenants show whether the old tokens have ended. */
+async function replaceTokenKey(root: DirectToServerClient): Promise<void> {
+  const change = { kind: "replaceTokenKey", tokenKey: "" } as const;
+  await root.call(etcdRequestForAuthChange(change), { kind: "auth", change });
 }
 
 /**
