@@ -40,7 +40,7 @@ test("a snapshot and a restore keep the limits, at a cluster version that knows 
     state: requireDefined(loader.finish(), "a state"),
   };
   const { snapshot } = restoredInitialState(backup, { clusterId: "new", members: [] });
-  expect(snapshot.state.clusterInfo).toMatchObject({ limits: [LIMIT], version: 4 });
+  expect(snapshot.state.clusterInfo).toMatchObject({ limits: [LIMIT], version: 5 });
 });
 
 test("a limit that cannot hold is refused with its cause", () => {
