@@ -355,6 +355,7 @@ export interface StandbyNotes {
   readonly awaitsUsers: boolean;
   readonly hasFrozenUsers: boolean;
   readonly sessionFault: string;
+  readonly hasOwnLogin: boolean;
 }
 
 export interface SourceMember {

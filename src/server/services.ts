@@ -127,6 +127,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     electionTimeoutMs: options.config.raft.electionTimeoutMinMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
+    isStartedWithLogin: options.rootPassword !== null || options.refusesClientsWhileAuthDisabled,
     needsClientCertificates: clientPortsNeedCertificates(options),
     clock,
     // The leader derives the time from all members' clocks. A follower lacks those readings, so it uses its local

@@ -18,7 +18,7 @@ import { estimateBacklogBytes, hasSameLeader, readSourcePosition } from "./rpc/p
 import type { StandbySyncTask } from "./session.ts";
 import { timeUntilSnapshotAllowedMs } from "./snapshot.ts";
 import { requireClusterIsRecordedSource } from "./source.ts";
-import { forceRecheckOfUsers, hasUsers } from "./users.ts";
+import { forceRecheckOfUsers, hasOwnLogin, hasUsers } from "./users.ts";
 
 const DIVERGED_MESSAGE = "the source has another history than before, as after a restore";
 
@@ -122,5 +122,7 @@ async function planSnapshotCatchUp(
  * the standby has users while the source has none.
  */
 async function wasKeylessSourceWiped({ source, writer }: StandbySyncContext): Promise<boolean> {
+  // A standby's own users say nothing about the source.
+  if (hasOwnLogin(writer.state) && !writer.notes.users.authStatusText.includes("true")) return false;
   return writer.state.revision === 1 && (await hasUsers(writer.standby)) && !(await hasUsers(source));
 }

@@ -82,6 +82,8 @@ interface NotesOnCopiedUsers {
    * change is not trusted, and no users are copied until --reload.
    */
   readonly isCopyingDisabled: boolean;
+  /** As it was when the agent registered. Only the standby's members set it, so read `hasOwnLogin` of the latest state. */
+  readonly hasOwnLogin: boolean;
 }
 
 interface AgentNotes {
@@ -166,6 +168,7 @@ export function readStandbyNotes(state: StandbyState | null): Notes {
       usersAndRolesDigest: stored.usersDigest,
       isCopyPending: stored.awaitsUsers,
       isCopyingDisabled: stored.hasFrozenUsers,
+      hasOwnLogin: stored.hasOwnLogin,
     },
     agent: {
       hasReleasedWriteAccess: stored.isIdle,
@@ -208,6 +211,7 @@ export function toStoredNotes(notes: Notes): StandbyNotes {
     usersDigest: users.usersAndRolesDigest,
     awaitsUsers: users.isCopyPending,
     hasFrozenUsers: users.isCopyingDisabled,
+    hasOwnLogin: users.hasOwnLogin,
     isIdle: agent.hasReleasedWriteAccess,
     fault: agent.notFollowingReason,
     sessionFault: agent.lastConnectionError,

@@ -11,6 +11,8 @@
  * as stale (`isCopyPending`). Until the new users arrive, only root can read the standby's keys (rule Y7).
  */
 import { typedRpc } from "../client/core/rpcs.ts";
+import { parseAuthStateJson } from "../engine/kv/standby/users.ts";
+import type { StandbyState } from "../net/wire/wire.ts";
 import { probeAuthEnabled, fetchLatestRevision, USER_LIST_RPC, type UnaryRpcClient } from "./rpc/calls.ts";
 import type { ClusterLink, ClusterLinkOptions } from "./rpc/link.ts";
 import type { StandbySyncContext, ReadOnlyStandbySyncContext } from "./claim.ts";
@@ -54,6 +56,9 @@ const MIN_METRICS_POLL_INTERVAL_MS = 400;
  * of that rate. The separate polls of `copyUsersPeriodically` use the other half.
  */
 const MIN_AUTH_STATUS_POLL_INTERVAL_MS = 2000;
+
+export const OWN_LOGIN_MESSAGE =
+  "The standby keeps its own users while the source needs no login. Its clients must log in, also after a takeover.";
 
 export const USERS_NOT_COPIED_MESSAGE =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
@@ -154,6 +159,7 @@ async function haveUsersChanged(
   const copiedMark = writer.notes.users.authStatusText.replace(PREFIX_INVALIDATING_AUTH_STATUS_TEXT, "");
   if (mark !== null) return mark !== copiedMark;
   const isEnabled = await probeAuthEnabled(source);
+  if (!isEnabled && hasOwnLogin(writer.state)) return false;
   // The auth revision cannot be read now, so a change cannot be ruled out. Assume a change if authentication is enabled
   // and the last copy did record an auth revision (`copiedMark`).
   return isEnabled !== (await hasAuthEnabled(writer.standby)) || (isEnabled && copiedMark !== "");
@@ -211,6 +217,11 @@ export async function copyUsers(
   }
 }
 
+/** Returns whether the standby keeps its users and its authentication while the source needs no login (rule Y8). */
+export function hasOwnLogin({ notes }: StandbyState): boolean {
+  return notes?.hasOwnLogin === true;
+}
+
 export async function hasAuthEnabled(standby: UnaryRpcClient): Promise<boolean> {
   return (await standby.call(AUTH_STATUS_RPC, {})).enabled;
 }
@@ -242,7 +253,8 @@ export async function copyUsersFromSnapshot(
         users: { authStatusText: usersMark, usersAndRolesDigest: usersDigest, isCopyPending: false },
       },
     );
-    dependencies.log.info("the users and roles of the source are copied");
+    const isKept = hasOwnLogin(writer.state) && parseAuthStateJson(users)?.isEnabled === false;
+    dependencies.log.info(isKept ? OWN_LOGIN_MESSAGE : "the users and roles of the source are copied");
   }
 }
 

@@ -42,7 +42,7 @@ export function after(
     1,
     async (source) => {
       const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
-      await Promise.all([source.bootstrap(chanceOfAuth), pair.standby.bootstrap()]);
+      await Promise.all([source.bootstrap(chanceOfAuth), pair.standby.bootstrap(0)]);
       await change(pair, common);
       const rollBack = prepareRollback(pair);
       await change(pair, lost);

@@ -9,9 +9,9 @@ import type { StandbySyncDependencies } from "../../src/standby/dependencies.ts"
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Takeover } from "../../src/standby/takeover/takeover.ts";
 
-export async function following(source: ClusterSite): Promise<SourceAndStandby> {
+export async function following(source: ClusterSite, chanceOfOwnLogin?: number): Promise<SourceAndStandby> {
   const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
-  await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
+  await Promise.all([source.bootstrap(), pair.standby.bootstrap(chanceOfOwnLogin)]);
   await source.requireEventually("a key", () => pair.workload.putPermanentKey());
   await pair.waitForStandbyCatchUp();
   return pair;

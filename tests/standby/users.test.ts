@@ -12,6 +12,7 @@ import type { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { etcdRequestForAuthChange } from "../../src/sim/world/clients/auth-messages.ts";
 import { etcdRequest, type SimEtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { ClusterLink } from "../../src/standby/rpc/link.ts";
+import { reloadStandbyFromSource } from "../../src/standby/loading.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { planTakeoverOfLostSource } from "../../src/standby/takeover/exits.ts";
 import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
@@ -60,10 +61,14 @@ function putSecret(source: ClusterSite, value: string): Promise<void> {
   return send(source, etcdRequest("KV/Put", [1, KEY], [2, value]));
 }
 
-async function followingWith(source: ClusterSite, changes: readonly AuthChange[]): Promise<SourceAndStandby> {
+async function followingWith(
+  source: ClusterSite,
+  changes: readonly AuthChange[],
+  hasOwnLogin: boolean = false,
+): Promise<SourceAndStandby> {
   // A site otherwise enables authentication by chance.
   source.enableAuthentication = async () => {};
-  const pair = await following(source);
+  const pair = await following(source, Number(hasOwnLogin));
   await pair.stopOrKillAgents();
   for (const change of changes) await send(source, etcdRequestForAuthChange(change));
   await putSecret(source, "old");
@@ -272,5 +277,46 @@ longTest("B16: a standby copies a revocation, and that it was taken back, withou
     await putSecret(source, "new");
     await pair.waitForStandbyCatchUp();
     expect(standbyState(pair).auth.revocations).toEqual([]);
+  }),
+);
+
+const NEEDS_LOGIN = "user name is empty";
+
+async function disableAuth(pair: SourceAndStandby): Promise<void> {
+  await send(pair.source, etcdRequest("Auth/AuthDisable"));
+  await pair.source.requireEventually(
+    "the agent has sent the users",
+    () => pair.checker.storedNotes?.usersMark.startsWith("false") === true,
+  );
+}
+
+// The simulator's checker also looks at the standby after every entry, so there is no open moment.
+longTest.each<[string, readonly AuthChange[], (pair: SourceAndStandby) => Promise<unknown>]>([
+  ["the first snapshot", [], async () => {}],
+  ["users that the source does not enable", USERS, (pair) => pair.source.sleep(10_000)],
+  [
+    "a reload",
+    [],
+    async (pair) =>
+      expect(await run(pair, async (parts) => void (await reloadStandbyFromSource(parts)))).toBe(true),
+  ],
+  ["auth disable at the source", [...USERS, ENABLE], disableAuth],
+  ["a takeover", [], async (pair) => expect(await loseSource(pair)).toContain("must log in")],
+])("Y8: a standby keeps its own login after %s", (_, changes, act) =>
+  withSource(async (source) => {
+    const pair = await followingWith(source, changes, true);
+    await act(pair);
+    expect(await read(clientOf(pair, null))).toContain(NEEDS_LOGIN);
+    expect(await warningOf(pair)).toBeUndefined();
+  }),
+);
+
+longTest("Y8: a standby without its own login is as open as its source", () =>
+  withSource(async (source) => {
+    const pair = await followingWith(source, [...USERS, ENABLE]);
+    expect(await read(clientOf(pair, null))).toContain(NEEDS_LOGIN);
+    await disableAuth(pair);
+    await putSecret(source, "new secret");
+    await untilRead(pair, null);
   }),
 );

@@ -48,6 +48,8 @@ export interface EtcdServicesOptions {
   readonly capacity: StoreCapacity;
   readonly members: Members;
   readonly certificates: MemberCertificates;
+  /** Whether this member was started with a password for root, or with --require-auth. */
+  readonly isStartedWithLogin?: boolean;
   readonly standbyCopies: StandbyCopyKeeper;
   readonly log: Logger;
   /** How often idle watches get a progress notification. */

@@ -17,6 +17,7 @@ import type { StoreCapacity } from "../../engine/node/maintenance/capacity.ts";
 import { KEY_INDEX_BYTES_PER_CHANGE } from "../../engine/node/maintenance/compactor.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
+import { codecOfNativeMessage } from "../../net/wire/definition.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 import type { AuthContext } from "../etcd/auth/auth-service.ts";
@@ -33,6 +34,8 @@ interface StandbyContext extends AuthContext {
   readonly node: Pick<Node, "status">;
   readonly capacity: StoreCapacity;
   readonly clusterId: string;
+  /** Whether this member was started with a password for root, or with --require-auth. */
+  readonly isStartedWithLogin?: boolean;
   readonly nowEpochMs?: () => number;
 }
 
@@ -56,7 +59,7 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
     serveUnary(context, RPC.Standby.TakeStep, async (request, call) => {
       if (request.clusterId !== clusterId)
         throw new RaftKvError("failedPrecondition", "this is another cluster");
-      const step = decodeStandbyUpdate(new MessageCursor(request.step));
+      const step = keepingOwnLogin(context, decodeStandbyUpdate(new MessageCursor(request.step)));
       await validateStandbyUpdate(context, step, call);
       if (addsData(step) && context.capacity.quotaAllowsStandbyUpdate(step))
         await disarmNoSpaceAlarms(context, call);
@@ -99,6 +102,28 @@ export function sourceClusterFieldAfterTakeover({ clusterInfo: { standby } }: St
 } {
   const notes = standby?.isOpen === true ? decodeStandbyNotes(standby.notes) : null;
   return notes === null || notes.isSourceLost ? {} : { continues: notes.sourceClusterId };
+}
+
+/**
+ * Returns the step without the source's users, if they would disable the authentication of a standby with its own login
+ * (rule Y8). The member decides that before it proposes the step, so it holds for any agent.
+ *
+ * Authentication is the standby's own if it was enabled before the first load. The notes remember that, because the
+ * source's users may replace the standby's later. This member has applied the agent's previous step (standby-client.ts).
+ */
+function keepingOwnLogin(
+  { machine, isStartedWithLogin }: StandbyContext,
+  step: StandbyUpdate,
+): StandbyUpdate {
+  const { standby } = machine.clusterInfo;
+  if (standby === null || !machine.auth.isEnabled) return step;
+  if (!isStartedWithLogin && standby.loads > 0 && !decodeStandbyNotes(standby.notes).hasOwnLogin) return step;
+  const notes = { ...decodeStandbyNotes(step.notes), hasOwnLogin: true };
+  return {
+    ...step,
+    users: step.users !== "" && parseAuthStateJson(step.users)?.isEnabled === false ? "" : step.users,
+    notes: codecOfNativeMessage("raft.StandbyNotes").encode(notes).toString("base64"),
+  };
 }
 
 /**

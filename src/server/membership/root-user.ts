@@ -79,7 +79,7 @@ function needsRootSetup(machine: StateReader): boolean {
 
 /** Returns whether the member has a password for root, and yet lets clients in without a login. */
 export function isRootPasswordUnused({ options }: MemberComponents, machine: StateReader): boolean {
-  const isOpen = !machine.auth.isEnabled && !machine.clusterInfo.isStandby && !needsRootSetup(machine);
+  const isOpen = !machine.auth.isEnabled && !needsRootSetup(machine);
   return options.rootPassword !== null && isOpen;
 }
 

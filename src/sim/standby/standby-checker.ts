@@ -1,5 +1,5 @@
 /**
- * Compares a standby cluster with its source after every applied entry (rules Y1 to Y5, Y7). It reads the members'
+ * Compares a standby cluster with its source after every applied entry (rules Y1 to Y5, Y7, Y8). It reads the members'
  * state machines directly, and shares no code with the replication agent.
  */
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
@@ -15,6 +15,8 @@ import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 
 const STATE_HASH_INTERVAL_ENTRIES = 8;
+/** Stands for the users of a source that needs no login, if the standby has its own login and so does not copy them. */
+const ANY_USERS = "any users";
 
 type ComparedKeyFields = Pick<
   KeyVersion,
@@ -57,6 +59,10 @@ export class StandbyChecker {
    */
   readonly #minAuthRevisionByKeyspaceDump = new Map<string, number>();
   readonly #maxAuthRevisionByDumpOfUsers = new Map<string, number>();
+  /** Whether the standby had authentication enabled before its first snapshot. */
+  #hasOwnLogin = false;
+  /** Each dump of all keys that anybody could read at the source. */
+  readonly #keyspaceDumpsWithoutAuth = new Set<string>();
   /** The highest revision that the source has ever had, including rolled-back ones. */
   #highestSourceRevision = 0;
   /** The standby's state hash at each sampled log index. All standby members must compute the same hash. */
@@ -72,10 +78,18 @@ export class StandbyChecker {
   /** Whether all members of the source and the standby have the same keys, leases and users. */
   get isStandbyInSync(): boolean {
     const areServing = this.#standby.machines.every(({ isServing }) => isServing);
-    return (
-      areServing &&
-      this.snapshotLoadCount > 0 &&
-      new Set(this.stateMachines.values().map(serializeState)).size === 1
+    if (!areServing || this.snapshotLoadCount === 0) return false;
+    const [sources = [], standbys = []] = [this.#source, this.#standby].map(({ machines }) =>
+      machines.flatMap((machine) => this.stateMachines.get(machine) ?? []),
+    );
+    const [wanted = "", other] = new Set(sources.map((state) => this.#serializeSourceState(state)));
+    return other === undefined && standbys.every((state) => matchingSourceStates(state).includes(wanted));
+  }
+
+  #serializeSourceState(state: KvStateMachine): string {
+    return serializeState(
+      state,
+      this.#hasOwnLogin && !state.auth.isEnabled ? ANY_USERS : serializeUsers(state),
     );
   }
 
@@ -118,6 +132,7 @@ export class StandbyChecker {
   #recordSourceState(state: KvStateMachine): void {
     const [keys, users, { revision }] = [serializeKeys(state), serializeUsers(state), state.auth];
     this.#seenSourceKeyStates.add(keys);
+    if (!state.auth.isEnabled) this.#keyspaceDumpsWithoutAuth.add(keys);
     this.#minAuthRevisionByKeyspaceDump.set(
       keys,
       Math.min(revision, this.#minAuthRevisionByKeyspaceDump.get(keys) ?? Infinity),
@@ -130,12 +145,14 @@ export class StandbyChecker {
       this.#seenSourceLeases.add(`${id}:${ttlSeconds}`);
     this.#highestSourceRevision = Math.max(this.#highestSourceRevision, state.revision);
     if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT_ALARM))
-      this.#sourceStatesWhileFenced.add(serializeState(state));
+      this.#sourceStatesWhileFenced.add(this.#serializeSourceState(state));
   }
 
   #checkStandbyState(state: KvStateMachine, host: string): void {
     const [index, { standby }] = [state.appliedIndex, state.clusterInfo];
     if (standby === null) return;
+    if (standby.loads === 0) this.#hasOwnLogin = state.auth.isEnabled;
+    check("Rights", !this.#hasOwnLogin || state.auth.isEnabled, () => `${host} gives up its own login`);
     if (index % STATE_HASH_INTERVAL_ENTRIES === 0) {
       const hash = state.startHashing().finish();
       check(
@@ -152,7 +169,7 @@ export class StandbyChecker {
     this.#lastCheckedEntry = { index, step, content };
     [this.snapshotLoadCount, this.isStandbyOpenForWrites] = [standby.loads, standby.isOpen];
     const notes = codecOfNativeMessage("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
-    this.#checkStoredProgress(notes, state.revision, content);
+    this.#checkStoredProgress(notes, state);
     if (!standby.isOpen && standby.loads > 0) this.#checkUsers(state, notes);
     this.storedNotes = notes;
     const lost = this.keysOnlyOnStandby.filter((key) => state.store.get(key) === null);
@@ -162,7 +179,7 @@ export class StandbyChecker {
       () => `the standby gives up ${lost.join()} without --reload`,
     );
     this.#checkLeases(state);
-    if (standby.isOpen) this.#checkTakeover(state.revision, content);
+    if (standby.isOpen) this.#checkTakeover(state);
     else this.standbyRevision = state.revision;
   }
 
@@ -172,6 +189,7 @@ export class StandbyChecker {
     // agent still copies the revisions that it has already received, but cannot read the source's users again.
     if (notes.sessionFault !== "") return;
     if (state.revision === this.standbyRevision && this.storedNotes?.awaitsUsers !== true) return;
+    if (this.#hasOwnLogin && this.#keyspaceDumpsWithoutAuth.has(serializeKeys(state))) return;
     const users = serializeUsers(state);
     const isCurrent =
       (this.#maxAuthRevisionByDumpOfUsers.get(users) ?? 0) >=
@@ -194,9 +212,9 @@ export class StandbyChecker {
    */
   #checkStoredProgress(
     { differentRevision, currentMs, sealedMs }: StandbyNotes,
-    revision: number,
-    content: string,
+    state: KvStateMachine,
   ): void {
+    const { revision } = state;
     check("Standby is true", differentRevision === 0, () => "a false difference is reported");
     const missing = this.acknowledgedWrites.find(
       (each) => each.timeMs < currentMs && each.revision > revision,
@@ -205,34 +223,44 @@ export class StandbyChecker {
       return `the standby reports every write up to ${currentMs}, but lacks ${JSON.stringify(missing)}`;
     });
     const isNewSeal = sealedMs > (this.storedNotes?.sealedMs ?? 0);
-    check("Takeover is safe", !isNewSeal || this.#sourceStatesWhileFenced.has(content), () => {
-      return `the standby is sealed with what the source never had behind its fence:\n${content}`;
-    });
+    check(
+      "Takeover is safe",
+      !isNewSeal || matchingSourceStates(state).some((each) => this.#sourceStatesWhileFenced.has(each)),
+      () => {
+        return `the standby is sealed with what the source never had behind its fence:\n${serializeState(state)}`;
+      },
+    );
   }
 
-  #checkTakeover(revision: number, content: string): void {
+  #checkTakeover(state: KvStateMachine): void {
+    const { revision } = state;
     check("Takeover is safe", !this.isDataLossAccepted || revision > this.#highestSourceRevision, () => {
       return `the standby opens at revision ${revision}, which the lost source has used`;
     });
     const { machines, network } = this.#source;
     for (const { address, host } of machines)
       check("Takeover is safe", !network.ports.has(address), () => `the standby opens while ${host} runs`);
-    const [wanted] = machines
+    const [wanted = ""] = machines
       .flatMap((machine) => this.stateMachines.get(machine) ?? [])
       .toSorted((a, b) => b.appliedIndex - a.appliedIndex)
-      .map(serializeState);
+      .map((each) => this.#serializeSourceState(each));
     check(
       "Takeover is safe",
-      this.isDataLossAccepted || content === wanted,
-      () => `the standby opens with\n${content}\nbut the source had\n${wanted}`,
+      this.isDataLossAccepted || matchingSourceStates(state).includes(wanted),
+      () => `the standby opens with\n${serializeState(state)}\nbut the source had\n${wanted}`,
     );
   }
 }
 
-function serializeState(state: KvStateMachine): string {
+/** Returns the dumps of a source of which this state of a standby is a complete copy. */
+function matchingSourceStates(standby: KvStateMachine): readonly string[] {
+  return [serializeState(standby), serializeState(standby, ANY_USERS)];
+}
+
+function serializeState(state: KvStateMachine, users: string = serializeUsers(state)): string {
   const { store } = state;
   const leases = Array.from(store.leases.all(), ({ id, ttlSeconds }) => `${id}:${ttlSeconds}`).toSorted();
-  return `${serializeKeys(state)}\nleases ${leases.join()}\n${serializeUsers(state)}`;
+  return `${serializeKeys(state)}\nleases ${leases.join()}\n${users}`;
 }
 
 function serializeUsers({ auth }: KvStateMachine): string {

@@ -17,7 +17,12 @@ import type { StandbySyncDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { connectSource, requireClusterIsRecordedSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { abandonUnfinishedTakeover, couldFenceDisablePermissionChecks } from "../users.ts";
+import {
+  abandonUnfinishedTakeover,
+  couldFenceDisablePermissionChecks,
+  hasOwnLogin,
+  OWN_LOGIN_MESSAGE,
+} from "../users.ts";
 import {
   NOT_COPIED_NOTICE,
   noOpPlanForCompletedTakeover,
@@ -127,6 +132,7 @@ export async function planTakeoverOfLostSource(
     lastFoundEqualAtMs === 0 && "The standby was never proven equal to the source.",
     doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,
     NOT_COPIED_NOTICE,
+    hasOwnLogin(state) && OWN_LOGIN_MESSAGE,
     "The source must never serve clients again: both clusters would take writes, and a lock could have two holders.",
     `The revision is bumped to ${revision}, and the history is compacted, so that watchers read their keys again.`,
   ];

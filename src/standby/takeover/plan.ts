@@ -25,6 +25,8 @@ import {
   couldFenceDisablePermissionChecks,
   USERS_NOT_COPIED_MESSAGE,
   hasUncopiedUserChanges,
+  hasOwnLogin,
+  OWN_LOGIN_MESSAGE,
 } from "../users.ts";
 import {
   MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS,
@@ -142,6 +144,7 @@ async function describePlanForReachableSource(
     members.every(({ clientAddresses }) => clientAddresses.length === 0) &&
       'No member answers at its own address. If SOURCE is a load balancer, the fence will fail its health check: then only "raftkv follow fence MEMBER --abort" lifts it, on a machine that reaches a member.',
     NOT_COPIED_NOTICE,
+    hasOwnLogin(state) && OWN_LOGIN_MESSAGE,
     (await couldFenceDisablePermissionChecks({ dependencies, source }, standby)) &&
       `${UNSAFE_FENCE_WARNING} No such change is copied, but after --abort the source keeps it.`,
   ];

@@ -1,7 +1,7 @@
 import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules Y1 to Y7: following and taking over. */
+/** Rules Y1 to Y8: following and taking over. */
 export const standbyMutants: readonly Mutant[] = [
   {
     name: "standby-drops-lease",
@@ -47,6 +47,18 @@ export const standbyMutants: readonly Mutant[] = [
     find: 'if (this.#usersMayBeStale) await this.copyUsers("quick");',
     replace: "",
     focus: among(1, "secondFollower"),
+  },
+  {
+    name: "standby-gives-up-login",
+    seed: 1,
+    rule: "Y8",
+    violates: "Rights",
+    what: "A source without authentication disables that of its standby.",
+    file: "src/api/native/standby-service.ts",
+    find: '=== false ? "" : step.users',
+    replace: "=== false ? step.users : step.users",
+    caughtBy: "its own login",
+    focus: among(1, "followerKilled"),
   },
   {
     name: "watch-in-fragments",

@@ -3,7 +3,9 @@ import { mkdir, rm } from "node:fs/promises";
 import { typedRpc, RPCS } from "../../../src/client/core/rpcs.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { needsProgram } from "../../needs.ts";
-import { AUTH, clientOf, FollowedEtcd, linkTo, poll, put, versions } from "./followed-etcd.ts";
+import { untilSaid } from "../releases/pair.ts";
+import { earlierRelease, EXECUTABLE } from "../../harness/programs.ts";
+import { AUTH, ETCD_FLAGS, clientOf, FollowedEtcd, linkTo, poll, put, versions } from "./followed-etcd.ts";
 
 const { longTest } = needsProgram("go");
 
@@ -48,5 +50,54 @@ longTest.each(versions("3.7"))(
     expect([exitCode, (await pair.follow("status").ended).code]).toEqual([1, 1]);
     await run("root", "role", "add", /users-checked-\w+/.exec(stdout)?.[0] ?? "");
     expect(await pair.follow("status").ended).toMatchObject({ code: 0 });
+  },
+);
+
+longTest.each([
+  ...versions("3.4").map((version) => [version, "this build"] as const),
+  ["3.7", "release 0.8"] as const,
+])(
+  "Y8: a standby with a root password keeps it behind etcd %s without users, with an agent of %s",
+  async (version, release) => {
+    await using pair = await FollowedEtcd.create(version);
+    const { source, standby } = pair;
+    await Bun.write(`${standby.directory}/password`, "root");
+    await Promise.all([
+      source.start(0),
+      standby.start(0, { flags: [...ETCD_FLAGS, `--root-password-file=${standby.directory}/password`] }),
+    ]);
+    const program = release === "this build" ? EXECUTABLE : await earlierRelease("9f757db6");
+    const agent = standby.spawn("agent", [program, ...pair.argumentsOf("run")]);
+    await untilSaid(agent, "the standby equals the source");
+    if (release === "this build") {
+      // The standby has a user and the source has no key yet, which must not look like a wiped source.
+      await agent.stop("SIGTERM");
+      pair.follow("run");
+    }
+    await put(source, "secret");
+    await pair.untilKey("secret");
+    using stranger = linkTo(standby);
+    const request = { key: Buffer.from("secret"), serializable: true };
+    await expect(stranger.callWithoutLoginRetry(RPCS.range, request)).rejects.toThrow("user name is empty");
+    expect(JSON.parse((await pair.follow("status", "--json").ended).output).awaitsUsers).toBeFalsy();
+  },
+);
+
+longTest(
+  "Y8: a standby with --require-auth keeps the users that it has copied when etcd disables authentication",
+  async () => {
+    await using pair = await FollowedEtcd.create("3.7");
+    await pair.start();
+    await pair.enableUsers();
+    await (await pair.startAgent()).stop("SIGTERM");
+    await pair.standby.stop([0]);
+    await pair.standby.start(0, { flags: ["--require-auth"] });
+    await clientOf(pair.source).call(typedRpc(AUTH, "AuthDisable"), {});
+    await untilSaid(pair.follow("run"), "keeps its own users");
+    await put(pair.source, "secret");
+    await pair.untilKey("secret");
+    using stranger = linkTo(pair.standby);
+    const request = { key: Buffer.from("secret"), serializable: true };
+    await expect(stranger.callWithoutLoginRetry(RPCS.range, request)).rejects.toThrow("user name is empty");
   },
 );
