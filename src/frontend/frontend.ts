@@ -70,6 +70,8 @@ export interface CommonFrontendOptions {
   /** The TLS settings of the frontend's port, or null for plaintext. */
   readonly tls: ServerTls | null;
   readonly authenticator: Authenticator;
+  /** The value of --http-hosts. Default: none. */
+  readonly httpHosts?: readonly string[];
   /** The files of this machine. Default: the real ones. */
   readonly fs?: FileSystem;
 }
@@ -225,6 +227,7 @@ async function startFrontendServices(
     authenticator,
     version,
     webPageHandler,
+    httpHosts = [],
     fs = new OsFileSystem(),
   }: Pick<FrontendOptions, keyof CommonFrontendOptions | "version" | "webPageHandler">,
   current: CurrentCluster,
@@ -243,6 +246,7 @@ async function startFrontendServices(
     version,
     listenHosts: hosts,
     portRequiresTls: isEncrypted,
+    siteAllowlist: { origins: [], hosts: [], ownHosts: httpHosts },
     problems: (isUrgent) => current.problems(isUrgent),
     metrics: () => [...calls.collect(), ...certificates.metrics()],
     serveGrpc: (connection) => rpcServer.serve(connection),

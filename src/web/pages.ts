@@ -9,10 +9,17 @@ const PAGES: ReadonlyMap<string, Bun.HTMLBundle> = new Map([
   ["/playground", playground],
 ]);
 
+/**
+ * A proxy may serve the dashboard at "/prefix" as well as at "/prefix/". Relative URLs work only from the latter, and
+ * only the browser knows which one it has asked for.
+ */
+const ADD_SLASH_SCRIPT =
+  'if (!location.pathname.endsWith("/")) location.replace(`${location.origin}${location.pathname}/${location.search}${location.hash}`)';
+const ADD_SLASH_SCRIPT_HASH = new Bun.CryptoHasher("sha256").update(ADD_SLASH_SCRIPT).digest("base64");
+
 /** These headers forbid loading resources from other origins. They also forbid framing, to prevent clickjacking. */
 const SECURITY_HEADERS = {
-  "content-security-policy":
-    "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+  "content-security-policy": `default-src 'self'; script-src 'self' 'sha256-${ADD_SLASH_SCRIPT_HASH}'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'`,
   "x-content-type-options": "nosniff",
 };
 
@@ -33,10 +40,18 @@ async function filesByPath(): Promise<ReadonlyMap<string, Blob>> {
   const byPath = new Map<string, Blob>();
   for (const [pagePath, page] of PAGES) {
     for (const [name, file] of await bundledPageFiles(page)) {
-      byPath.set(name.endsWith(".html") ? pagePath : `/${basename(name)}`, file);
+      if (name.endsWith(".html")) byPath.set(pagePath, await withRelativeUrls(file, pagePath));
+      else byPath.set(`/${basename(name)}`, file);
     }
   }
   return byPath;
+}
+
+/** Returns a page that also works under a reverse proxy's path prefix. The bundler writes absolute paths. */
+async function withRelativeUrls(page: Blob, path: string): Promise<Blob> {
+  const html = (await page.text()).replaceAll(/ (src|href)="\//g, ' $1="./');
+  const script = path === "/" ? `<script>${ADD_SLASH_SCRIPT}</script>` : "";
+  return new Blob([html.replace("<title>", () => `${script}<title>`)], { type: page.type });
 }
 
 /**

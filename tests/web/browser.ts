@@ -2,7 +2,7 @@
 import { afterAll, expect } from "bun:test";
 import { join } from "node:path";
 import type { Browser, BrowserContextOptions, Page } from "playwright-core";
-import { needs } from "../needs.ts";
+import { needs, needsProgram } from "../needs.ts";
 
 const CHROMIUM =
   process.env["CHROMIUM"] ??
@@ -23,13 +23,17 @@ type PageTest = (page: Page, errors: string[]) => Promise<void>;
 
 type BrowserTest = (name: string, run: PageTest, options?: BrowserContextOptions) => void;
 
-/** Returns a function that declares long tests with a new page each. The tests of a file share one browser. */
-export function browserTests(): BrowserTest {
+/** Returns a function that declares long tests with a new page each. The tests of a file share one browser. They may need a further `program`. */
+export function browserTests(program?: string): BrowserTest {
   let browser: Promise<Browser> | null = null;
   afterAll(async () => (await browser)?.close(), DEADLINE_MS);
   return (name, run, options = {}) => {
     const body = async (): Promise<void> => inNewPage(await (browser ??= launch()), run, options);
-    needs("Chromium", CHROMIUM !== null).longTest(name, body, TEST_TIMEOUT_MS);
+    const declarations =
+      CHROMIUM !== null && program !== undefined
+        ? needsProgram(program)
+        : needs("Chromium", CHROMIUM !== null);
+    declarations.longTest(name, body, TEST_TIMEOUT_MS);
   };
 }
 

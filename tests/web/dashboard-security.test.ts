@@ -83,7 +83,15 @@ longTest(
     await inspect(page, "login");
     forgetFailedRequests(errors);
 
+    for (const close of [() => button(page, "Cancel").click(), () => page.keyboard.press("Escape")]) {
+      await page.getByLabel("Password").fill("typed");
+      await close();
+      await hasValue(page.getByLabel("Password"), "");
+      await button(page, "Log in").click();
+    }
+
     await logIn(page, "alice");
+    await hasValue(page.getByLabel("Password"), "");
     await treeRow(page, /^\/app\/own/).click();
     await page.getByLabel("Value").fill("edited");
     await button(page, "Save").click();

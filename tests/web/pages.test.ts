@@ -8,7 +8,8 @@ test.each(["/", "/playground"])(
     expect(page?.headers.get("content-type")).toStartWith("text/html");
     expect(page?.headers.get("content-security-policy")).toContain("frame-ancestors 'none'");
     const named = Array.from(((await page?.text()) ?? "").matchAll(/(?:src|href)="([^"]+)"/g));
-    const files = await Promise.all(named.map(([, name = ""]) => pageResponse(name)));
+    expect(named.filter(([, name]) => !name?.startsWith("./"))).toEqual([]);
+    const files = await Promise.all(named.map(([, name = ""]) => pageResponse(name.slice(1))));
     const types = files.map((file) => file?.headers.get("content-type")?.split(";")[0]);
     expect(types.toSorted()).toEqual(["image/svg+xml", "text/css", "text/javascript"]);
   },

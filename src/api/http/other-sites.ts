@@ -7,12 +7,14 @@
 import { isLoopback } from "../../base/loopback.ts";
 import type { HttpRequest } from "../../net/grpc/http1/http1.ts";
 
-/** The values of --cors and --host-whitelist. In either list, "*" matches everything. */
+/** The values of --cors, --host-whitelist and --http-hosts. In each list, "*" matches everything. */
 export interface SiteAllowlist {
   /** The origins that may send cross-site requests, such as "https://example.com". */
   readonly origins: readonly string[];
   /** The allowed values of the Host header in requests without TLS. An empty list imposes no such restriction. */
   readonly hosts: readonly string[];
+  /** Further host names of this process, which restrict nothing. Absent with etcd's flags, which lack --http-hosts. */
+  readonly ownHosts?: readonly string[];
 }
 
 export const EMPTY_SITE_ALLOWLIST: SiteAllowlist = { origins: [], hosts: [] };
@@ -35,21 +37,24 @@ export function crossSiteRefusal(
   const [origin, host] = [header("origin"), header("host") ?? ""];
   // A TLS port accepts only https origins. An attacker on the network could forge a plain http page, and the browser
   // would send that page's requests with the user's client certificate.
-  const scheme = isEncrypted ? /^https:\/\// : /^https?:\/\//;
+  // The same holds for a proxy that ends TLS. Its header needs no trust, because it only refuses more.
+  const scheme = isEncrypted || header("x-forwarded-proto") === "https" ? /^https:\/\// : /^https?:\/\//;
   if (origin !== null && matchesAllowlist(origin, sites.origins)) return null;
-  if (origin !== null && origin.replace(scheme, "") !== host) return "this website may not call RaftKV";
+  if (origin !== null && origin.replace(scheme, "") !== host)
+    return "this website may not call RaftKV: the headers Origin and Host differ. A proxy must pass on the browser's Host";
   const name = hostWithoutPort(host);
   if (
     isEncrypted ||
     LOCALHOST_OR_IP_PATTERN.test(name) ||
     hosts.includes(name) ||
-    matchesAllowlist(name, sites.hosts)
+    matchesAllowlist(name, [...sites.hosts, ...(sites.ownHosts ?? [])])
   )
     return null;
   // Programs such as Prometheus send no Origin header, and use DNS names that this process does not know. So a
   // non-loopback port accepts any host name if the request has no Origin.
   if (origin === null && !hosts.every(isLoopback)) return null;
-  return "this host name may belong to another website: use localhost, an IP address or TLS, or start the member with raftkv etcd --host-whitelist NAME";
+  const flag = sites.ownHosts === undefined ? "--host-whitelist" : "--http-hosts";
+  return `this host name may belong to another website: use localhost, an IP address or TLS, or start this process with ${flag} NAME`;
 }
 
 /** Returns whether --host-whitelist is set and a plaintext request's Host header is not on it. */

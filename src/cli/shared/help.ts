@@ -39,8 +39,11 @@ export function programHelp(everyday: readonly CliCommand[], groups: CommandGrou
       "Everyday commands",
       formatTwoColumns(everyday.map(({ name, summary }) => [name, summary])),
     ),
-    wrap(`More: ${[...names].join(", ")}`, OVERVIEW_WRAP_COLUMNS),
-    ['"raftkv help commands" describes them. Each command and mode has a --help.'],
+    [
+      ...wrap(`More: ${[...names].join(", ")}`, OVERVIEW_WRAP_COLUMNS),
+      '"raftkv help commands" describes them. Each command and mode has a --help.',
+      "To serve the dashboard under a host name, start with --http-hosts NAME.",
+    ],
   ]);
 }
 

@@ -1,7 +1,7 @@
 /** Options and arguments that several commands have. */
 import { portReader, serverIdReader } from "../../base/config/value-reader.ts";
 import { argument, booleanFlag, option } from "./command.ts";
-import { filePathReader } from "./values.ts";
+import { filePathReader, hostNamesReader } from "./values.ts";
 import { memberSelectorReader } from "./named-member.ts";
 
 /** The default address of a frontend. */
@@ -54,3 +54,10 @@ export const MEMBER_ARGUMENT = argument(
 
 /** The --allow-weak-certificates option of servers, frontends and client commands. */
 export const ALLOW_WEAK_CERTIFICATES_FLAG = booleanFlag("Accept certificates with SHA-1 or short keys");
+
+/** The --http-hosts option of servers and frontends. */
+export const HTTP_HOSTS_OPTION = option(
+  "NAMES",
+  hostNamesReader,
+  "Also serve the dashboard and JSON without TLS under these host names, such as that of a reverse proxy",
+);

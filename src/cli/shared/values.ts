@@ -157,6 +157,11 @@ export const dialAddressesReader = addressReader(
   parseAddresses,
 );
 
+export const hostNamesReader: ValueReader<readonly string[]> = {
+  expected: "host names with commas, without a scheme, port or path, such as kv.example.com",
+  read: (text) => (/^[\w.-]+(?:,[\w.-]+)*$/.test(text) ? text.split(",") : null),
+};
+
 export const listenAddressReader = addressReader(
   "host:port, such as 10.0.0.1:9001 or 0.0.0.0:9001",
   parseHostAndPort,

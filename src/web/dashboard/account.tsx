@@ -34,7 +34,6 @@ export function AccountMenu({ rights: { user, authEnabled }, onLoginChanged }: A
   const submit = async (form: HTMLFormElement): Promise<void> => {
     const fields = new FormData(form);
     await logIn(String(fields.get("user")), String(fields.get("password")));
-    form.reset();
     dialog.current?.close();
     onLoginChanged();
   };
@@ -47,7 +46,12 @@ export function AccountMenu({ rights: { user, authEnabled }, onLoginChanged }: A
           {isLoggedIn ? "Log out" : "Log in"}
         </button>
       )}
-      <dialog ref={dialog} class="card" aria-label="Log in">
+      <dialog
+        ref={dialog}
+        class="card"
+        aria-label="Log in"
+        onClose={({ currentTarget }) => currentTarget.querySelector("form")?.reset()}
+      >
         <form
           class="stack"
           onSubmit={(event) => {

@@ -7,10 +7,12 @@ import type { CallerRights, ServiceRpcs, WireReply, AsJson } from "../../net/wir
 import { capitalizedMessage } from "./format.ts";
 
 /**
- * The sessionStorage key of the login token. A cookie is not used, because it would also be sent to all other ports of
- * the host.
+ * Returns the sessionStorage key of the login token. A cookie is not used, because it would also be sent to all other
+ * ports of the host. The key has the page's path, because a proxy may serve several clusters under one host name.
  */
-const TOKEN_STORAGE_KEY = "raftkv-token";
+function tokenStorageKey(): string {
+  return `raftkv-token${location.pathname.slice(0, -1)}`;
+}
 
 const CALL_TIMEOUT_MS = 40_000;
 
@@ -39,12 +41,12 @@ export async function post(
   signal: AbortSignal,
   serverTimeoutMs?: number,
 ): Promise<Response> {
-  const token = sessionStorage.getItem(TOKEN_STORAGE_KEY);
+  const token = sessionStorage.getItem(tokenStorageKey());
   const headers = {
     ...(token !== null && { authorization: token }),
     ...(serverTimeoutMs !== undefined && { "grpc-timeout": `${serverTimeoutMs}m` }),
   };
-  const response = await fetch(`/v3/${path}`, {
+  const response = await fetch(`./v3/${path}`, {
     method: "POST",
     headers,
     body: JSON.stringify(request),
@@ -107,13 +109,13 @@ export async function fetchRights(): Promise<ViewerRights> {
 
 export async function logIn(name: string, password: string): Promise<void> {
   const { token } = await call<{ readonly token: string }>("auth/authenticate", { name, password });
-  sessionStorage.setItem(TOKEN_STORAGE_KEY, token);
+  sessionStorage.setItem(tokenStorageKey(), token);
 }
 
 export function logOut(): void {
-  sessionStorage.removeItem(TOKEN_STORAGE_KEY);
+  sessionStorage.removeItem(tokenStorageKey());
 }
 
 export function hasToken(): boolean {
-  return sessionStorage.getItem(TOKEN_STORAGE_KEY) !== null;
+  return sessionStorage.getItem(tokenStorageKey()) !== null;
 }

@@ -104,7 +104,7 @@ export function ClusterView({ isStatusStale, problems, rights, chartPeriod, ...c
         </Charts>
       </div>
       <p class="muted small">
-        Cluster {clusterId} · <a href="/metrics">metrics</a>
+        Cluster {clusterId} · <a href="./metrics">metrics</a>
       </p>
     </>
   );
@@ -112,7 +112,9 @@ export function ClusterView({ isStatusStale, problems, rights, chartPeriod, ...c
 
 function FirstSteps({ needsLogin }: { readonly needsLogin: boolean }) {
   const isTls = location.protocol === "https:";
-  const address = `${location.hostname}:${location.port || (isTls ? 443 : 80)}`;
+  // A path prefix shows that the page comes through a proxy, whose address commands cannot use.
+  const address =
+    location.pathname === "/" ? `${location.hostname}:${location.port || (isTls ? 443 : 80)}` : "HOST:PORT";
   return (
     <section class="card stack first-steps" aria-label="First steps">
       <h2>Store the first key</h2>

@@ -1,6 +1,7 @@
 import type { ComponentChildren } from "preact";
 
-const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Load: "/#load", Playground: "/playground" };
+/** The links are relative, because a reverse proxy may add a path prefix. */
+const LINKS = { Cluster: "./#cluster", Keys: "./#keys", Load: "./#load", Playground: "./playground" };
 
 interface HeaderProps {
   readonly currentPage: keyof typeof LINKS;

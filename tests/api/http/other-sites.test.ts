@@ -28,7 +28,7 @@ test("a port with TLS refuses a page that was loaded from its address without TL
   const refusals = ["https://kv:8001", "http://kv:8001"].map((origin) =>
     crossSiteRefusal({ header: (name) => (name === "host" ? "kv:8001" : origin) }, ["kv"], true),
   );
-  expect(refusals).toEqual([null, "this website may not call RaftKV"]);
+  expect(refusals).toEqual([null, expect.stringContaining("this website may not call RaftKV")]);
 });
 
 test.each([
@@ -73,3 +73,19 @@ test.each([
     }
   },
 );
+
+test.each<[Record<string, string>, string | null]>([
+  [{ host: "kv.example", origin: "https://kv.example", "x-forwarded-proto": "https" }, null],
+  [{ host: "KV.example:8443" }, null],
+  [{ host: "localhost:8001", origin: "http://localhost:8001" }, null],
+  [{ host: "kv.example", origin: "http://kv.example", "x-forwarded-proto": "https" }, "may not call"],
+  [{ host: "kv.example", origin: "https://other.example" }, "may not call"],
+  [{ host: "kv.example", origin: "https://kv.example:8443" }, "may not call"],
+  [{ host: "127.0.0.1:8001", origin: "https://kv.example" }, "must pass on the browser's Host"],
+  [{ host: "other.example", origin: "http://other.example" }, "--http-hosts"],
+  [{ host: "other.example", "x-forwarded-host": "kv.example", "x-forwarded-proto": "https" }, "--http-hosts"],
+])("with --http-hosts kv.example, the headers %j get the refusal %p", (headers, expected) => {
+  const sites = { origins: [], hosts: [], ownHosts: ["kv.example"] };
+  const refusal = crossSiteRefusal({ header: (name) => headers[name] ?? null }, ["127.0.0.1"], false, sites);
+  expect(refusal).toEqual(expected && expect.stringContaining(expected));
+});

@@ -50,7 +50,12 @@ export const LONG_TESTS: readonly Part[] = [
     command: `${RUN_LONG_TESTS} --path-ignore-patterns '**/web/**'`,
     tools: [...NETWORKS, "go", "grpcurl", "helm", "openssl", "prometheus", "promtool", "strace"],
   },
-  { name: "tests/browser", minutes: 3, command: `${RUN_LONG_TESTS} ./tests/web`, tools: ["chromium"] },
+  {
+    name: "tests/browser",
+    minutes: 3,
+    command: `${RUN_LONG_TESTS} ./tests/web`,
+    tools: ["chromium", "nginx"],
+  },
 ];
 
 /** These run in virtual time, so they can run beside the other parts, on the CPU time that those leave. */

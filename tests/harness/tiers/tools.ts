@@ -20,7 +20,7 @@ const DEBIAN_PACKAGES = {
 } as const;
 
 /** These Debian packages are only unpacked, because installing them starts a server. */
-const SERVER_PACKAGES = { prometheus: "prometheus", promtool: "prometheus" } as const;
+const SERVER_PACKAGES = { nginx: "nginx", prometheus: "prometheus", promtool: "prometheus" } as const;
 
 const CONDA_PACKAGES = {
   grpcurl: "grpcurl",
@@ -53,6 +53,7 @@ export const TOOLS_PATH = [
   join(import.meta.dir, "../../../.bun/node_modules/.bin"),
   process.env["PATH"],
   `${PACKAGES}/usr/bin`,
+  `${PACKAGES}/usr/sbin`,
   ...Object.values(CONDA_PACKAGES).map((name) => `${PACKAGES}/${name}/bin`),
 ].join(":");
 

@@ -22,6 +22,7 @@ import { checkInsecureExposure, configureProcess } from "../../shared/configurat
 import {
   ALLOW_WEAK_CERTIFICATES_FLAG,
   CLIENT_BASE_PORT_OPTION,
+  HTTP_HOSTS_OPTION,
   DEFAULT_ADDRESS,
   INSECURE_FLAG,
   SECRET_FILE_OPTION,
@@ -94,6 +95,7 @@ export const frontendCommand = defineCommand({
       "Keep the files here instead of where config.ini says",
     ),
     "client-base-port": CLIENT_BASE_PORT_OPTION,
+    "http-hosts": HTTP_HOSTS_OPTION,
     ...TLS_OPTIONS,
     "client-auth": option(
       "BOOLEAN",
@@ -136,6 +138,7 @@ export const frontendCommand = defineCommand({
     const base = {
       config,
       tls: listenerTls,
+      httpHosts: values["http-hosts"] ?? [],
       authenticator: new Authenticator({
         dialer,
         clusterSecretPath: secretPath,

@@ -28,6 +28,7 @@ import { checkInsecureExposure, clientPortTls, configureProcess } from "../../sh
 import {
   ALLOW_WEAK_CERTIFICATES_FLAG,
   CLIENT_BASE_PORT_OPTION,
+  HTTP_HOSTS_OPTION,
   INSECURE_FLAG,
   SECRET_FILE_OPTION,
   TLS_OPTIONS,
@@ -107,6 +108,7 @@ export const serverCommand = defineCommand({
       "Also serve clients here, without the calls between servers",
     ),
     "client-base-port": CLIENT_BASE_PORT_OPTION,
+    "http-hosts": HTTP_HOSTS_OPTION,
     "advertise-client": option(
       "HOST:PORT",
       dialAddressReader,
@@ -201,6 +203,7 @@ export const serverCommand = defineCommand({
           allowsRemotePlaintext: isOpen,
           releaseVersion: RAFTKV_VERSION,
           webPageHandler: pageResponse,
+          siteAllowlist: { ...DEFAULT_OPTIONS.siteAllowlist, ownHosts: values["http-hosts"] ?? [] },
           stop,
         };
         const server = await startMember(options).catch((error: unknown) => {
