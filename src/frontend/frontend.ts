@@ -50,6 +50,7 @@ import { Router } from "./router.ts";
 import { TokenRenewals } from "./token-renewals.ts";
 import { createCompareMembersHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";
+import { createRefusalJournal } from "./refusal-journal.ts";
 import { journalService } from "../api/journal/journal-service.ts";
 import { reportFailuresForLackOfLeader } from "./unsent-calls.ts";
 import type { CallerRights } from "../../proto/raft.ts";
@@ -287,13 +288,14 @@ async function startFrontendServices(
       (own) => own?.credentials.certificate ?? [],
     );
   };
+  const refusals = createRefusalJournal(log);
   const rpcServer = new RpcServer({
     http,
     tls,
     maxRequestBytes: etcdRequestSizeLimit(config.limits),
     onCallStarted: (path, call) => calls.begin(path, call),
     memoryBudget: processMemoryBudget.get(),
-    onClientRefused: throttledConnectionLogger(log, "connection refused"),
+    onClientRefused: throttledConnectionLogger(refusals.log, "connection refused"),
     onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
     guard: withoutPeerPrivileges(guard, ownServerCertificates),
   });
@@ -309,7 +311,7 @@ async function startFrontendServices(
     rightsFromLocallySavedUsers: savedRightsOf,
   });
   rpcServer.addService("FrontEnd", service);
-  rpcServer.addService("Journal", journalService(current, null));
+  rpcServer.addService("Journal", journalService(current, null, refusals.journal));
   rpcServer.addService("Load", createLoadServiceHandlers(current, null));
   rpcServer.addService("Backup", backupRelayService(current));
   rpcServer.addMethods(reflectionService("frontend", rpcServer.queue));

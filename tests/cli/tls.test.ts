@@ -81,7 +81,7 @@ longTest(
       await raftkv(["cert", "client", "bob"], { cwd: join(at.directory, "other") });
       await Bun.write(join(at.directory, "other/bob/ca.crt"), Bun.file(join(at.directory, "ca/ca.crt")));
       expect(await run("get", "k", "--tls", "other/bob", ...address)).toBe(
-        `raftkv: 127.0.0.1:${at.frontendPort}: this port needs a client certificate: the certificate is not signed by a trusted CA\n`,
+        `raftkv: 127.0.0.1:${at.frontendPort}: this port needs a client certificate: the certificate is not signed by a trusted CA (the certificate of bob)\n`,
       );
     } finally {
       frontend.kill("SIGTERM");

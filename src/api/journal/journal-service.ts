@@ -57,8 +57,15 @@ export type JournalHandlers = Record<
   (args: EventsArgs, call: CallContext) => Promise<EventsReply>
 >;
 
-/** Returns the handlers of the Journal service. `own` is this member's journal, or null at a frontend. */
-export function journalService(current: CurrentCluster, own: LocalJournalSource | null): JournalHandlers {
+/**
+ * Returns the handlers of the Journal service. `own` is this member's journal, or null at a frontend, which adds the
+ * events of `frontendJournal` to those of the members.
+ */
+export function journalService(
+  current: CurrentCluster,
+  own: LocalJournalSource | null,
+  frontendJournal: Pick<Journal, "events"> = { events: [] },
+): JournalHandlers {
   const serve = (method: JournalMethodName, args: EventsArgs, call: CallContext): Promise<EventsReply> =>
     askMembers(
       {
@@ -69,7 +76,12 @@ export function journalService(current: CurrentCluster, own: LocalJournalSource 
         localMember: own && { identity: own.identity, read: () => readLocalEvents(own, method, args, call) },
         ...(method === "Timeline" && { timeoutMs: TIMELINE_RPC_TIMEOUT_MS }),
       },
-      (answers) => mergeReplies(answers, Math.round(own?.nowEpochMs() ?? 1000 * epochSeconds())),
+      (answers) =>
+        mergeReplies(
+          answers,
+          method === "Events" ? eventsSince(frontendJournal.events, args.sinceMs) : [],
+          Math.round(own?.nowEpochMs() ?? 1000 * epochSeconds()),
+        ),
     );
   return {
     Events: async (args, call) => {
@@ -117,10 +129,16 @@ export function droppedEventWarnings(events: readonly JournalEvent[], sinceMs: n
     : [`has a full journal, and has dropped its oldest events of these kinds: ${[...kinds].join(", ")}`];
 }
 
-function mergeReplies(answers: readonly MemberAnswer<EventsReply>[], nowMs: number): EventsReply {
+function mergeReplies(
+  answers: readonly MemberAnswer<EventsReply>[],
+  frontendEvents: readonly JournalEvent[],
+  nowMs: number,
+): EventsReply {
   const replies = answers.flatMap(({ reply }) => reply ?? []);
   const names = replies.flatMap(({ members }) => members);
-  const events = mergeJournals(replies.map((reply) => reply.events));
+  // Only a member can tell whether the caller may read a frontend's events.
+  const events =
+    replies.length === 0 ? [] : mergeJournals([...replies.map((reply) => reply.events), frontendEvents]);
   // If any member redacted its reply, redact all events. The other members may be lagging, and not know yet that the
   // caller has lost the root role.
   const isRedacted = replies.some((reply) => reply.isRedacted);

@@ -2,6 +2,7 @@ import type { ServiceError } from "@grpc/grpc-js";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import {
   errorStatusOf,
+  isCausedByCertificateRefusal,
   isCertificateRefusal,
   isUnimplemented,
   mayHaveApplied,
@@ -10,6 +11,7 @@ import {
 import type { Dialer } from "../../net/dialer.ts";
 import { splitAddress } from "../../net/grpc/client/client-socket.ts";
 import { describeSocketError } from "../../net/grpc/socket-problem.ts";
+import { validityPeriodProblem } from "../../net/grpc/tls/tls-chain.ts";
 import { MAX_MESSAGE_BYTES } from "../../net/wire/definition.ts";
 import { errorCodeOfStatus } from "../../net/wire/error-codes.ts";
 import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
@@ -149,7 +151,11 @@ export class FrontendConnection implements Disposable {
   #explainDialFailures(failures: readonly DialFailure[], path: string | null): RaftKvError {
     const hasTlsFailed = failures.some(({ tlsError }) => tlsError !== null);
     const problems = failures.map((failure) => this.#whyNotConnected(failure, path));
-    return new (hasTlsFailed ? TlsHandshakeError : RaftKvError)("unavailable", problems.join("; "));
+    const cause = failures.map(({ tlsError }) => tlsError).find(isCausedByCertificateRefusal);
+    // An alert carries no details, so add what this process knows about its own certificate.
+    const own = cause && this.#dialer.tls?.credentials.certificate;
+    const text = [...problems, (own && validityPeriodProblem(own)) || []].flat().join("; ");
+    return new (hasTlsFailed ? TlsHandshakeError : RaftKvError)("unavailable", text, { cause });
   }
 
   #whyNotConnected({ address, timeoutMs, tlsError }: DialFailure, path: string | null): string {

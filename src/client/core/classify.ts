@@ -5,6 +5,7 @@ import { reasonOf } from "../../net/wire/error-codes.ts";
 import type { ErrorReason } from "../../net/wire/etcd-errors.ts";
 import type { KvErrorCode } from "./errors.ts";
 import { errorNameOf, type ErrorName } from "./error-names.ts";
+import { isAlertAboutCertificate } from "./tls-problem.ts";
 
 /** The status of a failed attempt, in a form that is the same for all transports. */
 export interface ErrorStatus {
@@ -152,6 +153,14 @@ export function findErrorStatus(error: unknown): ErrorStatus | null {
   if (!(error instanceof Error) || ("code" in error && error.code === "unknownOutcome")) return null;
   if (error instanceof GrpcError) return errorStatusOf(error);
   return "metadata" in error ? errorStatusOf(error as ServiceError) : findErrorStatus(error.cause);
+}
+
+/** Returns whether an error, or one of its causes, says that a server has refused the client's certificate or its absence. */
+export function isCausedByCertificateRefusal(error: unknown): boolean {
+  if (!(error instanceof Error)) return false;
+  const status = findErrorStatus(error);
+  if (status !== null) return isCertificateRefusal(status);
+  return isAlertAboutCertificate(error) || isCausedByCertificateRefusal(error.cause);
 }
 
 export function classifyError(error: unknown): ErrorClassification | null {

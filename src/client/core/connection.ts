@@ -25,6 +25,7 @@ import {
   linkedAbortController,
   type CallOptions,
 } from "./budget.ts";
+import { isCausedByCertificateRefusal } from "./classify.ts";
 import { Endpoint, type DialSettings, type Headers } from "./endpoint.ts";
 import { EndpointPicker, PROBE_TIMEOUT_BACKOFF } from "./endpoint-picker.ts";
 import { KvError, hasCode } from "./errors.ts";
@@ -120,6 +121,10 @@ export class FailoverConnection {
   /** The endpoint that calls use now; null if it has failed. */
   get currentEndpoint(): Endpoint | null {
     return this.#picker.usableEndpoint;
+  }
+
+  get hasEverConnected(): boolean {
+    return this.#picker.lastChosen !== null;
   }
 
   newTimeBudget(options: CallOptions = {}): TimeBudget {
@@ -297,7 +302,8 @@ export class FailoverConnection {
             this.#replacementDetector.resetIfErrorMeansNoLeader(error);
             if (call.addressesOfOtherClusters.length > 0) return;
             if (error.code === "unauthenticated") throw error;
-            call.lastError = error;
+            // A refused certificate says more than the failure of an address that is down.
+            if (!isCausedByCertificateRefusal(call.lastError)) call.lastError = error;
           },
         );
       call.endpoint = this.currentEndpoint;

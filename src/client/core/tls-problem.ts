@@ -33,3 +33,10 @@ export function explainTlsMisconfiguration(error: NodeJS.ErrnoException | null):
   const problem = TLS_ERROR_EXPLANATIONS.find(([pattern]) => pattern.test(code))?.[1];
   return problem === undefined ? null : `${problem} (${code})`;
 }
+
+/** Returns whether the server has ended the handshake because of the client's certificate, as etcd does. */
+export function isAlertAboutCertificate(error: NodeJS.ErrnoException): boolean {
+  return /ALERT_(.*CERTIFICATE|UNKNOWN_CA|ACCESS_DENIED|DECRYPT_ERROR)/.test(
+    `${error.code} ${error.message}`,
+  );
+}

@@ -1,6 +1,7 @@
 import { rejectUnknownOptions } from "./arguments.ts";
 import { raceAgainstDeadline } from "../core/budget.ts";
 import { newClient } from "./client.ts";
+import { isCausedByCertificateRefusal } from "../core/classify.ts";
 import { FailoverConnection } from "../core/connection.ts";
 import { KvError, hasCode, invalidArgument } from "../core/errors.ts";
 import { RPCS } from "../core/rpcs.ts";
@@ -45,19 +46,20 @@ export async function connectThrough(
     return newClient(connection);
   } catch (error) {
     connection.close();
-    throw withTlsFailures(error, [...tlsFailures.values()]);
+    throw withTlsFailures(error, [...tlsFailures.values()], connection.hasEverConnected);
   }
 }
 
 /**
  * Adds the TLS failures to an error of `connect`. An error with the code "closed" becomes "unauthenticated", because
- * `connect` closes the connection when TLS has failed at every address.
+ * `connect` closes the connection when TLS has failed at every address. So does a timeout, if one server has refused
+ * the client's certificate and none has accepted it.
  */
-function withTlsFailures(error: unknown, failures: readonly KvError[]): unknown {
+function withTlsFailures(error: unknown, failures: readonly KvError[], wasAccepted: boolean): unknown {
   if (failures.length === 0 || !hasCode(error, "closed", "unavailable")) return error;
   const problems = failures.map(({ message }) => message).join("; ");
   const cause = failures[0]?.cause;
-  return error.code === "closed"
+  return error.code === "closed" || (!wasAccepted && failures.some(isCausedByCertificateRefusal))
     ? new KvError("unauthenticated", problems, { cause })
     : new KvError("unavailable", `timed out: ${problems}; no other endpoint serves calls`, { cause });
 }

@@ -1852,6 +1852,40 @@ function reasonOf({ reason, message }) {
   return reason === "" ? errorReasonFromMessage(message) : reason;
 }
 
+// src/client/core/tls-problem.ts
+var TLS_ERROR_EXPLANATIONS = [
+  [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
+  [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],
+  [/^CERT_NOT_YET_VALID$/, "the server's certificate is not valid yet: check the clocks"],
+  [
+    /^UNABLE_TO_(GET_ISSUER|VERIFY_LEAF)|SELF_SIGNED_CERT|^CERT_(SIGNATURE_FAILURE|UNTRUSTED)$/,
+    "the server's certificate is not signed by a trusted CA: check tls.ca"
+  ],
+  [
+    /^CERT_|^INVALID_(CA|PURPOSE)$|^PATH_LENGTH_EXCEEDED$/,
+    "the server's certificate is not valid for a server"
+  ],
+  [/_CERTIFICATE_REQUIRED$/, "the server needs a client certificate: give tls.cert and tls.key"],
+  [/_ALERT_CERTIFICATE_EXPIRED$/, "the client's certificate has expired"],
+  [
+    /_ALERT_(.*CERTIFICATE|UNKNOWN_CA|ACCESS_DENIED|DECRYPT_ERROR)/,
+    "the server refuses the client's certificate"
+  ],
+  [/^ERR_SSL_(WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/, "the server does not use TLS"],
+  [
+    /_ALERT_(HANDSHAKE_FAILURE|PROTOCOL_VERSION)$|^ERR_SSL_UNSUPPORTED_PROTOCOL$/,
+    "the server needs a client certificate, or another version or cipher of TLS"
+  ]
+];
+function explainTlsMisconfiguration(error) {
+  const code = String(error?.code);
+  const problem = TLS_ERROR_EXPLANATIONS.find(([pattern]) => pattern.test(code))?.[1];
+  return problem === undefined ? null : `${problem} (${code})`;
+}
+function isAlertAboutCertificate(error) {
+  return /ALERT_(.*CERTIFICATE|UNKNOWN_CA|ACCESS_DENIED|DECRYPT_ERROR)/.test(`${error.code} ${error.message}`);
+}
+
 // src/client/core/classify.ts
 var CLASSIFICATION_BY_ERROR_NAME = new Map([
   ["noLeader", ["unavailable", "none", "otherMember"]],
@@ -1916,6 +1950,14 @@ function findErrorStatus(error) {
   if (error instanceof GrpcError)
     return errorStatusOf(error);
   return "metadata" in error ? errorStatusOf(error) : findErrorStatus(error.cause);
+}
+function isCausedByCertificateRefusal(error) {
+  if (!(error instanceof Error))
+    return false;
+  const status = findErrorStatus(error);
+  if (status !== null)
+    return isCertificateRefusal(status);
+  return isAlertAboutCertificate(error) || isCausedByCertificateRefusal(error.cause);
 }
 function classifyError(error) {
   const ending = findErrorStatus(error);
@@ -4026,37 +4068,6 @@ class SilenceDetector {
   }
 }
 
-// src/client/core/tls-problem.ts
-var TLS_ERROR_EXPLANATIONS = [
-  [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
-  [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],
-  [/^CERT_NOT_YET_VALID$/, "the server's certificate is not valid yet: check the clocks"],
-  [
-    /^UNABLE_TO_(GET_ISSUER|VERIFY_LEAF)|SELF_SIGNED_CERT|^CERT_(SIGNATURE_FAILURE|UNTRUSTED)$/,
-    "the server's certificate is not signed by a trusted CA: check tls.ca"
-  ],
-  [
-    /^CERT_|^INVALID_(CA|PURPOSE)$|^PATH_LENGTH_EXCEEDED$/,
-    "the server's certificate is not valid for a server"
-  ],
-  [/_CERTIFICATE_REQUIRED$/, "the server needs a client certificate: give tls.cert and tls.key"],
-  [/_ALERT_CERTIFICATE_EXPIRED$/, "the client's certificate has expired"],
-  [
-    /_ALERT_(.*CERTIFICATE|UNKNOWN_CA|ACCESS_DENIED|DECRYPT_ERROR)/,
-    "the server refuses the client's certificate"
-  ],
-  [/^ERR_SSL_(WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/, "the server does not use TLS"],
-  [
-    /_ALERT_(HANDSHAKE_FAILURE|PROTOCOL_VERSION)$|^ERR_SSL_UNSUPPORTED_PROTOCOL$/,
-    "the server needs a client certificate, or another version or cipher of TLS"
-  ]
-];
-function explainTlsMisconfiguration(error) {
-  const code = String(error?.code);
-  const problem = TLS_ERROR_EXPLANATIONS.find(([pattern]) => pattern.test(code))?.[1];
-  return problem === undefined ? null : `${problem} (${code})`;
-}
-
 // src/client/core/endpoint.ts
 var IDLE_PROBE_AFTER_MS = 2000;
 
@@ -4424,6 +4435,9 @@ class FailoverConnection {
   get currentEndpoint() {
     return this.#picker.usableEndpoint;
   }
+  get hasEverConnected() {
+    return this.#picker.lastChosen !== null;
+  }
   newTimeBudget(options = {}) {
     return newTimeBudget(options, this.#settings.timeoutMs);
   }
@@ -4544,7 +4558,8 @@ class FailoverConnection {
             return;
           if (error.code === "unauthenticated")
             throw error;
-          call.lastError = error;
+          if (!isCausedByCertificateRefusal(call.lastError))
+            call.lastError = error;
         });
       call.endpoint = this.currentEndpoint;
       if (call.endpoint === null)
@@ -4732,15 +4747,15 @@ async function connectThrough(dialing, options) {
     return newClient(connection);
   } catch (error) {
     connection.close();
-    throw withTlsFailures(error, [...tlsFailures.values()]);
+    throw withTlsFailures(error, [...tlsFailures.values()], connection.hasEverConnected);
   }
 }
-function withTlsFailures(error, failures) {
+function withTlsFailures(error, failures, wasAccepted) {
   if (failures.length === 0 || !hasCode(error, "closed", "unavailable"))
     return error;
   const problems = failures.map(({ message }) => message).join("; ");
   const cause = failures[0]?.cause;
-  return error.code === "closed" ? new KvError("unauthenticated", problems, { cause }) : new KvError("unavailable", `timed out: ${problems}; no other endpoint serves calls`, { cause });
+  return error.code === "closed" || !wasAccepted && failures.some(isCausedByCertificateRefusal) ? new KvError("unauthenticated", problems, { cause }) : new KvError("unavailable", `timed out: ${problems}; no other endpoint serves calls`, { cause });
 }
 function parseEndpoint(text) {
   const [, scheme, address, port] = ENDPOINT_PATTERN.exec(text.trim()) ?? [];

@@ -11,7 +11,7 @@ import type { ListeningPorts } from "../open-ports.ts";
 import type { ServerOptions, MemberComponents } from "../options.ts";
 import { ClientActionAuditor } from "../../api/journal/audit.ts";
 import { Journal } from "../../api/journal/journal.ts";
-import { journalledLogger } from "../recording/logged-events.ts";
+import { journalledLogger } from "../../api/journal/logged-events.ts";
 import { IncidentTracker } from "../recording/incidents.ts";
 import { ClientGate } from "../client-gate.ts";
 import type { CallingClusterTracker } from "../lifecycle/facts/callers.ts";

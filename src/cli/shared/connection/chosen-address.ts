@@ -1,6 +1,7 @@
 /** Chooses which of the given addresses a command calls. */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
+import { isCausedByCertificateRefusal } from "../../../client/core/classify.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 
@@ -27,7 +28,9 @@ export async function chooseAddress(
     return (chosen ??= address);
   });
   return Promise.any(attempts).catch(({ errors }: AggregateError) => {
-    throw new RaftKvError("unavailable", errors.map(describeError).join("; "));
+    // A refusal outweighs the addresses that are down, because trying again later will not help.
+    const cause: unknown = errors.find(isCausedByCertificateRefusal);
+    throw new RaftKvError("unavailable", errors.map(describeError).join("; "), { cause });
   });
 }
 

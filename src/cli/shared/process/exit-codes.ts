@@ -1,6 +1,6 @@
 /** Gives each kind of failure of a client command its own exit code, so that a script can tell it from "no". */
 import { RaftKvError, type ErrorCode } from "../../../base/errors.ts";
-import { classifyError } from "../../../client/core/classify.ts";
+import { classifyError, isCausedByCertificateRefusal } from "../../../client/core/classify.ts";
 import type { CliCommand } from "../command.ts";
 import { DeclinedError, EXIT_CODE, failureResult, UsageError, type FinishedCommand } from "../result.ts";
 
@@ -25,7 +25,8 @@ export function exitCodeOf(error: unknown): number {
   if (error instanceof DeclinedError) return EXIT_CODE.no;
   if (!(error instanceof RaftKvError)) return EXIT_CODE.failure;
   // A wrong password has the code "invalidArgument", and a refused certificate has "unavailable".
-  if (classifyError(error)?.code === "unauthenticated") return EXIT_CODE.denied;
+  if (classifyError(error)?.code === "unauthenticated" || isCausedByCertificateRefusal(error))
+    return EXIT_CODE.denied;
   return EXIT_CODE_BY_ERROR_CODE[error.code];
 }
 

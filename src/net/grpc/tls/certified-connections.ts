@@ -9,7 +9,7 @@
 import type { X509Certificate } from "node:crypto";
 import type { ByteStream } from "../tcp-socket.ts";
 import { certificateIdOf } from "./certificate-id.ts";
-import { commonNameOf, type RevocationList } from "./tls-admission.ts";
+import { commonNameOf, describeCertificate, type RevocationList } from "./tls-admission.ts";
 import type { CertificateList } from "./tls-chain.ts";
 
 const CHECK_INTERVAL_MS = 500;
@@ -125,8 +125,8 @@ export class CertifiedConnections {
     certified.expiresAtMs = Infinity;
     if (this.#policy.isMember(leaf)) return;
     certified.isDraining = true;
-    const why = firstToExpire === leaf ? "" : ` with its CA ${nameOf(firstToExpire)}`;
-    const reason = `the certificate of ${nameOf(leaf)} has expired${why}`;
+    const why = firstToExpire === leaf ? "" : ` with its CA ${commonNameOf(firstToExpire)}`;
+    const reason = `${describeCertificate(leaf)} has expired${why}`;
     connection.emit(CERTIFICATE_END_EVENT, { reason, isGraceful: true } satisfies CertificateEnd);
   }
 
@@ -149,10 +149,6 @@ function expiresAtMsOf({ validTo }: X509Certificate): number {
   return Date.parse(validTo) + 1000;
 }
 
-function nameOf(certificate: X509Certificate): string {
-  return commonNameOf(certificate) || "a holder without a name";
-}
-
 function revokedText(leaf: X509Certificate): string {
-  return `the certificate of ${nameOf(leaf)} has been revoked (id ${certificateIdOf(leaf)})`;
+  return `${describeCertificate(leaf)} has been revoked (id ${certificateIdOf(leaf)})`;
 }

@@ -3,11 +3,13 @@ import type { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { isIP } from "node:net";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import type { CertificateList } from "./tls-chain.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { parseRevocationLists, normalizeSerialNumber, type RevokedSerials } from "./revoked-serials.ts";
 import { parseCertificateFields, normalizeIssuerName } from "./x509-fields.ts";
 
 const MAX_NAMES_IN_ERROR = 16;
+/** The limit of RFC 5280. The TLS library accepts longer names. */
+const MAX_COMMON_NAME_LENGTH = 64;
 
 /** An allowlist of certificate names. A certificate must match one entry, unless both lists are empty. */
 export interface AllowedNames {
@@ -25,7 +27,7 @@ export function reasonToRejectCertificateNames(
   const commonName = commonNameOf(certificate);
   const isAllowed =
     names.commonNames.includes(commonName) || names.hosts.some((host) => isForHost(certificate, host));
-  return isAllowed ? null : `the certificate of ${JSON.stringify(commonName)} has none of the allowed names`;
+  return isAllowed ? null : `${describeCertificate(certificate)} has none of the allowed names`;
 }
 
 /** Returns whether a certificate is valid for a name or an IP address. */
@@ -66,7 +68,7 @@ export class RevocationList {
    * Returns an error message if any certificate of the chain is revoked or the revocation list is unreadable, and null
    * otherwise.
    */
-  revocationError(chain: CertificateList): string | null {
+  revocationError(chain: readonly X509Certificate[]): string | null {
     try {
       this.#reloadIfFileChanged();
     } catch {
@@ -79,7 +81,7 @@ export class RevocationList {
   }
 
   /** Returns the first certificate of the chain that the last readable content of the file revokes, or null. */
-  findRevoked(chain: CertificateList): X509Certificate | null {
+  findRevoked(chain: readonly X509Certificate[]): X509Certificate | null {
     return (
       chain.find((each, at) => this.#revokedSerials.some((list) => isRevoked(each, at === 0, list))) ?? null
     );
@@ -122,6 +124,16 @@ function isRevoked(
 export function commonNameOf(certificate: X509Certificate): string {
   // If there are several common names, use the last one, as Go and therefore etcd do.
   return [certificate.toLegacyObject().subject?.CN ?? ""].flat().at(-1) ?? "";
+}
+
+/**
+ * Names a certificate for an error message, as in "the certificate of pay". The name is untrusted input, so it is
+ * shortened, and quoted unless it is one plain word.
+ */
+export function describeCertificate(certificate: X509Certificate): string {
+  const whole = commonNameOf(certificate);
+  const name = whole.length > MAX_COMMON_NAME_LENGTH ? `${whole.slice(0, MAX_COMMON_NAME_LENGTH)}...` : whole;
+  return `the certificate of ${/^[\w.:@*-]+$/.test(name) ? name : escapeUnprintable(JSON.stringify(name))}`;
 }
 
 /**

@@ -16,6 +16,7 @@ import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import type { TBSCertificate } from "@peculiar/asn1-x509";
 import { MISSING_SIGNATURE_USAGE_MESSAGE, UNTRUSTED_CA_MESSAGE } from "../socket-problem.ts";
+import { describeCertificate } from "./tls-admission.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
 import { hasIpNameConstraints, findNameConstraintViolation } from "./tls-constraints.ts";
 import {
@@ -219,9 +220,13 @@ function chainProblem(chain: CertificateList, purpose: CertificatePurpose): stri
   return null;
 }
 
-function validityPeriodProblem({ validFrom, validTo }: X509Certificate): string | null {
-  if (!(Date.parse(validFrom) <= Date.now())) return "certificate is not yet valid";
-  return Date.now() <= Date.parse(validTo) ? null : "certificate has expired";
+/** Returns why a certificate is not valid at this time, or null if it is. */
+export function validityPeriodProblem(certificate: X509Certificate): string | null {
+  if (!(Date.parse(certificate.validFrom) <= Date.now()))
+    return `${describeCertificate(certificate)} is not yet valid`;
+  return Date.now() <= Date.parse(certificate.validTo)
+    ? null
+    : `${describeCertificate(certificate)} has expired`;
 }
 
 function extensionProblem(fields: TBSCertificate, purpose: CertificatePurpose): string | null {

@@ -2,7 +2,12 @@
 import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, throwError, TcpSocket, type ByteStream } from "../tcp-socket.ts";
-import { reasonToRejectCertificateNames, type AllowedNames, type RevocationList } from "./tls-admission.ts";
+import {
+  describeCertificate,
+  reasonToRejectCertificateNames,
+  type AllowedNames,
+  type RevocationList,
+} from "./tls-admission.ts";
 import { certifiedConnectionsOf } from "./certified-connections.ts";
 import { presentedChain, verifyCertificateChain, type CertificateList } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
@@ -232,9 +237,16 @@ function clientCertificateOrRefusalReason(
     tls.credentials,
     "client",
   );
-  if (typeof verified === "string") return verified;
-  return (
+  if (typeof verified === "string") return namingCertificate(verified, certificate);
+  const problem =
     reasonToRejectCertificateNames(certificate, tls.allowedNames) ??
-    tls.revoked?.revocationError(verified) ?? { certificate, chain: verified }
-  );
+    tls.revoked?.revocationError(verified) ??
+    null;
+  return problem === null ? { certificate, chain: verified } : namingCertificate(problem, certificate);
+}
+
+/** Adds the certificate's name to a problem that names no certificate, or only a CA's. */
+function namingCertificate(problem: string, certificate: X509Certificate): string {
+  const name = describeCertificate(certificate);
+  return problem.startsWith(`${name} `) ? problem : `${problem} (${name})`;
 }

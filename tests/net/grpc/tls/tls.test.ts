@@ -134,11 +134,12 @@ test("a client without a certificate of the CA learns why it is refused", async 
   expect(refusals).toEqual([`127.0.0.1: ${refusal}`, `127.0.0.1: ${refusal}`]);
 
   const stranger = await listen({ credentials: newCredentials("other-ca.crt", "own") });
-  const untrusted = "this port needs a client certificate: the certificate is not signed by a trusted CA";
+  const untrusted =
+    "this port needs a client certificate: the certificate is not signed by a trusted CA (the certificate of test)";
   expect(await echo(stranger.port, own)).toBe(untrusted);
   expect(stranger.refusals).toEqual([`127.0.0.1: ${untrusted}`]);
 
-  const expired = "this port needs a client certificate: certificate has expired";
+  const expired = "this port needs a client certificate: the certificate of test has expired";
   expect(await echo(port, newCredentials("ca.crt", "expired"))).toBe(expired);
   expect(refusals.at(-1)).toBe(`127.0.0.1: ${expired}`);
 
@@ -160,7 +161,7 @@ test("a client does not talk to a server whose certificate is expired, of anothe
   expect(error?.message).toBe(`cannot reach ${address}: ${untrusted}`);
   expect(failures).toEqual([[address, untrusted]]);
   const expired = await listen({ credentials: newCredentials("ca.crt", "expired") });
-  expect(await echo(expired.port, own)).toEndWith(": certificate has expired");
+  expect(await echo(expired.port, own)).toEndWith(": the certificate of test has expired");
   const elsewhere = await listen({}, "127.0.0.2");
   expect(await echo(elsewhere.port, own, "127.0.0.2")).toMatch(
     /does not match 127.0.0.2: it is valid for .*127.0.0.1/,

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { Journal } from "../../../src/api/journal/journal.ts";
-import { journalledLogger } from "../../../src/server/recording/logged-events.ts";
+import { journalledLogger } from "../../../src/api/journal/logged-events.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 
 test("N3: a new cause of a broken link does not count as a repeat of the former one", () => {
