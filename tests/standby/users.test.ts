@@ -320,3 +320,15 @@ longTest("Y8: a standby without its own login is as open as its source", () =>
     await untilRead(pair, null);
   }),
 );
+
+longTest("Y8: a standby with its own login still copies the source's revocations", () =>
+  withSource(async (source) => {
+    const revocation = { id: "*", name: "pay", revokedAtMs: 0, expiresAtMs: 0 };
+    const pair = await followingWith(source, [{ kind: "revokeCertificate", revocation }], true);
+    await source.requireEventually(
+      "the revocation is copied",
+      () => standbyState(pair).auth.revocations.length > 0,
+    );
+    expect(await read(clientOf(pair, null))).toContain(NEEDS_LOGIN);
+  }),
+);

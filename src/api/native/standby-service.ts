@@ -7,7 +7,8 @@ import { encodeCopiedLease } from "../../engine/kv/standby/items.ts";
 import { addsData, decodeStandbyUpdate, type StandbyUpdate } from "../../engine/kv/standby/standby-step.ts";
 import { visitCopiedVersionsAndLeases } from "../../engine/kv/standby/apply-step.ts";
 import { MIN_VERSION_FOR_REVOCATIONS } from "../../engine/kv/cluster-version.ts";
-import { parseAuthStateJson } from "../../engine/kv/standby/users.ts";
+import { AuthState } from "../../engine/kv/auth/auth-state.ts";
+import { encodeAuthStateJson, parseAuthStateJson } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
@@ -105,7 +106,7 @@ export function sourceClusterFieldAfterTakeover({ clusterInfo: { standby } }: St
 }
 
 /**
- * Returns the step without the source's users, if they would disable the authentication of a standby with its own login
+ * Returns the step with the standby's users, if the source's would disable the authentication of one with its own login
  * (rule Y8). The member decides that before it proposes the step, so it holds for any agent.
  *
  * Authentication is the standby's own if it was enabled before the first load. The notes remember that, because the
@@ -119,11 +120,17 @@ function keepingOwnLogin(
   if (standby === null || !machine.auth.isEnabled) return step;
   if (!isStartedWithLogin && standby.loads > 0 && !decodeStandbyNotes(standby.notes).hasOwnLogin) return step;
   const notes = { ...decodeStandbyNotes(step.notes), hasOwnLogin: true };
+  const source = step.users === "" ? null : parseAuthStateJson(step.users);
   return {
     ...step,
-    users: step.users !== "" && parseAuthStateJson(step.users)?.isEnabled === false ? "" : step.users,
+    users: source?.isEnabled === false ? withOwnUsers(machine.auth, source) : step.users,
     notes: codecOfNativeMessage("raft.StandbyNotes").encode(notes).toString("base64"),
   };
+}
+
+/** Encodes the standby's users and roles with the source's revoked certificates, which count without authentication too. */
+function withOwnUsers({ revision, tokenKey, users, roles }: AuthState, { revocations }: AuthState): string {
+  return encodeAuthStateJson(new AuthState({ revision, tokenKey, users, roles, revocations }));
 }
 
 /**
