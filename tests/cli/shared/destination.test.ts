@@ -134,3 +134,57 @@ test("a command that ignores the variables of etcdctl reads RAFTKV_ADDRESS, unle
   expect((await resolved({}, both, {}, "onlyRaftKv")).addresses).toEqual(["own:1"]);
   expect((await resolved({}, both, {}, "none")).addresses).toEqual(["127.0.0.1:8001"]);
 });
+
+const OWN = { RAFTKV_TLS: "/", RAFTKV_USER: "ann", RAFTKV_PASSWORD: "pw" };
+const AT = { ...OWN, RAFTKV_ADDRESS: "https://own:1,https://own:2" };
+
+test.each<[RawCommandLineOptions, RawCommandLineOptions, ClusterVariables, string]>([
+  [{}, OWN, "all", "/ca.crt ann pw"],
+  [{}, AT, "all", "/ca.crt ann pw"],
+  [{}, { ...AT, ...SHELL }, "all", "/ca.crt ann pw"],
+  [{}, { ...OWN, ...SHELL }, "onlyRaftKv", "/ca.crt ann pw"],
+  [{}, { RAFTKV_TLS: "", RAFTKV_USER: "" }, "all", "- - -"],
+  [{ address: "own:2" }, AT, "all", "/ca.crt ann pw"],
+  [{ endpoints: "own:2" }, { ...AT, ...SHELL }, "all", "/ca.crt ann pw"],
+  [{ address: "any:1" }, OWN, "all", "/ca.crt ann pw"],
+  [{ "password-file": "f" }, { RAFTKV_USER: "ann" }, "all", "- ann -"],
+  // Flags win.
+  [{ tls: "/flag" }, AT, "all", "/flag/ca.crt ann pw"],
+  [{ cacert: "flag" }, AT, "all", "flag ann pw"],
+  [{ user: "ann" }, AT, "all", "/ca.crt ann pw"],
+  [{ user: "bob" }, AT, "all", "/ca.crt bob -"],
+  [{ user: "bob:his" }, AT, "all", "/ca.crt bob:his -"],
+  [{ secret: "s" }, AT, "all", "/ca.crt - -"],
+  // Another cluster gets none of them.
+  [{ address: "other:1" }, AT, "all", "- - -"],
+  [{ endpoints: "own:1,other:1" }, AT, "all", "- - -"],
+  [{}, { ...OWN, ENDPOINTS: "etcd:1" }, "all", "- - -"],
+  [{}, { ...OWN, ...SHELL }, "all", "ca u p:q"],
+  [{ user: "ann" }, { ...OWN, ENDPOINTS: "etcd:1" }, "all", "- ann -"],
+  [{}, OWN, "none", "- - -"],
+  [{ user: "ann" }, { RAFTKV_ADDRESS: "own:1", RAFTKV_PASSWORD: "pw" }, "none", "- ann -"],
+])(
+  "with %j and %j, a command that reads %s has the CA, user and password %p",
+  async (given, variables, uses, expected) => {
+    const { tlsFiles, loginOptions: login } = await resolved(given, variables, {}, uses);
+    expect(
+      [tlsFiles?.ca, login?.userName, login?.variablePassword].map((each) => each ?? "-").join(" "),
+    ).toBe(expected);
+  },
+);
+
+test("RAFTKV_TLS and RAFTKV_USER reach the cluster of config.ini, and a notice says when they are ignored", async () => {
+  expect(await resolved({}, OWN, CONFIG)).toMatchObject({
+    addresses: ["127.0.0.1:8002"],
+    tlsFiles: { ca: "/ca.crt" },
+    loginOptions: { userName: "ann" },
+    remark: "",
+  });
+  expect((await resolved({ address: "other:1" }, AT)).remark).toBe(
+    "ignoring RAFTKV_TLS and RAFTKV_USER, because other:1 is not in RAFTKV_ADDRESS",
+  );
+  expect((await resolved({ address: "other:1", tls: "d", user: "u" }, AT)).remark).toBe("");
+  await expect(resolved({}, { RAFTKV_TLS: "missing" })).rejects.toThrow(
+    "RAFTKV_TLS names missing, which does not exist",
+  );
+});

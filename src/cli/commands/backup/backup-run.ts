@@ -78,7 +78,11 @@ export const backupRunCommand = defineCommand({
     refusePodFromOtherNamespace();
     configureLogging(values["log-level"]);
     const log = createLogger("backup");
-    const { addresses, ...connection } = await resolveAgentConnection(values);
+    // A frontend's agent inherits the variables of the operator's shell, which are not meant for it.
+    const { addresses, ...connection } = await resolveAgentConnection(
+      values,
+      ofFrontend === null ? "all" : "none",
+    );
     const dialer =
       ofFrontend === null ? connection.dialer : dialerWithFrontendCredentials(ofFrontend, values.secret);
     const key = values["archive-key"] === null ? null : await ArchiveKeyring.read(values["archive-key"]);

@@ -5,7 +5,7 @@
 import type { AgentLoginOptions } from "../../../backup/agent/sources.ts";
 import type { Account } from "../../../client/core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { resolveConnectionTarget } from "../../shared/connection/destination.ts";
+import { resolveConnectionTarget, type ClusterVariables } from "../../shared/connection/destination.ts";
 import { createCommandDialer, type ConnectionFlagDefinitions } from "../../shared/client-command.ts";
 import type { CommonFlagValues, ValuesOf } from "../../shared/command.ts";
 import { reloadAccounts, logInWithGivenCredentials } from "../../shared/password.ts";
@@ -20,8 +20,9 @@ interface AgentConnectionSettings {
 /** Resolves addresses and credentials without needing a running cluster. Rejects with UsageError or RaftKvError. */
 export async function resolveAgentConnection(
   values: ValuesOf<ConnectionFlagDefinitions> & Pick<CommonFlagValues, "given" | "httpsOption">,
+  variables: ClusterVariables = "all",
 ): Promise<AgentConnectionSettings> {
-  const target = await resolveConnectionTarget(values);
+  const target = await resolveConnectionTarget(values, variables);
   const { addresses, loginOptions } = target;
   const dialer = createCommandDialer(values, target);
   if (loginOptions === null) return { addresses, dialer, user: loginOptions };

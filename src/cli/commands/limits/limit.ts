@@ -24,6 +24,7 @@ import { refuseUserWithPassword, withoutPossiblePassword } from "../users/user-n
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { userOrRoleNameReader, utf8TextReader } from "../../shared/values.ts";
 import { countLimitReader, sizeLimitReader, formatSizeLimit } from "../../../base/config/amounts.ts";
+import { raftKvPasswordOf } from "../../shared/connection/raftkv-variables.ts";
 import { withUserFlagAsLimitTarget } from "./user-option.ts";
 
 const OPTION_NAME_BY_MEASURE = {
@@ -192,7 +193,9 @@ function parseLimitSubject({
   // The arguments `/app --user alice` look like a limit for alice under /app. But with a PREFIX, --user is the login,
   // so the limit would apply to all users. A --user without a password suggests this mistake, so refuse it.
   const hasPassword =
-    login?.includes(":") === true || rest["password-file"] !== null || "RAFTKV_PASSWORD" in process.env;
+    login?.includes(":") === true ||
+    rest["password-file"] !== null ||
+    raftKvPasswordOf(login ?? "") !== undefined;
   if (prefix !== null && (user !== null || (login !== null && login !== "root" && !hasPassword)))
     throw new UsageError(
       "a limit is for a PREFIX or for a user, not for both. To log in, give --user with a password",

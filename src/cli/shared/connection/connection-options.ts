@@ -24,7 +24,7 @@ export function connectionOptions(timeoutSeconds: number) {
     tls: option(
       "DIRECTORY",
       filePathReader,
-      "Use TLS, with the files ca.crt, tls.crt and tls.key in this directory",
+      "Use TLS, with the files ca.crt, tls.crt and tls.key in this directory. If not given, RAFTKV_TLS",
     ),
     cacert: option("FILE", filePathReader, "Use TLS, and trust the CAs in this file. Instead of --tls"),
     cert: option("FILE", filePathReader, "Use TLS, with this client certificate. Needs --key"),
@@ -34,7 +34,7 @@ export function connectionOptions(timeoutSeconds: number) {
       "NAME[:PASSWORD]",
       utf8TextReader,
       "Log in as this user. Others on the machine can see a PASSWORD here. Without it, the terminal asks. With " +
-        "RAFTKV_PASSWORD or --password-file, a colon is part of the name",
+        "RAFTKV_PASSWORD or --password-file, a colon is part of the name. If not given, RAFTKV_USER",
     ),
     "password-file": option(
       "FILE",

@@ -10,9 +10,10 @@ import { requireTlsForHttpsUrls, type CommonFlagValues, type RawCommandLineOptio
 import type { LoginOptions } from "../password.ts";
 import { UsageError } from "../result.ts";
 import { dialAddressesReader } from "../values.ts";
-import { findAddressOutside, readAddressVariable } from "./address-lists.ts";
+import { readAddressVariable } from "./address-lists.ts";
 import { resolveEtcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts";
 import { findLocalCluster, localFrontendAddress, namesLocalCluster } from "./local-cluster.ts";
+import { optionsFromRaftKvVariables, raftKvPassword } from "./raftkv-variables.ts";
 
 /** The environment variables that may name a command's cluster. */
 export type ClusterVariables = "all" | "onlyRaftKv" | "none";
@@ -47,15 +48,24 @@ export async function resolveConnectionTarget(
   const usesEtcdctl = uses === "all" && variable === null && !("address" in given);
   const variables = usesEtcdctl ? await resolveEtcdctlVariables(given) : {};
   const endpoints = given["endpoints"] ?? variables.endpoints ?? "";
-  const tlsFiles = resolveTlsFiles(given, variables, endpoints);
-  requireTlsForHttpsUrls(values, tlsFiles !== null);
-  if (tlsFiles === null && /https:\/\//i.test(variable ?? ""))
-    throw new UsageError("RAFTKV_ADDRESS has an https:// URL: give the certificates with --tls DIRECTORY");
-  const loginOptions = resolveLoginOptions(given, variables);
   const addresses =
     variable === null
       ? (dialAddressesReader.read(flag ?? endpoints) ?? [await localFrontendAddress()])
       : readAddressVariable("RAFTKV_ADDRESS", variable);
+  const hasEtcdctl = Object.keys(variables).length > 0;
+  const options =
+    uses === "none"
+      ? given
+      : { ...(await optionsFromRaftKvVariables(given, addresses, hasEtcdctl)), ...given };
+  const tlsFiles = resolveTlsFiles(options, variables, endpoints);
+  requireTlsForHttpsUrls(values, tlsFiles !== null);
+  if (tlsFiles === null && /https:\/\//i.test(variable ?? ""))
+    throw new UsageError(
+      "RAFTKV_ADDRESS has an https:// URL: give the certificates with --tls DIRECTORY or RAFTKV_TLS",
+    );
+  const loginOptions = resolveLoginOptions(options, variables, (user) =>
+    raftKvPassword(user, addresses, hasEtcdctl),
+  );
   const usesSecret = "secret" in given || !(await namesAnotherCluster(variables));
   return { addresses, tlsFiles, loginOptions, usesSecret };
 }
@@ -95,11 +105,12 @@ export function resolveTlsFiles(
 function resolveLoginOptions(
   given: RawCommandLineOptions,
   { user, password }: EtcdctlVariables,
+  passwordOf: (user: string) => string | undefined,
 ): LoginOptions | null {
   const { user: typed, "password-file": passwordFile = null } = given;
   if (typed !== undefined) {
     const isItsPassword = user === undefined ? !typed.includes(":") : user === typed;
-    const variablePassword = raftKvPassword(given) ?? (isItsPassword ? password : undefined);
+    const variablePassword = passwordOf(typed) ?? (isItsPassword ? password : undefined);
     return { userName: typed, passwordFile, variablePassword };
   }
   if (user === undefined) {
@@ -109,12 +120,4 @@ function resolveLoginOptions(
   if (password !== undefined) return { userName: user, passwordFile, variablePassword: password };
   const [name = "", ...rest] = user.split(":");
   return { userName: name, passwordFile, variablePassword: rest.join(":"), isUserNameFromEnvironment: true };
-}
-
-/** Returns RAFTKV_PASSWORD, unless a flag names another cluster than RAFTKV_ADDRESS does. */
-function raftKvPassword(given: RawCommandLineOptions): string | undefined {
-  const { RAFTKV_ADDRESS: cluster, RAFTKV_PASSWORD: password } = process.env;
-  const flag = given["address"] ?? given["endpoints"];
-  const isForAnotherCluster = cluster && flag && findAddressOutside(flag, cluster) !== null;
-  return isForAnotherCluster ? undefined : password || undefined;
 }
