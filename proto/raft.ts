@@ -440,6 +440,7 @@ export interface Vitals {
   readonly claimedBy?: string;
   readonly claimedAt?: string;
   readonly hasUnusedRootPassword?: boolean;
+  readonly peerAccess?: string;
   readonly hasEtcdFlags?: boolean;
   readonly hasPeerTls?: boolean;
   readonly revision?: number;
@@ -951,6 +952,7 @@ export interface PeerCheck {
   readonly authEnabled: boolean;
   readonly formerClusters: readonly string[];
   readonly sharesProof?: boolean;
+  readonly isSavingUsers?: boolean;
 }
 
 export interface ReadFileArgs {

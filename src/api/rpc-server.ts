@@ -12,7 +12,7 @@ import { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import type { RateGate } from "./limits/rate-gate.ts";
 import { recordListenStart } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, type ServiceName } from "../net/wire/definition.ts";
-import type { AuthGuard } from "../auth/guard.ts";
+import type { PortGuard } from "../auth/guard.ts";
 import { CLIENT_ADDRESS_HEADER, type CallWithCallerInfo } from "../auth/identity.ts";
 import { METHODS, methodPathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_CONFIGURABLE_REQUEST_BYTES } from "../net/wire/arguments.ts";
@@ -121,7 +121,7 @@ export interface RpcServerOptions {
   readonly onClientRefused?: (client: string, reason: string) => void;
   /** Called when the server closes a connection because its client misbehaved or holds too much memory. */
   readonly onConnectionDropped?: (client: string, reason: string) => void;
-  readonly guard?: Pick<AuthGuard, "authorizeUnlessDeferred"> | null;
+  readonly guard?: Pick<PortGuard, "admit"> | null;
   /** The port's TLS settings. By default it serves plaintext. */
   readonly tls?: ServerTls | null;
   /** The queue that spreads client calls over event loop turns. By default the server creates its own. */
@@ -175,7 +175,7 @@ export class RpcServer {
     this.#server = transport({
       tls,
       ...(onClientRefused === undefined ? {} : { onClientRefused }),
-      ...(guard === null ? {} : { authorize: (call, path) => guard.authorizeUnlessDeferred(call, path) }),
+      ...(guard === null ? {} : { authorize: (call, path) => void guard.admit(call, path, true) }),
       ...(onCallStarted === undefined ? {} : { onCallStarted }),
       ...(onConnectionDropped === undefined ? {} : { onConnectionDropped }),
       scheduler: this.queue,

@@ -1,8 +1,6 @@
 /**
- * The privilege that each class of call requires. net/methods.ts assigns each method a class, and guard.ts checks every
+ * The privilege that each class of call requires. net/methods.ts assigns each method a class, and admit.ts checks every
  * call.
- *
- * These requirements apply only if the port uses TLS or authentication is enabled. Otherwise all calls are allowed.
  */
 import { METHODS } from "../net/methods.ts";
 import type { PrivilegeClass } from "../net/declaration.ts";

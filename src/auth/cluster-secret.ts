@@ -166,9 +166,9 @@ export class ClusterSecret {
 
   /**
    * Returns whether the HMAC `proof` shows that the caller knows the secret. `ipAddress` and `port` are this process's
-   * end of the connection.
+   * end of the connection. `listedAt` are the addresses that member lists give this member.
    */
-  verifyProof(proof: string, ipAddress: string, port: number): boolean {
+  verifyProof(proof: string, ipAddress: string, port: number, listedAt: readonly string[] = []): boolean {
     const key = this.#readSecret();
     const [time = ""] = proof.split(".", 1);
     const since = listeningSinceByPort.get(port);
@@ -181,7 +181,7 @@ export class ClusterSecret {
     if (!hasListened) return false;
     // A socket that listens on "::" reports IPv4 addresses with the prefix "::ffff:".
     const host = ipAddress.replace(/^::ffff:/, "");
-    const advertised = this.#configuredSecret?.advertisedAddresses.map(splitAddress) ?? [];
+    const advertised = this.#configuredSecret?.advertisedAddresses.concat(listedAt).map(splitAddress) ?? [];
     const sent = Buffer.from(proof);
     return [{ host, port }, ...advertised].some((own) => {
       const expected = Buffer.from(computeHmacProof(key, own.host, own.port, Number(time)));

@@ -1,69 +1,75 @@
-import type { X509Certificate } from "node:crypto";
+/** Gathers the inputs of admit.ts for each call, and turns its refusals into errors and log lines. */
 import { requireDefined } from "../base/assert.ts";
 import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
-import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { MethodDeclaration } from "../net/declaration.ts";
+import { GrpcError } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
-import { etcdError } from "../net/wire/etcd-errors.ts";
+import { METHODS } from "../net/methods.ts";
+import {
+  admit,
+  checkRights,
+  type AccessSettings,
+  type Admission,
+  type Caller,
+  type PortKind,
+  type RefusalReason,
+  type Stage,
+} from "./admit.ts";
 import {
   cachedIdentityOf,
-  isUntrustedClient,
   TOKEN_RENEWAL_HEADER,
-  type CallWithCallerInfo,
-  type CallerIdentity,
   type Authenticator,
+  type CallerIdentity,
+  type CallWithCallerInfo,
+  type CertificateRules,
 } from "./identity.ts";
-import { PRIVILEGE_CLASS_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "./call-rights.ts";
+import { refusalError, type RefusedCaller } from "./refusal-errors.ts";
 
-/** The authentication state that the guard checks callers against. */
+/** The users that the guard checks callers against. */
 export interface UserAuthView {
   /** Whether authentication is enabled. */
   readonly isEnabled: boolean;
+  hasUser(user: ByteString): boolean;
   /** Returns whether a user has the role root. */
   isRoot(user: ByteString): boolean;
   /** Returns the name of the user to whom a token was issued. Throws GrpcError if the token is invalid. */
   userForToken(token: string, mayHaveExpired?: boolean, proofOfRenewal?: string | null): ByteString;
 }
 
-/** The authentication state of a process that belongs to no cluster yet, or has no users. */
+/** The users of a process that belongs to no cluster yet, or has none. */
 export const AUTH_DISABLED_VIEW: UserAuthView = {
   isEnabled: false,
+  hasUser: () => false,
   isRoot: () => false,
   userForToken: () => "",
 };
 
 export interface AuthGuardOptions {
-  /** Whether this process accepts only TLS connections from clients. */
-  readonly isEncrypted: boolean;
-  /** Whether all peers share the cluster secret. Ignored with TLS, where certificates authenticate peers. */
-  readonly mustPeersAuthenticate?: boolean;
+  readonly settings: AccessSettings;
+  /** Its properties are read for each call, and so are those of `users`. */
+  readonly stage: Stage;
+  readonly users: UserAuthView;
   readonly authenticator: Authenticator;
-  readonly getAuthState: () => UserAuthView;
-  /**
-   * The methods that `authorizeUnlessDeferred` lets through, because they are authorized later. A frontend leaves the
-   * check to the member to which it forwards the call. A member defers the check until it has applied the latest
-   * permissions.
-   */
-  readonly methodsAuthorizedLater?: ReadonlySet<string>;
-  /** Called with the client's address and the reason when a call is refused. */
+  /** Called with the client's address and the reason when a call is refused for the caller's credentials. */
   readonly onRefused?: (client: string, reason: string) => void;
+  /** Called when a caller is refused that may be a member which this process does not know yet. */
+  readonly onUnknownMember?: () => void;
 }
 
-/**
- * The superuser, which must exist before authentication is enabled. A client certificate with this common name counts
- * as root.
- */
+/** The access control of one port. `hasWaited` says whether the call may no longer be held for the member's start. */
+export interface PortGuard {
+  /** Throws GrpcError if the call is refused. */
+  admit(call: CallWithCallerInfo, path: string, hasWaited: boolean): "serve" | "hold";
+  /** Returns whether `admit` would hold the call. */
+  holds(call: CallWithCallerInfo, path: string, hasWaited: boolean): boolean;
+}
+
+/** While authentication is disabled, a client certificate with this common name counts as root. */
 const ROOT_USER_NAME = "root";
 
-const DENIAL_HINTS: Readonly<Record<PrivilegeLevel, string>> = {
-  anybody: "is for anybody",
-  user: "needs a user: log in with --user NAME",
-  root:
-    'needs the user root: log in with --user root, use a certificate of "raftkv cert client root", or run the command where the ' +
-    "secret of the cluster is (raft_state/secret)",
-  server: "is only for servers of the cluster",
-};
+/** These refusals say nothing about the caller, and are not logged. */
+const REFUSALS_FOR_ANY_CALLER: ReadonlySet<RefusalReason> = new Set(["noGrpc", "beingCreated", "notServing"]);
 
-/** Checks that a caller may call a method (call-rights.ts), before its handler runs. */
 export class AuthGuard {
   readonly authenticator: Authenticator;
   readonly #options: AuthGuardOptions;
@@ -73,39 +79,40 @@ export class AuthGuard {
     this.#options = options;
   }
 
-  /** Calls `authorize` before a method begins, unless the method is in `methodsAuthorizedLater`. */
-  authorizeUnlessDeferred(call: CallWithCallerInfo, path: string): void {
-    if (this.#options.methodsAuthorizedLater?.has(path) !== true) this.authorize(call, path);
-  }
-
-  /** Returns whether the caller may call everything, because neither TLS nor authentication is in use. */
-  #mayCallEveryMethod(call: CallWithCallerInfo): boolean {
-    // A frontend may be exposed to a network even if this server is not, so calls that the frontend marks as untrusted
-    // stay restricted.
-    return !this.#options.isEncrypted && !this.#options.getAuthState().isEnabled && !isUntrustedClient(call);
+  forPort(port: PortKind, certificates: CertificateRules): PortGuard {
+    const { settings, stage } = this.#options;
+    const callerOf = (call: CallWithCallerInfo, hasWaited: boolean): CallerOfCall => {
+      this.authenticator.applyCertificateRules(call.connection, certificates);
+      return new CallerOfCall(this.#options, call, hasWaited);
+    };
+    return {
+      admit: (call, path, hasWaited) => {
+        const caller = callerOf(call, hasWaited);
+        const method = declarationOf(path);
+        return this.#enforce(admit(settings, port, stage, caller, method), call, caller, method);
+      },
+      holds: (call, path, hasWaited) =>
+        admit(settings, port, stage, callerOf(call, hasWaited), declarationOf(path)).kind === "hold",
+    };
   }
 
   /**
-   * Throws GrpcError if the caller may not call `path`. Returns the caller's identity. If anybody may call `path`, the
-   * credentials are not examined, so the caller stays anonymous.
+   * Checks the rights of a call that its port has admitted. Throws GrpcError if the caller may not call `path`. Returns
+   * the caller's identity. If anybody may call `path`, the credentials are not examined, so the caller stays anonymous.
    */
   authorize(call: CallWithCallerInfo, path = call.header(":path") ?? ""): CallerIdentity {
-    try {
-      return this.#identifyAndAuthorize(call, path);
-    } catch (error) {
-      throw error instanceof GrpcError ? this.reportRefusal(call, error) : error;
-    }
+    const { settings, stage } = this.#options;
+    const caller = new CallerOfCall(this.#options, call, true);
+    const method = declarationOf(path);
+    this.#enforce(checkRights(settings, stage, caller, method), call, caller, method);
+    return cachedIdentityOf(call);
   }
 
   /** Returns whether the caller may call `path`. Unlike `authorize`, this does not call `onRefused`. */
   mayCallMethod(call: CallWithCallerInfo, path: string): boolean {
-    try {
-      this.#identifyAndAuthorize(call, path);
-      return true;
-    } catch (error) {
-      if (error instanceof GrpcError) return false;
-      throw error;
-    }
+    const { settings, stage } = this.#options;
+    const caller = new CallerOfCall(this.#options, call, true);
+    return checkRights(settings, stage, caller, declarationOf(path)).kind === "serve";
   }
 
   /**
@@ -114,7 +121,7 @@ export class AuthGuard {
    * - If authentication is enabled, the caller of a method that anybody may call stays anonymous.
    */
   identityOf(call: CallWithCallerInfo): CallerIdentity {
-    if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);
+    if (!this.#options.users.isEnabled) return this.authenticator.identityIgnoringToken(call);
     if (cachedIdentityOf(call).kind === "anonymous") this.mayCallMethod(call, call.header(":path") ?? "");
     return cachedIdentityOf(call);
   }
@@ -128,84 +135,94 @@ export class AuthGuard {
     return error;
   }
 
-  #identifyAndAuthorize(call: CallWithCallerInfo, path: string): CallerIdentity {
-    const { isEncrypted, mustPeersAuthenticate = false } = this.#options;
-    const authority = this.#options.getAuthState();
-    const { isEnabled } = authority;
-    if (this.#mayCallEveryMethod(call)) return cachedIdentityOf(call);
-    const { authenticated, otherwise } =
-      REQUIRED_PRIVILEGES[
-        requireDefined(PRIVILEGE_CLASS_BY_PATH.get(path), `net/methods.ts has no row for ${path}`)
-      ];
-    const needed = isEnabled ? authenticated : otherwise;
-    if (!isEnabled && authenticated !== "anybody" && isUntrustedClient(call)) {
-      const what = "clients without a certificate need a user, but authentication is not enabled";
-      throw new GrpcError(STATUS.permissionDenied, `${what}: see "raftkv auth enable --help"`);
-    }
-    if (needed === "anybody" || (needed === "server" && !isEncrypted && !mustPeersAuthenticate)) {
-      return cachedIdentityOf(call);
-    }
-    const identity = this.authenticator.identify(
-      call,
-      isEnabled
-        ? (token) =>
-            authority.userForToken(
-              token,
-              this.authenticator.resumedStreamCountOf(call) > 0,
-              call.header(TOKEN_RENEWAL_HEADER),
-            )
-        : null,
-    );
-    if (!isAllowed(needed, identity, authority)) throw accessDeniedError(path, needed, identity);
-    return identity;
+  #enforce(
+    admission: Admission,
+    call: CallWithCallerInfo,
+    caller: CallerOfCall,
+    method: MethodDeclaration,
+  ): "serve" | "hold" {
+    if (admission.kind !== "refuse") return admission.kind;
+    const { reason } = admission;
+    const error = refusalError(reason, method, caller);
+    if (REFUSALS_FOR_ANY_CALLER.has(reason)) throw error;
+    if (caller.sender === "unproven") this.#options.onUnknownMember?.();
+    throw this.reportRefusal(call, error);
   }
 }
 
-/**
- * Returns a guard for a client port. On that port, no certificate grants peer privileges. Peers are recognised by the
- * extended key usage serverAuth, but many client certificates have it too. Only the `exceptions` keep them.
- */
-export function withoutPeerPrivileges(
-  guard: AuthGuard,
-  exceptions: () => readonly X509Certificate[] = () => [],
-): Pick<AuthGuard, "authorizeUnlessDeferred"> {
-  return {
-    authorizeUnlessDeferred(call, path) {
-      guard.authenticator.treatAsClient(call.connection, exceptions);
-      guard.authorizeUnlessDeferred(call, path);
-    },
-  };
-}
+/** Examines a call's credentials only as far as `admit` asks, because most calls need none of that work. */
+class CallerOfCall implements Caller, RefusedCaller {
+  readonly hasWaited: boolean;
+  credentialError: GrpcError | null = null;
+  readonly #options: AuthGuardOptions;
+  readonly #call: CallWithCallerInfo;
 
-/** Returns a guard that accepts only in-process calls from the JSON gateway. */
-export function guardAllowingOnlyJsonGateway(
-  guard: Pick<AuthGuard, "authorizeUnlessDeferred">,
-): Pick<AuthGuard, "authorizeUnlessDeferred"> {
-  return {
-    authorizeUnlessDeferred(call, path) {
-      if (call.connection instanceof TcpSocket) {
-        throw new GrpcError(STATUS.unimplemented, "this port serves no gRPC: see --listen-client-urls");
-      }
-      guard.authorizeUnlessDeferred(call, path);
-    },
-  };
-}
-
-function isAllowed(needed: PrivilegeLevel, identity: CallerIdentity, authority: UserAuthView): boolean {
-  if (identity.kind === "server") return true;
-  if (identity.kind === "anonymous" || needed === "server") return false;
-  return (
-    needed === "user" ||
-    (authority.isEnabled ? authority.isRoot(identity.name) : identity.name === ROOT_USER_NAME)
-  );
-}
-
-function accessDeniedError(path: string, needed: PrivilegeLevel, { kind }: CallerIdentity): GrpcError {
-  const [, service = "", method = ""] = path.split("/");
-  if (!service.startsWith("raft.")) {
-    return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
+  constructor(options: AuthGuardOptions, call: CallWithCallerInfo, hasWaited: boolean) {
+    this.#options = options;
+    this.#call = call;
+    this.hasWaited = hasWaited;
   }
-  // If the caller only has to log in, name the cluster instead of the method, because other methods need a login too.
-  const subject = needed === "user" ? "the cluster" : method;
-  return new GrpcError(STATUS.permissionDenied, `${subject} ${DENIAL_HINTS[needed]}`);
+
+  get identity(): Caller["identity"] {
+    // A stream between members is checked for each of its messages. Its proof need not be verified again.
+    if (this.proven.kind === "server") return "member";
+    const identity = this.#identify();
+    if (identity === null) return "invalid";
+    if (identity.kind !== "user") return identity.kind === "server" ? "member" : "anonymous";
+    const { users } = this.#options;
+    if (!users.isEnabled) return identity.name === ROOT_USER_NAME ? "root" : "user";
+    if (users.isRoot(identity.name)) return "root";
+    return users.hasUser(identity.name) ? "user" : "unknownUser";
+  }
+
+  get sender(): Caller["sender"] {
+    return this.#options.authenticator.senderOf(this.#call);
+  }
+
+  get isStranger(): boolean {
+    return this.#options.authenticator.isStranger(this.#call);
+  }
+
+  get hasServerCertificate(): boolean {
+    return this.#options.authenticator.hasServerCertificate(this.#call.connection);
+  }
+
+  get passesClientPorts(): boolean {
+    return this.#options.authenticator.passesClientPorts(this.#call.connection);
+  }
+
+  get usesJson(): boolean {
+    return !(this.#call.connection instanceof TcpSocket);
+  }
+
+  get proven(): CallerIdentity {
+    return cachedIdentityOf(this.#call);
+  }
+
+  get whyNoMember(): string {
+    return this.#options.authenticator.whyNoMember(this.#call);
+  }
+
+  /** Returns null if the credentials are invalid. */
+  #identify(): CallerIdentity | null {
+    const { authenticator, users } = this.#options;
+    const call = this.#call;
+    const userOf = (token: string): ByteString =>
+      users.userForToken(
+        token,
+        authenticator.resumedStreamCountOf(call) > 0,
+        call.header(TOKEN_RENEWAL_HEADER),
+      );
+    try {
+      return authenticator.identify(call, users.isEnabled ? userOf : null);
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      this.credentialError = error;
+      return null;
+    }
+  }
+}
+
+function declarationOf(path: string): MethodDeclaration {
+  return requireDefined(METHODS.get(path), "net/methods.ts has a row for each method");
 }

@@ -9,7 +9,7 @@
  *   anonymous    a client without a certificate.
  *   stranger     like anonymous, but possibly remote, so it cannot access keys even while authentication is disabled.
  *
- * To claim `server` or `user`, the sender must prove that it is a cluster process, with a server certificate or with
+ * To claim `server` or `user`, the sender must prove that it is a cluster process, with a member's certificate or with
  * `raftkv-proof` (cluster-secret.ts). A call without `raftkv-as` never gets server privileges, so a frontend that
  * forgets to name its client does not lend its own privileges to that client.
  */
@@ -18,10 +18,12 @@ import type { ByteString } from "../base/byte-string.ts";
 import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../net/dialer.ts";
 import { NO_METADATA, type Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
-import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { methodPathsWhere, RPC } from "../net/methods.ts";
 import type { CallCredentialsProvider } from "../net/credentials.ts";
+import type { Caller } from "./admit.ts";
+import { isPeerCertificate } from "./member-certificates.ts";
+import { MEMBER_NAMES_HINT } from "./refusal-errors.ts";
 import { ClusterSecret, type SecretProverAndVerifier } from "./cluster-secret.ts";
 
 /** The authenticated identity of a caller. */
@@ -50,8 +52,8 @@ const ACT_AS_HEADER = "raftkv-as";
 const CLUSTER_SECRET_PROOF_HEADER = "raftkv-proof";
 export const CLIENT_ADDRESS_HEADER = "raftkv-from";
 /**
- * Marks a call of a command that was given a certificate, and has merely found the secret in its working directory. At a
- * client port that checks certificates, the command then acts as the certificate's user.
+ * Marks a call of a command that was given a certificate, and has merely found the secret in its working directory. Where
+ * that certificate is not a member's, the command then acts as the certificate's user.
  */
 export const PREFERS_CERTIFICATE_HEADER = "raftkv-prefers-certificate";
 const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
@@ -76,24 +78,26 @@ const PATHS_FORWARDING_CLIENT_ADDRESS = methodPathsWhere(
 const UNTRUSTED_CLIENT_HEADER_VALUE = "stranger";
 const ACT_AS_USER_PREFIX = "user ";
 
-export function isUntrustedClient(call: CallWithCallerInfo): boolean {
-  return call.header(ACT_AS_HEADER) === UNTRUSTED_CLIENT_HEADER_VALUE;
-}
+/** How the most permissive client port of a process would treat a connection. */
+export type ClientAdmission = "withCertificate" | "anonymously" | "refused";
 
-/** Returns whether a call has the metadata that only cluster processes send. That proves nothing. */
-export function claimsToBeClusterProcess(call: CallWithCallerInfo): boolean {
-  return call.header(ACT_AS_HEADER) !== null || call.header(CLIENT_ADDRESS_HEADER) !== null;
+/** What the certificate of a connection means at one port. */
+export interface CertificateRules {
+  /** Returns whether a certificate with a member's usages is a member's or frontend's. Asked again after a no. */
+  readonly isMember: (certificate: X509Certificate) => boolean;
+  /** Absent at a port for clients. */
+  readonly admissionAtClientPorts?: (connection: ByteStream) => ClientAdmission;
 }
-
-/** The extended key usage of certificates for servers. */
-const SERVER_AUTH_EKU_OID = "1.3.6.1.5.5.7.3.1";
 
 /** The verified credentials and the address of a connection's client. */
 interface ConnectionAuthInfo {
   /** Whether the connection is treated as coming from a cluster process. */
   isFromServer: boolean;
-  /** Whether the caller's certificate would identify a peer, but counts only as a user's because this is a client port. */
-  hasPeerCertOnClientPort?: boolean;
+  /** Whether the certificate has the usages of a member's. Unless `isFromServer` is set, it counts only as a user's. */
+  readonly hasServerCertificate: boolean;
+  /** The rules that were last applied. */
+  rules: CertificateRules | null;
+  passesClientPorts: boolean;
   /** The common name of the client certificate, or null if there is none. */
   user: ByteString | null;
   /** Caches the last valid proof of the cluster secret, because checking one takes 8 µs. */
@@ -126,8 +130,8 @@ export interface AuthenticatorOptions {
   readonly dialer: Dialer;
   /** The path of the cluster secret file, or null if there is none. */
   readonly clusterSecretPath: string | null;
-  /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
-  readonly marksAnonymousCallsUntrusted?: boolean;
+  /** Whether clients without a certificate must log in. Their calls are forwarded with `raftkv-as: stranger`. */
+  readonly distrustsAnonymousClients?: boolean;
   /** The certificate that this process shows to its peers. It decides which certificates `isPeerCertificate` accepts. */
   readonly ownCertificate?: X509Certificate | null;
 }
@@ -145,15 +149,14 @@ export class Authenticator {
    */
   recordTokenUse: (call: CallWithCallerInfo) => string | null = () => null;
   readonly #ownCertificate: X509Certificate | null;
-  /** The metadata attached to forwarded calls of unauthenticated clients. */
-  readonly #anonymousMetadata: Metadata;
+  readonly #distrustsAnonymousClients: boolean;
   readonly #credentialsByConnection = new WeakMap<ByteStream, ConnectionAuthInfo>();
 
   constructor(
     {
       dialer,
       clusterSecretPath,
-      marksAnonymousCallsUntrusted = false,
+      distrustsAnonymousClients = false,
       ownCertificate = null,
     }: AuthenticatorOptions,
     secret: SecretProverAndVerifier = new ClusterSecret(clusterSecretPath),
@@ -164,22 +167,17 @@ export class Authenticator {
     );
     this.secretProverAndVerifier = secret;
     this.#ownCertificate = ownCertificate;
-    this.#anonymousMetadata = [
-      [ACT_AS_HEADER, marksAnonymousCallsUntrusted ? UNTRUSTED_CLIENT_HEADER_VALUE : "anonymous"],
-    ];
+    this.#distrustsAnonymousClients = distrustsAnonymousClients;
   }
 
   /**
-   * Authenticates the caller. Throws GrpcError if the caller claims to be a cluster process and cannot prove it.
+   * Authenticates the caller. Returns null if the caller claims to be a cluster process and cannot prove it.
    *
    * `userOf` returns a token's user, or throws GrpcError. Pass null for `userOf` to ignore tokens.
    */
-  identify(call: CallWithCallerInfo, userOf: ((token: string) => ByteString) | null): CallerIdentity {
+  identify(call: CallWithCallerInfo, userOf: ((token: string) => ByteString) | null): CallerIdentity | null {
     const named = this.#claimedIdentity(call);
-    if (named === null) {
-      const what = "it has neither a certificate for servers nor the secret of the cluster";
-      throw new GrpcError(STATUS.permissionDenied, `the caller is no process of this cluster: ${what}`);
-    }
+    if (named === null) return null;
     const token = named.kind === "server" ? null : tokenOf(call);
     const identity: CallerIdentity =
       token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
@@ -192,14 +190,37 @@ export class Authenticator {
     return this.#claimedIdentity(call)?.kind === "server";
   }
 
-  /** Returns whether the connection comes from a process of the cluster, even if the call is made for a client. */
-  isFromClusterProcess(call: CallWithCallerInfo): boolean {
-    return this.#isTrustedProxy(call, this.#connectionCredentials(call.connection));
+  senderOf(call: CallWithCallerInfo): Caller["sender"] {
+    const claimsToBeProcess =
+      call.header(ACT_AS_HEADER) !== null || call.header(CLIENT_ADDRESS_HEADER) !== null;
+    if (!this.#isTrustedProxy(call, this.#connectionCredentials(call.connection)))
+      return claimsToBeProcess ? "unproven" : "client";
+    return claimsToBeProcess && !this.isFromServer(call) ? "relay" : "member";
   }
 
-  /** Returns whether a process of the cluster makes the call for a client that is not such a process. */
-  isRelayedForClient(call: CallWithCallerInfo): boolean {
-    return claimsToBeClusterProcess(call) && !this.isFromServer(call);
+  /** Returns whether the client has no certificate, and has reached a port that admits such clients only for a login. */
+  isStranger(call: CallWithCallerInfo): boolean {
+    if (call.header(ACT_AS_HEADER) === UNTRUSTED_CLIENT_HEADER_VALUE) return true;
+    if (!this.#distrustsAnonymousClients) return false;
+    const client = this.#connectionCredentials(call.connection);
+    return client.user === null && !client.isFromServer && !this.#hasValidClusterSecretProof(call, client);
+  }
+
+  hasServerCertificate(connection: ByteStream): boolean {
+    return this.#connectionCredentials(connection).hasServerCertificate;
+  }
+
+  passesClientPorts(connection: ByteStream): boolean {
+    return this.#connectionCredentials(connection).passesClientPorts;
+  }
+
+  /** Returns why the caller is not taken for a member or frontend, as a sentence without its subject. */
+  whyNoMember(call: CallWithCallerInfo): string {
+    const { hasServerCertificate, isFromServer } = this.#connectionCredentials(call.connection);
+    const lacksProof = "has neither a member's certificate nor the secret of the cluster";
+    if (hasServerCertificate && !isFromServer) return `${lacksProof}. ${MEMBER_NAMES_HINT}`;
+    if (call.header(CLUSTER_SECRET_PROOF_HEADER) === null) return lacksProof;
+    return `${lacksProof}. It has another secret, calls an address that this server does not know as its own, or has a clock that is behind`;
   }
 
   /** Returns the credentials with which to forward a client's call. An unauthenticated client is forwarded as anonymous. */
@@ -267,10 +288,10 @@ export class Authenticator {
         ...this.#identityClaimHeaders(address, `${ACT_AS_USER_PREFIX}${named.name}`),
         ...tokens,
       ];
-    if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT_HEADER_VALUE], ...tokens];
+    if (this.isStranger(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT_HEADER_VALUE], ...tokens];
     // With TLS, explicitly mark the forwarded call as anonymous. The receiver could otherwise mistake this process's
     // certificate for the client's.
-    return this.dialer.tls !== null ? () => [...this.#anonymousMetadata, ...tokens] : () => tokens;
+    return this.dialer.tls !== null ? () => [[ACT_AS_HEADER, "anonymous"], ...tokens] : () => tokens;
   }
 
   #identityClaimHeaders(address: string, who: string): Metadata {
@@ -292,12 +313,11 @@ export class Authenticator {
     const client = this.#connectionCredentials(call.connection);
     if (who === null)
       return client.isFromServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
-    const ignoresSecret = client.hasPeerCertOnClientPort && call.header(PREFERS_CERTIFICATE_HEADER) !== null;
+    const ignoresSecret = client.hasServerCertificate && call.header(PREFERS_CERTIFICATE_HEADER) !== null;
     if (!client.isFromServer && (ignoresSecret || !this.#hasValidClusterSecretProof(call, client))) {
-      // A CLI command that uses a server certificate always sends `raftkv-as: server`. A client port does not grant
-      // that claim (see `withoutPeerPrivileges`). Instead of refusing the command, treat it as the user that the
-      // certificate names.
-      const isOwnCall = who === "server" && client.hasPeerCertOnClientPort === true;
+      // A command whose certificate is valid for servers always sends `raftkv-as: server`. If that certificate is not a
+      // member's, treat the command as the user that it names.
+      const isOwnCall = who === "server" && client.hasServerCertificate;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }
     if (who === "server") return SERVER_CALLER_IDENTITY;
@@ -317,17 +337,17 @@ export class Authenticator {
     return true;
   }
 
-  /** Treats the connection's certificate as a user certificate, even if it is also valid for servers, unless `exceptions` has it. */
-  treatAsClient(connection: ByteStream, exceptions: () => readonly X509Certificate[] = () => []): void {
+  /** Decides what the connection's certificate counts for. Until this is called, it is only a user's. */
+  applyCertificateRules(connection: ByteStream, rules: CertificateRules): void {
     const client = this.#connectionCredentials(connection);
-    if (client.hasPeerCertOnClientPort !== undefined) return;
-    client.hasPeerCertOnClientPort = client.isFromServer;
-    client.isFromServer &&= exceptions().some(({ raw }) => connection.certificate?.raw.equals(raw));
-  }
-
-  /** Keeps the connection's certificate from logging in a user. A member's certificate keeps its rights. */
-  ignoreUserCertificate(connection: ByteStream): void {
-    this.#connectionCredentials(connection).user = null;
+    if (client.rules !== rules) {
+      client.rules = rules;
+      const admission = rules.admissionAtClientPorts?.(connection) ?? "withCertificate";
+      client.passesClientPorts = admission !== "refused";
+      if (admission === "anonymously") client.user = null;
+    }
+    if (client.hasServerCertificate && connection.certificate)
+      client.isFromServer ||= rules.isMember(connection.certificate);
   }
 
   /** Treats the connection as coming from a cluster process, whatever its certificate. */
@@ -340,6 +360,9 @@ export class Authenticator {
     if (client === undefined) {
       client = {
         ...identityFromCertificate(connection.certificate ?? null, this.#ownCertificate),
+        isFromServer: false,
+        rules: null,
+        passesClientPorts: true,
         verifiedClusterSecretProof: null,
         remoteAddress: connection.remoteAddress ?? "",
         remotePort: connection.remotePort ?? 0,
@@ -356,28 +379,14 @@ export const NO_CREDENTIALS_AUTHENTICATOR: Authenticator = new Authenticator({
   clusterSecretPath: null,
 });
 
-/**
- * Returns whether `certificate` identifies a peer. By default, it must have the extended key usage serverAuth. The rule
- * is relaxed if this server's own certificate, `own`, would fail it:
- * - If `own` has no extended key usage, certificates that have none are accepted too.
- * - If `own` is valid only for clients, peers look like clients, so every certificate is accepted.
- */
-export function isPeerCertificate(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
-  const uses: readonly string[] | undefined = certificate.keyUsage;
-  const callsAsClient = own?.keyUsage?.includes(SERVER_AUTH_EKU_OID) === false;
-  return (
-    callsAsClient || (uses?.includes(SERVER_AUTH_EKU_OID) ?? (own !== null && own.keyUsage === undefined))
-  );
-}
-
 function identityFromCertificate(
   certificate: X509Certificate | null,
   own: X509Certificate | null,
-): Pick<ConnectionAuthInfo, "isFromServer" | "user"> {
-  if (certificate === null) return { isFromServer: false, user: null };
+): Pick<ConnectionAuthInfo, "hasServerCertificate" | "user"> {
+  if (certificate === null) return { hasServerCertificate: false, user: null };
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {
-    isFromServer: isPeerCertificate(certificate, own),
+    hasServerCertificate: isPeerCertificate(certificate, own),
     // Ignore a name that contains NUL, CR or LF, because it could not be forwarded in a header.
     user: typeof name === "string" && /^[^\0\r\n]+$/.test(name) ? Buffer.from(name).toString("latin1") : null,
   };

@@ -20,6 +20,7 @@ export class LatestAuthStateTracker {
   #pendingSave = Promise.resolve();
   /** Whether `#pendingSave` has yet to begin. It then also covers later changes. */
   #isSaveQueued = false;
+  #unfinishedSaves = 0;
   #authStateFromPeer: AuthState | null = null;
   #overrideIfAuthDisabledLocally: AuthState | null = null;
 
@@ -42,6 +43,11 @@ export class LatestAuthStateTracker {
 
   get areUnknown(): boolean {
     return this.#standIn !== null;
+  }
+
+  /** Whether the users file lacks a change that this server has applied. */
+  get isSaving(): boolean {
+    return this.#unfinishedSaves > 0;
   }
 
   /** The users and roles that are used to authorize calls. */
@@ -97,9 +103,10 @@ export class LatestAuthStateTracker {
   rewriteUsersFile(): Promise<void> {
     if (this.areUnknown || this.#isSaveQueued) return this.#pendingSave;
     this.#isSaveQueued = true;
+    this.#unfinishedSaves += 1;
     this.#pendingSave = this.#pendingSave.then(() => {
       this.#isSaveQueued = false;
-      return this.#writeUsersFile(this.#savedAuth);
+      return this.#writeUsersFile(this.#savedAuth).finally(() => (this.#unfinishedSaves -= 1));
     });
     return this.#pendingSave;
   }

@@ -66,6 +66,7 @@ export function createUserAuthView(
     get isEnabled() {
       return users.auth.isEnabled;
     },
+    hasUser: (user) => users.auth.users.has(user),
     isRoot: (user) => users.auth.isRoot(user),
     userForToken: userOf,
   };

@@ -18,7 +18,7 @@ import { listenHosts } from "../base/config/peers.ts";
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
-import { withoutPeerPrivileges, AuthGuard } from "../auth/guard.ts";
+import { AuthGuard } from "../auth/guard.ts";
 import { etcdRequestSizeLimit } from "../net/wire/arguments.ts";
 import { processMemoryBudget, RpcServer, type CallContext } from "../api/rpc-server.ts";
 import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
@@ -35,7 +35,6 @@ import { loadLatestUsers, loadSigningKeys } from "../engine/storage/users-file.t
 import { BackupAgentProcess } from "./supervisor/agent-process.ts";
 import { Supervisor, type SupervisorTimings, type SupervisorOptions } from "./supervisor/supervisor.ts";
 import { CurrentCluster } from "../routing/calls/current-cluster.ts";
-import { methodPathsWhere } from "../net/methods.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import {
   frontEndService,
@@ -267,10 +266,18 @@ async function startFrontendServices(
     tokens.userForToken(token, false, renewals.proofFor(token)),
   );
   const guard = new AuthGuard({
-    isEncrypted,
+    settings: { needsMemberProof: "always", reservesAdminForRoot: isEncrypted, requiresAuth: false },
+    stage: {
+      phase: "serving",
+      isFetchingUsers: false,
+      refusesClients: "nowhere",
+      isAlone: false,
+      get isAuthEnabled() {
+        return authority.isEnabled;
+      },
+    },
+    users: authority,
     authenticator,
-    getAuthState: () => authority,
-    methodsAuthorizedLater: methodPathsWhere(({ frontend }) => frontend !== undefined),
     onRefused: throttledConnectionLogger(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
@@ -282,12 +289,11 @@ async function startFrontendServices(
     return callerRights(call, guard, users.auth);
   };
   // Commands on the frontend's machine use its certificate, and are a server like it if the members would accept that.
-  const ownServerCertificates = (): readonly X509Certificate[] => {
-    const hasOneCa = config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca;
-    return [authenticator.dialer.tls, hasOneCa ? tls : null].flatMap(
-      (own) => own?.credentials.certificate ?? [],
+  const hasOneCa = config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca;
+  const isOwnCertificate = ({ raw }: X509Certificate): boolean =>
+    [authenticator.dialer.tls, hasOneCa ? tls : null].some((own) =>
+      own?.credentials.certificate?.raw.equals(raw),
     );
-  };
   const refusals = createRefusalJournal(log);
   const rpcServer = new RpcServer({
     http,
@@ -297,7 +303,7 @@ async function startFrontendServices(
     memoryBudget: processMemoryBudget.get(),
     onClientRefused: throttledConnectionLogger(refusals.log, "connection refused"),
     onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
-    guard: withoutPeerPrivileges(guard, ownServerCertificates),
+    guard: guard.forPort("frontend", { isMember: isOwnCertificate }),
   });
   const service = frontEndService({
     handleTimelineRpc: journalService(current, null).Timeline,

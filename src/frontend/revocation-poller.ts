@@ -8,7 +8,7 @@ import { nullIfRaftKvError } from "../base/errors.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import { certifiedConnectionsOf, type CertifiedConnections } from "../net/grpc/tls/certified-connections.ts";
-import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
+import { asksForClientCertificate, type ServerTls } from "../net/grpc/tls/tls-port.ts";
 import { nativeRpcDescriptor, RpcClient } from "../net/rpc-client.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { RevocationDigest, RevocationDigests } from "../net/wire/wire.ts";
@@ -32,7 +32,7 @@ export class RevocationPoller {
 
   /** A port that asks for no certificates needs no polls. */
   constructor(tls: ServerTls | null, current: CurrentCluster) {
-    this.#connections = tls?.needsClientCertificate === true ? certifiedConnectionsOf(tls) : null;
+    this.#connections = tls !== null && asksForClientCertificate(tls) ? certifiedConnectionsOf(tls) : null;
     this.#current = current;
   }
 

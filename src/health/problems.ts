@@ -7,6 +7,7 @@ import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from ".
 import { OLD_RELEASE_ADVICE, whyClusterVersionIsTooOld, whyReleaseIsTooOld } from "../net/old-release.ts";
 import { clockWarnings } from "./clocks.ts";
 import { hasDnsTlsOrAddressFault, peerConnectionWarnings } from "./connections.ts";
+import { peerAccessWarnings } from "./peer-access.ts";
 import { resourceWarnings } from "./vital-warnings.ts";
 import { mergeArchiveStatuses, archiveWarnings, describeArchiveGaps } from "./archives.ts";
 import { standbySummaryLines, standbyProblems } from "./standby.ts";
@@ -53,6 +54,7 @@ const PROBLEM_KINDS = {
   writesSetAside: { severity: "warning", title: "Writes set aside" },
   otherCluster: { severity: "warning", title: "Two clusters" },
   passwordUnused: { severity: "warning", title: "No login needed" },
+  peersUnproven: { severity: "warning", title: "Peer port open" },
   restoreUndone: { severity: "warning", title: "Not restored" },
   otherHistory: { severity: "warning", title: "Disks rolled back" },
   keysDiffer: { severity: "warning", title: "Members differ" },
@@ -80,6 +82,7 @@ const PROBLEM_KINDS = {
   certificateExpires: { severity: "warning", title: "Certificate expires" },
   repaired: { severity: "warning", title: "Damage repaired" },
   backupAmbiguous: { severity: "warning", title: "Restore needs a choice" },
+  upgradeRefuses: { severity: "warning", title: "Not ready for the upgrade" },
   oldClusterVersion: { severity: "warning", title: "Cluster version too old" },
   mixedVersions: { severity: "warning", title: "Mixed versions" },
 } as const;
@@ -229,6 +232,7 @@ export function clusterProblems(
       .flatMap((archive) => archiveWarnings(archive, flags))
       .map(([kind, text]) => problem(kind, null, text)),
     ...(standby ? standbyProblems(standby, flags) : []).map(({ kind, text }) => problem(kind, null, text)),
+    ...peerAccessWarnings(members, naming).map((text) => problem("peersUnproven", null, text)),
     ...clusterVersionProblems(servers),
     ...versionProblems(servers, naming),
     ...members.flatMap(memberProblems),

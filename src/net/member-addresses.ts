@@ -23,6 +23,12 @@ export class MemberAddressBook {
     return address === "" ? serverAddress(this.#config, id) : address;
   }
 
+  /** Returns the member whose override is `address`, or null if there is none. */
+  memberReachedVia(address: string): MemberId | null {
+    for (const [id, via] of this.#dialOverrides) if (via === address) return id;
+    return null;
+  }
+
   /** Returns the address that this server dials for the member: its override, if there is one, or else the advertised address. */
   addressToDial(member: MemberAddress): string {
     return this.#dialOverrides.get(member.id) ?? this.advertisedAddress(member);

@@ -2,7 +2,7 @@
 import { constants } from "node:crypto";
 import type { ClientTls } from "./grpc/client/client-socket.ts";
 import { TlsCredentials, type TlsFiles, type TlsProtocolOptions } from "./grpc/tls/tls-credentials.ts";
-import type { ServerTls } from "./grpc/tls/tls-port.ts";
+import { asksForClientCertificate, type ServerTls } from "./grpc/tls/tls-port.ts";
 
 export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" | "sourceRefusal"> {
   readonly files: TlsFiles;
@@ -37,15 +37,16 @@ export function loadClientTls(
 }
 
 /** Loads the TLS settings for listening. Throws RaftKvError "failedPrecondition" for unusable files. */
-export function loadServerTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
+export function loadServerTls(options: TlsOptions, needsClientCertificate: boolean | "optional"): ServerTls {
   const { files, protocol, onReloadFailed, allowsWeak, ...others } = options;
-  // Disable session resumption if client certificates are required. A resumed session would keep the certificate of its
-  // first handshake, even after it has expired or been renewed.
-  const secureOptions = needsClientCertificate ? constants.SSL_OP_NO_TICKET : 0;
+  // Disable session resumption if client certificates count. A resumed session would keep the certificate of its first
+  // handshake, even after it has expired or been renewed.
+  const secureOptions = needsClientCertificate === false ? 0 : constants.SSL_OP_NO_TICKET;
   return {
     ...others,
     credentials: new TlsCredentials(files, onReloadFailed, { ...protocol, secureOptions }, allowsWeak),
-    needsClientCertificate,
+    needsClientCertificate: needsClientCertificate === true,
+    hasOptionalClientCertificate: needsClientCertificate === "optional",
   };
 }
 
@@ -61,4 +62,9 @@ export function acceptsOnlyTls({ tls, additionalPorts = [] }: PortTlsSettings): 
 
 export function requiresClientCertificates(ports: PortTlsSettings): boolean {
   return acceptsOnlyTls(ports) && ports.tls?.needsClientCertificate === true;
+}
+
+/** Returns whether every caller of these ports can prove who it is with a certificate. */
+export function verifiesClientCertificates(ports: PortTlsSettings): boolean {
+  return acceptsOnlyTls(ports) && ports.tls !== null && asksForClientCertificate(ports.tls);
 }

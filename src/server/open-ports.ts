@@ -6,7 +6,7 @@
  *   starting    The member has created its services (ports.ts), and is looking for its leader.
  *   ready       The member serves clients.
  *
- * As in etcd, a client's call is queued until the member is ready, and is authorized only then. A member with intact
+ * As in etcd, a client's call is queued until the member is ready, and is judged only then (auth/admit.ts). A member with intact
  * files skips the first two stages: it is ready as soon as its ports open, even without a leader. The exception is its
  * first start from a copy of its files (lifecycle/steps/copied-member.ts).
  */
@@ -16,14 +16,13 @@ import {
   type GrpcListener,
   type RpcServerOptions,
 } from "../api/rpc-server.ts";
+import type { PortGuard } from "../auth/guard.ts";
 import { requireDefined } from "../base/assert.ts";
 import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
 import { DeferredCall } from "../net/grpc/server/held-call.ts";
-import type { CallHandler, GrpcMethodImplementation, ServerCall } from "../net/grpc/server/server-call.ts";
+import type { CallHandler, ServerCall } from "../net/grpc/server/server-call.ts";
 import { routeObserveAndAuthorizeCall, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import { FairScheduler } from "../net/grpc/server/turn-queue.ts";
-import { methodPathsWhere } from "../net/methods.ts";
-import type { ClientGate } from "./client-gate.ts";
 import type { OperatingSystem } from "./system.ts";
 
 /**
@@ -42,11 +41,13 @@ const PEER_PORT_MAX_QUEUE_MS = 2000;
  */
 const MAX_QUEUE_WAIT_TO_TIMEOUT_RATIO = 0.8;
 
-const RPC_PATHS_QUEUED_UNTIL_READY = methodPathsWhere(({ isNative, service, name }) =>
-  isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
-);
-
 type StartupStage = "waiting" | "starting" | "ready";
+
+interface GuardedServer {
+  readonly server: RpcServer;
+  readonly options: GrpcServerOptions;
+  readonly guard: PortGuard;
+}
 
 interface ListenAddress {
   readonly hosts: readonly string[];
@@ -63,7 +64,8 @@ export class ListeningPorts {
 
   /** Whether client calls are being queued because the member is not ready yet. */
   get isQueueingCalls(): boolean {
-    return this.#ports.values().some((port) => port.isQueueingCalls);
+    for (const port of this.#ports.values()) if (port.isQueueingCalls) return true;
+    return false;
   }
 
   /**
@@ -77,9 +79,15 @@ export class ListeningPorts {
     );
   }
 
-  /** Serves the client calls that were queued during the start, and stops queueing new ones. */
+  /** Judges the queued calls again, after a change of the member's stage. */
+  retryQueuedCalls(): void {
+    for (const port of this.#ports.values()) port.retryQueuedCalls();
+  }
+
+  /** Ends the start: client calls are no longer queued because of it. */
   releaseQueuedCalls(): void {
-    for (const port of this.#ports.values()) port.releaseQueuedCalls();
+    for (const port of this.#ports.values()) port.becomeReady();
+    this.retryQueuedCalls();
   }
 
   async close(): Promise<void> {
@@ -94,12 +102,12 @@ export class ListeningPort {
   readonly callQueue: FairScheduler;
   readonly #system: OperatingSystem;
   readonly #isForClients: boolean;
-  readonly #optionsByServer = new WeakMap<RpcServer, GrpcServerOptions>();
-  /** The calls that are queued until the member is ready, each as a function that resumes it. */
+  readonly #servers = new WeakMap<RpcServer, GuardedServer>();
+  /** The queued calls, each as a function that resumes it unless it must wait longer. */
   readonly #queuedCalls = new Set<() => void>();
   readonly #servicesReady = Promise.withResolvers<void>();
   #stage: StartupStage = "ready";
-  #currentServer: { readonly server: RpcServer; readonly options: GrpcServerOptions } | null = null;
+  #currentServer: GuardedServer | null = null;
   #grpcListener: GrpcListener | null = null;
   #boundPort: Promise<number> | null = null;
 
@@ -117,7 +125,7 @@ export class ListeningPort {
    * Creates an RPC server to pass to `serve`. Each startup stage has its own RPC server, but they share one listener.
    * The listener keeps the TLS settings and limits of the first server.
    */
-  newServer(options: RpcServerOptions, gate: ClientGate | null = null): RpcServer {
+  newServer(options: RpcServerOptions & { readonly guard: PortGuard }): RpcServer {
     const shared: GrpcListener = {
       serve: (connection) => this.#grpcListener?.serve(connection),
       listen: (hosts, port) =>
@@ -127,9 +135,7 @@ export class ListeningPort {
     };
     const given: GrpcServerOptions[] = [];
     const transport = (grpcOptions: GrpcServerOptions): GrpcListener => {
-      given.push(
-        gate === null ? grpcOptions : { ...grpcOptions, methods: gate.wrapMethodsToWaitAtGate(grpcOptions) },
-      );
+      given.push(grpcOptions);
       return shared;
     };
     const server = new RpcServer({
@@ -138,7 +144,8 @@ export class ListeningPort {
       memoryBudget: processMemoryBudget.get(),
       transport,
     });
-    this.#optionsByServer.set(server, requireDefined(given[0], "a server creates its transport"));
+    const grpcOptions = requireDefined(given[0], "a server creates its transport");
+    this.#servers.set(server, { server, options: grpcOptions, guard: options.guard });
     return server;
   }
 
@@ -151,93 +158,82 @@ export class ListeningPort {
     { hosts, port }: ListenAddress,
     stage: Exclude<StartupStage, "ready">,
   ): Promise<number> {
-    const options = requireDefined(this.#optionsByServer.get(server), "the server was made for this port");
-    this.#currentServer = { server, options };
+    this.#currentServer = requireDefined(this.#servers.get(server), "the server was made for this port");
     if (stage === "waiting" || this.isQueueingCalls) this.#stage = stage;
     if (stage === "starting") this.#servicesReady.resolve();
-    this.#grpcListener ??= this.#system.newGrpcServer(
-      this.isQueueingCalls ? this.#delegatingServerOptions(options) : options,
-    );
+    this.#grpcListener ??= this.#system.newGrpcServer(this.#delegatingServerOptions());
     this.#boundPort ??= server.listen(hosts, port);
     return this.#boundPort;
   }
 
-  releaseQueuedCalls(): void {
+  becomeReady(): void {
     this.#stage = "ready";
-    for (const release of this.#queuedCalls) release();
+  }
+
+  retryQueuedCalls(): void {
+    for (const retry of this.#queuedCalls) retry();
   }
 
   async close(): Promise<void> {
-    this.releaseQueuedCalls();
+    this.becomeReady();
+    this.retryQueuedCalls();
     await this.#currentServer?.server.close();
   }
 
-  get #options(): GrpcServerOptions {
-    return requireDefined(this.#currentServer, "the port has a server").options;
+  get #current(): GuardedServer {
+    return requireDefined(this.#currentServer, "the port has a server");
   }
 
   /** Returns options that pass each request to the RPC server that was most recently given to `serve`. */
-  #delegatingServerOptions(first: GrpcServerOptions): GrpcServerOptions {
+  #delegatingServerOptions(): GrpcServerOptions {
     return {
-      ...first,
+      ...this.#current.options,
       // Delay the handshake until the services exist, so that gRPC clients keep waiting or use another member, as with
       // etcd.
-      ...(this.#isForClients && { deferHandshakesUntil: this.#servicesReady.promise }),
-      http: (request) => this.#options.http(request),
-      methods: {
-        get: (path) =>
-          this.isQueueingCalls ? this.#methodWithQueueing(path) : this.#options.methods.get(path),
-      },
-      onCallStarted: (path, call) =>
-        this.#shouldQueue(call, path) ? null : (this.#options.onCallStarted?.(path, call) ?? null),
-      authorize: (call, path) => {
-        if (!this.isQueueingCalls || !RPC_PATHS_QUEUED_UNTIL_READY.has(path))
-          this.#options.authorize?.(call, path);
-      },
+      ...(this.#isForClients &&
+        this.isQueueingCalls && { deferHandshakesUntil: this.#servicesReady.promise }),
+      http: (request) => this.#current.options.http(request),
+      methods: { get: (path) => this.#current.options.methods.get(path) },
+      onCallStarted: (path, call) => this.#current.options.onCallStarted?.(path, call) ?? null,
+      authorize: (call, path) =>
+        this.#current.guard.admit(call, path, !this.isQueueingCalls) === "hold" || this.#isEarlyStream(call)
+          ? () => this.#queue(call, path)
+          : undefined,
     };
-  }
-
-  #methodWithQueueing(path: string): GrpcMethodImplementation | undefined {
-    const method = this.#options.methods.get(path);
-    return (
-      method && ((call) => (this.#shouldQueue(call, path) ? this.#queueUntilReady(call, path) : method(call)))
-    );
   }
 
   /**
-   * Returns whether a call must be queued until the member is ready. Client calls are queued.
-   *
-   * Until the real services exist (stage "waiting"), multiplexed streams are queued too. A stream is long-lived and
+   * Returns whether a call is a multiplexed stream that must wait for the real services. Such a stream is long-lived and
    * carries many calls. If it were accepted now, it would keep the temporary handlers after the member has started.
    * Queueing the stream blocks nobody, because the caller sends each call separately in the meantime.
    */
-  #shouldQueue(call: ServerCall, path: string): boolean {
-    if (!this.isQueueingCalls) return false;
-    return (
-      RPC_PATHS_QUEUED_UNTIL_READY.has(path) ||
-      (this.#stage === "waiting" && call.header(MULTIPLEXED_HEADER) !== null)
-    );
+  #isEarlyStream(call: ServerCall): boolean {
+    return this.#stage === "waiting" && call.header(MULTIPLEXED_HEADER) !== null;
   }
 
-  #queueUntilReady(call: ServerCall, path: string): CallHandler {
+  #queue(call: ServerCall, path: string): CallHandler {
+    let hasTimedOut = false;
     const forget = (): void => {
-      timer?.cancel();
-      this.#queuedCalls.delete(release);
+      timer.cancel();
+      this.#queuedCalls.delete(retry);
     };
     const held = new DeferredCall(call, forget);
-    const release = (): void => {
+    const retry = (): void => {
+      const { guard, options } = this.#current;
+      if (this.#isEarlyStream(call) || guard.holds(call, path, hasTimedOut || !this.isQueueingCalls)) return;
       forget();
-      held.dispatchTo(() => routeObserveAndAuthorizeCall(this.#options, call, path)(call));
+      held.dispatchTo(() => routeObserveAndAuthorizeCall(options, call, path)(call));
     };
     const limitMs = this.#isForClients ? CLIENT_PORT_MAX_QUEUE_MS : PEER_PORT_MAX_QUEUE_MS;
     const holdMs = Math.min(
       limitMs,
       Math.floor((call.remainingMs ?? Infinity) * MAX_QUEUE_WAIT_TO_TIMEOUT_RATIO),
     );
-    const timer = RPC_PATHS_QUEUED_UNTIL_READY.has(path)
-      ? this.#system.clock.setTimer(holdMs, release)
-      : null;
-    this.#queuedCalls.add(release);
+    const timer = this.#system.clock.setTimer(holdMs, () => {
+      hasTimedOut = true;
+      retry();
+    });
+    this.#queuedCalls.add(retry);
     return held;
   }
 }

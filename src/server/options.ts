@@ -24,12 +24,12 @@ import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
 import { REAL_OPERATING_SYSTEM, type OperatingSystem } from "./system.ts";
 import type { ListeningPorts } from "./open-ports.ts";
-import type { PortPolicy } from "./access/port-guard.ts";
+import type { ExpectedPeers } from "./access/expected-peers.ts";
 import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
 import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
 import type { ClientActionAuditor } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
-import type { ClientGate } from "./client-gate.ts";
+import type { ClientRefusals } from "./access/client-refusals.ts";
 import type { IncidentTracker } from "./recording/incidents.ts";
 import type { CallingClusterTracker } from "./lifecycle/facts/callers.ts";
 import { type StartupIntent, EXISTING_FILES_ONLY_INTENT } from "./lifecycle/model/intent.ts";
@@ -56,7 +56,22 @@ interface RequiredServerOptions {
   readonly stop: AbortSignal;
 }
 
-interface ServerOptionsThatHaveDefaults extends PortPolicy {
+interface ServerOptionsThatHaveDefaults {
+  /** Whether other machines can connect without TLS, in which case only a given secret authenticates remote peers. */
+  readonly allowsRemotePlaintext: boolean;
+  /**
+   * Whether any client may manage the cluster while authentication is disabled. If false, a cluster with TLS allows
+   * that only to a client whose certificate identifies it as root.
+   */
+  readonly allowsAnonymousAdmin: boolean;
+  /** --client-auth false: clients need no certificate, but those without one must log in. */
+  readonly distrustsAnonymousClients: boolean;
+  /** --secret-optional: the member proves its secret, but does not demand it from the others yet. */
+  readonly isSecretOptional: boolean;
+  /** --member-names: the common names and hosts whose certificates count as members'. */
+  readonly memberNames: readonly string[];
+  /** The file with the CAs that sign the certificates of clients. A peer CA that is not among them signs only members. */
+  readonly clientCaPath: string | null;
   /** Whether the flags allow the member to bootstrap, join, rejoin or force a cluster. */
   readonly intent: StartupIntent;
   /** etcd's files in the data directory, which are converted before the member starts. null if there are none. */
@@ -120,7 +135,8 @@ export interface MemberComponents {
   readonly options: ServerOptions;
   readonly listeningPorts: ListeningPorts;
   readonly callingClusterTracker: CallingClusterTracker;
-  readonly clientGate: ClientGate;
+  readonly clientRefusals: ClientRefusals;
+  readonly expectedPeers: ExpectedPeers;
   /** Settles when the member has ended. */
   readonly ended: PromiseWithResolvers<void>;
   /** A random id that distinguishes this process from another one running as the same member. */
@@ -153,6 +169,10 @@ export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
   ownCertificate: null,
   allowsRemotePlaintext: false,
   allowsAnonymousAdmin: false,
+  distrustsAnonymousClients: false,
+  isSecretOptional: false,
+  memberNames: [],
+  clientCaPath: null,
   stopsWhenRemoved: false,
   writesPlaceholderDb: false,
   requestLimits: DEFAULT_REQUEST_LIMITS,

@@ -1,6 +1,6 @@
 /** Opens the ports and assigns the services to them, as the last stage of a start. */
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
-import type { RpcServer, RpcServerOptions } from "../api/rpc-server.ts";
+import type { RpcServer } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
 import { memberHealthSource, collectServerHealth } from "../api/http/member-health.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../api/http/other-sites.ts";
@@ -9,8 +9,8 @@ import type { MemberFiles } from "./files.ts";
 import type { ApiComponents } from "./services.ts";
 import type { MemberComponents, ClientPort } from "./options.ts";
 import type { ListeningPort, ListeningPorts } from "./open-ports.ts";
-import { peerPortGuard } from "./access/peer-port-guard.ts";
-import { clientPortGuard } from "./access/port-guard.ts";
+import { clientPortGuard, peerPortGuard } from "./access/member-guard.ts";
+import type { PortGuard } from "../auth/guard.ts";
 import { RPC } from "../net/methods.ts";
 import { assert } from "../base/assert.ts";
 import { reflectionService } from "../api/reflection.ts";
@@ -21,8 +21,7 @@ import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 
 const GRPC_ONLY_MESSAGE = "this port serves only gRPC: see --listen-client-http-urls\n";
 
-type ServedPortOptions = Required<Pick<RpcServerOptions, "guard" | "tls">> &
-  Pick<ClientPort, "hosts" | "port" | "serves">;
+type ServedPortOptions = ClientPort & { readonly guard: PortGuard };
 
 interface ServedPort {
   readonly server: RpcServer;
@@ -47,9 +46,8 @@ export class MemberRpcServers {
     const add = (at: ServedPortOptions, kind: "peer" | "client", position: number): RpcServer => {
       const isForClients = kind === "client";
       const open = this.#listeningPorts.getOrCreatePort(kind, position);
-      const options: RpcServerOptions = {
+      const server: RpcServer = open.newServer({
         ...at,
-        guard: at.guard && process.clientGate.wrapGuardToRefuseWhileClosed(at.guard, kind),
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
@@ -64,8 +62,7 @@ export class MemberRpcServers {
         onClientRefused: onRefused,
         onConnectionDropped: throttledConnectionLogger(process.log, "connection closed"),
         onCallStarted: (path, call) => process.metrics.calls.begin(path, call),
-      };
-      const server: RpcServer = open.newServer(options, process.clientGate);
+      });
       this.#servedPorts.push({ server, portOptions: at, listener: open, isForClients });
       if (at.serves === "metrics") return server;
       server.addService("KeyValueStore", keyValueHandlers);
@@ -88,7 +85,7 @@ export class MemberRpcServers {
       return server;
     };
     const addPeerPort = (at: Pick<ClientPort, "hosts" | "port" | "tls">, position: number): RpcServer =>
-      add({ ...at, serves: "all", guard: peerPortGuard(process, services, at.tls) }, "peer", position);
+      add({ ...at, serves: "all", guard: peerPortGuard(authGuard, process, at.tls) }, "peer", position);
     this.peerServer = addPeerPort(peerListenOptions, 0);
     assert(
       this.peerServer.pathsWithoutHandler().length === 0,
@@ -143,7 +140,7 @@ export class MemberRpcServers {
 }
 
 function httpOptions(
-  { options, metrics, certificateMonitor, system, clientGate, fsyncMonitor, incidents }: MemberComponents,
+  { options, metrics, certificateMonitor, system, clientRefusals, fsyncMonitor, incidents }: MemberComponents,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: ApiComponents,
@@ -155,7 +152,7 @@ function httpOptions(
     portRequiresTls: tls?.allowsPlain === false,
     // As in etcd, the host whitelist does not apply to a metrics port.
     siteAllowlist: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.siteAllowlist,
-    ...clientGate.wrapHealthToFailWhileClosed(
+    ...clientRefusals.wrapHealthSource(
       memberHealthSource(node, () => collectServerHealth(node, machine, capacity), system.clock),
     ),
     metrics: () => [

@@ -1,4 +1,5 @@
 /** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
+import { MIN_SERVING_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
@@ -87,6 +88,8 @@ async function publishOwnNameAndUrlsIfNeeded({
   authenticator,
 }: OwnMembershipDependencies): Promise<boolean> {
   if (node.status().leaderId === null || (await node.awaitLinearizableRead()).kind !== "ready") return false;
+  // Below this version, the member refuses clients, and must not report that it is ready.
+  if (node.clusterVersion < MIN_SERVING_CLUSTER_VERSION) return false;
   const { id, leaderId, configuration } = node.status();
   const self = findMemberById(configuration, id);
   const leader = leaderId === null ? null : findMemberById(configuration, leaderId);

@@ -1,7 +1,5 @@
 /** Applies the cluster's revocations at a member's ports, from its first listen (rule B16). */
-import type { X509Certificate } from "node:crypto";
 import type { MemberCertificates } from "../api/native/certificate-service.ts";
-import { isPeerCertificate } from "../auth/identity.ts";
 import type { LatestAuthStateTracker } from "../auth/known-users.ts";
 import { RevocationIndex } from "../auth/revocation-index.ts";
 import type { Authorizer } from "../auth/rights.ts";
@@ -12,40 +10,43 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { loadLatestUsers } from "../engine/storage/users-file.ts";
 import { certifiedConnectionsOf } from "../net/grpc/tls/certified-connections.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
+import { isMemberCertificate, type GuardedMember } from "./access/member-guard.ts";
 import type { ServerOptions } from "./options.ts";
 
-type PortOptions = Pick<
-  ServerOptions,
-  "peerListenOptions" | "clientPorts" | "ownCertificate" | "dialer" | "stateDirectory"
->;
+type PortOptions = Pick<ServerOptions, "peerListenOptions" | "clientPorts" | "stateDirectory">;
 
 /**
  * Applies the revocations in the users files. Call it before a port opens. A damaged file is skipped: the member serves
- * no keys until it has its users from elsewhere (lifecycle/steps/saved-users.ts).
+ * no keys until it has its users from elsewhere (lifecycle/steps/saved-users.ts). `member` is called only once a port is open.
  */
-export async function applySavedRevocations(options: PortOptions, fs: FileSystem): Promise<void> {
+export async function applySavedRevocations(
+  options: PortOptions,
+  fs: FileSystem,
+  member: () => GuardedMember,
+): Promise<void> {
   if (tlsOfPorts(options).length === 0) return;
   const saved = await loadLatestUsers(fs, options.stateDirectory).catch(nullIfRaftKvError);
-  applyRevocations(options, saved?.revocations ?? []);
+  applyRevocations(options, saved?.revocations ?? [], member);
 }
 
 /** Applies the newest revocations that the member knows, and every later change before a call or a watch sees it. */
 export function followRevocations(
-  options: PortOptions,
+  member: GuardedMember,
   users: LatestAuthStateTracker,
   authorizer: Pick<Authorizer, "onPermissionsChanged">,
 ): void {
   let applied: readonly Revocation[] | null = null;
   const apply = (): void => {
     const { revocations } = newestAuthState(users);
-    if (revocations !== applied) applyRevocations(options, revocations);
+    if (revocations !== applied) applyRevocations(member.options, revocations, () => member);
     applied = revocations;
   };
   authorizer.onPermissionsChanged(apply);
   apply();
 }
 
-export function memberCertificates(options: PortOptions, users: LatestAuthStateTracker): MemberCertificates {
+export function memberCertificates(member: GuardedMember, users: LatestAuthStateTracker): MemberCertificates {
+  const { options } = member;
   return {
     newestAuthState: () => newestAuthState(users),
     own: () =>
@@ -53,7 +54,7 @@ export function memberCertificates(options: PortOptions, users: LatestAuthStateT
     isMemberAtEveryPort: (certificate) =>
       options.clientPorts.every(({ serves }) => serves === "metrics") &&
       options.peerListenOptions.tls !== null &&
-      isMemberCertificate(options, certificate),
+      isMemberCertificate(member, options.peerListenOptions.tls, certificate),
   };
 }
 
@@ -62,20 +63,19 @@ function newestAuthState({ auth, newestLocalAuthState }: LatestAuthStateTracker)
   return auth.revision > newestLocalAuthState.revision ? auth : newestLocalAuthState;
 }
 
-function applyRevocations(options: PortOptions, table: readonly Revocation[]): void {
+function applyRevocations(
+  options: PortOptions,
+  table: readonly Revocation[],
+  member: () => GuardedMember,
+): void {
   const index = RevocationIndex.of(table);
   const peerPorts = tlsOfPeerPorts(options);
   for (const tls of tlsOfPorts(options)) {
     certifiedConnectionsOf(tls).setPolicy({
-      isMember: (certificate) => peerPorts.includes(tls) && isMemberCertificate(options, certificate),
+      isMember: (certificate) => peerPorts.includes(tls) && isMemberCertificate(member(), tls, certificate),
       isRevoked: (certificate) => index.isRevoked(certificate),
     });
   }
-}
-
-/** Returns whether a peer port takes the certificate for a member's. */
-function isMemberCertificate({ ownCertificate }: PortOptions, certificate: X509Certificate): boolean {
-  return isPeerCertificate(certificate, ownCertificate);
 }
 
 function tlsOfPeerPorts({ peerListenOptions }: PortOptions): readonly ServerTls[] {

@@ -96,7 +96,7 @@ export async function startServer(
   const { node } = engine;
   warnOnAddressMismatch(server, node);
   const usersWatch = new AuthStatePoller(server, engine, services, files.identity.clusterId);
-  server.clientGate.delayCallsUntil(usersWatch.firstPollDone);
+  void services.stage.holdClientsUntil(usersWatch.firstPollDone);
   const onUsersKnown =
     files.savedAuthState === null
       ? refuseClientsWhileUsersAreUnknown(server, files.fs, services.users)
@@ -145,8 +145,8 @@ export async function startServer(
     stopped: ended.promise.catch((error: unknown) => recordFailureAndRethrow(member, error)),
     async untilReady() {
       await untilAnnounced();
-      if (server.clientGate.isClosed)
-        await Promise.race([server.clientGate.waitUntilOpen(), ended.promise.catch(() => {})]);
+      if (server.clientRefusals.isRefusing)
+        await Promise.race([server.clientRefusals.waitUntilLifted(), ended.promise.catch(() => {})]);
     },
     isJoining: () => node.status().configuration.length === 0,
     stop,
@@ -171,7 +171,7 @@ function superviseUntilStopped(
   let restarting: Promise<void> | null = null;
   const restart = async (why: string | null): Promise<void> => {
     if (why === null) return;
-    server.clientGate.closeUntilReopened(why);
+    server.clientRefusals.refuseUntilLifted(why);
     if (isAskedToStop || restarting !== null) return;
     restarting = shutDown(member);
     await restarting;

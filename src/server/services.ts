@@ -1,12 +1,11 @@
 /** Builds a starting member's access control and all its RPC handlers. server.ts lists the stages of a start. */
 import { RaftKvError } from "../base/errors.ts";
 import { PasswordService } from "../auth/passwords.ts";
-import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
-import type { Logger } from "../base/observability/logger.ts";
-import { AuthGuard } from "../auth/guard.ts";
+import { demandsMemberProof } from "../auth/admit.ts";
+import type { AuthGuard } from "../auth/guard.ts";
 import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
-import { requiresClientCertificates, acceptsOnlyTls } from "../net/tls.ts";
+import { requiresClientCertificates, acceptsOnlyTls, verifiesClientCertificates } from "../net/tls.ts";
 import { METRIC_SERIES_FILE, serverPaths } from "../engine/storage/server-files.ts";
 import { saveUsers, repairableUsersFile, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
@@ -21,7 +20,7 @@ import { OpenSnapshotCache } from "../api/native/open-snapshots.ts";
 import { LatestAuthStateTracker } from "../auth/known-users.ts";
 import { createSlowApplyLogger, createCallLogger } from "../api/load/call-log.ts";
 import { Members } from "../api/members.ts";
-import { requirePeersCanAuthenticate } from "../api/peer/peer-check.ts";
+import { AuthEnabling } from "../api/peer/auth-enabling.ts";
 import { createUserAuthView, Authorizer } from "../auth/rights.ts";
 import { createReadFileRpcHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
@@ -36,23 +35,22 @@ import { listPeerDialFailures } from "./peer-watch.ts";
 import { collectVitals } from "./vitals.ts";
 import { addressesToWhichMembersMayMove } from "./membership/moved-member.ts";
 import { reasonToRefuseNewMember } from "./membership/resizer.ts";
-import { portAccessRules } from "./access/port-guard.ts";
+import { accessSettingsOf, createMemberGuard } from "./access/member-guard.ts";
+import { RunningStage } from "./access/running-stage.ts";
 import { createClaimRpcHandler } from "./lifecycle/facts/callers.ts";
 import { TimeSeriesRecorder } from "../api/series/series-recorder.ts";
-import { methodPathsWhere } from "../net/methods.ts";
 import { sourceClusterFieldAfterTakeover } from "../api/native/standby-service.ts";
 import { TokenSecrets } from "../auth/token-secrets.ts";
 import { TokenSecretExchange } from "./membership/token-secret-exchange.ts";
-import { UnprovenMembers } from "./membership/unproven-members.ts";
-import { isPeerCertificate, tokenOf, type CallWithCallerInfo } from "../auth/identity.ts";
+import { tokenOf } from "../auth/identity.ts";
 
 export interface ApiComponents {
   readonly authGuard: AuthGuard;
+  readonly stage: RunningStage;
   readonly users: LatestAuthStateTracker;
   readonly authorizer: Authorizer;
   readonly tokenSecretExchange: TokenSecretExchange;
   readonly members: Members;
-  readonly unprovenMembers: UnprovenMembers;
   readonly finishedCallPublisher: FinishedCallPublisher;
   /** The peer port's call queue. Long-running client calls from all ports are scheduled on it too. */
   readonly callQueue: FairScheduler;
@@ -61,17 +59,14 @@ export interface ApiComponents {
   readonly etcd: EtcdServices;
   readonly rateLimitingService: RateLimitingService;
   readonly seriesRecorder: TimeSeriesRecorder;
-  /** Whether peers authenticate with the cluster's shared secret. */
-  readonly requiresClusterSecret: boolean;
-  /** Call before enabling authentication. Rejects with GrpcError if the members would no longer be able to call each other. */
-  readonly checkPeersCanAuthenticate: () => Promise<void>;
+  readonly authEnabling: AuthEnabling;
   readonly stop: () => void;
 }
 
 /** The components for authentication and authorization. */
 interface AuthComponents extends Pick<
   ApiComponents,
-  "authGuard" | "users" | "authorizer" | "tokenSecretExchange" | "requiresClusterSecret"
+  "authGuard" | "users" | "authorizer" | "tokenSecretExchange" | "stage"
 > {
   readonly tokens: Tokens;
 }
@@ -81,7 +76,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   const { clock, nowEpochMs, randomInt, generateSecureRandomString } = system;
   const { node, machine } = engine;
   const access = buildAuthComponents(server, files, engine);
-  const { authGuard, users, authorizer, tokens, tokenSecretExchange, requiresClusterSecret } = access;
+  const { authGuard, users, authorizer, tokens, tokenSecretExchange, stage } = access;
   const members = new Members(node, machine, addresses, options.publishedAttributes, files.identity, {
     urls: authenticator.dialer.urls,
     isTls: options.peerListenOptions.tls !== null,
@@ -94,26 +89,21 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
   const accounting = options.config.tracksUsageStatistics
     ? new LoadAccounting({ finishedCallPublisher: finished, clock, nowEpochMs, randomInt })
     : null;
-  const checkMembers = async (): Promise<void> => {
-    const { configuration } = node.status();
-    // Check this server's own address too, because the peers must be able to authenticate there. They may be unable to:
-    // a cluster secret that RaftKV has generated works only at local addresses. Between machines, the operator must
-    // configure the secret.
-    if (configuration.length > 1 && !requiresClientCertificates(options.peerListenOptions))
-      await requirePeersCanAuthenticate(
-        authenticator,
-        configuration,
-        addresses,
-        !options.allowsRemotePlaintext && options.clusterSecretPath === null,
-      );
-  };
+  const authEnabling = new AuthEnabling({
+    node,
+    authenticator,
+    addresses,
+    clock,
+    id: options.id,
+    needsMemberProof: accessSettingsOf(server).needsMemberProof,
+  });
   const etcd = new EtcdServices({
     ...engine,
     ...system.tuning.etcdServices,
     audit: server.audit,
     streamActivityReporter: finished,
     members,
-    certificates: memberCertificates(options, users),
+    certificates: memberCertificates(server, users),
     standbyCopies: new StandbyCopies({
       ...engine,
       ...files,
@@ -140,7 +130,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     passwordService: new PasswordService(clock, generateSecureRandomString(), options.bcryptCost),
     generateSecureRandomString,
     waitUntilUsersSavedToDisk: () => users.whenSaved(),
-    checkPeersCanAuthenticate: checkMembers,
+    authEnabling,
   });
 
   const context = nativeApiContext(server, files, engine, access, members, etcd);
@@ -165,9 +155,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     authorizer,
     etcd.limitViolationTracker,
   );
-  const unprovenMembers = new UnprovenMembers(server, node);
   const stop = (): void => {
-    unprovenMembers.stop();
     rates.stop();
     etcd.stop();
     accounting?.stop();
@@ -179,7 +167,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     authorizer,
     tokenSecretExchange,
     members,
-    unprovenMembers,
+    stage,
     finishedCallPublisher: finished,
     callQueue,
     keyValueHandlers: keyValueService(context),
@@ -187,8 +175,7 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     etcd,
     rateLimitingService: rates,
     seriesRecorder: series,
-    requiresClusterSecret,
-    checkPeersCanAuthenticate: checkMembers,
+    authEnabling,
     stop,
   };
 }
@@ -228,11 +215,12 @@ function createMetricSeriesRecorder(
 }
 
 function buildAuthComponents(
-  { options, log, authenticator, system }: MemberComponents,
+  server: MemberComponents,
   { fs, identity, savedAuthState, savedTokenSecrets, storage }: MemberFiles,
   engine: Engine,
 ): AuthComponents {
   const { node, machine, addAppliedListener } = engine;
+  const { options, log, authenticator, system } = server;
   const { config, stateDirectory } = options;
   const secrets = new TokenSecrets(savedTokenSecrets);
   const users: LatestAuthStateTracker = new LatestAuthStateTracker(
@@ -260,26 +248,19 @@ function buildAuthComponents(
   authenticator.recordTokenUse = (call) => tokens.proofOfRenewal(tokenOf(call) ?? "");
   const authority = createUserAuthView(users, tokens.userForToken.bind(tokens));
 
-  const rules = portAccessRules(options.peerListenOptions, options, authenticator);
-  const needsSecret = rules.mustPeersAuthenticate && !requiresClientCertificates(options.peerListenOptions);
-  const guard = new AuthGuard({
-    ...rules,
-    authenticator,
-    getAuthState: () => authority,
-    methodsAuthorizedLater: methodPathsWhere(({ check }) => check !== "atStart"),
-    onRefused: throttledConnectionLogger(log, "call refused", null),
-  });
+  server.expectedPeers.listed = () => node.status().configuration;
+  const stage = new RunningStage(server, authority);
+  const guard = createMemberGuard(server, stage, authority);
   const authorizer = new Authorizer(guard, node, machine, users);
-  followRevocations(options, users, authorizer);
+  followRevocations(server, users, authorizer);
   authorizer.fetchMissingTokenSecrets = () => exchange.fetchIfMissing();
-  if (!rules.mustPeersAuthenticate) warnOfUnauthenticatedPeers(log, authorizer, users);
   return {
     authGuard: guard,
     users,
     tokens,
     authorizer,
     tokenSecretExchange: exchange,
-    requiresClusterSecret: needsSecret,
+    stage,
   };
 }
 
@@ -288,7 +269,7 @@ function nativeApiContext(
   server: MemberComponents,
   { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
-  { authGuard, users, authorizer, requiresClusterSecret }: AuthComponents,
+  { authGuard, users, authorizer, stage }: AuthComponents,
   members: Members,
   etcd: EtcdServices,
 ): NativeKeyValueServiceContext {
@@ -296,6 +277,8 @@ function nativeApiContext(
   const { clock } = system;
   const { config, id, stateDirectory, releaseVersion } = options;
   const startMs = clock.nowMs();
+  const settings = accessSettingsOf(server);
+  const usesCertificates = verifiesClientCertificates(options.peerListenOptions);
   return {
     node,
     access: etcd.access,
@@ -321,7 +304,7 @@ function nativeApiContext(
     readFile: createReadFileRpcHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
     health: () => collectServerHealth(node, machine, capacity, metrics.repairs, system.nowEpochMs()),
     usage: createMemoryAndDiskUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),
-    vitals: () => collectVitals(server, { machine, capacity }, etcd.limitViolationTracker),
+    vitals: () => collectVitals(server, { machine, capacity }, etcd.limitViolationTracker, stage),
     uptimeAndPeerStats: () => ({
       uptimeMs: Math.round(clock.nowMs() - startMs),
       roundTrips: metrics.peerMetrics.roundTrips(node.status()),
@@ -334,54 +317,23 @@ function nativeApiContext(
       ...sourceClusterFieldAfterTakeover(machine),
     }),
     checkPeer: (call) => ({
-      secretPath: requiresClientCertificates(options.peerListenOptions) ? "" : clusterSecretPath,
-      // Despite its name, `refusesCaller` is also true if the peers would refuse this server's calls. That is the case
-      // if this server dials through tunnels (`peerAddressOverrides`). A call's credentials are valid only for the port
-      // that was dialled (auth/cluster-secret.ts), and a tunnel changes the port.
+      secretPath: usesCertificates ? "" : clusterSecretPath,
+      // A server that joins is not listed yet, so its certificate may become a member's only later.
       refusesCaller:
-        requiresClusterSecret &&
-        (options.peerAddressOverrides.length > 0 || !authenticator.isFromServer(call)),
+        !usesCertificates &&
+        demandsMemberProof(settings, { isAuthEnabled: true, isAlone: false }, true) &&
+        !authenticator.isFromServer(call),
       users: authenticator.isFromServer(call) ? encodeAuthState(users.newestLocalAuthState) : "",
       authEnabled: isAuthEnabledAsFarAsKnown(users),
+      isSavingUsers: users.isSaving,
       formerClusters: identity.formerClusters ?? [],
-      sharesProof: sharesProofWithCaller(server, call),
+      sharesProof: authenticator.isFromServer(call),
     }),
   };
-}
-
-/** Returns whether this member recognises the caller as a member, and the caller would recognise this one. */
-function sharesProofWithCaller(
-  { options, authenticator }: MemberComponents,
-  call: CallWithCallerInfo,
-): boolean {
-  const { certificate } = call.connection;
-  if (!authenticator.isFromServer(call)) return false;
-  if (!certificate) return options.peerAddressOverrides.length === 0;
-  return options.ownCertificate === null || isPeerCertificate(options.ownCertificate, certificate);
 }
 
 /** Throws RaftKvError while the users are unknown, because a peer would believe either answer. */
 function isAuthEnabledAsFarAsKnown(users: LatestAuthStateTracker): boolean {
   if (users.areUnknown) throw new RaftKvError("unavailable", "the users file of this member is damaged");
   return users.newestLocalAuthState.isEnabled;
-}
-
-/**
- * Warns that any program can pose as a peer. The warning is delayed until authentication is enabled, because an operator
- * then expects the cluster to be protected.
- */
-function warnOfUnauthenticatedPeers(
-  log: Logger,
-  authorizer: Authorizer,
-  users: LatestAuthStateTracker,
-): void {
-  const warn = (): void => {
-    if (!users.auth.isEnabled) return;
-    log.warn(
-      "insecure: unless all servers have the same secret, any program that reaches this port can pose as a server: use certificates between the servers",
-    );
-    forget();
-  };
-  const forget = authorizer.onPermissionsChanged(warn);
-  warn();
 }

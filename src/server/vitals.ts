@@ -3,6 +3,11 @@
  * frontends need that RPC to find the leader.
  */
 import type { LimitViolationTracker } from "../api/limits/limit-tally.ts";
+import { demandsMemberProof, type Stage } from "../auth/admit.ts";
+import { accessSettingsOf } from "./access/member-guard.ts";
+import { admissionAtClientPorts } from "./access/client-port-rules.ts";
+import { isLoopback } from "../base/loopback.ts";
+import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 import { QUOTA_KINDS, RATE_LIMIT_KINDS } from "../engine/kv/limits.ts";
 import { sharedConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/wire.ts";
@@ -15,6 +20,7 @@ export function collectVitals(
   server: MemberComponents,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
   tally: LimitViolationTracker,
+  stage: Stage,
 ): Vitals | null {
   const { options, metrics, fsyncMonitor, certificateMonitor, system, incidents } = server;
   const { resources } = capacity;
@@ -39,8 +45,22 @@ export function collectVitals(
     hasDelayingRate: tally.wasAnyLimitRecentlyEnforced(RATE_LIMIT_KINDS),
     ...incidents.vitals,
     ...(isRootPasswordUnused(server, machine) && { hasUnusedRootPassword: true }),
+    peerAccess: describePeerAccess(server, stage),
     hasEtcdFlags: options.hasEtcdFlags,
     hasPeerTls: options.peerListenOptions.tls !== null,
     revision: machine.store.revision,
   };
+}
+
+/** Returns the value of `Vitals.peerAccess`. */
+function describePeerAccess(server: MemberComponents, stage: Stage): string {
+  const { clientPorts, peerListenOptions } = server.options;
+  const settings = accessSettingsOf(server);
+  const isLocal = peerListenOptions.hosts.every((host) => isLoopback(host) || isSocketPath(host));
+  const stranger = { remoteAddress: isLocal ? "127.0.0.1" : "another machine" };
+  const keepsStrangersOut =
+    settings.requiresAuth || admissionAtClientPorts(clientPorts, stranger, null) === "refused";
+  if (demandsMemberProof(settings, stage, keepsStrangersOut)) return "proof";
+  if (keepsStrangersOut || stage.isAuthEnabled) return "bypass";
+  return isLocal ? "local" : "open";
 }

@@ -15,12 +15,7 @@ import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, recordListenStart } from "../../src/auth/cluster-secret.ts";
-import {
-  AuthGuard,
-  AUTH_DISABLED_VIEW,
-  type UserAuthView,
-  type AuthGuardOptions,
-} from "../../src/auth/guard.ts";
+import { AUTH_DISABLED_VIEW, type UserAuthView, type AuthGuardOptions } from "../../src/auth/guard.ts";
 import { cachedIdentityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
 import {
   PRIVILEGE_CLASS_BY_PATH,
@@ -29,6 +24,7 @@ import {
 } from "../../src/auth/call-rights.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
+import { PLAINTEXT, servingGuard } from "./serving-guard.ts";
 import { longTest } from "../long-test.ts";
 
 const CERTIFICATES: Readonly<Record<string, Omit<CertificateSubject, "validityDays">>> = {
@@ -40,6 +36,7 @@ const CERTIFICATES: Readonly<Record<string, Omit<CertificateSubject, "validityDa
 /** Users whose tokens are their names. */
 const USERS: UserAuthView = {
   isEnabled: true,
+  hasUser: () => true,
   isRoot: (user) => user === "root",
   userForToken(token) {
     if (token === "alice" || token === "root") return token;
@@ -87,15 +84,11 @@ function credentialsAs(name: string): TlsCredentials {
 async function serve(
   options: Partial<AuthGuardOptions>,
   onCall: (served: ServerCall) => void = () => {},
+  isRelay = false,
 ): Promise<number> {
   const port = await freePorts(1);
-  const guard = new AuthGuard({
-    isEncrypted: true,
-    mustPeersAuthenticate: true,
-    getAuthState: () => AUTH_DISABLED_VIEW,
-    authenticator,
-    ...options,
-  });
+  const guard = servingGuard(options.users ?? AUTH_DISABLED_VIEW, { authenticator, ...options });
+  const portGuard = guard.forPort("peer", { isMember: () => true });
   const method = createUnaryMethod((request, served) => {
     onCall(served);
     served.send(frameMessage(request));
@@ -106,8 +99,12 @@ async function serve(
     ...serverOptions(
       Object.fromEntries(Array.from(PRIVILEGE_CLASS_BY_PATH.keys(), (path) => [path, method])),
     ),
-    tls: options.isEncrypted === false ? null : tls,
-    authorize: (each, path) => guard.authorizeUnlessDeferred(each, path),
+    tls: options.settings === PLAINTEXT ? null : tls,
+    authorize(each, path) {
+      portGuard.admit(each, path, true);
+      // Some methods check the rights in their handlers.
+      if (!isRelay) guard.authorize(each, path);
+    },
   });
   await server.listen(["127.0.0.1"], port);
   recordListenStart(port);
@@ -164,7 +161,7 @@ longTest("with TLS alone, certificates decide who may make each call", async () 
 });
 
 test("with authentication, tokens and the secret decide who may make each call", async () => {
-  const port = await serve({ isEncrypted: false, getAuthState: () => USERS });
+  const port = await serve({ settings: PLAINTEXT, users: USERS });
   const check = async (caller: PrivilegeLevel, metadata: Metadata): Promise<void> => {
     const wrong = await wrongAnswers(clientOf(port, null), caller, metadata, "authenticated");
     expect([caller, wrong]).toEqual([caller, []]);
@@ -176,7 +173,7 @@ test("with authentication, tokens and the secret decide who may make each call",
 });
 
 test("without TLS and authentication, anybody may call everything", async () => {
-  const port = await serve({ isEncrypted: false });
+  const port = await serve({ settings: PLAINTEXT });
   const lies = [
     ["raftkv-as", "server"],
     ["token", "?"],
@@ -190,23 +187,23 @@ test("without TLS and authentication, anybody may call everything", async () => 
 });
 
 test("a frontend's strangers are refused also by a server that admits everybody else", async () => {
-  const client = clientOf(await serve({ isEncrypted: false }), null);
+  const client = clientOf(await serve({ settings: PLAINTEXT }), null);
   expect(await wrongAnswers(client, "anybody", [["raftkv-as", "stranger"]], "authenticated")).toEqual([]);
 });
 
 test("callers that are refused learn why, and so does the log of the server", async () => {
   const log: string[] = [];
   const onRefused = (client: string, reason: string): unknown => log.push(`${client} ${reason}`);
-  const port = await serve({ getAuthState: () => USERS, onRefused });
+  const port = await serve({ users: USERS, onRefused });
   const refusalOf = async (certificate: string, path: string, metadata: Metadata = []): Promise<unknown> => {
     const { error } = await call(clientOf(port, certificate), path, "", { metadata });
     return error?.message;
   };
   expect(await refusalOf("server", KEYS)).toBe("the cluster needs a user: log in with --user NAME");
   expect(await refusalOf("alice", MEMBERS)).toStartWith("AddMember needs the user root: ");
-  expect(await refusalOf("root", VOTE)).toBe("RequestVote is only for servers of the cluster");
+  expect(await refusalOf("root", VOTE)).toStartWith("RequestVote is only for servers of the cluster");
   expect(await refusalOf("alice", KEYS, [["raftkv-as", "server"]])).toBe(
-    "the caller is no process of this cluster: it has neither a certificate for servers nor the secret of the cluster",
+    "the caller is no process of this cluster: it has neither a member's certificate nor the secret of the cluster",
   );
   expect(await refusalOf("alice", KEYS, [["token", "old"]])).toBe("etcdserver: invalid auth token");
   expect(await refusalOf("server", "/etcdserverpb.KV/Range")).toBe("etcdserver: user name is empty");
@@ -220,16 +217,14 @@ test("callers that are refused learn why, and so does the log of the server", as
 
 test("a call that is passed on has the rights of its client, and no others", async () => {
   const identities: CallerIdentity[] = [];
-  const last = await serve({ getAuthState: () => USERS }, (served) =>
-    identities.push(cachedIdentityOf(served)),
-  );
+  const last = await serve({ users: USERS }, (served) => identities.push(cachedIdentityOf(served)));
   const toLast = clientOf(last, "server");
   const relayed: Promise<unknown>[] = [];
   const pass = (served: ServerCall): void => {
     const metadata = authenticator.forwardingCredentialsOf(served)(`127.0.0.1:${last}`);
     relayed.push(call(toLast, KEYS, "", { metadata }));
   };
-  const first = await serve({ methodsAuthorizedLater: new Set([KEYS]) }, pass);
+  const first = await serve({}, pass, true);
   const clients: readonly (readonly [certificate: string, metadata: Metadata])[] = [
     ["alice", []],
     ["alice", [["token", "root"]]],
@@ -253,7 +248,7 @@ test("a call that is passed on has the rights of its client, and no others", asy
 });
 
 test("a proof works only at one address, and only while the same process listens there", async () => {
-  const port = await serve({ isEncrypted: false, getAuthState: () => USERS });
+  const port = await serve({ settings: PLAINTEXT, users: USERS });
   const vote = async (metadata: Metadata): Promise<boolean> => {
     return (await call(clientOf(port, null), VOTE, "", { metadata })).error === null;
   };

@@ -1,12 +1,13 @@
 import { expect, test } from "bun:test";
-import { AuthGuard } from "../../src/auth/guard.ts";
-import { type CallWithCallerInfo, NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import type { CallWithCallerInfo } from "../../src/auth/identity.ts";
+import { servingGuard } from "./serving-guard.ts";
 
 test("a caller is identified by its token, also if its call was not authorized before", () => {
-  const guard = new AuthGuard({
-    isEncrypted: false,
-    getAuthState: () => ({ isEnabled: true, isRoot: () => false, userForToken: (token) => token }),
-    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
+  const guard = servingGuard({
+    isEnabled: true,
+    hasUser: () => true,
+    isRoot: () => false,
+    userForToken: (token) => token,
   });
   const headers: Record<string, string> = { ":path": "/etcdserverpb.KV/Put", token: "ann" };
   const call = { header: (name: string) => headers[name] ?? null, connection: {} };

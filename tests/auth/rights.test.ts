@@ -4,7 +4,8 @@ import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import { singleKeyRange } from "../../src/engine/kv/key-range.ts";
 import { Leases } from "../../src/engine/kv/leases.ts";
 import type { Node } from "../../src/engine/node/node.ts";
-import { AuthGuard } from "../../src/auth/guard.ts";
+import type { AuthGuard } from "../../src/auth/guard.ts";
+import { servingGuard } from "./serving-guard.ts";
 import { ResponseHeaderEncoder } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/writes/routing.ts";
 import type { WriteCaller } from "../../src/routing/writes/pending-writes.ts";
@@ -180,11 +181,7 @@ test("I4: the keys of a lease are checked once, however many puts of a transacti
 test("a stream from before authentication was enabled goes on if its certificate has the rights", () => {
   const machine = machineAfter(WRITER.slice(0, -1).map(authCommand));
   const authority = createUserAuthView(machine, () => "");
-  const guard = new AuthGuard({
-    isEncrypted: true,
-    authenticator: NO_CREDENTIALS_AUTHENTICATOR,
-    getAuthState: () => authority,
-  });
+  const guard = servingGuard(authority);
   const rights = new Authorizer(guard, { status: () => ({}) } as Node, machine, machine);
   const holders = ["ann", "bob", undefined].map((CN) => {
     const certificate = { toLegacyObject: () => ({ subject: { CN } }) };

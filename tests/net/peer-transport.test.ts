@@ -106,7 +106,7 @@ test("the deadline of entries grows with their size, so that a large one does no
 longTest(
   "R12: a request outlasts its timeout while the peer reads it, and ends when the peer is silent",
   async () => {
-    const peer = new RpcServer({ guard: { authorizeUnlessDeferred() {} } });
+    const peer = new RpcServer({ guard: { admit: () => "serve" } });
     peer.addService("KeyValueStore", {
       AppendEntries: () => Promise.resolve({ term: 7 }),
     } as unknown as Handlers<"KeyValueStore">);
@@ -138,7 +138,7 @@ test("a peer that refuses the proof of the secret gets a new connection", async 
   const connections = new Set<unknown>();
   const peer = new RpcServer({
     guard: {
-      authorizeUnlessDeferred({ connection }) {
+      admit({ connection }) {
         connections.add(connection);
         throw new GrpcError(STATUS.permissionDenied, "the proof is too old");
       },

@@ -2,7 +2,7 @@
  * The stages of a gRPC call at a member. The method's declaration (net/methods.ts) configures each stage, and the
  * stages share the call's `record`.
  *
- *   admit       checks that the caller may call the method (auth/guard.ts); some methods leave this to "authorise"
+ *   admit       checks that the caller may call the method (auth/admit.ts); some methods leave this to "authorise"
  *   decode      decodes the request, once (request.ts)
  *   limit       applies the keys' rate limits (../limits/rate-gate.ts); a call without access to the keys is not charged
  *   authorise   checks the latest permissions
@@ -35,7 +35,7 @@ import {
   withMultiplexing,
   type MultiplexedRequestHandler,
 } from "../../net/grpc/server/multiplexed-method.ts";
-import type { AuthGuard } from "../../auth/guard.ts";
+import type { PortGuard } from "../../auth/guard.ts";
 import { requireDefined } from "../../base/assert.ts";
 
 export type ServedMethod = readonly [path: string, method: GrpcMethodImplementation];
@@ -62,7 +62,7 @@ export interface CallPipelineDependencies {
    * Authorizes each call on a multiplexed stream, because authentication may have been enabled since the stream began.
    * Without a guard, all calls are allowed.
    */
-  readonly guard?: Pick<AuthGuard, "authorizeUnlessDeferred"> | null;
+  readonly guard?: Pick<PortGuard, "admit"> | null;
 }
 
 /** etcd's Lock and Election services replace these statuses with UNKNOWN, and keep only the error's message. */
@@ -117,7 +117,7 @@ function serveMultiplexed<Request>(
   const { responseSerialize } = requireDefined(nativeMethodCodec(rpc), `raft.proto lacks ${rpc.path}`);
   return (bytes, stream, answer) => {
     try {
-      guard?.authorizeUnlessDeferred(stream, rpc.path);
+      guard?.admit(stream, rpc.path, true);
       void handler(decode(bytes) as Request, stream, bytes).then(
         (response) =>
           answer(responseSerialize(requireDefined(response, "a multiplexed call has a response"))),

@@ -1,4 +1,5 @@
 /** Assembles the gRPC services of etcd's API. Every member serves all of them, whether or not it is the leader. */
+import type { AuthEnabling } from "../peer/auth-enabling.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
@@ -81,8 +82,7 @@ export interface EtcdServicesOptions {
   readonly generateSecureRandomString: () => string;
   /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSavedToDisk: () => Promise<void>;
-  /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
-  readonly checkPeersCanAuthenticate: () => Promise<void>;
+  readonly authEnabling: AuthEnabling;
 }
 
 export class EtcdServices {

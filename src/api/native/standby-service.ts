@@ -149,7 +149,8 @@ async function validateStandbyUpdate(
     const why = `the source has revoked certificates, which need cluster version ${MIN_VERSION_FOR_REVOCATIONS}`;
     throw new RaftKvError("failedPrecondition", `${why}: upgrade all members of the standby`);
   }
-  if (users?.isEnabled && !machine.auth.isEnabled) await context.checkPeersCanAuthenticate();
+  if (users?.isEnabled && !machine.auth.isEnabled)
+    await context.authEnabling.requireMembersRecogniseEachOther();
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;

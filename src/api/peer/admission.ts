@@ -40,8 +40,7 @@ export async function admitJoiningServer(
   call: CallContext,
 ): Promise<void> {
   const { node, members, authenticator } = context;
-  // If neither TLS nor authentication is enabled, AuthGuard lets anyone call this method. So check the peer credentials
-  // here.
+  // A member that was given no secret may take this call from anybody (auth/admit.ts). It must still add no stranger.
   if (!authenticator.isFromServer(call))
     throw new RaftKvError(
       "permissionDenied",

@@ -1,9 +1,5 @@
-/**
- * Checks that members without certificates can authenticate each other, so that enabling authentication does not split
- * the cluster.
- */
+/** Asks a peer whether it recognises this server, and tells it which cluster it belongs to. */
 import { RaftKvError } from "../../base/errors.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
@@ -14,34 +10,7 @@ import type { Member } from "../../engine/raft/entry.ts";
 const ANSWER_TIMEOUT_MS = 3000;
 
 export const PEER_AUTH_HINT =
-  'use certificates between the servers, or run all on localhost, without --via, and with the same file "secret" in their state directories';
-
-/**
- * Rejects with GrpcError if one of the `members` would refuse this server's calls once authentication is enabled. With
- * `mustRespond`, also rejects if a voter is unreachable, because that voter may lack the shared secret.
- */
-export async function requirePeersCanAuthenticate(
-  authenticator: Authenticator,
-  members: Configuration,
-  addresses: MemberAddressBook,
-  mustRespond: boolean,
-): Promise<void> {
-  await Promise.all(
-    members.map(async (member) => {
-      const address = addresses.addressToDial(member);
-      const refusal = (why: string): GrpcError => {
-        const message = `authentication could split the cluster: the server at ${address} ${why}`;
-        return new GrpcError(STATUS.failedPrecondition, message);
-      };
-      const check = await askIfPeerAuthWouldSucceed(authenticator, address).catch((error: unknown) => {
-        if (!(error instanceof RaftKvError)) throw error;
-        if (mustRespond && member.voter) throw refusal("does not respond: start or remove it");
-        return null;
-      });
-      if (check?.refusesCaller) throw refusal(`cannot recognise the others: ${PEER_AUTH_HINT}`);
-    }),
-  );
-}
+  'give all servers certificates or the same secret (--secret, or --secret-file with the flags of etcd). On one machine, the same file "secret" in their state directories is enough';
 
 /**
  * Sends the Claim RPC, which tells the process at a member's address that it belongs to this cluster

@@ -17,8 +17,8 @@ export interface TlsConfig {
   readonly clientPortFiles: CertificateFiles | null;
   /** The certificates for the servers' peer ports and for connections to them, or null for plaintext. */
   readonly peerFiles: CertificateFiles | null;
-  /** Whether a frontend requires client certificates. A member that serves TLS from a `TlsConfig` always requires them. */
-  readonly frontendRequiresClientCert: boolean;
+  /** Whether clients need a certificate. If not, a certificate still counts as a login. */
+  readonly needsClientCertificate: boolean;
   /**
    * Whether TLS is optional. If so, this process accepts plaintext connections. It also dials in plaintext if the other
    * process has no TLS yet.
@@ -44,7 +44,7 @@ export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
   return {
     clientPortFiles: clients,
     peerFiles: servers ?? clients,
-    frontendRequiresClientCert: TLS.client_auth,
+    needsClientCertificate: TLS.client_auth,
     allowsPlaintext: TLS.mode === "optional",
     allowsInsecureRemoteAccess: TLS.insecure,
     allowsWeakCertificates: TLS.allow_weak_certificates,

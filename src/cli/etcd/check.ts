@@ -2,6 +2,9 @@
  * `raftkv etcd --check`: reports the errors that a start with the same flags would hit. It writes no file, takes no
  * lock, and opens no port.
  */
+import type { X509Certificate } from "node:crypto";
+import { belongsToMember } from "../../auth/member-certificates.ts";
+import { readCertificates } from "../../net/grpc/tls/tls-credentials.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { configureLogging } from "../../base/observability/logger.ts";
 import { hasEtcdFiles } from "../../etcd-files/member-directory.ts";
@@ -92,7 +95,31 @@ async function checkFlagsAndDetectPeerAuth(
     checkPeerPortAndDetectAuth(flags, directory),
   );
   await runCheckAndRecordRefusal(findings, () => checkClientPorts(flags, directory));
+  if (needsCertificates === true) findings.warnings.push(...peerClientCertificateWarnings(flags));
   return needsCertificates === true;
+}
+
+/** A certificate that only calls other members need not name a host, and then lacks the usual sign of a member's. */
+function peerClientCertificateWarnings(flags: EtcdFlags): readonly string[] {
+  const path = flags["peer-client-cert-file"];
+  const [certificate] = certificatesOfFlag(path);
+  if (certificate === undefined) return [];
+  const isRecognised = belongsToMember(certificate, {
+    own: [],
+    peerCas: certificatesOfFlag(flags["peer-trusted-ca-file"]),
+    clientCas: certificatesOfFlag(flags["trusted-ca-file"]),
+    hosts: (flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"]).map(({ host }) => host),
+    allowedNames: [...(flags["peer-cert-allowed-cn"] ?? []), ...(flags["peer-cert-allowed-hostname"] ?? [])],
+  });
+  if (isRecognised) return [];
+  return [
+    `the other members refuse ${path}, unless they all use it too: it does not name this member's host, and its CA also signs clients. ` +
+      "Give all members the common names of such certificates in --peer-cert-allowed-cn",
+  ];
+}
+
+function certificatesOfFlag(path: string | null): readonly X509Certificate[] {
+  return path === null ? [] : readCertificates(path);
 }
 
 async function checkDataDirectory(

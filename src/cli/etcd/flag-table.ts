@@ -84,7 +84,10 @@ export const NON_ETCD_FLAGS = {
   "secret-file": option(
     "FILE",
     filePathReader,
-    "Not in etcd: the secret with which a member joins without a certificate, if not in ETCD_CLUSTER_SECRET",
+    "Not in etcd: the secret with which members without certificates recognise each other, if not in ETCD_CLUSTER_SECRET",
+  ),
+  "secret-optional": booleanFlag(
+    "Not in etcd: take Raft messages without the secret too, while you introduce or replace it",
   ),
   "root-password-file": option(
     "FILE",

@@ -16,8 +16,8 @@ type ProcessRole = "server" | "frontend";
 interface ConfigAndTlsFlagValues extends ValuesOf<typeof TLS_OPTIONS> {
   /** The option --config. */
   readonly config: string | null;
-  /** The option --client-auth, which only frontends have. */
-  readonly "client-auth"?: "true" | "false" | null;
+  /** The option --client-auth. At a server it has a default, so that the frontend's setting in config.ini opens no server's port. */
+  readonly "client-auth": "true" | "false" | null;
   /** The option --insecure. */
   readonly insecure: boolean;
   readonly "allow-weak-certificates": boolean;
@@ -26,8 +26,6 @@ interface ConfigAndTlsFlagValues extends ValuesOf<typeof TLS_OPTIONS> {
 
 interface ProcessConfig {
   readonly config: Config;
-  /** The TLS settings of a frontend's port, or of a server's peer port. */
-  readonly listenerTls: ServerTls | null;
   readonly dialer: Dialer;
 }
 
@@ -42,23 +40,28 @@ export async function configureProcess(
   configureLogging(loaded.logLevel);
   const log = createLogger(role, "tls");
   const tlsOptions = commonTlsOptions(role, tls);
-  const isServer = role === "server";
-  const portFiles = isServer ? tls.peerFiles : tls.clientPortFiles;
   const onFailure = throttledConnectionLogger(log, "connection failed");
   return {
     config: { ...loaded, tls },
-    listenerTls:
-      portFiles &&
-      loadServerTls({ ...tlsOptions, files: portFiles }, isServer || tls.frontendRequiresClientCert),
     dialer: new Dialer(tls.peerFiles && loadClientTls({ ...tlsOptions, files: tls.peerFiles }, onFailure)),
   };
 }
 
-/** Returns the TLS settings of a server's client port, or null for plaintext. Throws RaftKvError if the files cannot be used. */
-export function clientPortTls({ tls }: Config): ServerTls | null {
-  return tls.clientPortFiles === null
-    ? null
-    : loadServerTls({ ...commonTlsOptions("server", tls), files: tls.clientPortFiles }, true);
+/** Returns the TLS settings of a port, or null for plaintext. Throws RaftKvError if the files cannot be used. */
+export function portTls(
+  role: ProcessRole,
+  { tls }: Config,
+  side: "clientPortFiles" | "peerFiles",
+  needsCertificate: boolean = tls.needsClientCertificate,
+): ServerTls | null {
+  const files = tls[side];
+  return files && loadServerTls({ ...commonTlsOptions(role, tls), files }, needsCertificate || "optional");
+}
+
+/** Returns whether TLS admits clients without a certificate only for a login. */
+export function distrustsAnonymousClients(tls: TlsConfig): boolean {
+  const isOnlyTls = (tls.clientPortFiles ?? tls.peerFiles) !== null && !tls.allowsPlaintext;
+  return isOnlyTls && !tls.needsClientCertificate && !tls.allowsInsecureRemoteAccess;
 }
 
 function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "files"> {
@@ -79,7 +82,7 @@ function applyTlsFlags(loaded: TlsConfig, options: ConfigAndTlsFlagValues): TlsC
     ...tls,
     clientPortFiles: clients,
     peerFiles: certificateFilesFromFlags(options, "peer-") ?? (hasPeerFiles ? tls.peerFiles : clients),
-    frontendRequiresClientCert: (options["client-auth"] ?? String(tls.frontendRequiresClientCert)) === "true",
+    needsClientCertificate: (options["client-auth"] ?? String(tls.needsClientCertificate)) === "true",
     allowsInsecureRemoteAccess: tls.allowsInsecureRemoteAccess || options.insecure,
     allowsWeakCertificates: tls.allowsWeakCertificates || options["allow-weak-certificates"],
   };
@@ -103,13 +106,14 @@ export function checkInsecureExposure(
   role: ProcessRole,
   { tls }: Config,
   hosts: readonly string[],
-  portTls: ServerTls | null,
+  listenerTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // A TLS-only port is protected if it requires client certificates, as a server's always does. A frontend's TLS-only
-  // port is also protected unless --insecure is set, because clients without a certificate must log in.
+  // A TLS-only port is protected if it requires client certificates. Otherwise it is
+  // protected unless --insecure is set, because clients without a certificate must log in.
   const isClosed =
-    portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
+    listenerTls?.allowsPlain === false &&
+    (listenerTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
   if (host === undefined || isClosed) return false;
   if (!tls.allowsInsecureRemoteAccess) {
     const how =

@@ -115,6 +115,14 @@ export const fractionReader: ValueReader<number> = {
   read: (text) => (/^(0|1|0?\.\d+)$/.test(text) ? Number(text) : null),
 };
 
+export const nameListReader: ValueReader<readonly string[]> = {
+  expected: "names, separated by commas",
+  read(text) {
+    const names = text.split(",").map((name) => name.trim());
+    return names.includes("") ? null : names;
+  },
+};
+
 export const clusterNameReader: ValueReader<string> = {
   expected: "1 to 64 letters, digits and ._-",
   read: (text) => (/^[\w.-]{1,64}$/.test(text) ? text : null),

@@ -1,16 +1,14 @@
 /** Tells whether a member's client ports would accept a caller that has connected to its peer port. */
 import type { X509Certificate } from "node:crypto";
+import type { ClientAdmission } from "../../auth/identity.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { isSocketPath, type ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { reasonToRejectCertificateNames } from "../../net/grpc/tls/tls-admission.ts";
-import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
+import { asksForClientCertificate, type ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { requiresClientCertificates } from "../../net/tls.ts";
 import type { ClientPort } from "../options.ts";
 
 type Caller = Pick<ByteStream, "remoteAddress" | "localAddress" | "certificate">;
-
-/** How the most permissive client port would treat a caller. */
-export type ClientAdmission = "withCertificate" | "anonymously" | "refused";
 
 /** `peerTls` belongs to the port that has verified the caller's certificate, if there is one. */
 export function admissionAtClientPorts(
@@ -36,7 +34,7 @@ function canReach({ remoteAddress, localAddress }: Caller, host: string): boolea
 }
 
 function accepts(tls: ServerTls, certificate: X509Certificate, peerTls: ServerTls): boolean {
-  if (!tls.needsClientCertificate) return false;
+  if (!asksForClientCertificate(tls)) return false;
   const trusted = tls.credentials.trustedCaCertificates;
   const isTrusted = ({ raw }: X509Certificate): boolean => trusted.some((ca) => ca.raw.equals(raw));
   // The caller's intermediate CAs are not known here, so a revocation list could not be checked against them.

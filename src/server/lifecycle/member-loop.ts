@@ -57,7 +57,7 @@ const RESTART_AFTER_FAILED_START_MS = 30_000;
 export async function startMember(options: ServerOptionsWithoutId): Promise<ServingMember> {
   const member = new StartingMember(options);
   try {
-    await applySavedRevocations(options, member.fs);
+    await applySavedRevocations(options, member.fs, () => member.getOrCreateComponents());
     return await new MemberLifecycleLoop(member).run();
   } catch (error) {
     await member.ports.close();

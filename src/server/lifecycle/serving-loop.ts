@@ -225,7 +225,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
    * the member must exit, which happens only without --auto-join.
    */
   async #runStep({ step, facts }: StartupDecision): Promise<string | null> {
-    const { clientGate, options, incidents } = this.#memberComponents;
+    const { clientRefusals, options, incidents } = this.#memberComponents;
     switch (step.kind) {
       case "serve":
         this.#publishRecoveryAdvice(step, facts);
@@ -244,13 +244,13 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
         return null;
       case "giveUp": {
         const why = abandonedFilesText(step.standing, this.#ownFiles.clusterId);
-        clientGate.closeUntilReopened(why);
+        clientRefusals.refuseUntilLifted(why);
         this.#ownFiles = { ...this.#ownFiles, standing: step.standing };
         await persistLifecycleDecision(this.#stateDirectoryLocation, step, facts);
         return why;
       }
       case "fence": {
-        clientGate.closeUntilReopened("this member gives way to another cluster");
+        clientRefusals.refuseUntilLifted("this member gives way to another cluster");
         const error = requireDefined(
           (await persistLifecycleDecision(this.#stateDirectoryLocation, step, facts).catch(
             raftKvErrorOrRethrow,

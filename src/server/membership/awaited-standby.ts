@@ -9,14 +9,14 @@ const WAITING_TO_BECOME_STANDBY_MESSAGE =
  * become one, so a single client write would prevent it. Call this before the ports open.
  */
 export function refuseClientsUntilClusterIsStandby(
-  { options, clientGate, log }: MemberComponents,
+  { options, clientRefusals, log }: MemberComponents,
   { machine, addAppliedListener }: Engine,
 ): void {
   const isUnused = (): boolean => machine.clusterInfo.standby === null && machine.revision <= 1;
   if (!options.waitsToBecomeStandby || !isUnused()) return;
   log.info(WAITING_TO_BECOME_STANDBY_MESSAGE);
-  const open = clientGate.closeUntilReopened(WAITING_TO_BECOME_STANDBY_MESSAGE, "client");
+  const open = clientRefusals.refuseUntilLifted(WAITING_TO_BECOME_STANDBY_MESSAGE, "atClientPorts");
   addAppliedListener(() => {
-    if (clientGate.isClosed && !isUnused()) open();
+    if (clientRefusals.isRefusing && !isUnused()) open();
   });
 }

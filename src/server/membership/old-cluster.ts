@@ -6,14 +6,14 @@ const WAITING_FOR_CLUSTER_VERSION_MESSAGE = `this member serves when it has reac
 
 /** Refuses client calls while the applied state is below the lowest version that serves (rule V5). Call this before the ports open. */
 export function refuseClientsUntilVersionIsRaised(
-  { clientGate, log }: MemberComponents,
+  { clientRefusals, log }: MemberComponents,
   { node, addAppliedListener }: Engine,
 ): void {
   const isTooOld = (): boolean => node.clusterVersion < MIN_SERVING_CLUSTER_VERSION;
   if (!isTooOld()) return;
   log.info(WAITING_FOR_CLUSTER_VERSION_MESSAGE);
-  const open = clientGate.closeUntilReopened(WAITING_FOR_CLUSTER_VERSION_MESSAGE);
+  const open = clientRefusals.refuseUntilLifted(WAITING_FOR_CLUSTER_VERSION_MESSAGE);
   addAppliedListener(() => {
-    if (clientGate.isClosed && !isTooOld()) open();
+    if (clientRefusals.isRefusing && !isTooOld()) open();
   });
 }

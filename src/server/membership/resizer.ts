@@ -89,8 +89,8 @@ export class ClusterResizer {
     this.#formerClusterIds = own.formerClusters;
     this.#membershipRecord = own;
     if (own.standing === "new")
-      this.#admitClientsAfterJoin = server.clientGate.closeUntilReopened(JOINING_MESSAGE);
-    server.clientGate.allowsLearnerToReportReady = autoJoin.platform !== null;
+      this.#admitClientsAfterJoin = server.clientRefusals.refuseUntilLifted(JOINING_MESSAGE);
+    server.clientRefusals.allowsLearnerToReportReady = autoJoin.platform !== null;
   }
 
   /** The time between calls of `reconcileWithPlatform`; null for the default interval. */
@@ -127,13 +127,13 @@ export class ClusterResizer {
    */
   async waitForScaleDownRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
     const clock = this.#clock;
-    const { log, clientGate } = this.#memberComponents;
+    const { log, clientRefusals } = this.#memberComponents;
     const endMs = clock.nowMs() + REMOVAL_TIMEOUT_MS;
     await this.#refreshPlatformState();
     if (!this.#scaleDownStillNeedsThisMember()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
-    this.#admitClientsIfRemovalCancelled ??= clientGate.closeUntilReopened(LEAVING_MESSAGE);
+    this.#admitClientsIfRemovalCancelled ??= clientRefusals.refuseUntilLifted(LEAVING_MESSAGE);
     for (; clock.nowMs() < endMs; await pause(clock, JOIN_OR_LEAVE_POLL_MS)) {
       if (isRemoved() || !this.#scaleDownStillNeedsThisMember()) return;
     }
@@ -230,7 +230,7 @@ export class ClusterResizer {
     if (self === undefined) return;
     if (shouldBeRemoved(self, size)) {
       this.#admitClientsIfRemovalCancelled ??=
-        this.#memberComponents.clientGate.closeUntilReopened(LEAVING_MESSAGE);
+        this.#memberComponents.clientRefusals.refuseUntilLifted(LEAVING_MESSAGE);
       return;
     }
     this.#admitClientsIfRemovalCancelled?.();

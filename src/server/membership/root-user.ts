@@ -32,7 +32,7 @@ const AUTH_REQUIRED_MESSAGE =
  * cluster. It skips an upgraded or converted cluster, and a standby.
  */
 export function refuseClientsWhileAuthDisabled(
-  { options, clientGate, log }: MemberComponents,
+  { options, clientRefusals, log }: MemberComponents,
   { machine, addAppliedListener }: Engine,
 ): void {
   if (!options.refusesClientsWhileAuthDisabled) return;
@@ -43,7 +43,7 @@ export function refuseClientsWhileAuthDisabled(
       open = null;
     } else if (open === null) {
       log.info(AUTH_REQUIRED_MESSAGE);
-      open = clientGate.closeUntilReopened(AUTH_REQUIRED_MESSAGE, "client");
+      open = clientRefusals.refuseUntilLifted(AUTH_REQUIRED_MESSAGE, "atClientPorts");
     }
   };
   update();
@@ -52,13 +52,13 @@ export function refuseClientsWhileAuthDisabled(
 
 /** Refuses clients until the user root is set up. Call it before the ports open. */
 export function refuseClientsUntilRootExists(
-  { options, clientGate }: MemberComponents,
+  { options, clientRefusals }: MemberComponents,
   { machine, addAppliedListener }: Engine,
 ): void {
   if (options.rootPassword === null || !needsRootSetup(machine)) return;
-  const open = clientGate.closeUntilReopened("a new cluster serves when it has the user root");
+  const open = clientRefusals.refuseUntilLifted("a new cluster serves when it has the user root");
   addAppliedListener(() => {
-    if (clientGate.isClosed && !needsRootSetup(machine)) open();
+    if (clientRefusals.isRefusing && !needsRootSetup(machine)) open();
   });
 }
 

@@ -13,7 +13,8 @@ import { ClientActionAuditor } from "../../api/journal/audit.ts";
 import { Journal } from "../../api/journal/journal.ts";
 import { journalledLogger } from "../../api/journal/logged-events.ts";
 import { IncidentTracker } from "../recording/incidents.ts";
-import { ClientGate } from "../client-gate.ts";
+import { ExpectedPeers } from "../access/expected-peers.ts";
+import { ClientRefusals } from "../access/client-refusals.ts";
 import type { CallingClusterTracker } from "../lifecycle/facts/callers.ts";
 
 export function createMemberComponents(
@@ -36,9 +37,20 @@ export function createMemberComponents(
   const secretPath = resolve(options.clusterSecretPath ?? clusterSecretPath(stateDirectory));
   const { intent } = options;
   const isSecretNamed = options.clusterSecretPath !== null && intent.kind === "manual";
+  const addresses = new MemberAddressBook(config, options.peerAddressOverrides);
+  const expectedPeers = new ExpectedPeers(options, addresses);
+  const secret = system.secretFileOperations.open(
+    secretPath,
+    isSecretNamed ? intent.ownAddresses : undefined,
+  );
+  // A proof is valid for one address. Both sides use the one in the member list, whichever way the call takes.
   const authenticator = new Authenticator(
     { ...options, clusterSecretPath: secretPath },
-    system.secretFileOperations.open(secretPath, isSecretNamed ? intent.ownAddresses : undefined),
+    {
+      isGiven: secret.isGiven === true,
+      proofFor: (address) => secret.proofFor(expectedPeers.addressBehind(address)),
+      verifyProof: (proof, ip, port) => secret.verifyProof(proof, ip, port, expectedPeers.ownAddresses),
+    },
   );
   const ended = Promise.withResolvers<void>();
   return {
@@ -46,7 +58,7 @@ export function createMemberComponents(
     callingClusterTracker: callers,
     ended,
     listeningPorts: openPorts,
-    clientGate: new ClientGate(),
+    clientRefusals: new ClientRefusals(),
     journal,
     incidents: new IncidentTracker(journal, system),
     audit: new ClientActionAuditor(journal, clock),
@@ -66,6 +78,7 @@ export function createMemberComponents(
       ],
       log,
     ),
-    addresses: new MemberAddressBook(config, options.peerAddressOverrides),
+    addresses,
+    expectedPeers,
   };
 }

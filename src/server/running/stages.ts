@@ -1,5 +1,7 @@
 /** The stages that `startServer` runs once the ports are open, and the shutdown. */
 import { waitForNextPoll, pause, type Clock } from "../../base/clock.ts";
+import { demandsMemberProof } from "../../auth/admit.ts";
+import { accessSettingsOf } from "../access/member-guard.ts";
 import type { MemberFiles } from "../files.ts";
 import type { MemberRpcServers } from "../ports.ts";
 import { dialPeersAtAdvertisedUrls } from "../mixed-schemes.ts";
@@ -56,7 +58,7 @@ export function dialPeers({ server, files, services, ports, stopping }: Assemble
   const { options, authenticator } = server;
   const { id, peerListenOptions } = options;
   const { clock } = options.system;
-  const { members, requiresClusterSecret, users } = services;
+  const { members, stage } = services;
   const { clusterId } = files.identity;
   dialPeersAtAdvertisedUrls(
     {
@@ -69,7 +71,7 @@ export function dialPeers({ server, files, services, ports, stopping }: Assemble
       isTls: peerListenOptions.tls !== null,
       peerPort: peerListenOptions.port,
       serveConnection: (connection) => ports.peerServer.serve(connection),
-      requiresClusterSecret: () => requiresClusterSecret && users.auth.isEnabled,
+      requiresClusterSecret: () => demandsMemberProof(accessSettingsOf(server), stage, false),
     },
     stopping.signal,
   );
@@ -135,7 +137,12 @@ export function announceMember(member: AssembledMember): () => Promise<void> {
   const mayDiffer = files.identity.members.length === 0 || engine.machine.clusterInfo.members.has(options.id);
   const becomeReady = async (): Promise<void> => {
     if (options.rootPassword !== null)
-      await setUpRootAuth(server, engine, services.checkPeersCanAuthenticate, stopping.signal);
+      await setUpRootAuth(
+        server,
+        engine,
+        () => services.authEnabling.requireMembersRecogniseEachOther(),
+        stopping.signal,
+      );
     await publishMemberAttributes(membership, stopping.signal, () => ports.logListeningAddresses(log));
   };
   const published = Object.keys(options.publishedAttributes).length > 0 || mayDiffer ? becomeReady() : null;
@@ -143,7 +150,9 @@ export function announceMember(member: AssembledMember): () => Promise<void> {
     const released = new AbortController();
     const ready =
       published ?? waitUntilCaughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
-    const served = server.clientGate.isClosed ? ready.then(() => server.clientGate.waitUntilOpen()) : ready;
+    const served = server.clientRefusals.isRefusing
+      ? ready.then(() => server.clientRefusals.waitUntilLifted())
+      : ready;
     void Promise.race([served, pause(clock, MAX_WAIT_FOR_LEADER_AT_STARTUP_MS)]).finally(() => {
       released.abort();
       listeningPorts.releaseQueuedCalls();

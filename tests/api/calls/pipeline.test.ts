@@ -77,8 +77,9 @@ test("each multiplexed call is admitted anew, so an open stream keeps no right t
   let isAllowed = true;
   const check = () => {
     if (!isAllowed) throw etcdError("permission denied");
+    return "serve" as const;
   };
-  const server = new RpcServer({ guard: { authorizeUnlessDeferred: check } });
+  const server = new RpcServer({ guard: { admit: check } });
   const callers = new Set();
   const ReadIndex = async (_: unknown, call: unknown) => (callers.add(call), { index: 7 });
   server.addService("KeyValueStore", { ReadIndex } as unknown as Handlers<"KeyValueStore">);

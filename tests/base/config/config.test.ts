@@ -49,7 +49,7 @@ describe("a valid file", () => {
       baseAddress: "localhost",
       stateDirectory: "Memory",
       logLevel: "warn",
-      tls: { allowsPlaintext: true, frontendRequiresClientCert: false, allowsInsecureRemoteAccess: true },
+      tls: { allowsPlaintext: true, needsClientCertificate: false, allowsInsecureRemoteAccess: true },
       raft: { tickMs: 25, heartbeatMs: 75 },
     });
   });
@@ -144,7 +144,7 @@ describe("a valid file", () => {
       tls: {
         clientPortFiles: { cert: "a.crt", key: "a.key", ca: "/ca a.crt" },
         peerFiles: { cert: "b.crt", key: "b.key", ca: "b-ca.crt" },
-        frontendRequiresClientCert: false,
+        needsClientCertificate: false,
         allowsPlaintext: true,
         allowsInsecureRemoteAccess: false,
         allowsWeakCertificates: true,
@@ -165,7 +165,7 @@ describe("a valid file", () => {
     expect(tls).toEqual({
       clientPortFiles: files,
       peerFiles: files,
-      frontendRequiresClientCert: true,
+      needsClientCertificate: true,
       allowsPlaintext: false,
       allowsInsecureRemoteAccess: false,
       allowsWeakCertificates: false,

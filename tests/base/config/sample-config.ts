@@ -30,7 +30,7 @@ export const DEFAULTS: Config = {
   tls: {
     clientPortFiles: null,
     peerFiles: null,
-    frontendRequiresClientCert: true,
+    needsClientCertificate: true,
     allowsPlaintext: false,
     allowsInsecureRemoteAccess: false,
     allowsWeakCertificates: false,

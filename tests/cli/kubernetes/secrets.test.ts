@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { isPeerCertificate } from "../../../src/auth/identity.ts";
+import { isPeerCertificate } from "../../../src/auth/member-certificates.ts";
 import {
   KubernetesApi,
   type KubernetesConnectionSettings,

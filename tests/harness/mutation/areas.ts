@@ -63,15 +63,15 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   access: {
     sources: [
-      "src/auth/{guard,known-users,rights,stale-users,tokens}.ts",
+      "src/auth/{admit,guard,known-users,member-certificates,rights,stale-users,tokens}.ts",
       "src/engine/kv/auth/{auth-state,required-permissions,permission}.ts",
-      "src/server/client-gate.ts",
+      "src/server/access/client-refusals.ts",
       "src/server/membership/users-watch.ts",
     ],
     tests: [
       "auth/*",
       "engine/kv/auth/*",
-      "server/client-gate",
+      "server/membership/old-cluster",
       "server/membership/users-watch",
       "standby/users",
     ],

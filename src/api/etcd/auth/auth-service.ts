@@ -1,4 +1,5 @@
 /** etcd's Auth service, which manages users and roles, and issues login tokens. */
+import type { AuthEnabling } from "../../peer/auth-enabling.ts";
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { MIN_VERSION_FOR_REPLACING_TOKEN_KEY } from "../../../engine/kv/cluster-version.ts";
@@ -28,8 +29,7 @@ export interface AuthContext extends EtcdContext {
   readonly tokens: Tokens;
   /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSavedToDisk: () => Promise<void>;
-  /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
-  readonly checkPeersCanAuthenticate: () => Promise<void>;
+  readonly authEnabling: AuthEnabling;
 }
 
 /** The maximum length of a user or role name. Tokens contain the user name, and must fit in an HTTP header. */
@@ -55,6 +55,7 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
   context: AuthContext,
   rpc: MethodDeclaration<Request>,
   changeOf: (request: Request) => AuthChange | Promise<AuthChange>,
+  beforeAnswering?: () => Promise<void>,
 ): ServedMethod {
   const { access } = context;
   return serveUnary(context, rpc, async (request, call) => {
@@ -69,6 +70,7 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
     // calls. After a power failure, an outdated file could still say that authentication is disabled, and the frontend
     // would accept StartRaft without a login.
     await access.awaitDiskWriteWithTimeout(context.waitUntilUsersSavedToDisk());
+    await beforeAnswering?.();
     return response;
   });
 }
@@ -76,10 +78,15 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
 function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
   const { Auth } = RPC;
   return [
-    serveAuthChange(context, Auth.AuthEnable, async () => {
-      if (!context.machine.auth.isEnabled) await context.checkPeersCanAuthenticate();
-      return { kind: "enable", tokenKey: context.generateSecureRandomString() };
-    }),
+    serveAuthChange(
+      context,
+      Auth.AuthEnable,
+      async () => {
+        if (!context.machine.auth.isEnabled) await context.authEnabling.requireAllMembers();
+        return { kind: "enable", tokenKey: context.generateSecureRandomString() };
+      },
+      () => context.authEnabling.waitUntilAllMembersEnforceIt(),
+    ),
     serveAuthChange(context, Auth.AuthDisable, () => ({ kind: "disable" })),
     serveAuthChange(context, Auth.UserAdd, async ({ name, password, options, hashedPassword }) => {
       if (name === "") throw etcdError("user name is empty");

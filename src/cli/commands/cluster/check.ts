@@ -22,6 +22,8 @@ import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateWarnings } from "./client-certificates.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
 import { probeFormerSourceAddresses } from "../follow/former-source.ts";
+import { peerAccessNotes } from "../../../health/peer-access.ts";
+import { findUpgradeRefusals } from "./upgrade-refusals.ts";
 import { surveyEndpoints } from "./survey.ts";
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
@@ -38,7 +40,7 @@ export const checkClusterCommand = defineClientCommand({
   details:
     "Makes a linearizable read at each member, and compares their keys, users and leases. " +
     "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
-    "certificates, clocks, mixed versions, repairs, a limit that refuses writes, a backup or a standby that is behind, or a source that runs after a takeover. A rate that delays calls is only " +
+    "certificates, clocks, mixed versions, peer ports that bypass the login, members or frontends of 0.8 that this release would refuse, repairs, a limit that refuses writes, a backup or a standby that is behind, or a source that runs after a takeover. A rate that delays calls is only " +
     "a note, and so is a connected client whose certificate expires. With --stop, exits with 1 if that member should keep running.",
   options: {
     stop: option(
@@ -55,7 +57,7 @@ export const checkClusterCommand = defineClientCommand({
   async run(values) {
     const { stop, timeout, dialer } = values;
     const endMs = systemClock.nowMs() + timeout;
-    const { mainCluster, otherClusters, frontendProblems, notes } = await surveyEndpoints(values);
+    const { mainCluster, otherClusters, frontends, frontendProblems, notes } = await surveyEndpoints(values);
     const { address, members, arrivedMs } = mainCluster;
     const flags = connectionFlagsForAdvice(values, address);
     using frontend = new FrontendClient(address, timeout, dialer);
@@ -63,10 +65,11 @@ export const checkClusterCommand = defineClientCommand({
       return await checkSafeToStop(frontend, members, await resolveServerId(frontend, stop), flags);
     const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
     const takenOver = members.find(({ server }) => server?.takenOver)?.server?.takenOver;
-    const [verdicts, clientNotes, source] = await Promise.all([
+    const [verdicts, clientNotes, source, upgrade] = await Promise.all([
       requestMemberComparison(frontend, members, leftMs),
       clientCertificateWarnings(frontend, members, leftMs()),
       takenOver ? probeFormerSourceAddresses(takenOver, values) : { problems: [], notes: [] },
+      findUpgradeRefusals(members, frontends, values),
     ]);
     const problems = [
       ...source.problems.map((text) => problem("sourceRuns", null, text)),
@@ -75,12 +78,15 @@ export const checkClusterCommand = defineClientCommand({
       ),
       ...clusterProblems(members, arrivedMs, verdicts, flags),
       ...frontendProblems,
+      ...upgrade.problems,
     ];
     return healthReport(members, problems, [
       ...notes,
       ...informationalClusterNotices(members, flags),
       ...clientNotes,
       ...source.notes,
+      ...peerAccessNotes(members),
+      ...upgrade.notes,
     ]);
   },
 });

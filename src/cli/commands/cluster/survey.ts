@@ -27,6 +27,8 @@ export interface EndpointSurvey {
   readonly mainCluster: ClusterFoundAtAddress & { readonly arrivedMs: number };
   /** The statuses from addresses that serve a different cluster than `mainCluster`. */
   readonly otherClusters: readonly ClusterFoundAtAddress[];
+  /** The addresses at which a frontend has answered, and not a member. */
+  readonly frontends: readonly string[];
   readonly frontendProblems: readonly Problem[];
   readonly notes: readonly string[];
 }
@@ -46,7 +48,15 @@ export async function surveyEndpoints({
     const problems = certificateWarnings(status).map(([kind, text]) =>
       problem(kind, null, `The frontend at ${address} ${text}`),
     );
-    return { address, clusterId: status.clusterId, members: status.members, problems, arrivedMs: Date.now() };
+    const { clusterId, members, memberId } = status;
+    return {
+      address,
+      clusterId,
+      members,
+      isFrontend: memberId === undefined,
+      problems,
+      arrivedMs: Date.now(),
+    };
   });
   const answers = successfulAnswers(outcomes);
   const [main] = answers.toSorted(
@@ -58,6 +68,7 @@ export async function surveyEndpoints({
     // cluster, not `main` itself. The first answer may show a partition that `main` would hide.
     mainCluster: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
+    frontends: answers.filter(({ isFrontend }) => isFrontend).map(({ address }) => address),
     frontendProblems: answers.flatMap(({ problems }) => problems),
     notes: outcomes
       .filter(({ answer }) => answer instanceof RaftKvError)

@@ -137,6 +137,8 @@ async function buildMemberOptions(
     siteAllowlist: { origins: flags.cors ?? [], hosts: flags["host-whitelist"] ?? [] },
     allowsRemotePlaintext: flags.insecure,
     allowsAnonymousAdmin: true,
+    isSecretOptional: flags["secret-optional"],
+    clientCaPath: flags["trusted-ca-file"],
     stopsWhenRemoved: true,
     writesPlaceholderDb: true,
     releaseVersion: RAFTKV_VERSION,

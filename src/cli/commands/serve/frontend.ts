@@ -13,12 +13,17 @@ import {
   type FrontendOptions,
 } from "../../../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
-import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
+import { ClusterSecret, clusterSecretPath } from "../../../auth/cluster-secret.ts";
 import { Authenticator } from "../../../auth/identity.ts";
 import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
 import { backupAgentCommandLine } from "../backup/backup-to.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
-import { checkInsecureExposure, configureProcess } from "../../shared/configuration.ts";
+import {
+  checkInsecureExposure,
+  configureProcess,
+  distrustsAnonymousClients,
+  portTls,
+} from "../../shared/configuration.ts";
 import {
   ALLOW_WEAK_CERTIFICATES_FLAG,
   CLIENT_BASE_PORT_OPTION,
@@ -120,7 +125,7 @@ export const frontendCommand = defineCommand({
       throw new UsageError(
         "--force-new-cluster and --servers exclude each other: give it to the surviving server",
       );
-    const { config: loaded, listenerTls, dialer } = await configureProcess("frontend", values);
+    const { config: loaded, dialer } = await configureProcess("frontend", values);
     const config: Config = {
       ...loaded,
       stateDirectory: values["state-dir"] ?? loaded.stateDirectory,
@@ -130,20 +135,25 @@ export const frontendCommand = defineCommand({
     if (owner !== undefined && servers === null)
       throw new UsageError(`--port ${values.port} is the port of server ${owner}: choose another one`);
     const hosts = listenHosts(config.baseAddress);
+    const listenerTls = portTls("frontend", config, "clientPortFiles");
     checkInsecureExposure("frontend", config, hosts, listenerTls);
-    const { frontendRequiresClientCert, allowsInsecureRemoteAccess } = config.tls;
-    const distrustsClients =
-      !frontendRequiresClientCert && !allowsInsecureRemoteAccess && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
     const base = {
       config,
       tls: listenerTls,
       httpHosts: values["http-hosts"] ?? [],
-      authenticator: new Authenticator({
-        dialer,
-        clusterSecretPath: secretPath,
-        marksAnonymousCallsUntrusted: distrustsClients,
-      }),
+      authenticator: new Authenticator(
+        {
+          dialer,
+          clusterSecretPath: secretPath,
+          distrustsAnonymousClients: distrustsAnonymousClients(config.tls) && !hosts.every(isLoopback),
+        },
+        // The servers that this frontend starts have its secret, and so may those that it is pointed at with --secret.
+        new ClusterSecret(
+          secretPath,
+          secret !== null || servers === null ? { text: null, advertisedAddresses: [] } : null,
+        ),
+      ),
     };
     const agentCommand = await backupAgentCommandLine(values, config, secretPath);
     if (servers !== null) return routingFrontendService(base, servers);

@@ -24,7 +24,12 @@ import { pageResponse } from "../../../web/pages.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { RESTORE_OPTIONS, detectArchiveToRestore } from "../../shared/archive/restore-options.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
-import { checkInsecureExposure, clientPortTls, configureProcess } from "../../shared/configuration.ts";
+import {
+  checkInsecureExposure,
+  configureProcess,
+  distrustsAnonymousClients,
+  portTls,
+} from "../../shared/configuration.ts";
 import {
   ALLOW_WEAK_CERTIFICATES_FLAG,
   CLIENT_BASE_PORT_OPTION,
@@ -43,6 +48,7 @@ import {
   filePathReader,
   listenAddressReader,
   memberListReader,
+  nameListReader,
   peerListReader,
   dialAddressReader,
 } from "../../shared/values.ts";
@@ -122,7 +128,21 @@ export const serverCommand = defineCommand({
     "state-dir": option("DIRECTORY", filePathReader, "Keep the files here instead of where config.ini says"),
     config: option("FILE", filePathReader, "Read the settings from this file instead of ./config.ini"),
     ...TLS_OPTIONS,
+    "client-auth": option(
+      "BOOLEAN",
+      oneOf(["true", "false"]),
+      "Whether clients need a certificate. If not, those without one must log in as a user",
+      "true",
+    ),
+    "member-names": option(
+      "NAMES",
+      nameListReader,
+      "Take certificates with these common names or hosts for those of members, such as a frontend's on another machine",
+    ),
     secret: SECRET_FILE_OPTION,
+    "secret-optional": booleanFlag(
+      "Take Raft messages without the secret too, while you introduce or replace it",
+    ),
     insecure: INSECURE_FLAG,
     "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
   },
@@ -147,12 +167,19 @@ export const serverCommand = defineCommand({
     });
     if (values["auto-rejoin"] && !values.bootstrap)
       throw new UsageError("--auto-rejoin needs --bootstrap and --peers");
-    const { config, listenerTls, dialer } = await configureProcess("server", values);
+    const { config, dialer } = await configureProcess("server", values);
     const clientAddress =
       values["listen-client"] ?? clientAddressFromBasePort(config, values["client-base-port"], id);
     if (values["advertise-client"] !== null && clientAddress === null) {
       throw new UsageError("--advertise-client needs --listen-client");
     }
+    // A separate peer port is not for clients, so it goes on demanding a certificate.
+    const listenerTls = portTls(
+      "server",
+      config,
+      "peerFiles",
+      clientAddress !== null || config.tls.needsClientCertificate,
+    );
     const stateDirectory = resolve(values["state-dir"] ?? config.stateDirectory);
     const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
     const listening = {
@@ -200,6 +227,10 @@ export const serverCommand = defineCommand({
             (peers ?? []).filter((peer) => peer.id !== id).map((peer) => addresses.addressToDial(peer)),
           peerAddressOverrides: via ?? [],
           clusterSecretPath: values.secret,
+          isSecretOptional: values["secret-optional"],
+          memberNames: values["member-names"] ?? [],
+          clientCaPath: config.tls.clientPortFiles?.ca ?? null,
+          distrustsAnonymousClients: distrustsAnonymousClients(config.tls),
           allowsRemotePlaintext: isOpen,
           releaseVersion: RAFTKV_VERSION,
           webPageHandler: pageResponse,
@@ -314,7 +345,7 @@ function clientPortOptions(
   peerAddress: string,
 ): Partial<ServerOptions> {
   if (listen === null) return {};
-  const [hosts, tls] = [hostsToBind(listen), clientPortTls(config)];
+  const [hosts, tls] = [hostsToBind(listen), portTls("server", config, "clientPortFiles")];
   checkInsecureExposure("server", config, hosts, tls);
   const isEverywhere = listen.host === "0.0.0.0" || listen.host === "::";
   const host = (isEverywhere ? parseHostAndPort(peerAddress)?.host : null) ?? listen.host;

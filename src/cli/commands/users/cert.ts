@@ -3,7 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { isIPv6 } from "node:net";
 import { join } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isPeerCertificate } from "../../../auth/identity.ts";
+import { isPeerCertificate } from "../../../auth/member-certificates.ts";
 import { timestampedSetAsidePath } from "../../../frontend/supervisor/stopped-servers.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";

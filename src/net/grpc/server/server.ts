@@ -30,8 +30,8 @@ import { FairScheduler } from "./turn-queue.ts";
 export interface GrpcServerOptions {
   /** The methods to serve, by path: "/package.Service/Method". */
   readonly methods: Pick<ReadonlyMap<string, GrpcMethodImplementation>, "get">;
-  /** Called before a method begins. May throw GrpcError to refuse the call. */
-  readonly authorize?: (call: ServerCall, path: string) => void;
+  /** Called before a method begins. May throw GrpcError to refuse the call, or return a method that holds it. */
+  readonly authorize?: (call: ServerCall, path: string) => GrpcMethodImplementation | void;
   /** Called when a call to a known method begins. May return a callback, which receives the gRPC status when the call ends. */
   readonly onCallStarted?: (path: string, call: ServerCall) => ((status: number) => void) | null;
   /** Answers requests that are not gRPC. */
@@ -385,9 +385,8 @@ export function routeObserveAndAuthorizeCall(
 ): GrpcMethodImplementation {
   const method = options.methods.get(path);
   if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
-  if (!call.isOver) call.onEnded = options.onCallStarted?.(path, call) ?? null;
-  options.authorize?.(call, path);
-  return method;
+  if (!call.isOver) call.onEnded ??= options.onCallStarted?.(path, call) ?? null;
+  return options.authorize?.(call, path) ?? method;
 }
 
 function isPriorityConnection(connection: object): boolean {

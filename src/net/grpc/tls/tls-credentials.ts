@@ -51,7 +51,7 @@ export class TlsCredentials implements CertificateChainPolicy {
   #context: SecureContext;
   /** These three are parsed on first use, and reset to null when the files change. */
   #trustedCaCertificates: CertificateList | null = null;
-  #intermediates: CertificateList | null = null;
+  #chain: CertificateList | null = null;
   #expiries: readonly CertificateExpiry[] | null = null;
   #nextReloadAtMs: number;
   /** The number of consecutive failed attempts to reload the certificate files. */
@@ -98,12 +98,16 @@ export class TlsCredentials implements CertificateChainPolicy {
 
   /** This process's certificate, or null if it has none. */
   get certificate(): X509Certificate | null {
-    return certificatesIn(this.#pemTexts[1])[0] ?? null;
+    return this.#ownChain[0] ?? null;
   }
 
   get intermediates(): CertificateList {
-    this.#intermediates ??= certificatesIn(this.#pemTexts[1]).slice(1);
-    return this.#intermediates;
+    return this.#ownChain.slice(1);
+  }
+
+  get #ownChain(): CertificateList {
+    this.#chain ??= certificatesIn(this.#pemTexts[1]);
+    return this.#chain;
   }
 
   /**
@@ -114,7 +118,7 @@ export class TlsCredentials implements CertificateChainPolicy {
   get expiries(): readonly CertificateExpiry[] {
     if (performance.now() >= this.#nextReloadAtMs) this.#reload();
     if (this.#expiries !== null) return this.#expiries;
-    const chain = certificatesIn(this.#pemTexts[1]);
+    const chain = this.#ownChain;
     const issuers = this.trustedCaCertificates.filter((ca) =>
       chain.some(({ issuer }) => issuer === ca.subject),
     );
@@ -136,7 +140,7 @@ export class TlsCredentials implements CertificateChainPolicy {
         this.#context = buildSecureContext(this.#files, texts, this.#protocolOptions);
         this.#pemTexts = texts;
         this.#trustedCaCertificates = null;
-        this.#intermediates = null;
+        this.#chain = null;
         this.#expiries = null;
       }
       this.#reloadFailures = 0;
@@ -177,6 +181,15 @@ function buildSecureContext(
 
 function expiryOf(file: string, certificate: X509Certificate): CertificateExpiry {
   return { file, ...expiryTimesOf(certificate) };
+}
+
+/** Returns the certificates in a PEM file, or none if it cannot be read. */
+export function readCertificates(path: string): CertificateList {
+  try {
+    return certificatesIn(readPem(path));
+  } catch {
+    return [];
+  }
 }
 
 function certificatesIn(text: string = ""): CertificateList {

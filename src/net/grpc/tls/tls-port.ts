@@ -24,6 +24,8 @@ export interface ServerTls {
   readonly credentials: TlsCredentials;
   /** Serve only clients with a certificate of a trusted CA. */
   readonly needsClientCertificate: boolean;
+  /** Ask for a certificate, and serve a client without a valid one as a client that has none. */
+  readonly hasOptionalClientCertificate?: boolean;
   /** Serve clients without TLS, too. */
   readonly allowsPlain: boolean;
   /** The names that a client certificate must match, if one is required. By default any name is accepted. */
@@ -36,6 +38,10 @@ export interface ServerTls {
    */
   readonly sourceRefusal?:
     ((certificate: X509Certificate, address: string) => Promise<string | null>) | undefined;
+}
+
+export function asksForClientCertificate(tls: ServerTls): boolean {
+  return tls.needsClientCertificate || tls.hasOptionalClientCertificate === true;
 }
 
 /** The first byte of a connection with TLS. No other protocol that we serve begins like this. */
@@ -146,14 +152,14 @@ function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buf
 function startTls(
   socket: Socket<TcpSocket>,
   firstBytes: Buffer,
-  { credentials, needsClientCertificate }: ServerTls,
+  settings: ServerTls,
   handler: SocketHandler<TcpSocket>,
 ): void {
   const { data: connection } = socket;
   const tls = {
-    secureContext: credentials.context.context,
+    secureContext: settings.credentials.context.context,
     ALPNProtocols: ALPN_PROTOCOLS,
-    requestCert: needsClientCertificate,
+    requestCert: asksForClientCertificate(settings),
     // Complete the handshake even if the client's certificate is invalid, so that the response can give the reason.
     // With `true`, Bun would just close the connection.
     rejectUnauthorized: false,
@@ -192,8 +198,9 @@ function createTlsSocketHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls)
  */
 function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
   const { data: connection } = socket;
-  if (!tls.needsClientCertificate) return void (connection.refusal = null);
+  if (!asksForClientCertificate(tls)) return void (connection.refusal = null);
   const verified = clientCertificateOrRefusalReason(socket, tls);
+  if (typeof verified === "string" && !tls.needsClientCertificate) return void (connection.refusal = null);
   if (typeof verified === "string")
     return void (connection.refusal = `this port needs a client certificate: ${verified}`);
   const { certificate, chain } = verified;

@@ -39,7 +39,8 @@ import {
 import { cannotConvertDirectoryError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { askStatus } from "../../../net/probe.ts";
-import { requiresClientCertificates } from "../../../net/tls.ts";
+import { accessSettingsOf } from "../../access/member-guard.ts";
+import { verifiesClientCertificates } from "../../../net/tls.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { decodeAuthState, copyUsersFromPeer } from "./first-users.ts";
@@ -135,7 +136,7 @@ class ServerConvertingFromEtcd {
       reportBlockingWorkProgress,
     );
     const hasSecret = this.#setupContext.authenticator.secretProverAndVerifier.isGiven === true;
-    if (cluster.state.auth.isEnabled && !hasSecret && !requiresClientCertificates(this.#setupContext))
+    if (cluster.state.auth.isEnabled && !hasSecret && !verifiesClientCertificates(this.#setupContext))
       requireMembersOnOneMachine(etcdDirectory, members);
     await etcdDirectory.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;
@@ -252,11 +253,11 @@ class ServerConvertingFromEtcd {
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
-        // If the cluster requires neither logins nor client certificates, any caller may fetch the user list, because the
+        // If the cluster requires no logins, and its members no proof, any caller may fetch the user list, because the
         // members may have no way to prove who they are.
         const mayKnow =
           this.#setupContext.authenticator.isFromServer(call) ||
-          !(auth.isEnabled || requiresClientCertificates(this.#setupContext));
+          !(auth.isEnabled || accessSettingsOf(this.#setupContext).needsMemberProof === "always");
         return {
           secretPath: clusterSecretPath,
           users: mayKnow ? JSON.stringify(authSectionItems(auth)) : "",

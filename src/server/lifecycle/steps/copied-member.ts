@@ -13,7 +13,7 @@
  * A start without all voters' answers has the same risks as a start from a volume snapshot.
  */
 import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
-import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
+
 import { pause } from "../../../base/clock.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
@@ -159,9 +159,13 @@ async function pollVotersAndAcceptCopiedFiles(
   const keepAsking = (): Promise<boolean> => pollUntilAcceptedOrTimedOut(server, candidate, copy);
   if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
   const contacts = addressesOfOthers(server, configuration);
-  const isEnabled = await mayHaveAuthEnabled(server, await readRecoverableState(fs, filePaths, id), contacts);
+  const isAuthEnabled = await mayHaveAuthEnabled(
+    server,
+    await readRecoverableState(fs, filePaths, id),
+    contacts,
+  );
   return whileHoldingPort(
-    { ...server, userAuthView: { ...AUTH_DISABLED_VIEW, isEnabled } },
+    { ...server, knownState: { isAuthEnabled, members: configuration } },
     keepAsking,
     { ReadFile: createReadFileRpcHandler(fs, filePaths, clusterId, () => lastPosition) },
     () => "has a copy of its files, and waits for the other voters",

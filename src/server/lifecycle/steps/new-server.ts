@@ -1,10 +1,10 @@
-import type { Authenticator } from "../../../auth/identity.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../../net/wire/definition.ts";
-import { AuthGuard, AUTH_DISABLED_VIEW, type UserAuthView } from "../../../auth/guard.ts";
+import type { Stage } from "../../../auth/admit.ts";
+import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
 import type { Handlers, RpcServer } from "../../../api/rpc-server.ts";
 import type { PortTlsSettings } from "../../../net/tls.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
@@ -14,12 +14,17 @@ import { httpService } from "../../../api/http/http-service.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../../../api/http/other-sites.ts";
 import { NO_LEADER_PROBLEM } from "../../../health/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
-import type { ClientPort, MemberComponents, PeerListenOptions, ServerOptions } from "../../options.ts";
+import type { ClientPort, MemberComponents, PeerListenOptions } from "../../options.ts";
 import { ListeningPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
 import type { IncidentTracker } from "../../recording/incidents.ts";
 import type { OperatingSystem } from "../../system.ts";
-import { clientPortGuard, portAccessRules, type PortPolicy } from "../../access/port-guard.ts";
+import {
+  clientPortGuard,
+  createMemberGuard,
+  peerPortGuard,
+  type GuardedMember,
+} from "../../access/member-guard.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import { type ServerPaths, serverPaths } from "../../../engine/storage/server-files.ts";
@@ -33,7 +38,7 @@ const STATUS_URL_PATH = "/v3/raftkv/Status";
 export type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
 /** A server whose files do not exist yet. */
-export interface MemberSetupContext extends PortTlsSettings {
+export interface MemberSetupContext extends PortTlsSettings, GuardedMember {
   readonly system: OperatingSystem;
   readonly fs: FileSystem;
   readonly stateDirectory: string;
@@ -41,7 +46,6 @@ export interface MemberSetupContext extends PortTlsSettings {
   readonly clusterSecretPath: string;
   readonly id: MemberId;
   readonly addresses: MemberAddressBook;
-  readonly authenticator: Authenticator;
   /** The hosts on which the peer port listens. */
   readonly hosts: readonly string[];
   readonly port: number;
@@ -52,14 +56,8 @@ export interface MemberSetupContext extends PortTlsSettings {
   /** The process's event journal. If absent, no events are recorded. */
   readonly journal?: Pick<Journal, "storeLocally" | "events">;
   readonly incidents?: Pick<IncidentTracker, "recordRestoreWithoutEffect">;
-  /** The users that may make calls while the member has no data files yet. If absent, authentication is disabled. */
-  readonly userAuthView?: UserAuthView;
-  /** Settings for answering calls while the member has no data files yet. */
-  readonly options?: PortPolicy &
-    Pick<
-      ServerOptions,
-      "clientPorts" | "siteAllowlist" | "releaseVersion" | "intent" | "requestLimits" | "servesJson"
-    >;
+  /** What the member knows of its cluster without usable files. If absent, it knows of no users and no members. */
+  readonly knownState?: { readonly isAuthEnabled: boolean; readonly members: Configuration };
 }
 
 /** A server whose files are damaged, retired or copied. */
@@ -111,7 +109,7 @@ export async function serveRpcsDuringStartup(
   handlers: PeerHandlers,
   whyWaiting: () => string,
 ): Promise<void> {
-  const { id, additionalPorts = [], authenticator, options, system } = newServer;
+  const { id, additionalPorts = [], options, system, knownState } = newServer;
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
   };
@@ -121,28 +119,26 @@ export async function serveRpcsDuringStartup(
   const retriedPaths = [
     ...methodPathsWhere(({ service }) => service !== "FrontEnd" && service !== "KeyValueStore"),
   ];
-  const guard = new AuthGuard({
-    ...portAccessRules(
-      newServer,
-      options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false },
-      authenticator,
-    ),
-    authenticator,
-    getAuthState: () => newServer.userAuthView ?? AUTH_DISABLED_VIEW,
-    // This member does not know the users, and would deny even root. The member at which the client retries decides.
-    methodsAuthorizedLater: methodPathsWhere(
-      ({ requiredPrivilege, name }) => requiredPrivilege !== "raft" && !(name in handlers),
-    ),
-    onRefused: throttledConnectionLogger(log, "call refused", null),
-  });
+  if (knownState !== undefined) newServer.expectedPeers.listed = () => knownState.members;
+  const stage: Stage = {
+    phase: "waiting",
+    isFetchingUsers: false,
+    refusesClients: "nowhere",
+    get isAuthEnabled() {
+      return knownState?.isAuthEnabled ?? false;
+    },
+    isAlone: knownState?.members.length === 1 && knownState.members[0]?.id === id,
+  };
+  // This member does not know the users, but needs none: it only tells members from other callers.
+  const guard = createMemberGuard(newServer, stage, AUTH_DISABLED_VIEW);
   const newRpcServer = (open: ListeningPort, at: ClientPort, isPeerPort: boolean): RpcServer => {
     const server: RpcServer = open.newServer({
       tls: at.tls,
-      ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),
+      maxRequestBytes: options.requestLimits.maxBytes,
       http: startupHttpHandler(newServer, at, () => server),
       onClientRefused: throttledConnectionLogger(log, "connection refused"),
       onConnectionDropped: throttledConnectionLogger(log, "connection closed"),
-      guard: isPeerPort ? guard : clientPortGuard(guard, at),
+      guard: isPeerPort ? peerPortGuard(guard, newServer, at.tls) : clientPortGuard(guard, at),
     });
     if (at.serves !== "metrics") {
       server.addMethods(retriedPaths.map((path) => [path, throwNoLeaderError]));
@@ -165,7 +161,7 @@ export async function serveRpcsDuringStartup(
     } as Handlers<"KeyValueStore">);
     await open.serve(server, { hosts, port }, "waiting");
   }
-  for (const [position, at] of (options?.clientPorts ?? []).entries()) {
+  for (const [position, at] of options.clientPorts.entries()) {
     const open = ports.getOrCreatePort("client", position);
     await open.serve(newRpcServer(open, at, false), at, "waiting");
   }
@@ -183,10 +179,10 @@ function startupHttpHandler(
 ): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
     httpService({
-      version: options?.releaseVersion ?? "",
+      version: options.releaseVersion,
       listenHosts: at.hosts,
       portRequiresTls: at.tls?.allowsPlain === false,
-      siteAllowlist: (at.serves !== "metrics" ? options?.siteAllowlist : null) ?? EMPTY_SITE_ALLOWLIST,
+      siteAllowlist: at.serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.siteAllowlist,
       problems: () => [NO_LEADER_PROBLEM],
       isCatchingUpAfterStart: () => true,
       metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
@@ -194,7 +190,7 @@ function startupHttpHandler(
       servesJson,
     });
   const withJson = serviceWith(true);
-  if (options?.servesJson !== false && at.serves !== "grpc") return withJson;
+  if (options.servesJson && at.serves !== "grpc") return withJson;
   const withoutJson = serviceWith(false);
   return (request) => (request.target === STATUS_URL_PATH ? withJson : withoutJson)(request);
 }

@@ -11,7 +11,7 @@
  * used (copied-member.ts). No file is discarded before a repair succeeds, because it may have the last copy of an
  * entry.
  */
-import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
+
 import {
   createReadFileRpcHandler,
   fetchValuesHandler,
@@ -140,9 +140,9 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
   if (clusterId === null || contacts.length === 0) throw damage.error;
   const event = isRetired ? undefined : "damage";
   log.warn(`the files of this member are ${fault}: rebuilding them`, { why: describeDamage(damage) }, event);
-  const authority = {
-    ...AUTH_DISABLED_VIEW,
-    isEnabled: await mayHaveAuthEnabled(server, recoverable, contacts),
+  const knownState = {
+    members: configuration,
+    isAuthEnabled: await mayHaveAuthEnabled(server, recoverable, contacts),
   };
   const advice =
     options.intent.kind === "manual"
@@ -165,7 +165,7 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
       server.onWaitingForPeers?.();
       await pauseUnlessAborted(server.system.clock, backoffMs(REPAIR_RETRY_BACKOFF, attempts), options.stop);
       if (options.stop.aborted) throw damage.error;
-      authority.isEnabled ||= await mayHaveAuthEnabled(server, recoverable, contacts);
+      knownState.isAuthEnabled ||= await mayHaveAuthEnabled(server, recoverable, contacts);
       if (isRetired) continue;
       // An operator may have put a file back meanwhile.
       if ((await findDamage(fs, filePaths, id)) === null) return;
@@ -174,7 +174,7 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
     }
   };
   await whileHoldingPort(
-    { ...server, userAuthView: authority },
+    { ...server, knownState },
     keepTrying,
     {
       ReadFile: createReadFileRpcHandler(fs, filePaths, clusterId, () => copy?.lastPosition ?? null),

@@ -19,6 +19,8 @@
  * Step 3 creates the state file last, and atomically. An earlier crash may leave a log without a state file, which the
  * next start treats as damage (rebuilding.ts).
  */
+import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
+import { askAll, successfulAnswers } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { clusterVersionOrDefault, programTooOldError } from "../../../engine/kv/cluster-version.ts";
 import { findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
@@ -29,7 +31,12 @@ import { clusterWideIdentityFields } from "../../../engine/storage/storage.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { probeMember, callMemberOnce } from "../../../net/probe.ts";
 import { copyUsersFromPeer } from "./first-users.ts";
-import { whileHoldingPort, type MemberSetupContext, checkDiskIsWritable } from "./new-server.ts";
+import {
+  addressesOfOthers,
+  whileHoldingPort,
+  type MemberSetupContext,
+  checkDiskIsWritable,
+} from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { pause } from "../../../base/clock.ts";
@@ -85,10 +92,15 @@ export async function rejoin(server: MemberSetupContext, cluster: ClusterToRejoi
       { hardState },
     );
   };
+  // Until a member says otherwise, authentication counts as enabled, because set-aside files may have values.
+  const knownState = { isAuthEnabled: true, members: cluster.members };
+  void reportsAuthEnabled(server, cluster.members).then(
+    (isEnabled) => (knownState.isAuthEnabled = isEnabled),
+  );
   // Answer FetchValues during the rejoin, to avoid a deadlock. The rejoin waits for the leader to commit and to send a
   // checkpoint. A leader with a damaged value may first have to repair it, and the repair waits for every member to
   // answer FetchValues.
-  await whileHoldingPort(server, create, {
+  await whileHoldingPort({ ...server, knownState }, create, {
     FetchValues: fetchValuesHandler(fs, serverPaths(stateDirectory, id), cluster.clusterId),
   });
 }
@@ -240,4 +252,14 @@ function tooFewVotersError(id: MemberId, why: string): RaftKvError {
 
 function cannotRejoinError(id: MemberId, why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `server ${id} cannot rejoin: ${why}`);
+}
+
+/** Resolves to false only if a member responds, and none reports that authentication is enabled. */
+async function reportsAuthEnabled(server: MemberSetupContext, members: Configuration): Promise<boolean> {
+  const checks = successfulAnswers(
+    await askAll(addressesOfOthers(server, members), (address) =>
+      askIfPeerAuthWouldSucceed(server.authenticator, address),
+    ),
+  );
+  return checks.length === 0 || checks.some(({ authEnabled }) => authEnabled);
 }

@@ -69,7 +69,7 @@ export function refuseClientsWhileUsersAreUnknown(
 ): () => Promise<void> {
   const why = `a users file in ${server.options.stateDirectory} is damaged. This member refuses clients until it has its users from a leader: start a majority of the members`;
   server.log.warn(why);
-  const reopen = server.clientGate.closeUntilReopened(why);
+  const reopen = server.clientRefusals.refuseUntilLifted(why);
   const path = usersPath(server.options.stateDirectory, server.options.id);
   const file = repairableUsersFile(fs, path, () => users.beginSaving());
   return async () => {

@@ -3,7 +3,7 @@
  * snapshot (rules I9, P9). outgrown-disk.ts makes that decision, after verifying that every value of the leader's
  * snapshot is intact (rule P15).
  */
-import { AUTH_DISABLED_VIEW } from "../../../auth/guard.ts";
+
 import { describeError, RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
@@ -90,11 +90,11 @@ async function discardFilesAndRejoin(
   });
   const server = { ...process, ...peerListenOptions, fs, id, stateDirectory };
   const kept = new Set(process.incidents.setAsideDirsForOperatorReview().map(({ path }) => path));
-  // During the rejoin, act as if authentication were enabled and no user existed. That admits members, but no clients.
-  const authority = { ...AUTH_DISABLED_VIEW, isEnabled: true };
+  // The users go with the files, so act as if authentication were enabled.
+  const knownState = { isAuthEnabled: true, members };
   const lock = await takeLock(plainFs, files, id);
   try {
-    await whileHoldingPort({ ...server, userAuthView: authority }, async () => {
+    await whileHoldingPort({ ...server, knownState }, async () => {
       const { identity, hardState } = await planRejoin(server, { clusterId, members });
       await resetFilesForRejoin(
         fs,

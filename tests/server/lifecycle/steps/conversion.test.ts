@@ -20,6 +20,7 @@ import { freePorts } from "../../../harness/free-ports.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
 import { etcdClusterIdOf, hexMemberIdOf } from "../../../../src/engine/storage/member-ids.ts";
 import { authDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { accessPartsOf } from "./fake-member.ts";
 import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -61,6 +62,7 @@ async function converted(
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,
+    ...accessPartsOf(id),
     journal: new Journal({
       ...REAL_OPERATING_SYSTEM,
       memberId: id,

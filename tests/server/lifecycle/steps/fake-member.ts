@@ -7,6 +7,8 @@ import type { BootstrapArgs, ServerStatus, WireCode } from "../../../../src/net/
 import { MemberAddressBook } from "../../../../src/net/member-addresses.ts";
 import type { MemberSetupContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { ExpectedPeers } from "../../../../src/server/access/expected-peers.ts";
+import { DEFAULT_OPTIONS, type ServerOptions } from "../../../../src/server/options.ts";
 import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 
 export const STATE_DIR = "/state";
@@ -125,5 +127,22 @@ export function newServer(basePort: number, id: number, fs = new MemoryDisk().mo
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,
+    ...accessPartsOf(id, addresses),
   };
+}
+
+/** What the guard of a server without flags needs. */
+export function accessPartsOf(
+  id: number,
+  addresses: MemberAddressBook = addressesFrom(9001),
+): Pick<MemberSetupContext, "options" | "expectedPeers" | "log"> {
+  const options = {
+    ...DEFAULT_OPTIONS,
+    id,
+    dialer: NO_CREDENTIALS_AUTHENTICATOR.dialer,
+    peerListenOptions: { tls: null },
+    releaseVersion: "",
+  } as ServerOptions;
+  const log = REAL_OPERATING_SYSTEM.createLogger("server", String(id));
+  return { options, expectedPeers: new ExpectedPeers(options, addresses), log };
 }

@@ -1,7 +1,6 @@
 import { expect } from "bun:test";
 import { connect } from "node:http2";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
-import { EMPTY_SITE_ALLOWLIST } from "../../../../src/api/http/other-sites.ts";
 import {
   whileHoldingPort,
   type MemberSetupContext,
@@ -10,9 +9,8 @@ import { failureLine } from "../../../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../../../net/grpc/serving.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
-import { DEFAULT_OPTIONS } from "../../../../src/server/options.ts";
 import { longTest } from "../../../long-test.ts";
-import { AUTH_DISABLED_VIEW } from "../../../../src/auth/guard.ts";
+import { accessPartsOf } from "./fake-member.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { RPC } from "../../../../src/net/methods.ts";
 
@@ -36,7 +34,8 @@ longTest(
       id: 0,
       hosts,
       port,
-      options: { ...DEFAULT_OPTIONS, clientPorts, siteAllowlist: EMPTY_SITE_ALLOWLIST, releaseVersion: "" },
+      ...accessPartsOf(0),
+      options: { ...accessPartsOf(0).options, clientPorts },
     };
     await whileHoldingPort(server as MemberSetupContext, async () => {
       for (const each of [port, client, metrics]) {
@@ -73,7 +72,8 @@ longTest(
     const server: Partial<MemberSetupContext> = {
       system: REAL_OPERATING_SYSTEM,
       authenticator: NO_CREDENTIALS_AUTHENTICATOR,
-      userAuthView: { ...AUTH_DISABLED_VIEW, isEnabled: true },
+      ...accessPartsOf(0),
+      knownState: { isAuthEnabled: true, members: [] },
       id: 0,
       hosts: ["127.0.0.1"],
       port,
@@ -83,9 +83,9 @@ longTest(
       const refused = [RPC.KV.Range, RPC.KV.Compact, RPC.Auth.UserAdd, RPC.KeyValueStore.AddMember];
       const codes = await Promise.all(refused.map(({ path }) => codeOf(path)));
       expect(codes).toEqual(refused.map(() => STATUS.unavailable));
-      expect(await codeOf(RPC.KeyValueStore.TakeSnapshot.path)).toBe(STATUS.permissionDenied);
+      expect(await codeOf(RPC.KeyValueStore.ReadFile.path)).toBe(STATUS.permissionDenied);
     };
-    const handlers = { TakeSnapshot: async () => ({}) };
+    const handlers = { ReadFile: async () => ({}) };
     await whileHoldingPort(server as MemberSetupContext, callAll, handlers as never).finally(closeAll);
   },
 );

@@ -95,8 +95,8 @@ test.each([
   const save = async (auth: AuthState) => (isSaved ? saveUsers(fs, "/state", IDENTITY, auth) : undefined);
   const users = new LatestAuthStateTracker({ auth: enabledUsers() }, null, () => "key", save);
   let isOpen = false;
-  const clientGate = { closeUntilReopened: () => () => (isOpen = true) };
-  const server = { ...memberComponents, clientGate } as never;
+  const clientRefusals = { refuseUntilLifted: () => () => (isOpen = true) };
+  const server = { ...memberComponents, clientRefusals } as never;
   await peers.outcomeOf(refuseClientsWhileUsersAreUnknown(server, fs, users)(), 10);
   expect([isOpen, peers.repairs.length]).toEqual([true, repairs]);
 });

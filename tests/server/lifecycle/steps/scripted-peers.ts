@@ -5,6 +5,7 @@ import { Authenticator } from "../../../../src/auth/identity.ts";
 import { assert } from "../../../../src/base/assert.ts";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { Random } from "../../../../src/base/random.ts";
+import { ExpectedPeers } from "../../../../src/server/access/expected-peers.ts";
 import { MemberAddressBook } from "../../../../src/net/member-addresses.ts";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
@@ -111,6 +112,7 @@ export class ScriptedPeers extends VirtualTime {
         { dialer: options.dialer, clusterSecretPath: null },
         STUB_CLUSTER_SECRET,
       ),
+      expectedPeers: new ExpectedPeers(options as never, new MemberAddressBook(defaultConfig(), [])),
       incidents: { setAsideDirsForOperatorReview: () => [] },
       metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
     } as unknown as MemberComponents;

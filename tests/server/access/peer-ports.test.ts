@@ -51,9 +51,17 @@ async function writeCertificates(cluster: Deployment, hosts = SERVER_HOSTS): Pro
 }
 
 /** The client port demands certificates, and the peer port has no TLS. */
-function withClientCertificates(cluster: Deployment, n: number, peers: readonly number[]): LaunchOptions {
+function withClientCertificates(
+  cluster: Deployment,
+  n: number,
+  peers: readonly number[],
+  ...flags: readonly string[]
+): LaunchOptions {
   const url = `https://${cluster.clientAddress(n)}`;
-  return { peers, flags: [`--listen-client-urls=${url}`, `--advertise-client-urls=${url}`, ...CLIENT_TLS] };
+  return {
+    peers,
+    flags: [`--listen-client-urls=${url}`, `--advertise-client-urls=${url}`, ...CLIENT_TLS, ...flags],
+  };
 }
 
 /** Runs a command, and resolves to all that it prints. */
@@ -92,7 +100,10 @@ longTest("B15: where clients need a certificate, the peer port serves no keys wi
   await using cluster = await Deployment.create({ style: "etcd" });
   const peers = [0, 1, 2];
   await writeCertificates(cluster);
-  await Promise.all(peers.map((n) => cluster.start(n, withClientCertificates(cluster, n, peers))));
+  await Bun.write(join(cluster.directory, "given"), "s".repeat(32));
+  await Promise.all(
+    peers.map((n) => cluster.start(n, withClientCertificates(cluster, n, peers, "--secret-file=given"))),
+  );
   await expectAdministrationAtEachMember(cluster, peers);
 
   const peerPort = cluster.address(0);
@@ -108,9 +119,9 @@ longTest("B15: where clients need a certificate, the peer port serves no keys wi
     const response = await fetch(`http://${peerPort}/v3/${path}`, { method: "POST", body: "{}" });
     expect(await response.text()).toContain(WRONG_PORT);
   }
-  await waitFor("all members are proven", async () => (await openMemberMethods(peerPort)).length === 0);
+  expect(await openMemberMethods(peerPort)).toEqual([]);
   expect((await cluster.status(0)).members).toHaveLength(3);
-  expect(await run(cluster, peerPort, "get k --secret=m0.etcd/secret")).toBe("v");
+  expect(await run(cluster, peerPort, "get k --secret=given")).toBe("v");
 });
 
 longTest(
@@ -123,6 +134,9 @@ longTest(
     await Promise.all(peers.map((n) => cluster.start(n, withClientCertificates(cluster, n, peers))));
     await expectAdministrationAtEachMember(cluster, peers);
     expect(await run(cluster, cluster.address(0), "get k")).toContain(WRONG_PORT);
+    expect(await run(cluster, cluster.clientAddress(0), "check --tls=root")).toContain(
+      "can pose as a member",
+    );
   },
 );
 
@@ -197,14 +211,14 @@ withNamespaces.longTest(
 );
 
 withNamespaces.longTest.each(["etcd", "native"] as const)(
-  "B15: with --insecure, authentication and a given secret, only members send Raft messages (%s flags)",
+  "B15: with --insecure and a given secret, only members send Raft messages (%s flags)",
   async (style) => {
     await using cluster = await Deployment.create({ style, namespaces: 2 });
     await cluster.network.serveNames();
     await Bun.write(join(cluster.directory, "given"), "s".repeat(32));
     await cluster.bootstrap([0, 1], { flags: [style === "etcd" ? "--secret-file=given" : "--secret=given"] });
     await cluster.leader(2);
-    expect(await openMemberMethods(cluster.address(0))).toEqual([...MEMBER_METHODS]);
+    expect(await openMemberMethods(cluster.address(0))).toEqual([]);
     await cluster.call(0, "auth/user/add", { name: "root", password: "password" });
     await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
     await cluster.call(0, "auth/enable");
