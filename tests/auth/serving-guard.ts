@@ -8,7 +8,7 @@ export const PLAINTEXT: AccessSettings = {
   requiresAuth: false,
 };
 
-export const WITH_TLS: AccessSettings = {
+const WITH_TLS: AccessSettings = {
   needsMemberProof: "always",
   reservesAdminForRoot: true,
   requiresAuth: false,
