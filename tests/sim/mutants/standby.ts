@@ -50,7 +50,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "standby-gives-up-login",
-    seed: 1,
+    seed: 2,
     rule: "Y8",
     violates: "Rights",
     what: "A source without authentication disables that of its standby.",
