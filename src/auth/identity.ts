@@ -23,7 +23,6 @@ import { methodPathsWhere, RPC } from "../net/methods.ts";
 import type { CallCredentialsProvider } from "../net/credentials.ts";
 import type { Caller } from "./admit.ts";
 import { isPeerCertificate } from "./member-certificates.ts";
-import { MEMBER_NAMES_HINT } from "./refusal-errors.ts";
 import { ClusterSecret, type SecretProverAndVerifier } from "./cluster-secret.ts";
 
 /** The authenticated identity of a caller. */
@@ -77,6 +76,10 @@ const PATHS_FORWARDING_CLIENT_ADDRESS = methodPathsWhere(
 );
 const UNTRUSTED_CLIENT_HEADER_VALUE = "stranger";
 const ACT_AS_USER_PREFIX = "user ";
+
+const MEMBER_NAMES_HINT =
+  "Its certificate names no member's host. If it is a member or frontend, start the members with its name in " +
+  "--member-names, or with etcd's flags in --peer-cert-allowed-cn";
 
 /** How the most permissive client port of a process would treat a connection. */
 export type ClientAdmission = "withCertificate" | "anonymously" | "refused";

@@ -6,11 +6,6 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import type { RefusalReason } from "./admit.ts";
 import type { CallerIdentity } from "./identity.ts";
 
-/** How a process whose certificate is trusted, but is not known as a member's, can get in. */
-export const MEMBER_NAMES_HINT =
-  "Its certificate names no member's host. If it is a member or frontend, start the members with its name in " +
-  "--member-names, or with etcd's flags in --peer-cert-allowed-cn";
-
 const ROOT_HINT =
   'log in with --user root, use a certificate of "raftkv cert client root", or run the command where the ' +
   "secret of the cluster is (raft_state/secret)";

@@ -3,9 +3,15 @@ import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { etcdError, STANDBY_ERROR_TEXT } from "../../src/net/wire/etcd-errors.ts";
 import { fetchKey, putOrDeleteKeyIfUnchanged } from "../../src/web/dashboard/keys/store.ts";
 
-beforeEach(() => void Object.assign(globalThis, { sessionStorage: { getItem: () => null } }));
+beforeEach(
+  () =>
+    void Object.assign(globalThis, {
+      sessionStorage: { getItem: () => null },
+      location: new URL("http://localhost/"),
+    }),
+);
 afterEach(() => {
-  Reflect.deleteProperty(globalThis, "sessionStorage");
+  for (const name of ["sessionStorage", "location"]) Reflect.deleteProperty(globalThis, name);
   mock.restore();
 });
 

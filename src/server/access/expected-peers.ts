@@ -7,12 +7,13 @@
  */
 import { splitAddress } from "../../net/grpc/client/client-socket.ts";
 import { findMemberById, MAX_MEMBERS, type Configuration } from "../../engine/raft/configuration.ts";
-import type { Member } from "../../engine/raft/entry.ts";
+import type { Clock } from "../../base/clock.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import { fetchServerStatuses } from "../../net/probe.ts";
 import type { StartupIntent } from "../lifecycle/model/intent.ts";
 import { peersInOrdinalRange } from "../lifecycle/model/platform.ts";
-import type { ServerOptions } from "../options.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** However many calls are refused, the members are asked at most this often. */
@@ -20,7 +21,13 @@ const MIN_ASKING_INTERVAL_MS = 500;
 
 const NO_MEMBERS: Configuration = [];
 
-type Options = Pick<ServerOptions, "id" | "intent" | "dialer" | "system" | "peerAddressesFromFlags">;
+interface Options {
+  readonly id: MemberId;
+  readonly intent: StartupIntent;
+  readonly dialer: Dialer;
+  readonly system: { readonly clock: Clock };
+  readonly peerAddressesFromFlags: readonly string[];
+}
 
 export class ExpectedPeers {
   /** Returns this member's own member list. Each stage that has a list sets it. */

@@ -15,7 +15,7 @@ import { forbidReopeningPorts } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { WriteLedger } from "./ledger.ts";
 import type { TcpNetwork } from "../world/os/tcp-network.ts";
-import { PEER_PORT, simulatedServerOptions } from "../world/os/system.ts";
+import { PEER_PORT, givenSecretPath, simulatedServerOptions } from "../world/os/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
 import type { MemberCreationMethod, StartupIntent } from "../../server/lifecycle/model/intent.ts";
 
@@ -32,11 +32,6 @@ export interface MachineFlags {
   initialClusterState: "new" | "existing" | "rejoin";
   autoRejoin: boolean;
   forceNewCluster: boolean;
-  /**
-   * The value of --secret. Without a configured secret, AuthEnable fails while a voter is down, because the member
-   * cannot verify that this voter would still accept its calls.
-   */
-  secret?: string;
   /** The value of --restore: the path of a backup. */
   restore?: string;
   /** Returns the --auto-join settings for a newly started process, given that process's clock. */
@@ -225,7 +220,7 @@ export class SimMachine {
       peerAddressesFromFlags: flags.initialCluster.filter((address) => address !== this.address),
       publishedAttributes: { name: host, clientUrls: [`http://${this.address}`] },
       intent: startupIntentFromFlags(flags, this.address, simProcess),
-      clusterSecretPath: flags.secret ?? null,
+      clusterSecretPath: givenSecretPath(this.#network.environment.settings),
       hasRestoreFlag: Boolean(flags.restore),
       hasEtcdFlags: true,
       allowsAnonymousAdmin: true,

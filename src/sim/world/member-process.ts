@@ -13,7 +13,7 @@ import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import { addressOfServer } from "./network.ts";
 import type { HostProcess } from "./os/host-process.ts";
-import { simulatedServerOptions } from "./os/system.ts";
+import { givenSecretPath, simulatedServerOptions } from "./os/system.ts";
 
 /** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
 const WATCH_RESPONSE_BYTES_CHOICES = [100, 100, 3000] as const;
@@ -56,6 +56,7 @@ export function memberOptions(server: MemberMachine, start: MemberStart): Server
   return {
     ...simulated,
     config: SIMULATED_CONFIG,
+    clusterSecretPath: givenSecretPath(settings),
     stateDirectory: STATE_DIRECTORY,
     peerAddressesFromFlags: otherIds.filter((each) => each !== id).map(addressOfServer),
     intent: {

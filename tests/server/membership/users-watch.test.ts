@@ -2,6 +2,8 @@ import { expect, test } from "bun:test";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { serverPaths } from "../../../src/engine/storage/server-files.ts";
 import { loadLatestUsers, usersPath } from "../../../src/engine/storage/users-file.ts";
+import type { Node } from "../../../src/engine/node/node.ts";
+import { createEngine } from "../../../src/server/engine.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { DATA_DIRECTORY } from "../../../src/sim/lifecycle/drive.ts";
@@ -11,11 +13,14 @@ import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { grpcPathForMethod } from "../../../src/sim/world/clients/etcd-call.ts";
 import { nestedField, etcdRequest } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { Deployment } from "../../harness/deployment.ts";
+import { earlierRelease, EXECUTABLE } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { atSite } from "../recording/simulated-site.ts";
 
 const NEEDS_LOGIN = "etcdserver: user name is empty";
+
+const nodes = new Map<SimMachine, Node>();
 
 /** Runs a story with five members, so that `late` and `witness` are no majority. */
 function withKey(story: (site: ClusterSite, late: SimMachine, witness: SimMachine) => Promise<void>) {
@@ -23,7 +28,13 @@ function withKey(story: (site: ClusterSite, late: SimMachine, witness: SimMachin
     const [witness] = site.machines;
     for (const machine of site.machines) {
       machine.flags.initialCluster = site.machines.map(({ address }) => address);
-      machine.flags.secret = "/secret";
+      machine.serverDependencyOverrides = {
+        createEngine(parts) {
+          const engine = createEngine(parts);
+          nodes.set(machine, engine.node);
+          return engine;
+        },
+      };
       machine.start();
     }
     await site.learnClusterIdFrom(witness);
@@ -34,6 +45,21 @@ function withKey(story: (site: ClusterSite, late: SimMachine, witness: SimMachin
   return atSite(1, run, settingsFromSeed(1), 5);
 }
 
+/** Enables authentication without asking the members, as a standby does, or a leader of 0.8. */
+async function enableWhileMemberIsMissing(site: ClusterSite): Promise<void> {
+  const [first] = site.machines;
+  await site.sleep(3000);
+  await site.callEtcdApi(first, etcdRequest("Auth/UserAdd", [1, "root"], nestedField(3, [1, 1])));
+  await site.callEtcdApi(first, etcdRequest("Auth/UserGrantRole", [1, "root"], [2, "root"]));
+  const leader = nodes.get(
+    requireDefined(site.machines[nodes.get(first)?.status().leaderId ?? -1], "a leader"),
+  );
+  const change = { kind: "enable", tokenKey: "key" } as const;
+  const outcome = await leader?.execute({ kind: "auth", change, request: null, routed: null });
+  expect(outcome?.kind).toBe("done");
+  await site.sleep(1000);
+}
+
 function loseMajority(site: ClusterSite): void {
   for (const machine of site.machines.slice(1, 4)) machine.kill();
 }
@@ -41,7 +67,7 @@ function loseMajority(site: ClusterSite): void {
 /** Afterwards `late` reaches one other member again, but there is no leader. */
 async function cutOffDuringAuthEnable(site: ClusterSite, late: SimMachine): Promise<void> {
   site.isolatedHosts.add(late.host);
-  await site.enableAuthentication();
+  await enableWhileMemberIsMissing(site);
   loseMajority(site);
   await site.sleep(5000);
   site.isolatedHosts.clear();
@@ -64,12 +90,34 @@ const asUser = (site: ClusterSite, name: string) =>
     ["raftkv-proof", "proof"],
   ]);
 
+test.each(["stopped", "cut off"])("AuthEnable is refused while a member is %s", (how) =>
+  withKey(async (site, late, witness) => {
+    await site.enableAuthentication();
+    await site.callEtcdApi(witness, etcdRequest("Auth/AuthDisable"));
+    if (how === "stopped") await late.stop();
+    else site.isolatedHosts.add(late.host);
+    await site.sleep(3000);
+    const refusal = await site.callEtcdApi(witness, etcdRequest("Auth/AuthEnable"));
+    expect([refusal, await read(site, witness)]).toEqual([expect.stringContaining(late.address), 1]);
+  }),
+);
+
+test("when AuthEnable is answered, each member has saved it", () =>
+  withKey(async (site, late, witness) => {
+    await site.enableAuthentication();
+    await site.callEtcdApi(witness, etcdRequest("Auth/AuthDisable"));
+    await site.sleep(1000);
+    await site.callEtcdApi(witness, etcdRequest("Auth/AuthEnable"));
+    for (const machine of site.machines) machine.kill();
+    expect((await loadLatestUsers(late.drive.disk.mount(), DATA_DIRECTORY)).isEnabled).toBe(true);
+  }));
+
 test.each(["with", "without"])(
   "a member that has missed AuthEnable needs a login at once, %s a majority",
   (majority) =>
     withKey(async (site, late) => {
       await late.stop();
-      await site.enableAuthentication();
+      await enableWhileMemberIsMissing(site);
       if (majority === "without") loseMajority(site);
       await start(site, late);
       const native = new RpcClient("KeyValueStore", late.address, site.authenticator.dialer);
@@ -86,7 +134,7 @@ test.each(["with", "without"])(
 longTest("a member that reaches nobody serves, until it reaches a member that knows of AuthEnable", () =>
   withKey(async (site, late) => {
     await late.stop();
-    await site.enableAuthentication();
+    await enableWhileMemberIsMissing(site);
     loseMajority(site);
     site.isolatedHosts.add(site.machines[0].host);
     await start(site, late);
@@ -181,7 +229,7 @@ function withoutProof(machine: SimMachine): void {
 test("a member needs a login although the others withhold their users from it", () =>
   withKey(async (site, late) => {
     await late.stop();
-    await site.enableAuthentication();
+    await enableWhileMemberIsMissing(site);
     loseMajority(site);
     await site.sleep(2000);
     withoutProof(late);
@@ -223,7 +271,7 @@ longTest.each(["all others are stopped", "one other is silent"])(
 longTest(
   "a process with --insecure needs a login in its first answer, and events names the ways around it",
   async () => {
-    await using cluster = await Deployment.create({ style: "etcd" });
+    await using cluster = await Deployment.create({ style: "etcd", program: earlierRelease("9f757db6") });
     const options = { peers: [0, 1, 2, 3], flags: ["--insecure"] };
     await cluster.bootstrap(options.peers, options);
     const key = btoa("key");
@@ -234,7 +282,7 @@ longTest(
     await cluster.call(0, "auth/enable", {});
     await cluster.kill([1, 2]);
     await waitFor("no member leads", async () => (await cluster.status(0)).leaderId === undefined);
-    cluster.launch(3, options);
+    cluster.launch(3, { ...options, program: EXECUTABLE });
     await waitFor("the port is open", () => fetch(`${cluster.clientUrl(3)}/version`));
     const answer = await cluster
       .call(3, "kv/range", { key, serializable: true })
@@ -255,7 +303,7 @@ longTest(
 longTest("a member that is stopped while it holds calls refuses them at once", () =>
   withKey(async (site, late) => {
     await late.stop();
-    await site.enableAuthentication();
+    await enableWhileMemberIsMissing(site);
     for (const machine of site.machines) machine.pause();
     await start(site, late);
     const answer = read(site, late);
@@ -271,7 +319,7 @@ longTest("a member that is stopped while it holds calls refuses them at once", (
 test("a member that has caught up with AuthDisable forgets that a stopped member withheld its users", () =>
   withKey(async (site, late, witness) => {
     await late.stop();
-    await site.enableAuthentication();
+    await enableWhileMemberIsMissing(site);
     loseMajority(site);
     withoutProof(late);
     await start(site, late);

@@ -243,8 +243,9 @@ const FAULT_INDUCED_STATUSES: ReadonlySet<number> = new Set([
  * caused.
  */
 export function errorMessageUnlessFaultInduced({ status, message }: GrpcError): string | null {
-  // A member refuses to enable authentication while it cannot ask another one whether that would lock it out.
-  const isFaultInduced = FAULT_INDUCED_STATUSES.has(status) || message.includes("authentication could split");
+  // A member refuses to enable authentication while another one does not respond.
+  const isFaultInduced =
+    FAULT_INDUCED_STATUSES.has(status) || message.includes("would miss that clients need a login");
   return isFaultInduced ? null : message.replace("etcdserver: ", "");
 }
 

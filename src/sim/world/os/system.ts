@@ -28,6 +28,11 @@ export const STUB_CLUSTER_SECRET: SecretProverAndVerifier = {
   verifyProof: (proof) => proof === "proof",
 };
 
+/** Returns the value of --secret. Half of the runs have one, so that members demand it in every stage (rule B15). */
+export function givenSecretPath({ clients }: { readonly clients: number }): string | null {
+  return clients % 2 === 0 ? "/secret" : null;
+}
+
 /** Returns the authenticator of a simulated process that is no member, but knows the cluster's secret. */
 export function simulatedAuthenticator(owner: HostProcess): Authenticator {
   return new Authenticator({ dialer: new SimDialer(owner), clusterSecretPath: null }, STUB_CLUSTER_SECRET);
