@@ -1142,6 +1142,7 @@ export interface RevocationArgs {
 export interface RevocationReply {
   readonly revocation: RevokedCertificate | null;
   readonly isRevokedByName: boolean;
+  readonly namesNoUser: boolean;
 }
 
 export interface RevokedCertificates {

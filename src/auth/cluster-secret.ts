@@ -12,6 +12,9 @@
  * Example: an impostor on port 9001 captures a proof made at time 1000. The real server starts to listen at 1500, so it
  * rejects a replay of that proof. Other servers reject it because their ports differ.
  *
+ * A sender whose clock is behind would be refused by a server that has just started. That server calls its peers at
+ * once, so a process dates its proofs no earlier than the newest valid proof that it has received.
+ *
  * A secret that the operator configures on all members also works between machines. With that secret, a server also
  * accepts proofs made for its advertised addresses.
  */
@@ -36,6 +39,9 @@ import { parseClusterSecret } from "./secret-text.ts";
 
 /** The minimum length in characters, so that a file left empty by a power failure is not accepted as a secret. */
 export const MIN_SECRET_LENGTH = 32;
+
+/** A proof from further ahead is not followed, so that one wrong clock cannot make all proofs valid for years. */
+const MAX_CLOCK_DIFFERENCE_MS = 3_600_000;
 
 /** When this process began to listen on each port, by `Date.now()` and by `performance.now()`. */
 const listeningSinceByPort = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
@@ -126,6 +132,7 @@ export class ClusterSecret {
   readonly #configuredSecret: ConfiguredSecret | null;
   readonly #path: string | null;
   #secret: string | null;
+  #newestReceivedTimeMs = 0;
   /**
    * Caches the last result of `proofFor`. A frontend needs a proof for every write, and all proofs for one address
    * within one millisecond are identical.
@@ -153,7 +160,7 @@ export class ClusterSecret {
    * there is no secret, or if the host is remote and the secret was generated for this machine only.
    */
   proofFor(address: string): string | null {
-    const timeMs = Date.now();
+    const timeMs = Math.max(Date.now(), this.#newestReceivedTimeMs);
     if (this.#cachedProofOfSecret?.timeMs === timeMs && this.#cachedProofOfSecret.address === address)
       return this.#cachedProofOfSecret.proof;
     const { host, port } = splitAddress(localhostToIpv4(address));
@@ -183,10 +190,13 @@ export class ClusterSecret {
     const host = ipAddress.replace(/^::ffff:/, "");
     const advertised = this.#configuredSecret?.advertisedAddresses.concat(listedAt).map(splitAddress) ?? [];
     const sent = Buffer.from(proof);
-    return [{ host, port }, ...advertised].some((own) => {
+    const isValid = [{ host, port }, ...advertised].some((own) => {
       const expected = Buffer.from(computeHmacProof(key, own.host, own.port, Number(time)));
       return expected.length === sent.length && timingSafeEqual(expected, sent);
     });
+    if (isValid && Number(time) <= Date.now() + MAX_CLOCK_DIFFERENCE_MS)
+      this.#newestReceivedTimeMs = Math.max(this.#newestReceivedTimeMs, Number(time));
+    return isValid;
   }
 
   /** Returns the secret, reading its file on first use. Returns null if the file is unreadable or too short. */

@@ -78,8 +78,8 @@ const UNTRUSTED_CLIENT_HEADER_VALUE = "stranger";
 const ACT_AS_USER_PREFIX = "user ";
 
 const MEMBER_NAMES_HINT =
-  "Its certificate names no member's host. If it is a member or frontend, start the members with its name in " +
-  "--member-names, or with etcd's flags in --peer-cert-allowed-cn";
+  "Its certificate names no member's host. If it is a frontend, or a member that has moved before " +
+  '"raftkv member update", start the members with its name or host in --member-names';
 
 /** How the most permissive client port of a process would treat a connection. */
 export type ClientAdmission = "withCertificate" | "anonymously" | "refused";

@@ -2,7 +2,8 @@
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { createLabelerShowingIds, type MemberLabeler } from "./naming.ts";
 
-const ADVICE = 'Give the members certificates or the same secret: see "Members" in security.md.';
+const ADVICE =
+  'Give the members certificates or the same secret, without --secret-optional: see "Members" in security.md.';
 
 export function peerAccessWarnings(
   members: readonly MemberStatus[],

@@ -1,4 +1,5 @@
 /** Applies the cluster's revocations at a member's ports, from its first listen (rule B16). */
+import type { X509Certificate } from "node:crypto";
 import type { MemberCertificates } from "../api/native/certificate-service.ts";
 import type { LatestAuthStateTracker } from "../auth/known-users.ts";
 import { RevocationIndex } from "../auth/revocation-index.ts";
@@ -51,10 +52,15 @@ export function memberCertificates(member: GuardedMember, users: LatestAuthState
     newestAuthState: () => newestAuthState(users),
     own: () =>
       [...tlsOfPorts(options), options.dialer.tls].flatMap((tls) => tls?.credentials.certificate ?? []),
-    isMemberAtEveryPort: (certificate) =>
-      options.clientPorts.every(({ serves }) => serves === "metrics") &&
-      options.peerListenOptions.tls !== null &&
-      isMemberCertificate(member, options.peerListenOptions.tls, certificate),
+    isMember(certificate) {
+      const { tls } = options.peerListenOptions;
+      if (tls === null) return false;
+      // Beside a client port, a certificate may come from a CA that the peer port does not trust.
+      const isTrusted =
+        options.clientPorts.every(({ serves }) => serves === "metrics") ||
+        tls.credentials.trustedCaCertificates.some(({ subject }) => subject === certificate.issuer);
+      return isTrusted && isListedMember(member, tls, certificate);
+    },
   };
 }
 
@@ -72,10 +78,19 @@ function applyRevocations(
   const peerPorts = tlsOfPeerPorts(options);
   for (const tls of tlsOfPorts(options)) {
     certifiedConnectionsOf(tls).setPolicy({
-      isMember: (certificate) => peerPorts.includes(tls) && isMemberCertificate(member(), tls, certificate),
+      isMember: (certificate) => peerPorts.includes(tls) && isListedMember(member(), tls, certificate),
       isRevoked: (certificate) => index.isRevoked(certificate),
     });
   }
+}
+
+/** A host that only the flags name does not shield a certificate from its revocation or expiry. */
+function isListedMember(
+  { options, expectedPeers }: GuardedMember,
+  tls: ServerTls,
+  certificate: X509Certificate,
+): boolean {
+  return isMemberCertificate(options, tls, certificate, expectedPeers.listedHosts);
 }
 
 function tlsOfPeerPorts({ peerListenOptions }: PortOptions): readonly ServerTls[] {

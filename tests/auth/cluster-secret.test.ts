@@ -43,3 +43,31 @@ test("a given secret counts between machines, but only at the member that was ca
   const proofs = [secret.proofFor("m1.test:7"), secret.proofFor("m2.test:7"), other.proofFor("m1.test:7")];
   expect(proofs.map((proof) => secret.verifyProof(proof ?? "", "10.0.0.1", 7))).toEqual([true, false, false]);
 });
+
+function at<T>(timeMs: number, act: () => T): T {
+  setSystemTime(timeMs);
+  try {
+    return act();
+  } finally {
+    setSystemTime();
+  }
+}
+
+test.each([
+  [20_000, true],
+  [7_200_000, false],
+])("a member whose clock is %d ms behind adapts to a peer that has just started: %p", (behindMs, adapts) => {
+  const given = { text: "s".repeat(32), advertisedAddresses: [] };
+  const [slow, started] = [new ClusterSecret(null, given), new ClusterSecret(null, given)];
+  const nowMs = Date.now();
+  const slowIsAccepted = (): boolean => {
+    const proof = at(nowMs - behindMs, () => slow.proofFor("10.0.0.2:2") ?? "");
+    return at(nowMs + 10, () => started.verifyProof(proof, "10.0.0.2", 2));
+  };
+  at(nowMs - behindMs, () => recordListenStart(1));
+  at(nowMs, () => recordListenStart(2));
+  expect(slowIsAccepted()).toBe(false);
+  const call = at(nowMs, () => started.proofFor("10.0.0.1:1") ?? "");
+  expect(at(nowMs - behindMs, () => slow.verifyProof(call, "10.0.0.1", 1))).toBe(true);
+  expect(slowIsAccepted()).toBe(adapts);
+});

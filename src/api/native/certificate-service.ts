@@ -38,8 +38,8 @@ export interface MemberCertificates {
   readonly newestAuthState: () => AuthState;
   /** Returns the certificates with which the member listens and dials. */
   readonly own: () => readonly X509Certificate[];
-  /** Returns whether every port would take the certificate for a member's, so that a revocation had no effect. */
-  readonly isMemberAtEveryPort: (certificate: X509Certificate) => boolean;
+  /** Returns whether the peer port takes the certificate for a member's, so that a revocation would leave it all rights. */
+  readonly isMember: (certificate: X509Certificate) => boolean;
 }
 
 interface CertificateContext extends AuthContext {
@@ -94,9 +94,9 @@ async function revoke(context: CertificateContext, args: RevocationArgs, call: S
     expiresAtMs: certificate === null ? 0 : Math.max(0, expiryTimesOf(certificate).expiresAtMs),
   };
   await refuseIfInUse(context, revocation, call);
-  if (certificate !== null && context.certificates.isMemberAtEveryPort(certificate))
+  if (certificate !== null && context.certificates.isMember(certificate))
     throw refusal(
-      `this is a certificate for members, which a revocation does not affect: replace the CA with "raftkv cert ca"`,
+      "this is a certificate for members, which a revocation does not affect: remove the member whose host it names, replace the CA, or use --peer-crl-file",
     );
   if (
     revocationTableBytes(withRevocation(machine.auth.revocations, revocation)) > MAX_REVOCATION_TABLE_BYTES
@@ -105,7 +105,10 @@ async function revoke(context: CertificateContext, args: RevocationArgs, call: S
     throw refusal(`${why}: take back those of expired certificates with "raftkv cert unrevoke"`);
   }
   await commit(context, { kind: "revokeCertificate", revocation }, call);
-  return { revocation: toWireRevocation(findRevocation(machine.auth.revocations, target) ?? revocation) };
+  return {
+    revocation: toWireRevocation(findRevocation(machine.auth.revocations, target) ?? revocation),
+    namesNoUser: machine.auth.isEnabled && target.name !== "" && !machine.auth.users.has(target.name),
+  };
 }
 
 async function unrevoke(

@@ -80,8 +80,9 @@ export class AuthEnabling {
       await pause(clock, CONFIRMATION_POLL_INTERVAL_MS);
     }
     const names = missing.map((member) => this.#name(member)).join(" and ");
+    // Clients replace the message of a timeout with their own.
     throw new GrpcError(
-      STATUS.deadlineExceeded,
+      STATUS.unknown,
       `authentication is enabled, but ${names} has not confirmed it, and may serve clients without a login until it has caught up`,
     );
   }

@@ -107,14 +107,20 @@ function peerClientCertificateWarnings(flags: EtcdFlags): readonly string[] {
   const isRecognised = belongsToMember(certificate, {
     own: [],
     peerCas: certificatesOfFlag(flags["peer-trusted-ca-file"]),
-    clientCas: certificatesOfFlag(flags["trusted-ca-file"]),
+    clientCas: certificatesOfFlag(
+      flags["trusted-ca-file"] ?? (flags["cert-file"] && flags["peer-trusted-ca-file"]),
+    ),
     hosts: (flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"]).map(({ host }) => host),
-    allowedNames: [...(flags["peer-cert-allowed-cn"] ?? []), ...(flags["peer-cert-allowed-hostname"] ?? [])],
+    allowedNames: [
+      ...(flags["member-names"] ?? []),
+      ...(flags["peer-cert-allowed-cn"] ?? []),
+      ...(flags["peer-cert-allowed-hostname"] ?? []),
+    ],
   });
   if (isRecognised) return [];
   return [
-    `the other members refuse ${path}, unless they all use it too: it does not name this member's host, and its CA also signs clients. ` +
-      "Give all members the common names of such certificates in --peer-cert-allowed-cn",
+    `the other members refuse ${path}, unless they all use it too: it does not name this member's host, and its CA may also sign clients. ` +
+      "Give all members the common names of such certificates in --member-names",
   ];
 }
 

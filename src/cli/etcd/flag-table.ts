@@ -7,7 +7,7 @@ import { goDurationMsReader, oneOf } from "../../base/config/value-reader.ts";
 import { RESTORE_OPTIONS } from "../shared/archive/restore-options.ts";
 import { booleanFlag, option, type Parameter, type Parameters, type ValuesOf } from "../shared/command.ts";
 import { REVISION_BUMP_OPTIONS } from "../shared/revision-bump.ts";
-import { filePathReader } from "../shared/values.ts";
+import { nameListReader, filePathReader } from "../shared/values.ts";
 import {
   clientUrlsReader,
   goStyleIntegerReader,
@@ -85,6 +85,11 @@ export const NON_ETCD_FLAGS = {
     "FILE",
     filePathReader,
     "Not in etcd: the secret with which members without certificates recognise each other, if not in ETCD_CLUSTER_SECRET",
+  ),
+  "member-names": option(
+    "NAMES",
+    nameListReader,
+    "Not in etcd: also take certificates with these common names or hosts for those of members",
   ),
   "secret-optional": booleanFlag(
     "Not in etcd: take Raft messages without the secret too, while you introduce or replace it",

@@ -61,7 +61,7 @@ export function portTls(
 /** Returns whether TLS admits clients without a certificate only for a login. */
 export function distrustsAnonymousClients(tls: TlsConfig): boolean {
   const isOnlyTls = (tls.clientPortFiles ?? tls.peerFiles) !== null && !tls.allowsPlaintext;
-  return isOnlyTls && !tls.needsClientCertificate && !tls.allowsInsecureRemoteAccess;
+  return isOnlyTls && !tls.needsClientCertificate;
 }
 
 function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "files"> {
@@ -109,11 +109,10 @@ export function checkInsecureExposure(
   listenerTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // A TLS-only port is protected if it requires client certificates. Otherwise it is
-  // protected unless --insecure is set, because clients without a certificate must log in.
+  // At a TLS-only port, clients without a certificate are refused, or must log in. Only at a frontend, --insecure lets them in.
   const isClosed =
     listenerTls?.allowsPlain === false &&
-    (listenerTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
+    (role === "server" || listenerTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
   if (host === undefined || isClosed) return false;
   if (!tls.allowsInsecureRemoteAccess) {
     const how =

@@ -63,6 +63,20 @@ export class ExpectedPeers {
     return this.#cachedHosts.hosts;
   }
 
+  /**
+   * The hosts in member lists. The flags may still name a member that has moved or was removed, so they count only while
+   * this member has no list.
+   */
+  get listedHosts(): readonly string[] {
+    const listed = this.listed();
+    if (listed.length === 0) return this.hosts;
+    const members = [...listed, ...(this.#reported.beside === listed ? this.#reported.members : [])];
+    const urls = this.#options.dialer.urls?.members().flatMap((member) => member.urls) ?? [];
+    return [...members.map((member) => splitAddress(this.#addresses.advertisedAddress(member))), ...urls].map(
+      ({ host }) => host,
+    );
+  }
+
   /** The address at which the other members call this one, if a member list has it. */
   get ownAddresses(): readonly string[] {
     const own = findMemberById(this.#members, this.#options.id);

@@ -64,7 +64,7 @@ export function peerPortGuard(guard: AuthGuard, member: GuardedMember, tls: Serv
   const isMember = (certificate: X509Certificate): boolean => {
     const { hosts } = expectedPeers;
     if (tls === null || hostsAtLastNo.get(certificate) === hosts) return false;
-    const isRecognised = isMemberCertificate(member, tls, certificate);
+    const isRecognised = isMemberCertificate(options, tls, certificate, hosts);
     if (!isRecognised) hostsAtLastNo.set(certificate, hosts);
     return isRecognised;
   };
@@ -76,9 +76,10 @@ export function peerPortGuard(guard: AuthGuard, member: GuardedMember, tls: Serv
 
 /** Returns whether the peer port with these TLS settings takes a certificate that it trusts for a member's. */
 export function isMemberCertificate(
-  { options, expectedPeers }: GuardedMember,
+  options: ServerOptions,
   tls: ServerTls,
   certificate: X509Certificate,
+  memberHosts: readonly string[],
 ): boolean {
   if (!isPeerCertificate(certificate, options.ownCertificate)) return false;
   const { commonNames = [], hosts = [] } = tls.allowedNames ?? {};
@@ -86,15 +87,28 @@ export function isMemberCertificate(
     own: [tls, options.dialer.tls].flatMap((own) => own?.credentials.certificate ?? []),
     peerCas: tls.credentials.trustedCaCertificates,
     clientCas: clientCasOf(options, tls),
-    hosts: expectedPeers.hosts,
+    hosts: memberHosts,
     allowedNames: [...options.memberNames, ...commonNames, ...hosts],
   });
 }
 
-/** If the file cannot be read, nothing shows that the peers' CA is separate, so that CA counts as the clients' too. */
-function clientCasOf({ clientCaPath }: ServerOptions, peerTls: ServerTls): readonly X509Certificate[] {
-  if (clientCaPath === null) return [];
-  const { files, trustedCaCertificates } = peerTls.credentials;
-  const cas = clientCaPath === files.ca ? [] : readCertificates(clientCaPath);
-  return cas.length === 0 ? trustedCaCertificates : cas;
+/** Where nothing shows that the peers' CA is separate, it counts as the clients' too. */
+function clientCasOf(
+  { clientCaPath, clientPorts }: ServerOptions,
+  peerTls: ServerTls,
+): readonly X509Certificate[] {
+  const { files, trustedCaCertificates: peerCas } = peerTls.credentials;
+  if (clientCaPath !== null) {
+    const cas = clientCaPath === files.ca ? [] : readCertificates(clientCaPath);
+    return cas.length === 0 ? peerCas : cas;
+  }
+  // Clients that log in with passwords know the CA of the client port's own certificate. It may be their company's.
+  const issuers = new Set([
+    peerTls.credentials.certificate?.issuer,
+    ...peerCas.map(({ subject }) => subject),
+  ]);
+  const signsClientPort = clientPorts.some(
+    ({ tls }) => tls && issuers.has(tls.credentials.certificate?.issuer),
+  );
+  return signsClientPort ? peerCas : [];
 }

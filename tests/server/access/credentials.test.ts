@@ -50,6 +50,9 @@ async function useCompanyCa(cluster: Deployment): Promise<void> {
       await Bun.write(join(cluster.directory, name, file), Bun.file(source));
   };
   for (const n of [0, 1, 2, 3]) await write(`m${n}`, [`127.0.0.${n + 2}`]);
+  // A generated secret that the members share would stand in for a certificate that they refuse.
+  for (const n of [0, 1, 2, 3])
+    await Bun.write(join(cluster.directory, `state_${n}/secret`), String(n).repeat(64));
   for (const name of ["root", "alice"]) await write(name, [`${name}.example`]);
   await write("server", ["127.0.0.1"]);
 }
@@ -113,6 +116,13 @@ longTest(
     await untilPrints(cluster, address(3), "put k new --tls=root", "OK");
     await start(2, options(2));
     await untilPrints(cluster, address(2), "get k --tls=root", "new");
+
+    // The flags of m0 still name the host of m1.
+    expect(await run(cluster, address(0), "cert revoke m1 --tls=root")).toContain("member");
+    await untilPrints(cluster, address(0), "member remove 1 --tls=root", "server 1 is not a member");
+    await cluster.stop([1]);
+    await untilPrints(cluster, address(0), "cert revoke --name=m1 --tls=root", "revoked all");
+    await untilPrints(cluster, address(0), "get k --tls=m1", "has been revoked");
   },
 );
 
@@ -237,7 +247,12 @@ longTest.each([
   );
   await cluster.kill([0, 1, 2]);
   await cluster.start(2);
-  expect(await run(cluster, cluster.address(2), "get k --consistency=local --tls=alice")).toContain("alice");
+  expect((await cluster.server(2).call("CheckPeer", {}, 60_000)).authEnabled).toBe(true);
+
+  // Provisioning scripts repeat the command.
+  await cluster.stop([2]);
+  await Promise.all([0, 1].map((n) => cluster.start(n)));
+  await untilPrints(cluster, address, "auth enable --tls=root", "authentication is enabled");
 });
 
 longTest("B15: the certificate of a deleted user can do nothing", async () => {
@@ -262,6 +277,9 @@ longTest("B15: the certificate of a deleted user can do nothing", async () => {
   await untilPrints(cluster, cluster.frontendAddress, "get k --tls=root", "secret");
   expect((await answers([])).filter((text) => text.includes("denied"))).toEqual([]);
   await run(cluster, cluster.address(0), "user delete alice --tls=root");
+  expect(await run(cluster, cluster.address(0), "cert revoke --name=alcie --tls=root")).toContain(
+    "no user has this name",
+  );
   expect((await answers(["lease/revoke"])).filter((text) => !text.includes("denied"))).toEqual([]);
 });
 
@@ -273,7 +291,11 @@ longTest.each([
   async (_, hasClientPort) => {
     await using cluster = await Deployment.create({ tls: true });
     const address = hasClientPort ? `127.0.0.1:${cluster.basePort + 5}` : cluster.address(0);
-    const flags = ["--client-auth=false", ...(hasClientPort ? [`--listen-client=${address}`] : [])];
+    const flags = [
+      "--client-auth=false",
+      "--insecure",
+      ...(hasClientPort ? [`--listen-client=${address}`] : []),
+    ];
     await Promise.all([cluster.start(0, { peers: [0, 1], flags }), cluster.start(1, { peers: [0, 1] })]);
     await Bun.write(join(cluster.directory, "none/ca.crt"), Bun.file(join(cluster.directory, "root/ca.crt")));
     const withoutCertificate = "--tls=none --secret=none/ca.key";
@@ -295,5 +317,28 @@ longTest.each([
       expect(await run(cluster, cluster.address(at), `get k ${withoutCertificate}`)).toContain(
         "client certificate",
       );
+  },
+);
+
+longTest(
+  "B15: where clients log in with passwords, a company's CA makes only listed names members",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd", scheme: "https" });
+    await useCompanyCa(cluster);
+    await Bun.write(join(cluster.directory, "password"), "pw");
+    const files = ["", "peer-"].flatMap((side) => [
+      `--${side}cert-file=server/tls.crt`,
+      `--${side}key-file=server/tls.key`,
+    ]);
+    const access = [
+      "--peer-trusted-ca-file=server/ca.crt",
+      "--root-password-file=password",
+      "--member-names=m1",
+    ];
+    await cluster.start(0, { flags: [...files, ...access] });
+    expect(await run(cluster, cluster.address(0), "put k secret --tls=m1")).toBe("OK");
+    expect(await run(cluster, cluster.address(0), "get k --tls=alice")).toContain(
+      "no process of this cluster",
+    );
   },
 );

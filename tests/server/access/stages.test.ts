@@ -31,7 +31,7 @@ const CLAIMS: readonly Metadata[] = [
 const NOT_A_MEMBER = /only for servers|unknown method/;
 /** A call that is held, or whose connection a client port does not take yet, ends with its deadline. */
 const NOT_SERVED =
-  /user name is empty|permission denied|needs a user|needs the user root|no process of this cluster|--require-auth|no leader|being created|deadline|timed out|in time/i;
+  /user name is empty|permission denied|needs a user|needs the user root|no process of this cluster|--require-auth|no leader|not the leader|being created|deadline|timed out|in time/i;
 
 /** Returns a request that is valid as far as a handler checks that before the rights. */
 function requestFor(path: string): Buffer {

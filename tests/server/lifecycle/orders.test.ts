@@ -174,7 +174,9 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
         String,
       );
     expect(await send(`${id}:restore`, backup)).toContain("needs no backup");
-    expect(await send("none:restore", backup, site.authenticator.dialer)).toContain("only a member");
+    expect(await send("none:restore", backup, site.authenticator.dialer)).toMatch(
+      /only a member|only for servers/,
+    );
     expect(await send("none:restore", backup.subarray(0, -1))).toBe("");
     await awaitPatternInPodLogs(it, /(has failed)/);
     site.ledgerOfWrites.acknowledgedWriteIds = kept;

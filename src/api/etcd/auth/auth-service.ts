@@ -55,7 +55,7 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
   context: AuthContext,
   rpc: MethodDeclaration<Request>,
   changeOf: (request: Request) => AuthChange | Promise<AuthChange>,
-  beforeAnswering?: () => Promise<void>,
+  onceEnabled?: () => Promise<void>,
 ): ServedMethod {
   const { access } = context;
   return serveUnary(context, rpc, async (request, call) => {
@@ -64,13 +64,14 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
     // busy. NO_PERMISSIONS_REQUIRED only skips the checks on keys: the caller must still be allowed to call this
     // method.
     await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
+    const wasEnabled = context.machine.auth.isEnabled;
     const content = { kind: "auth", change: await changeOf(request) } as const;
     const response = await access.write(call, content);
     // Wait until the users file is saved. While no server runs, the frontend reads that file to authorize StartRaft
     // calls. After a power failure, an outdated file could still say that authentication is disabled, and the frontend
     // would accept StartRaft without a login.
     await access.awaitDiskWriteWithTimeout(context.waitUntilUsersSavedToDisk());
-    await beforeAnswering?.();
+    if (!wasEnabled) await onceEnabled?.();
     return response;
   });
 }

@@ -25,8 +25,7 @@ const HANDSHAKE_TIMEOUT_MS = 3000;
 
 const SECRET_ADVICE =
   "Give all members the same secret, or start 0.9 with --secret-optional, and remove that flag once they have it.";
-const NAME_ADVICE =
-  "start the members of 0.9 with its name in --member-names, or with etcd's flags in --peer-cert-allowed-cn.";
+const NAME_ADVICE = "start the members of 0.9 with its name in --member-names.";
 
 interface Findings {
   readonly problems: readonly Problem[];

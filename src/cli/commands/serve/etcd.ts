@@ -138,6 +138,7 @@ async function buildMemberOptions(
     allowsRemotePlaintext: flags.insecure,
     allowsAnonymousAdmin: true,
     isSecretOptional: flags["secret-optional"],
+    memberNames: flags["member-names"] ?? [],
     clientCaPath: flags["trusted-ca-file"],
     stopsWhenRemoved: true,
     writesPlaceholderDb: true,

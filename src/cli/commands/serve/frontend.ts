@@ -146,7 +146,10 @@ export const frontendCommand = defineCommand({
         {
           dialer,
           clusterSecretPath: secretPath,
-          distrustsAnonymousClients: distrustsAnonymousClients(config.tls) && !hosts.every(isLoopback),
+          distrustsAnonymousClients:
+            distrustsAnonymousClients(config.tls) &&
+            !config.tls.allowsInsecureRemoteAccess &&
+            !hosts.every(isLoopback),
         },
         // The servers that this frontend starts have its secret, and so may those that it is pointed at with --secret.
         new ClusterSecret(

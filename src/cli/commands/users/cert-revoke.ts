@@ -53,7 +53,8 @@ export const certRevokeCommand = defineClientCommand({
     const revocation = requireDefined(reply.revocation, "the reply has the revocation");
     // Other CAs state whole seconds, so a certificate that is issued within this second would count as earlier.
     if (name !== null) await Bun.sleep(Math.max(0, 1001 - (revokedAtMs % 1000) - (Date.now() - revokedAtMs)));
-    return successResult(`revoked ${describeRevoked(revocation)}`, {
+    const note = reply.namesNoUser && name !== null ? "\nno user has this name: check its spelling" : "";
+    return successResult(`revoked ${describeRevoked(revocation)}${note}`, {
       ok: true,
       ...revocationJson(revocation),
     });

@@ -243,9 +243,10 @@ const FAULT_INDUCED_STATUSES: ReadonlySet<number> = new Set([
  * caused.
  */
 export function errorMessageUnlessFaultInduced({ status, message }: GrpcError): string | null {
-  // A member refuses to enable authentication while another one does not respond.
+  // A member refuses to enable authentication while another one does not respond, and reports one that has not confirmed it.
   const isFaultInduced =
-    FAULT_INDUCED_STATUSES.has(status) || message.includes("would miss that clients need a login");
+    FAULT_INDUCED_STATUSES.has(status) ||
+    /would miss that clients need a login|has not confirmed it/.test(message);
   return isFaultInduced ? null : message.replace("etcdserver: ", "");
 }
 
