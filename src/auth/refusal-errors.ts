@@ -22,7 +22,7 @@ export interface RefusedCaller {
 
 export function refusalError(
   reason: RefusalReason,
-  { name, isNative }: MethodDeclaration,
+  { name, isNative, service }: MethodDeclaration,
   caller: RefusedCaller,
 ): GrpcError {
   const { proven } = caller;
@@ -34,7 +34,7 @@ export function refusalError(
     case "notMember":
       return denial(`${name} is only for servers of the cluster, and the caller ${caller.whyNoMember}`);
     case "beingCreated":
-      return isNative
+      return service === "FrontEnd" || service === "KeyValueStore"
         ? new GrpcError(STATUS.unavailable, "the server is being created")
         : etcdError("no leader");
     case "notServing":
