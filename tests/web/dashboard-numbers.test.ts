@@ -33,7 +33,7 @@ function simulateTime(): void {
     },
     clearTimeout: (id: number) => timers.delete(id),
     async fetch(path: string, options: RequestInit) {
-      const method = path.replace("/v3/raftkv/", "");
+      const method = path.replace("./v3/raftkv/", "");
       requests += 1;
       if (!replies.has(method)) replies.set(method, await (await realFetch(path, options)).json());
       return { ok: true, json: () => structuredClone(replies.get(method)) };
