@@ -24,6 +24,34 @@ test("only the oldest directories of StartRaft are deleted, whatever the clock s
   expect((await readdir(directory.path)).toSorted()).toEqual(kept.toSorted());
 });
 
+test.each([
+  ["the largest", { 2001: "data", 2002: "d\0\0\0\0\0\0\0" }, {}, [2001]],
+  ["the longest-lived", {}, { 2002: 1990 }, [2002]],
+  ["both", { 2002: "data" }, { 2001: 1990 }, [2001, 2002]],
+])(
+  "later clusters do not push out %s",
+  async (_, logs: Record<number, string>, created: Record<number, number>, older) => {
+    await using directory = await temporaryDirectory();
+    const years = [2001, 2002, 2003, 2004, 2005, 2006];
+    for (const year of years) {
+      await Bun.write(join(directory.path, recent(year), "server_0.json"), "old");
+      await Bun.write(
+        join(directory.path, recent(year), "server_0/log-0000000000000001.bin"),
+        logs[year] ?? "d",
+      );
+    }
+    const fs = new OsFileSystem();
+    const metadataOf = fs.metadataOf.bind(fs);
+    fs.metadataOf = (path) => {
+      const year = Number(/recent-(\d+)/.exec(path)?.[1]);
+      const metadata = metadataOf(path);
+      return metadata && { ...metadata, createdAtMs: Date.UTC(created[year] ?? year) };
+    };
+    await deleteOldestRecentClusters(fs, directory.path, join(directory.path, recent(2006)));
+    expect((await readdir(directory.path)).toSorted()).toEqual([...older, 2004, 2005, 2006].map(recent));
+  },
+);
+
 longTest(
   "StartRaft keeps a cluster with data, and neither empty clusters nor --erase push it out",
   async () => {
@@ -49,6 +77,7 @@ longTest(
       await cluster.put("k", String(count));
       await cluster.startRaft(1);
     }
-    expect(kept()).toHaveLength(3);
+    // The largest and the longest-lived may be further ones.
+    expect(kept().length).toBeWithin(3, 6);
   },
 );
