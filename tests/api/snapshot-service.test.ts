@@ -30,7 +30,6 @@ async function outcomeIn(situation: Situation): Promise<string> {
     clusterId: "c",
     queue: new FairScheduler(),
     hasLeader: () => status.leaderId !== null,
-    hasHadLeader: () => true,
     node: {
       awaitLinearizableRead: async () => readiness,
       status: () => status,
@@ -77,7 +76,13 @@ async function outcomeIn(situation: Situation): Promise<string> {
 test.each<readonly [string, Situation, RegExp]>([
   ["with a leader", { isReady: true, leaderId: 1 }, /^sent$/],
   ["with a full disk", { isReady: true, leaderId: 1, diskFull: true }, /^sent$/],
-  ["without a leader", {}, /may lack the latest writes; sent$/],
+  ["without a leader", {}, /^this member has no leader.*--consistency local"$/],
+  ["without a leader, and with a full disk", { diskFull: true }, /^this member has no leader/],
+  [
+    "at the only voter, whose disk is full",
+    { id: 0, diskFull: true, configuration: MEMBERS.slice(0, 1) },
+    /sent$/,
+  ],
   ["at a leader that cannot commit", { leaderId: 0, role: "leader", diskFull: true }, /may lack .*; sent$/],
   ["for a client that requires a leader", { needsLeader: true }, /^etcdserver: no leader$/],
   ["behind a leader", { leaderId: 1, diskFull: true }, /^this member lacks .* its disk is full/],

@@ -123,12 +123,9 @@ export class EtcdServices {
       hashes.saveHashBeforeCompaction(revision, isOfClient && node.hasCaughtUpAfterRestart);
     node.addObserver({ onHalted: () => hashes.stop() });
     const hasLeader = (): boolean => node.status().leaderId !== null;
-    let hasHadLeader = false;
-    node.addObserver({ afterTurn: () => (hasHadLeader ||= hasLeader()) });
     const context = {
       ...options,
       hasLeader,
-      hasHadLeader: (): boolean => hasHadLeader,
       access,
       headerEncoder: headers,
       watchHub: hub,

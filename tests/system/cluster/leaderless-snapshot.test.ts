@@ -7,7 +7,7 @@ import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 
 longTest(
-  "a member that was down and is alone replaces no newer backup, but a survivor serves etcdctl",
+  "a member that has lost its leader, or was down and is alone, replaces no newer backup",
   async () => {
     await using cluster = await Deployment.create({ style: "etcd" });
     const [peers, file] = [[0, 1, 2], join(cluster.directory, "backup")];
@@ -23,7 +23,7 @@ longTest(
     expect(await save(1)).toMatchObject({ code: 0 });
     const newer = await Bun.file(file).bytes();
     await cluster.kill([2]);
-    await saveAsEtcdctl(1);
+    await expect(saveAsEtcdctl(1)).rejects.toThrow("--consistency local");
     await cluster.kill([1]);
 
     cluster.launch(0, { peers });

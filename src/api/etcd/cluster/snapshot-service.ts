@@ -1,7 +1,7 @@
 /**
- * Streams a snapshot in etcd's format directly from the store, without a temporary file. If the cluster has a leader,
- * the snapshot contains every write that was acknowledged before the call. Otherwise it contains what this member has
- * applied. As in etcd, a member sends none until it has had a leader, because it may have been down for long.
+ * Streams a snapshot in etcd's format directly from the store, without a temporary file. The snapshot contains every
+ * write that was acknowledged before the call. A member without a leader sends none, because etcdctl would replace a
+ * newer backup with it. The exceptions have a full disk, and no other member is ahead of them.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
@@ -18,6 +18,7 @@ import type { PinEvictionHandler } from "../../../engine/kv/store/store-reader.t
 import { SNAPSHOT_RESPONSE_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause, raceTimer } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
 import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
@@ -48,9 +49,9 @@ const SNAPSHOT_ABORTED_ERROR = new GrpcError(
   "the snapshot was given up: this member needs the space of the compacted revisions that it has. Save another one",
 );
 
-const NEVER_LED_ERROR = new GrpcError(
+const NO_LEADER_ERROR = new GrpcError(
   STATUS.unavailable,
-  'this member has had no leader since it started, so its data may be old. In an emergency, run "raftkv snapshot save --consistency local"',
+  'this member has no leader, so its data may be old. In an emergency, run "raftkv snapshot save --consistency local"',
 );
 
 export interface SnapshotContext extends Pick<
@@ -59,8 +60,6 @@ export interface SnapshotContext extends Pick<
 > {
   readonly node: Pick<Node, "awaitLinearizableRead" | "status" | "termAt" | "maintenance" | "logFeed">;
   readonly clusterId: string;
-  /** Returns whether this process has ever known a leader. */
-  readonly hasHadLeader: () => boolean;
   readonly log: Pick<Logger, "warn">;
 }
 
@@ -80,7 +79,7 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
   await call.memory.enterGate(SNAPSHOT_SLOT);
   const isCurrent = await tryCatchUpWithLeader(context, stream);
   authorizer.check(call, NO_PERMISSIONS_REQUIRED);
-  if (!isCurrent && !context.hasHadLeader()) throw NEVER_LED_ERROR;
+  if (!isCurrent && mayBeBehind(context.node.status())) throw NO_LEADER_ERROR;
   if (context.node.logFeed.isStandbyAwaitingFirstCopy)
     throw new GrpcError(STATUS.failedPrecondition, STANDBY_NOT_LOADED_ERROR_TEXT);
   let progressMs = clock.nowMs();
@@ -134,6 +133,12 @@ function* readChunksAndResumeAfterRepair(
       yield asRepairableDamageOrRethrow(error);
     }
   }
+}
+
+/** A leader whose disk is full cannot confirm a read, and the only voter cannot even elect itself. */
+function mayBeBehind({ id, role, diskFull, configuration }: RaftStatus): boolean {
+  const isOnlyVoter = configuration.every((member) => member.voter === (member.id === id));
+  return !(diskFull && (role === "leader" || isOnlyVoter));
 }
 
 /** Waits as a linearizable read does, and resolves to true. Resolves to false if no leader can provide a read index. */
