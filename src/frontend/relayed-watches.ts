@@ -2,7 +2,12 @@ import { nullIfRaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { decodeWatchRequest, type WatchId, type WatchRequest } from "../api/etcd/watch/watch-messages.ts";
+import {
+  decodeWatchRequest,
+  encodeWatchControlResponse,
+  type WatchId,
+  type WatchRequest,
+} from "../api/etcd/watch/watch-messages.ts";
 import {
   EVENT_FIELDS,
   RESPONSE_HEADER_FIELD,
@@ -131,6 +136,19 @@ export class RelayedWatches implements ResumableStreamState {
     }
     if (this.#hasClientRequestedProgress) requests.push(PROGRESS_REQUEST);
     return requests;
+  }
+
+  /**
+   * Cancels the watches as compacted, so that their clients read the keys again. After a mere error, a client would
+   * resume at its old revision, and miss the new cluster's writes up to there.
+   */
+  responsesForReplacedCluster(): readonly Buffer[] {
+    const header = encodeMessage([
+      [RESPONSE_HEADER_FIELD, encodeMessage([[RESPONSE_HEADER_FIELDS.revision, 1]])],
+    ]);
+    return Array.from(this.#activeWatches.keys(), (watchId) =>
+      encodeWatchControlResponse(header, { watchId, canceled: true, compactRevision: 1 }),
+    );
   }
 
   #resumeRequestOf(id: WatchId, watch: RelayedWatch): Buffer {

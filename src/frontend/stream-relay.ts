@@ -2,9 +2,12 @@ import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import { frameMessage, sendMessage } from "../net/grpc/message.ts";
 import type { GrpcMethodImplementation } from "../net/grpc/server/server-call.ts";
 import { createStreamingMethod, type ServerStreamHandler } from "../net/grpc/server/streaming-method.ts";
-import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
+import { ignoreGrpcError, type LeaderStreamRelay, type RelayFunction } from "./leader-streams.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 import { RPC } from "../net/methods.ts";
+import { deadlineIn } from "../base/deadline.ts";
+import type { ClusterConnection } from "../routing/calls/cluster-connection.ts";
+import type { CurrentCluster } from "../routing/calls/current-cluster.ts";
 
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
 export interface ResumableStreamState {
@@ -25,9 +28,13 @@ export interface ResumableStreamState {
    * stream cannot be resumed, so that the client must open a new one.
    */
   trackAndFilterResponse(response: Buffer): Buffer | GrpcError | null;
+  /** Returns the last responses for the client, if the frontend has replaced the cluster. */
+  responsesForReplacedCluster?(): readonly Buffer[];
 }
 
 const PROGRESS_REQUEST_INTERVAL_MS = 10_000;
+/** Longer than StartRaft may take. */
+const NEW_CLUSTER_WAIT_MS = 20_000;
 
 export function relayStream(
   leaders: LeaderStreamRelay,
@@ -63,7 +70,9 @@ export function relayStream(
     };
     const { call, signal } = stream;
     const countResumed = (): number => relayed.resumedCount ?? 0;
-    await leaders.relayToLeader({ call, signal, countResumed }, path, async (next) => {
+    let cluster: ClusterConnection | null = null;
+    const relayFrom: RelayFunction = async (next) => {
+      cluster ??= leaders.currentCluster.connection;
       server = null;
       const unfinished = relayed.beginResume?.() ?? null;
       if (unfinished === null) resumeAt(next);
@@ -84,7 +93,21 @@ export function relayStream(
       } finally {
         clearInterval(timer);
       }
-    });
+    };
+    try {
+      await leaders.relayToLeader({ call, signal, countResumed }, path, relayFrom);
+    } catch (error) {
+      if (relayed.responsesForReplacedCluster && (await isReplaced(leaders.currentCluster, cluster)))
+        for (const response of relayed.responsesForReplacedCluster()) sendMessage(call, response);
+      throw error;
+    }
   };
   return createStreamingMethod(relay, undefined, path === RPC.Lease.LeaseKeepAlive.path);
+}
+
+/** Waits for the end of a replacement, because one that fails brings the former cluster back. */
+async function isReplaced(current: CurrentCluster, former: ClusterConnection | null): Promise<boolean> {
+  if (former === null || !former.closed) return false;
+  const next = await current.waitForConnection(deadlineIn(NEW_CLUSTER_WAIT_MS));
+  return next?.cluster.clusterId !== former.cluster.clusterId;
 }

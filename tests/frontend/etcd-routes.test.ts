@@ -272,6 +272,8 @@ longTest("watches end when their cluster is replaced", async () => {
   await watch.create("k");
   current.set("changing");
   await fakes.store(0).close();
+  current.set(null);
+  expect(await watch.stream.next()).toMatchObject({ canceled: true, compact_revision: "1" });
   expect(await failure(watch.next())).toBe("14 etcdserver: server stopped");
 });
 

@@ -53,6 +53,12 @@ const PROGRESS_INTERVAL_MS = 10 * 60_000;
 /** The `watch_id` in a response that is not about a particular watch. */
 const INVALID_WATCH_ID = -1;
 
+/**
+ * A watch that begins this far beyond the leader's revision has its revision from another history, such as a restore
+ * that was taken back. It would wait for ever, so it is cancelled as compacted, and its client reads the keys again.
+ */
+const MIN_DISTANCE_OF_FOREIGN_REVISION = 1_000_000;
+
 /** Returns the estimated memory of an idle watch. Its request stays in memory, and its range is copied. */
 function watchMemoryBytes({ start, end }: KeyRange): number {
   return 1024 + 2 * (start.length + (end?.length ?? 0));
@@ -168,7 +174,7 @@ class WatchStream implements ParentWatchStream {
     );
     switch (request?.kind) {
       case "create":
-        return this.#createWatch(request);
+        return this.#isFarAhead(request) ? this.#catchUpAndCreateWatch(request) : this.#createWatch(request);
       case "cancel":
         return this.#cancelWatch(request.watchId);
       case "progress":
@@ -199,6 +205,20 @@ class WatchStream implements ParentWatchStream {
     };
   }
 
+  #isFarAhead({ startRevision }: CreateWatchRequest): boolean {
+    return startRevision >= this.watchHub.store.revision + MIN_DISTANCE_OF_FOREIGN_REVISION;
+  }
+
+  /** This member may only lag behind the leader. `#createWatch` reports the errors that last, such as missing rights. */
+  async #catchUpAndCreateWatch(creation: CreateWatchRequest): Promise<void> {
+    try {
+      await this.#context.access.prepareLinearizableRead(this.call, NO_PERMISSIONS_REQUIRED);
+    } catch (error) {
+      if (!(error instanceof GrpcError) || isTemporaryError(error)) throw error;
+    }
+    if (!this.call.isOver) this.#createWatch(creation);
+  }
+
   #createWatch(creation: CreateWatchRequest): void {
     const caller = this.#callerOfNextWatch();
     const refuse = (cancelReason: string): void => {
@@ -227,6 +247,7 @@ class WatchStream implements ParentWatchStream {
     this.#sendControlResponse({ watchId, created: true });
     const watch = new WatchOnStream(this, watchId, creation);
     this.#watches.set(watchId, watch);
+    if (this.#isFarAhead(creation)) return this.onWatchCompacted(watchId, this.watchHub.store.revision);
     if (creation.wantsProgress && this.#progressTimer === null) this.#scheduleProgressNotify();
     watch.start();
   }
