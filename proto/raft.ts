@@ -437,6 +437,7 @@ export interface Vitals {
   readonly crashes?: number;
   readonly ignoresRestore?: boolean;
   readonly hadRetiredFiles?: boolean;
+  readonly hasUnusedRestoreFlag?: boolean;
   readonly claimedBy?: string;
   readonly claimedAt?: string;
   readonly hasUnusedRootPassword?: boolean;
@@ -811,6 +812,7 @@ export interface JournalEvent {
   readonly lastMs: number;
   readonly droppedMs: number;
   readonly seenDuring?: string;
+  readonly restoreFlag?: string;
 }
 
 export interface JournalSource {

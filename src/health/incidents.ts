@@ -37,6 +37,7 @@ export function incidentWarnings(
 ): readonly IncidentWarning[] {
   const {
     ignoresRestore,
+    hasUnusedRestoreFlag,
     hasUnusedRootPassword,
     claimedBy,
     claimedAt = "",
@@ -50,10 +51,12 @@ export function incidentWarnings(
       "crashing",
       `${crashText(server, flags)} This warning ends when it has run for an hour, or with a clean restart.`,
     ]);
-  if (ignoresRestore)
+  if (ignoresRestore || hasUnusedRestoreFlag)
     warnings.push([
       "restoreUndone",
-      "was started with --restore or with files from etcdutl, but has rejoined the running cluster, so nothing was restored. " +
+      (ignoresRestore
+        ? "was started with --restore or with files from etcdutl, but has rejoined the running cluster, so nothing was restored. "
+        : "was started with --restore, but already had data, so nothing was restored. ") +
         `To restore, run ${raftkvCommandText(flags, "snapshot", "save", "before-restore.backup")}, stop all members, move their files away, and only then ` +
         "restore the backup at each. That loses the writes since the backup. To keep the present data, restart it without --restore.",
     ]);

@@ -76,8 +76,8 @@ interface ServerOptionsThatHaveDefaults {
   readonly intent: StartupIntent;
   /** etcd's files in the data directory, which are converted before the member starts. null if there are none. */
   readonly pendingEtcdConversion: PendingEtcdConversion | null;
-  /** Whether --restore was given, even if the member ends up not restoring anything. */
-  readonly hasRestoreFlag: boolean;
+  /** The value of --restore, even if the member ends up not restoring anything. */
+  readonly restoreFlag: string | null;
   /** Whether the server was started with etcd's flags. This only affects which flags its messages suggest. */
   readonly hasEtcdFlags: boolean;
   readonly system: OperatingSystem;
@@ -158,7 +158,7 @@ export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
   system: REAL_OPERATING_SYSTEM,
   intent: EXISTING_FILES_ONLY_INTENT,
   pendingEtcdConversion: null,
-  hasRestoreFlag: false,
+  restoreFlag: null,
   hasEtcdFlags: false,
   clientPorts: [],
   siteAllowlist: EMPTY_SITE_ALLOWLIST,

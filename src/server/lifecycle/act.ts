@@ -152,7 +152,7 @@ export class StartupStepRunner {
   }
 
   async #rejoin(step: RejoinStep): Promise<void> {
-    const { intent, hasRestoreFlag } = this.#options;
+    const { intent, restoreFlag } = this.#options;
     const { id, clusterId, members } = step;
     const isVoter = findMemberById(members, id) !== null;
     this.#warnOfUnrequestedJoin(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
@@ -161,7 +161,7 @@ export class StartupStepRunner {
         await writeMembershipRecord(server, { clusterId, id, standing: isVoter ? "member" : "new" });
       await rejoin(server, step);
     });
-    if (hasRestoreFlag && intent.kind === "manual")
+    if (restoreFlag !== null && intent.kind === "manual")
       this.#member.getOrCreateComponents().incidents.recordRestoreWithoutEffect("flag");
   }
 
@@ -172,11 +172,11 @@ export class StartupStepRunner {
    * If the member has a restore flag, also warns that the flag is ignored.
    */
   #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
-    const { intent, hasRestoreFlag } = this.#options;
+    const { intent, restoreFlag } = this.#options;
     if (!prefersJoiningToBootstrapping(intent)) return;
     const { log } = this.#member.getOrCreateComponents(id);
     if (way !== null) log.warn(`this member has no data, and will ${way} its cluster`, { id });
-    if (hasRestoreFlag) log.warn("nothing was restored: the data comes from the running cluster");
+    if (restoreFlag !== null) log.warn("nothing was restored: the data comes from the running cluster");
   }
 
   async #requestToJoinAsLearner(clusterId: string, leader: string): Promise<void> {

@@ -1,4 +1,5 @@
 /** Records a member's events in its journal: starts, stops, administrative log entries, elections, and disk or clock problems. */
+import { crc32 } from "node:zlib";
 import { authorFields } from "../../api/journal/audit.ts";
 import type { NewEvent } from "../../api/journal/journal.ts";
 import { type Timer, pause, msUntilNextPoll } from "../../base/clock.ts";
@@ -27,6 +28,7 @@ import type { JournalEvent } from "../../../proto/raft.ts";
 /** At shutdown, a member waits at most this long for its last journal events to reach the other members. */
 const SHUTDOWN_BROADCAST_TIMEOUT_MS = 200;
 const PROBE_TIMEOUT_MS = 1000;
+const NO_RESTORE_FLAG = "none";
 const BROADCAST_TIMEOUT_MS = 2000;
 /** The limit on events being sent to peers at once. Further events stay in this member's journal only. */
 const MAX_EVENT_BROADCASTS_IN_FLIGHT = 16;
@@ -68,8 +70,10 @@ export class JournalRecorder {
       !journal.events.some(({ kind, member }) => kind === "restored" && member === options.id)
     )
       journal.storeLocally(beginning);
+    const restoreFlag = options.restoreFlag === null ? NO_RESTORE_FLAG : String(crc32(options.restoreFlag));
     journal.record({
       kind: "started",
+      restoreFlag,
       cause: isFirst ? "first" : "",
       text: `started, with version ${options.releaseVersion}`,
     });
@@ -82,7 +86,16 @@ export class JournalRecorder {
         );
         if (last?.kind === "started" && recovered.committed?.coversServed !== true)
           journal.record({ kind: "crashed", atMs, text: "had crashed, at some time before this start" });
-        this.#memberComponents.incidents.loadFromJournal(options.id);
+        const { incidents } = this.#memberComponents;
+        // A flag that has stayed since the restore is no mistake. Release 0.8 did not record the flag.
+        const flagBefore = earlier.findLast(
+          ({ member, kind }) => member === options.id && kind === "started",
+        )?.restoreFlag;
+        incidents.hasUnusedRestoreFlag =
+          options.intent.kind === "manual" &&
+          !isFirst &&
+          ![NO_RESTORE_FLAG, flagBefore ?? restoreFlag].includes(restoreFlag);
+        incidents.loadFromJournal(options.id);
       },
     );
     const outageThresholdMs = Math.max(

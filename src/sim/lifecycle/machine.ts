@@ -221,7 +221,7 @@ export class SimMachine {
       publishedAttributes: { name: host, clientUrls: [`http://${this.address}`] },
       intent: startupIntentFromFlags(flags, this.address, simProcess),
       clusterSecretPath: givenSecretPath(this.#network.environment.settings),
-      hasRestoreFlag: Boolean(flags.restore),
+      restoreFlag: flags.restore || null,
       hasEtcdFlags: true,
       allowsAnonymousAdmin: true,
       stopsWhenRemoved: true,

@@ -87,7 +87,10 @@ test("the wait ends with a stop", async () => {
 test.each([true, false])(
   "a member that rejoins warns that nothing was restored only if it has --restore: %p",
   async (hasRestoreFlag) => {
-    const peers = new ScriptedPeers({ peerAddressesFromFlags: CONTACTS, hasRestoreFlag });
+    const peers = new ScriptedPeers({
+      peerAddressesFromFlags: CONTACTS,
+      restoreFlag: hasRestoreFlag ? "backup" : null,
+    });
     expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toMatchObject(REJOINED);
     expect(peers.linesWith("nothing was restored: the data comes from")).toHaveLength(hasRestoreFlag ? 1 : 0);
   },

@@ -118,7 +118,7 @@ async function buildMemberOptions(
     rootPassword: await readInitialRootPassword(flags, process.env),
     refusesClientsWhileAuthDisabled: flags["require-auth"],
     waitsToBecomeStandby: flags["await-standby"],
-    hasRestoreFlag: flags.restore !== null,
+    restoreFlag: flags.restore,
     hasEtcdFlags: true,
     ...limits,
     ...peers,

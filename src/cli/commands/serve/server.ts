@@ -219,7 +219,7 @@ export const serverCommand = defineCommand({
             rejoinsIfListedByCluster: values["auto-rejoin"],
             forceNewCluster: forced,
           },
-          hasRestoreFlag: values.restore !== null,
+          restoreFlag: values.restore,
           peerListenOptions: listening,
           dialer,
           peerAddressesFromFlags:
