@@ -55,15 +55,21 @@ longTest("a follower forwards a frontend's write on request, and the write takes
   expect(await cluster.get("relayed")).toBe("second");
 });
 
-longTest("L4: without a majority it serves local reads and snapshots, and no other reads", async () => {
+longTest("L4: without a majority it serves local reads and local snapshots, and no other reads", async () => {
   await cluster.put("k", "v");
   await waitFor("server 0 has the value", async () => (await cluster.getOn(0, "k")) === "v");
   await cluster.kill([1, 2]);
   expect(await cluster.run("get", "k", "--consistency", "local")).toMatchObject({ code: 0, stdout: "v" });
   const client = new EtcdApi(cluster.frontendAddress);
-  const snapshot = client.snapshot().finally(() => client.close());
+  const snapshot = client
+    .snapshot()
+    .catch(String)
+    .finally(() => client.close());
   expect(await cluster.run("get", "k", "--timeout", "1")).toMatchObject({ code: 3, stdout: "" });
-  await Bun.write(join(cluster.directory, "backup"), await snapshot);
+  expect(await snapshot).toContain("--consistency local");
+  expect(await cluster.run("snapshot", "save", "backup", "--consistency", "local")).toMatchObject({
+    code: 0,
+  });
   await using backup = await readBackupFile(new OsFileSystem(), join(cluster.directory, "backup"));
   expect(backup.state.store.get("k")?.value).toBe("v");
   for (const id of [1, 2]) expect(await cluster.tryStart(id)).toBeNull();

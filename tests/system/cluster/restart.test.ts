@@ -52,7 +52,7 @@ longTest(
       for (const error of await Promise.all(calls.map(failure))) {
         expect(error).toBe("14 this member has not caught up since its start: there is no leader");
       }
-      expect(await snapshot).toContain("has had no leader since it started");
+      expect(await snapshot).toContain("has no leader, so its data may be old");
       const probes = ["/livez", "/health?serializable=true", "/metrics", "/readyz", "/health"];
       expect(await Promise.all(probes.map(statusOf))).toEqual([200, 200, 200, 503, 503]);
 
