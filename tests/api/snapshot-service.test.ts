@@ -83,6 +83,11 @@ test.each<readonly [string, Situation, RegExp]>([
     { id: 0, diskFull: true, configuration: MEMBERS.slice(0, 1) },
     /sent$/,
   ],
+  [
+    "at a joining server, whose disk is full",
+    { diskFull: true, configuration: [] },
+    /^this member has no leader/,
+  ],
   ["at a leader that cannot commit", { leaderId: 0, role: "leader", diskFull: true }, /may lack .*; sent$/],
   ["for a client that requires a leader", { needsLeader: true }, /^etcdserver: no leader$/],
   ["behind a leader", { leaderId: 1, diskFull: true }, /^this member lacks .* its disk is full/],

@@ -1,7 +1,7 @@
 /**
  * Streams a snapshot in etcd's format directly from the store, without a temporary file. The snapshot contains every
  * write that was acknowledged before the call. A member without a leader sends none, because etcdctl would replace a
- * newer backup with it. The exceptions have a full disk, and no other member is ahead of them.
+ * newer backup with it. The exceptions are a leader and the only voter, if their disk is full.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
@@ -18,6 +18,7 @@ import type { PinEvictionHandler } from "../../../engine/kv/store/store-reader.t
 import { SNAPSHOT_RESPONSE_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause, raceTimer } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
+import { votersOf } from "../../../engine/raft/configuration.ts";
 import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
 import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
@@ -137,7 +138,8 @@ function* readChunksAndResumeAfterRepair(
 
 /** A leader whose disk is full cannot confirm a read, and the only voter cannot even elect itself. */
 function mayBeBehind({ id, role, diskFull, configuration }: RaftStatus): boolean {
-  const isOnlyVoter = configuration.every((member) => member.voter === (member.id === id));
+  const voters = votersOf(configuration);
+  const isOnlyVoter = voters.length === 1 && voters[0] === id;
   return !(diskFull && (role === "leader" || isOnlyVoter));
 }
 
