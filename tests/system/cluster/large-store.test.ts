@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { bytes, EtcdApi, prefix } from "../../conformance/any-etcd/etcd-api.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { Deployment } from "../../harness/deployment.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 
 const VALUE = Buffer.alloc(1_000_000, "v");
@@ -86,8 +87,12 @@ longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value
   expect(JSON.parse(saved.stdout)).toMatchObject({ keys: 4, lost: ["victim"], logDamage: null });
 });
 
-/** Changes a byte of the value that begins with `start`. */
+/** Changes a byte of the value that begins with `start`. A member writes a value to its file only after it has answered. */
 async function damageValue(directory: string, start: string): Promise<void> {
+  await waitFor("a file has the value", () => tryDamageValue(directory, start));
+}
+
+async function tryDamageValue(directory: string, start: string): Promise<boolean> {
   for (const name of (await readdir(directory))
     .filter((each) => each.endsWith(".values"))
     .toSorted()
@@ -96,7 +101,7 @@ async function damageValue(directory: string, start: string): Promise<void> {
     const at = (await file.readFile()).indexOf(start);
     if (at === -1) continue;
     await file.write("!", at + 10);
-    return;
+    return true;
   }
-  throw new Error("no file has the value");
+  return false;
 }
