@@ -174,6 +174,7 @@ export interface RequestVoteReply {
   readonly term: number;
   readonly voteGranted: boolean;
   readonly timeOfDayMs?: number;
+  readonly isRewound?: boolean;
 }
 
 export interface PutManyArgs {

@@ -11,6 +11,7 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { clusterInfoAfter, type MemberAttributes } from "../engine/kv/cluster-info.ts";
+import { MIN_VERSION_FOR_REVISION_JUMPS } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
@@ -18,7 +19,12 @@ import { readMemberIdsOfCorruptionAlarms, possiblyUnappliedChanges } from "./fen
 import { importMembers, isMemberIdInDatabase } from "./import-members.ts";
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgressCallback } from "./import.ts";
-import { compactedRevisionIn, readBucketUint64, type HexMemberOrClusterId } from "./items.ts";
+import {
+  compactedRevisionIn,
+  hasUnfinishedBump,
+  readBucketUint64,
+  type HexMemberOrClusterId,
+} from "./items.ts";
 import { ETCD_MEMBER_DIRECTORY } from "./member-directory.ts";
 import { readRaftSnapshot, type RaftSnapshot } from "./raft-snapshot.ts";
 import { mergeRaftkvBucket } from "./raftkv-bucket.ts";
@@ -54,6 +60,8 @@ export interface EtcdDirectory extends AsyncDisposable {
   readonly isAuthEnabled: boolean;
   /** Whether etcd's writes are blocked by a fence (fence.ts). The converted cluster has no fence. */
   readonly areWritesFenced: boolean;
+  /** Whether etcdutl has restored these files without --bump-revision, and etcd has not served them since. */
+  readonly isRestoredWithoutBump: boolean;
   /** Whether etcd updates its consistent index for every applied log entry. That is true from etcd 3.5 on. */
   readonly hasExactConsistentIndex: boolean;
   /** Throws if the log has a write that the database lacks. */
@@ -140,6 +148,9 @@ export async function inspectEtcdDirectory(
       hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
       isAuthEnabled: isAuthEnabledIn(bolt),
       areWritesFenced: fences.length > 0,
+      // Each member publishes its client URLs before it serves.
+      isRestoredWithoutBump:
+        members.values().every(({ clientUrls }) => clientUrls.length === 0) && !hasUnfinishedBump(bolt),
       hasExactConsistentIndex: recordsEveryEntry,
       requireWalFullyApplied() {
         try {
@@ -164,11 +175,12 @@ export async function inspectEtcdDirectory(
           // etcdutl may have created this directory from a RaftKV snapshot. The bucket "raftkv" then has passwords and
           // limits that etcd's own buckets cannot hold.
           const { auth, clusterInfo } = (await mergeRaftkvBucket(bolt, imported)).state;
-          const { version } = imported.state.clusterInfo;
           return {
             ...imported.state,
             auth,
-            clusterInfo: clusterInfoAfter("conversion", clusterInfo, { version }),
+            clusterInfo: clusterInfoAfter("conversion", clusterInfo, {
+              version: MIN_VERSION_FOR_REVISION_JUMPS,
+            }),
           };
         } catch (error) {
           return refuse(error);

@@ -54,6 +54,17 @@ export function compactedRevisionIn(bolt: BoltReader): Revision {
   );
 }
 
+/**
+ * Returns whether "etcdutl snapshot restore --bump-revision" was the last to write the database. It adds a revision
+ * without a key, and schedules a compaction to it, which etcd finishes at its start.
+ */
+export function hasUnfinishedBump(bolt: BoltReader): boolean {
+  const scheduled = bolt.get(BUCKETS.meta, KEYS_IN_META_BUCKET.scheduledCompaction)?.value;
+  const finished = bolt.get(BUCKETS.meta, KEYS_IN_META_BUCKET.finishedCompaction)?.value;
+  if (scheduled === undefined || finished?.equals(scheduled) === true) return false;
+  return bolt.get(BUCKETS.key, scheduled.toString("latin1"))?.value.length === 0;
+}
+
 /** Decodes a revision in etcd's format. `offset` is its position in the file, for error messages. */
 export function decodeRevisionKey(bolt: BoltReader, bytes: Buffer, offset: number): RevisionKey {
   const isDeletion =

@@ -38,7 +38,7 @@ const MAX_PENDING_READS = 8192;
 
 export function createEngineDependencies(
   { options: { config, id }, log, metrics, addresses, authenticator, system }: MemberComponents,
-  { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
+  { storage, recovered, diskSpace, reserve, rewound, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
   onEvent: (event: NodeEvent) => void,
 ): EngineDependencies {
@@ -82,6 +82,7 @@ export function createEngineDependencies(
     diskSpace,
     reserve,
     recovered,
+    rewound,
     machine: new KvStateMachine(undefined, { ...DEFAULT_STORE_TUNING, nowMs: () => clock.nowMs() }),
     metrics: metrics.engineMetrics,
     createLeaderLink: (node) =>

@@ -20,17 +20,19 @@ import { syncDirectoryUntilFailure } from "../engine/storage/fs/failed-syncs.ts"
 import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
+import { openRewoundMark } from "../engine/storage/copies/rewound-mark.ts";
+import { HISTORY_NOT_KEPT_ERROR } from "../engine/storage/rebuild/kept-history.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuildIfDamaged, replaceFilesOfEarlierIncarnation } from "./lifecycle/steps/rebuilding.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { recoverIfFilesWereCopied } from "./lifecycle/steps/copied-member.ts";
+import { NO_COPY_RECOVERY, recoverIfFilesWereCopied } from "./lifecycle/steps/copied-member.ts";
 import { loadTokenSecrets, type SavedTokenSecrets } from "../engine/storage/users-file.ts";
 import type { FilesCondition } from "./lifecycle/model/facts.ts";
 
 export interface MemberFiles extends Pick<
   NodeDependencies,
-  "storage" | "recovered" | "diskSpace" | "reserve"
+  "storage" | "recovered" | "diskSpace" | "reserve" | "rewound"
 > {
   readonly fs: DirectoryBoundFileSystem;
   /** A view of `fs` whose I/O is left out of the disk metrics. */
@@ -82,7 +84,7 @@ export async function openMemberFiles(
     await replaceFilesOfEarlierIncarnation(damaged);
     server.incidents.recordRestoreWithoutEffect("retired");
   }
-  const isCopy = !isRetired && (await recoverIfFilesWereCopied(damaged));
+  const copy = isRetired ? NO_COPY_RECOVERY : await recoverIfFilesWereCopied(damaged);
   if (condition === "damaged") await rebuildIfDamaged(damaged);
   await unmarkDamaged(fs, files);
   // Most damage shows only when the files are opened.
@@ -90,8 +92,12 @@ export async function openMemberFiles(
     if (!(error instanceof RaftKvError) || isRetired || !(await rebuildIfDamaged(damaged))) throw error;
     return openStorageFiles(server, fs, reserve);
   });
-  reportRecoveredStorage(server.log, opened.recovered, isCopy);
-  return opened;
+  reportRecoveredStorage(server.log, opened.recovered, copy.isRecovered);
+  const mark = await openRewoundMark(fs, files, (error) =>
+    server.log.error(HISTORY_NOT_KEPT_ERROR, { error }),
+  );
+  const waitsForIntactVoters = mark?.isNewCopy === true && !copy.lacksVoters;
+  return { ...opened, rewound: mark && { waitsForIntactVoters, removeMark: mark.remove } };
 }
 
 async function openStorageFiles(

@@ -78,6 +78,8 @@ interface ServerOptionsThatHaveDefaults {
   readonly pendingEtcdConversion: PendingEtcdConversion | null;
   /** The value of --restore, even if the member ends up not restoring anything. */
   readonly restoreFlag: string | null;
+  /** --bump-revision 0: a start from a copy, or from files that etcdutl has restored, lets no revision jump. */
+  readonly keepsRevisions: boolean;
   /** Whether the server was started with etcd's flags. This only affects which flags its messages suggest. */
   readonly hasEtcdFlags: boolean;
   readonly system: OperatingSystem;
@@ -159,6 +161,7 @@ export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
   intent: EXISTING_FILES_ONLY_INTENT,
   pendingEtcdConversion: null,
   restoreFlag: null,
+  keepsRevisions: false,
   hasEtcdFlags: false,
   clientPorts: [],
   siteAllowlist: EMPTY_SITE_ALLOWLIST,

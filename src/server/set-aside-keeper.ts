@@ -5,6 +5,8 @@
  * hold the only copy of some data, so it keeps them, except for directories with nothing but garbage-collected
  * segments.
  *
+ * The history from before a revision jump stays until disk space is low, when the store would compact it too.
+ *
  * Files that may contain writes missing from the cluster are never deleted. `raftkv check` reports them until an
  * operator removes them.
  */
@@ -20,6 +22,7 @@ import {
   listSetAsideDirectories,
   hasOnlyGarbageCollectedFiles,
   hasEvidenceOfLostLogTail,
+  holdsHistory,
 } from "../engine/storage/rebuild/set-aside.ts";
 import {
   type LineageOfSetAsideFiles,
@@ -109,7 +112,8 @@ export class SetAsideFileCleaner {
     }
     for (const aside of await listSetAsideDirectories(fs, this.#filePaths)) {
       if (hasEvidenceOfLostLogTail(fs, aside)) add(aside.stateDir, "lostEnd", null);
-      else if (fs.exists(aside.stateFile)) add(aside.stateDir, "writes", identity.clusterId);
+      else if (fs.exists(aside.stateFile) && !holdsHistory(fs, aside))
+        add(aside.stateDir, "writes", identity.clusterId);
     }
     this.#directories = found;
   }
@@ -144,8 +148,13 @@ export class SetAsideFileCleaner {
     const all = [...removed, ...(await listSetAsideDirectories(fs, this.#filePaths))];
     if (all.length === 0) return RESCAN_DELAY_MS;
     const nowMs = system.clock.nowMs();
-    for (const { stateDir } of all.filter((each) => !this.#firstSeenAtMs.has(each.stateDir))) {
-      log.warn("this member keeps files that it has set aside", { directory: stateDir });
+    const histories = all.filter((each) => holdsHistory(fs, each));
+    const others = all.filter((each) => !histories.includes(each));
+    for (const aside of all.filter((each) => !this.#firstSeenAtMs.has(each.stateDir))) {
+      const { stateDir } = aside;
+      if (histories.includes(aside))
+        log.info("this member keeps its history from before a jump of the revision", { directory: stateDir });
+      else log.warn("this member keeps files that it has set aside", { directory: stateDir });
       this.#firstSeenAtMs.set(stateDir, nowMs);
       this.#areCurrentFilesKnownIntact = false;
     }
@@ -155,9 +164,10 @@ export class SetAsideFileCleaner {
       nowMs - (this.#firstSeenAtMs.get(stateDir) ?? nowMs) >= RETENTION_MS;
     const mayDelete = ({ stateDir }: ServerPaths): boolean =>
       !incidents.setAsideDirsForOperatorReview().some(({ path }) => path === stateDir);
-    const unwanted = all
-      .filter((each, at) => needsSpace || at < all.length - MAX_RETAINED_DIRECTORIES || isOld(each))
+    const unwanted = others
+      .filter((each, at) => needsSpace || at < others.length - MAX_RETAINED_DIRECTORIES || isOld(each))
       .filter((each) => votersOf(configuration).length > 1 || hasOnlyGarbageCollectedFiles(fs, each))
+      .concat(needsSpace ? histories : [])
       .filter(mayDelete);
     if (
       leaderId === null ||
@@ -213,7 +223,9 @@ async function readLineagesOfSetAsideFiles(
   const histories: LineageOfSetAsideFiles[] = [];
   for (const id of await listServerIdsOnDisk(fs, path)) {
     const files = serverPaths(path, id);
-    const nested = (await listSetAsideDirectories(fs, files)).filter(({ stateFile }) => fs.exists(stateFile));
+    const nested = (await listSetAsideDirectories(fs, files)).filter(
+      (each) => fs.exists(each.stateFile) && !holdsHistory(fs, each),
+    );
     for (const each of [files, ...nested])
       histories.push(await readLineageOfSetAsideFiles(fs, each, clusterId));
   }

@@ -40,6 +40,7 @@ async function inspect(fs: FileSystem, isRunning = false): Promise<ServerInspect
     writeFile: refuse,
     syncFile: refuse,
     rename: refuse,
+    link: refuse,
     removeFile: refuse,
     removeDirectory: refuse,
     makeDirectory: refuse,

@@ -211,6 +211,13 @@ export class Deployment extends Layout implements AsyncDisposable {
     return this.#frontend;
   }
 
+  /** Resolves to what `etcdctl snapshot save` would write. */
+  async snapshotForEtcd(n: number): Promise<Buffer> {
+    const response = await this.post(n, "maintenance/snapshot", {}, AbortSignal.timeout(60_000));
+    const lines = (await response.text()).trim().split("\n");
+    return Buffer.concat(lines.map((line) => Buffer.from(JSON.parse(line).result.blob, "base64")));
+  }
+
   /** Returns a client of the peer port of a member. */
   server(n: number): RpcClient<"KeyValueStore"> {
     const known = this.#servers.get(n) ?? new RpcClient("KeyValueStore", this.address(n), this.#dialer());

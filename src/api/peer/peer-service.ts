@@ -78,7 +78,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       if (senders.mayBeOld) await senders.refuseIfOld(args.candidateId, call.connection);
       const reply = await node.handleRequest(requestVoteFromWire(args));
       if (reply.kind !== "requestVoteReply") throw new TypeError(`RequestVote answered by ${reply.kind}`);
-      return { term: reply.term, voteGranted: reply.voteGranted, timeOfDayMs: reply.timeOfDayMs };
+      const { term, voteGranted, timeOfDayMs, isRewound } = reply;
+      return { term, voteGranted, timeOfDayMs, isRewound };
     },
 
     ReadIndex: async (args) => {

@@ -63,8 +63,8 @@ export class ArchiveReplay implements AsyncDisposable {
   #compactedRevision: Revision;
   /** The store's revision just before the most recent log entry was applied. */
   #revisionBeforeLastEntry: Revision = Infinity;
-  /** A standby's revision can jump forward when the standby takes over. These are the revisions before and after that jump. */
-  #revisionsBeforeAndAfterTakeover: readonly [Revision, Revision] = [0, 0];
+  /** The revisions before and after the latest jump: at a takeover, or after members have started from copies. */
+  #revisionsBeforeAndAfterJump: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
     readContext: ArchiveReadContext,
@@ -191,13 +191,13 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   /**
-   * Throws RaftKvError "failedPrecondition" if a standby skipped `revision` when it took over. The source cluster may
-   * have written that revision without the standby receiving it, so its data is unknown.
+   * Throws RaftKvError "failedPrecondition" if a jump has skipped `revision`. A write that the cluster lacks may have had
+   * that revision, so its data is unknown.
    */
   throwIfRevisionSkipped(revision: Revision): void {
-    const [before, after] = this.#revisionsBeforeAndAfterTakeover;
+    const [before, after] = this.#revisionsBeforeAndAfterJump;
     if (revision <= before || revision >= after) return;
-    const why = `a takeover has skipped the revisions between ${before} and ${after}`;
+    const why = `a takeover or a recovery has skipped the revisions between ${before} and ${after}`;
     throw new RaftKvError(
       "failedPrecondition",
       `${this.#readContext.store.location} has no revision ${revision}: ${why}`,
@@ -235,7 +235,6 @@ export class ArchiveReplay implements AsyncDisposable {
    */
   #applyStandbyCommand(index: number, command: Command): void {
     const { stateMachine } = this;
-    const { isStandby } = stateMachine.clusterInfo;
     for (
       let result = stateMachine.beginApply(index, command);
       result === null;
@@ -244,15 +243,16 @@ export class ArchiveReplay implements AsyncDisposable {
       this.#sharedScratchFile.spillFullChunks(
         (stateMachine.storeBeingCopiedFromSource ?? stateMachine.store).segments,
       );
-    if (isStandby && !stateMachine.clusterInfo.isStandby)
-      this.#revisionsBeforeAndAfterTakeover = [this.#revisionBeforeLastEntry, stateMachine.revision];
   }
 
   #apply({ index, term, payload }: Entry, command: Command | null): void {
     this.#revisionBeforeLastEntry = this.stateMachine.revision;
+    const wasStandby = this.stateMachine.clusterInfo.isStandby;
     if (command === null) this.stateMachine.skipNonCommandEntry(index);
     else if (command.kind === "standby") this.#applyStandbyCommand(index, command);
     else this.stateMachine.apply(index, command);
+    if (command?.kind === "jump" || (wasStandby && !this.stateMachine.clusterInfo.isStandby))
+      this.#revisionsBeforeAndAfterJump = [this.#revisionBeforeLastEntry, this.stateMachine.revision];
     this.#term = term;
     this.#compactedRevision = this.stateMachine.store.compactedRevision;
     if (payload.kind === "configuration") this.#configuration = payload.configuration;

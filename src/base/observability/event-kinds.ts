@@ -47,6 +47,7 @@ export const EVENT_KINDS = {
   damage: { level: "error", redactedText: "found damage in its files" },
   repaired: { level: "warn", redactedText: "repaired its files" },
   startedFromCopy: { level: "warn", redactedText: null },
+  revisionJumped: { level: "warn", redactedText: null },
   diskFull: { level: "error", redactedText: null },
   diskHasSpace: { level: "info", redactedText: null },
   diskStalled: { level: "error", redactedText: null },

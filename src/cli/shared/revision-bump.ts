@@ -8,7 +8,7 @@ export const REVISION_BUMP_OPTIONS = {
   "bump-revision": option(
     "N",
     integerReader(0, MAX_BUMPED_REVISION),
-    "Add N to the revision of a restored or forced cluster, instead of skipping all revisions that may be in use. 0 keeps the history, and gives out lost revisions again",
+    "Add N to the revision of a restored or forced cluster, instead of skipping all revisions that may be in use. 0 keeps the history, also after a start from a copy, and gives out lost revisions again",
   ),
   "mark-compacted": booleanFlag("With --bump-revision: tell older watchers to read again"),
 } satisfies Parameters;

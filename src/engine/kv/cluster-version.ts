@@ -14,7 +14,8 @@
  *       a standby
  *   5   release 0.8: tokens are signed with a secret that is not part of the replicated state; a deletion can have
  *       a request id
- *   6   release 0.9: client certificates can be revoked; the token key can be replaced
+ *   6   release 0.9: client certificates can be revoked; the token key can be replaced; a log entry can
+ *       let the revision jump
  *
  * Nothing serves below version 5. The earlier versions only decide how old files are read, and old entries applied.
  */
@@ -58,6 +59,9 @@ export const MIN_VERSION_FOR_REVOCATIONS = 6;
 
 /** The first version in which the token key can be replaced while authentication stays enabled. */
 export const MIN_VERSION_FOR_REPLACING_TOKEN_KEY = 6;
+
+/** The first version in which a log entry can let the revision jump (revision-jump.ts). */
+export const MIN_VERSION_FOR_REVISION_JUMPS = 6;
 
 /** The highest cluster version that this program understands. */
 export const MAX_SUPPORTED_CLUSTER_VERSION = 6;

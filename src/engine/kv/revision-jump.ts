@@ -1,15 +1,27 @@
 /**
- * Chooses the revision at which a cluster continues after it has given up writes: after a restore, a forced start, or a
- * takeover from a lost source (rule B2). The lost writes keep their revisions, so the new revision must exceed all that
+ * Chooses the revision at which a cluster continues after it has given up writes (rule B2). These starts do that:
+ *
+ *   a restore, a force                   the new cluster's first checkpoint has the new revision
+ *   a copy, files from etcdutl           the leader appends a jump, if its election needed such a member (node/checks/given-up-writes.ts)
+ *   a takeover from a lost source        the entry that opens the standby has the new revision
+ *
+ * The lost writes keep their revisions, so the new revision must exceed all that
  * the former cluster gave out. Nobody knows those, and one backup can be restored twice. So the revision comes from the
  * clock, which counts faster than a cluster writes.
  */
 import { RaftKvError } from "../../base/errors.ts";
+import type { ClusterInfo } from "./cluster-info.ts";
 import type { Revision } from "./key-version.ts";
 import type { StoreReader } from "./store/store-reader.ts";
 
 /** The value of --bump-revision, which is added to the revision. 0 keeps the revisions, and null lets the clock decide. */
 export type RevisionBump = number | null;
+
+interface StateBeforeJump {
+  readonly store: Pick<StoreReader, "revision" | "stamps">;
+  /** Absent in a restore, which ends the role of a standby. */
+  readonly clusterInfo?: Pick<ClusterInfo, "isStandby">;
+}
 
 /** JavaScript's integers are exact up to 2^53, so this leaves half of the range for later writes. */
 export const MAX_BUMPED_REVISION = 2 ** 52;
@@ -38,14 +50,16 @@ export function revisionAfterLostWrites(revision: Revision, lastSeenMs: number, 
 }
 
 /**
- * Returns the revision of a new cluster that begins with `store`. Throws RaftKvError "invalidArgument" if `bump` is too
- * large.
+ * Returns the revision at which a cluster continues with this state. Throws RaftKvError "invalidArgument" if `bump` is
+ * too large.
  */
-export function firstRevisionOfNewCluster(
-  { revision, stamps }: Pick<StoreReader, "revision" | "stamps">,
+export function revisionAfterGivingUpWrites(
+  { store: { revision, stamps }, clusterInfo }: StateBeforeJump,
   bump: RevisionBump,
   nowMs: number,
 ): Revision {
+  // A standby gives out no revisions of its own, and copies the lost ones from its source again.
+  if (bump === null && clusterInfo?.isStandby === true) return revision;
   if (bump === null) return revisionAfterLostWrites(revision, stamps.clusterTimeMs, nowMs);
   if (bump === 0 || revision + bump <= MAX_BUMPED_REVISION) return revision + bump;
   const why = `the revision is ${revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;

@@ -110,7 +110,7 @@ export class Applier {
     }
     const command = this.#commandInProgress ?? decodeForApplying(payload.command);
     // Deliver pending changes to watches before the compaction discards them.
-    if (command.kind === "compact") onApplied?.();
+    if (command.kind === "compact" || command.kind === "jump") onApplied?.();
     if (this.#commandInProgress === null) metrics?.recordApplyStart();
     const result =
       this.#commandInProgress === null ? machine.beginApply(index, command) : machine.resumeApply();

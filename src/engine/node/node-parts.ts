@@ -87,6 +87,14 @@ export interface NodeMetricsRecorder {
   recordSnapshotSave(durationMs: number): void;
 }
 
+/** The start of a member that may lack writes that it has acknowledged (checks/given-up-writes.ts). */
+interface RewoundStart {
+  /** Whether the other voters may be intact, and about to elect a leader without this member. */
+  readonly waitsForIntactVoters: boolean;
+  /** Records on disk that the member has caught up. */
+  readonly removeMark: (hasJumped: boolean) => Promise<void>;
+}
+
 /** The settings and dependencies of a Node. */
 export interface NodeDependencies {
   readonly raftOptions: RaftOptions;
@@ -115,6 +123,7 @@ export interface NodeDependencies {
   readonly machine: KvStateMachine;
   /** The state that was recovered from disk when the storage was opened. */
   readonly recovered: RecoveredStorage;
+  readonly rewound?: RewoundStart | undefined;
   readonly onEvent: (event: NodeEvent) => void;
   readonly metrics?: NodeMetricsRecorder;
   /** Called when the state machine has changed. */
@@ -131,7 +140,7 @@ export interface NodeObserver {
   /** Called when an entry has changed users, roles or cluster metadata, or has compacted the store. */
   onAdminCommandApplied?(
     entry: Entry,
-    command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
+    command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" | "jump" }>,
   ): void;
   /** Called when a membership change has been applied. */
   onMembershipChanged?(entry: Entry, before: Configuration, after: Configuration): void;

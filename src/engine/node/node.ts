@@ -21,6 +21,7 @@ import type { ReadRequester } from "../raft/reads.ts";
 import type { LogPosition } from "../raft/snapshot-position.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStallDetector } from "./checks/disk-stall.ts";
+import { GivenUpWritesGuard } from "./checks/given-up-writes.ts";
 import { LogDivergenceGuard } from "./checks/history-guard.ts";
 import { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
 import { LeaderCrashDetector } from "./checks/leader-watch.ts";
@@ -65,6 +66,7 @@ export class Node {
   readonly health: NodeHealth;
   readonly logFeed: LogFeedForBackups;
   readonly divergenceGuard: LogDivergenceGuard;
+  readonly #givenUpWrites: GivenUpWritesGuard;
   readonly #context: NodeContext;
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
@@ -100,8 +102,15 @@ export class Node {
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
     const [requestTurn, fail] = [this.requestTurn.bind(this), this.#fail.bind(this)];
     const context = { ...parts, raft: this.#raft, incarnation, wake, requestTurn, fail };
+    this.#givenUpWrites = new GivenUpWritesGuard({
+      node: context,
+      nowEpochMs: () => this.wallClock.nowEpochMs(),
+      execute,
+      awaitLinearizableRead: () => this.awaitLinearizableRead(),
+    });
     this.divergenceGuard = new LogDivergenceGuard(context, execute);
-    this.#context = { ...context, transport: this.divergenceGuard.wrappingTransport };
+    const transport = this.#givenUpWrites.countingVotesOf(this.divergenceGuard.wrappingTransport);
+    this.#context = { ...context, transport };
     const admission = new LowDiskWriteGuard(this.#context, (to) => void this.transferLeadership(to));
     this.wallClock = new ClusterWallClock(this.#context);
     const { wallClock } = this;
@@ -205,6 +214,7 @@ export class Node {
     this.#ticker.start();
     this.maintenance.start();
     this.#corruptionCheck.start();
+    this.#givenUpWrites.start();
   }
 
   /**
@@ -281,6 +291,7 @@ export class Node {
     settle: (outcome: OutcomeOfAppendedProposal) => void,
   ): ProposeResult | ProposalRefusal {
     if (this.#state !== "running") return { kind: "stopping" };
+    this.#givenUpWrites.proposeJumpIfOwed();
     return this.#proposer.propose(command, changesRights, settle);
   }
 
@@ -346,6 +357,8 @@ export class Node {
     if (request.kind === "fetchValues")
       return Promise.resolve(this.maintenance.valueRepair.handleFetchValuesRequest(request));
     if (request.kind === "hashState") return Promise.resolve(this.hasher.handleHashRequest(request));
+    if (request.kind === "requestVote")
+      return this.#givenUpWrites.answerCandidate(request, () => this.#messenger.handlePeerRequest(request));
     return this.#messenger.handlePeerRequest(request);
   }
 
@@ -393,6 +406,7 @@ export class Node {
   }
 
   readonly #beginTurn = (): void => {
+    if (this.#state === "running") this.#givenUpWrites.proposeJumpIfOwed();
     if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
     this.#isTurnRequested = false;
     const { isDue, ranLastTurn } = this.#housekeepingSchedule;
@@ -413,6 +427,7 @@ export class Node {
       if (command.routed !== null) for (const each of this.#observers) each.onApply?.(command.routed, result);
       this.#proposer.settleApplied(index, term, result);
       if (result.kind === "applied") notifyIfAdminCommand(this.#observers, entry, command);
+      if (command.kind === "jump") this.#givenUpWrites.onJumpApplied();
       if (command.kind === "standby") this.maintenance.valueRepair.attachToStore();
       if (
         command.kind === "clusterInfo" &&
@@ -460,6 +475,7 @@ export class Node {
     this.#ticker.stop();
     this.#leaderCrashDetector.stop();
     this.#corruptionCheck.stop();
+    this.#givenUpWrites.stop();
     this.maintenance.valueRepair.stop();
     this.hasher.cancel();
     this.logFeed.stop();

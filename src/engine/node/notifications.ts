@@ -13,12 +13,13 @@ export function notifyReconfigured(observers: readonly NodeObserver[], entry: En
     );
 }
 
-/** Reports changes of users, changes of cluster settings, and compactions. Other commands are ignored. */
+/** Reports changes of users, changes of cluster settings, compactions and jumps. Other commands are ignored. */
 export function notifyIfAdminCommand(
   observers: readonly NodeObserver[],
   entry: Entry,
   command: Command,
 ): void {
-  if (command.kind !== "auth" && command.kind !== "clusterInfo" && command.kind !== "compact") return;
+  const { kind } = command;
+  if (kind !== "auth" && kind !== "clusterInfo" && kind !== "compact" && kind !== "jump") return;
   for (const observer of observers) observer.onAdminCommandApplied?.(entry, command);
 }

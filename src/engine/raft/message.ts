@@ -58,6 +58,8 @@ export interface RequestVoteReply {
   readonly voteGranted: boolean;
   /** The voter's wall-clock time. Only the drivers use it (node/checks/time-of-day.ts). */
   readonly timeOfDayMs?: number | undefined;
+  /** Whether the voter may lack entries that it has acknowledged. Only the drivers use it (node/checks/given-up-writes.ts). */
+  readonly isRewound?: boolean | undefined;
 }
 
 export interface AppendEntries extends RequestFieldsAddedByDriver {

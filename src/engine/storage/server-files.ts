@@ -105,6 +105,9 @@ export const EARLIER_INCARNATION_MARKER_FILE = "retired";
  */
 export const ADDRESS_CONFLICT_MARKER_FILE = "claimed";
 
+/** Marks a member that has started from a copy or a restore, and has not caught up since (copies/rewound-mark.ts). */
+export const REWOUND_MARKER_FILE = "rewound";
+
 /** The file that records how far the log was synced (log/end-mark.ts). */
 export const END_MARK_FILE = "synced-end";
 

@@ -48,8 +48,14 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
 }
 
 export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVoteReply {
-  const { term, voteGranted, timeOfDayMs } = reply;
-  return { kind: "requestVoteReply", term: requireUnsignedInteger("term", term), voteGranted, timeOfDayMs };
+  const { term, voteGranted, timeOfDayMs, isRewound } = reply;
+  return {
+    kind: "requestVoteReply",
+    term: requireUnsignedInteger("term", term),
+    voteGranted,
+    timeOfDayMs,
+    isRewound,
+  };
 }
 
 export function readIndexRequestFromWire({

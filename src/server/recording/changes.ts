@@ -24,11 +24,17 @@ const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write"
 
 /** Returns the journal event for a command. Returns null for routine changes, such as an automatic compaction. */
 export function journalEventForCommand(
-  command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
+  command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" | "jump" }>,
   members: Pick<Members, "fromAlarmMemberId">,
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
   if (command.kind === "clusterInfo") return clusterInfoEvent(command, members);
+  if (command.kind === "jump")
+    return {
+      kind: "revisionJumped",
+      member: null,
+      text: `the revision jumped to ${command.revision}, because members have started from copied or restored files`,
+    };
   // Skip automatic compactions. Unlike a client's compaction, they have no retry ids (`routed`).
   if (command.routed === null) return null;
   return {

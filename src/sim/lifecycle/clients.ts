@@ -42,13 +42,13 @@ export class WorkloadClients {
   shouldWrite = true;
   readonly #site: ClusterSite;
   readonly #outcomeCounts: OutcomeCounts;
-  readonly #revisionMeanings: RevisionMeanings;
+  readonly revisionMeanings: RevisionMeanings;
   #writeCount = 0;
 
   constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     this.#site = site;
     this.#outcomeCounts = outcomes;
-    this.#revisionMeanings = new RevisionMeanings(site);
+    this.revisionMeanings = new RevisionMeanings(site);
   }
 
   /** Sends reads and writes to random members until the simulation ends. */
@@ -86,7 +86,7 @@ export class WorkloadClients {
     this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
     if (!isDone) return false;
     this.#site.ledgerOfWrites.acknowledgedWriteIds.push(write);
-    await this.#revisionMeanings.checkPut(machine, answer);
+    await this.revisionMeanings.checkPut(machine, answer);
     return true;
   }
 

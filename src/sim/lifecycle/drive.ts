@@ -20,7 +20,7 @@ export const DATA_DIRECTORY = "/data";
 const FAILING_OPERATIONS_BY_ERRNO = {
   EIO: /^(?:readFile|read\.read)/,
   EACCES: /^(?:readFile|writeFile|open|lock)/,
-  EROFS: /^(?:writeFile|rename|remove|openAppend|lock|append\.(?:append|pad|overwrite|truncate))/,
+  EROFS: /^(?:writeFile|rename|link|remove|openAppend|lock|append\.(?:append|pad|overwrite|truncate))/,
   EMFILE: /^(?:readFile|writeFile|open|lock|listDirectory)/,
 } as const;
 

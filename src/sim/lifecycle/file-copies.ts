@@ -58,11 +58,14 @@ export async function restoreFileCopies(site: ClusterSite, clients: WorkloadClie
   await requireAllWritesServed(site, clients);
   await site.sleep(DELAY_BETWEEN_MEMBER_STARTS_MS);
   faultCounter.increment("fileCopies");
-  if (copied.length >= majority(machines.length)) await killClusterAndResetExpectations(site, kept);
+  const isMajority = copied.length >= majority(machines.length);
+  if (isMajority) await killClusterAndResetExpectations(site, kept);
+  clients.revisionMeanings.expectNextRevision(isMajority ? "aboveAllKnown" : "withoutJump");
   for (const [machine, copy] of copies) restoreMemberFilesFromCopy(site, machine, copy);
   await site.startInRandomOrder(DELAY_BETWEEN_MEMBER_STARTS_MS);
   await site.learnClusterIdFromEach(machines);
   await requireAllWritesServed(site, clients);
+  clients.revisionMeanings.expectNextRevision(null);
 }
 
 export async function requireAllWritesServed(site: ClusterSite, clients: WorkloadClients): Promise<void> {

@@ -164,12 +164,19 @@ export class MemoryDirectory {
     this.#unsyncedNames.add(name);
   }
 
-  /** The total size of all files in this directory and below. */
+  /** The total size of all files in this directory and below. A file with several names counts once. */
   get usedBytes(): number {
     let bytes = 0;
-    for (const node of this.#currentChildren.values())
-      bytes += node.kind === "file" ? node.size : node.usedBytes;
+    for (const file of this.#collectFiles(new Set())) bytes += file.size;
     return bytes;
+  }
+
+  #collectFiles(files: Set<MemoryFile>): Set<MemoryFile> {
+    for (const node of this.#currentChildren.values()) {
+      if (node.kind === "file") files.add(node);
+      else node.#collectFiles(files);
+    }
+    return files;
   }
 
   /** Returns the names of the directory's entries, sorted. */

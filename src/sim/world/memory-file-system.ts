@@ -193,6 +193,15 @@ export class MemoryFileSystem implements FileSystem {
     this.#runOperation("rename", from, move, undefined, { renameDestination: to });
   }
 
+  async link(from: string, to: string): Promise<void> {
+    this.#runOperation("link", from, () => {
+      const { directory, name } = this.#parentOf(to);
+      assert(directory.get(name) === null, `${to} is unused`);
+      this.#throwIfDiskFull(to);
+      directory.set(name, requireFile(from, this.#find(from)));
+    });
+  }
+
   async removeFile(path: string): Promise<void> {
     this.#runOperation("removeFile", path, () => {
       if (this.#find(path) === null) return;

@@ -44,15 +44,6 @@ longTest("M9: after a force, check asks for the third member until it has joined
   await untilCheckReports(cluster, []);
 });
 
-async function snapshotForEtcd(cluster: Deployment): Promise<Buffer> {
-  const response = await fetch(`${cluster.clientUrl(0)}/v3/maintenance/snapshot`, {
-    method: "POST",
-    body: "{}",
-  });
-  const lines = (await response.text()).trim().split("\n");
-  return Buffer.concat(lines.map((line) => Buffer.from(JSON.parse(line).result.blob, "base64")));
-}
-
 /** Converts the files of etcd at all members, such that m0 and m1 serve before m2 has converted its files. */
 async function convertWithLateMember(cluster: Deployment): Promise<void> {
   const hasHeardFromM2 = (n: number): Promise<boolean> =>
@@ -84,7 +75,7 @@ needsProgram("go").longTest(
       await $`${etcdutl} snapshot restore ${cluster.directory}/backup --name m${n} --data-dir ${cluster.dataDirectory(n)} --initial-cluster ${cluster.peers(ALL)} --initial-advertise-peer-urls ${cluster.peerUrl(n)}`.quiet();
     };
     await cluster.start(0, { peers: [0] });
-    await Bun.write(`${cluster.directory}/backup`, await snapshotForEtcd(cluster));
+    await Bun.write(`${cluster.directory}/backup`, await cluster.snapshotForEtcd(0));
     await cluster.stop([0]);
     for (const n of ALL) await restore(n);
     await convertWithLateMember(cluster);

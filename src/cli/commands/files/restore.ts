@@ -15,7 +15,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { RaftKvError } from "../../../base/errors.ts";
-import { firstRevisionOfNewCluster, type RevisionBump } from "../../../engine/kv/revision-jump.ts";
+import { revisionAfterGivingUpWrites, type RevisionBump } from "../../../engine/kv/revision-jump.ts";
 import { initialConfiguration } from "../../../engine/raft/configuration.ts";
 import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
@@ -52,7 +52,7 @@ export async function restoreClusterFiles(
   await requireEmptyDirectory(fs, stateDir);
   await using content = await (typeof source === "string" ? openSnapshotSource(fs, source) : source());
   const { store } = content.state;
-  store.jumpToRevision(firstRevisionOfNewCluster(store, bump, Date.now()));
+  store.jumpToRevision(revisionAfterGivingUpWrites({ store }, bump, Date.now()));
   const lock = new FrontendLock(fs, stateDir);
   const isNew = (await fs.listDirectory(stateDir)) === null;
   await lock.take();

@@ -119,6 +119,7 @@ async function buildMemberOptions(
     refusesClientsWhileAuthDisabled: flags["require-auth"],
     waitsToBecomeStandby: flags["await-standby"],
     restoreFlag: flags.restore,
+    keepsRevisions: flags["bump-revision"] === 0,
     hasEtcdFlags: true,
     ...limits,
     ...peers,

@@ -166,6 +166,7 @@ export const frontendCommand = defineCommand({
     const args = [
       ...files.flatMap(([name, path]) => (path === null ? [] : [`--${name}`, resolve(path)])),
       ...(clientPort === null ? [] : ["--client-base-port", String(clientPort)]),
+      ...(bump === 0 ? ["--bump-revision", "0"] : []),
       ...(values.insecure ? ["--insecure"] : []),
       ...(values["allow-weak-certificates"] ? ["--allow-weak-certificates"] : []),
     ];

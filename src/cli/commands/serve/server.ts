@@ -220,6 +220,7 @@ export const serverCommand = defineCommand({
             forceNewCluster: forced,
           },
           restoreFlag: values.restore,
+          keepsRevisions: bump === 0,
           peerListenOptions: listening,
           dialer,
           peerAddressesFromFlags:

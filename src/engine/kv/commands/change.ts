@@ -84,6 +84,9 @@ export function* applyStoreCommand(
       store.compact(revision);
       return { kind: "done", result: EMPTY_RESPONSE };
     }
+    case "jump":
+      store.jumpToRevision(command.revision);
+      return { kind: "done", result: EMPTY_RESPONSE };
     default:
       return unreachable(command);
   }

@@ -21,6 +21,7 @@ export type Command = CommandStamp &
     | RevokeLeaseCommand
     | SaveLeaseTtlsCommand
     | CompactCommand
+    | JumpCommand
     | AuthCommand
     | ChangeClusterInfoCommand
     | UpdateStandbyCommand
@@ -101,6 +102,12 @@ export interface SaveLeaseTtlsCommand extends DeduplicationIds {
 /** Discards the history before a revision. */
 export interface CompactCommand extends DeduplicationIds {
   readonly kind: "compact";
+  readonly revision: Revision;
+}
+
+/** Continues at a later revision, and discards the history (revision-jump.ts). Does nothing if the store has reached it. */
+export interface JumpCommand extends DeduplicationIds {
+  readonly kind: "jump";
   readonly revision: Revision;
 }
 

@@ -256,6 +256,21 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     changesUserData: ({ step }) => addsData(step) || step.users !== "" || step.revision > 0,
     metricLabel: () => "Standby",
   },
+  jump: {
+    kindNumberInLog: 12,
+    codec: {
+      encode: ({ revision }) => [[REVISION_FIELD, revision]],
+      decode: (entry) => ({ kind: "jump", revision: entry.integerField(REVISION_FIELD) }),
+    },
+    requiredPermissions: () => ["root"],
+    authDependsOnLeaseKeys: alwaysFalse,
+    // No alarm may refuse a jump, because the writes that follow the alarm would get the revisions of lost ones.
+    modifiedPartOfState: "metadata",
+    mayAddData: alwaysFalse,
+    possiblePuts: alwaysEmpty,
+    changesUserData: alwaysTrue,
+    metricLabel: () => "Jump",
+  },
   baseWrites: {
     kindNumberInLog: 15,
     codec: {

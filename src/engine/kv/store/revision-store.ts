@@ -253,7 +253,9 @@ export class RevisionStore implements StoreReader, QueryableStore {
 
   /** Continues at a later revision, and compacts all earlier ones. Does nothing if the store has reached `revision`. */
   jumpToRevision(revision: Revision): void {
-    if (revision > this.revision) this.setRevisionsAfterLoad(revision, revision);
+    if (revision <= this.revision) return;
+    this.writer.finishLoadingAtRevision(revision);
+    this.compact(revision);
   }
 
   /** Sets the current and the compacted revision, as the last step of loading a store. */

@@ -49,6 +49,8 @@ export interface FileSystem {
   syncFile(path: string): Promise<void>;
   /** Renames atomically, and replaces `to` if it exists. A directory can only be renamed to an unused name. */
   rename(from: string, to: string): Promise<void>;
+  /** Gives a file a second name, which must be unused. A file system without hard links gets a synced copy instead. */
+  link(from: string, to: string): Promise<void>;
   /** Deletes a file, if it exists. */
   removeFile(path: string): Promise<void>;
   /** Deletes a directory, if it exists and is empty. */

@@ -13,7 +13,7 @@ import {
   type Stats,
   writeSync,
 } from "node:fs";
-import { mkdir, open, readdir, rename, rm, rmdir, type FileHandle } from "node:fs/promises";
+import { copyFile, link, mkdir, open, readdir, rename, rm, rmdir, type FileHandle } from "node:fs/promises";
 
 import { AssertionError } from "../../../base/assert.ts";
 import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
@@ -133,6 +133,13 @@ export class OsFileSystem implements FileSystem {
 
   async rename(from: string, to: string): Promise<void> {
     await withErrorContext(`cannot rename ${from} to ${to}`, () => rename(from, to));
+  }
+
+  async link(from: string, to: string): Promise<void> {
+    const what = `cannot link ${from} to ${to}`;
+    if ((await nullOnErrno(["EPERM", "ENOTSUP", "ENOSYS"], what, () => link(from, to))) !== null) return;
+    await withErrorContext(what, () => copyFile(from, to, constants.COPYFILE_EXCL));
+    await this.syncFile(to);
   }
 
   async removeFile(path: string): Promise<void> {

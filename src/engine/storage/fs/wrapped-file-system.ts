@@ -13,6 +13,7 @@ export function wrapFileSystem(fs: FileSystem, wrap: OperationWrapper): FileSyst
     writeFile: (path, data) => wrap(() => fs.writeFile(path, data)),
     syncFile: (path) => wrap(() => fs.syncFile(path)),
     rename: (from, to) => wrap(() => fs.rename(from, to)),
+    link: (from, to) => wrap(() => fs.link(from, to)),
     removeFile: (path) => wrap(() => fs.removeFile(path)),
     removeDirectory: (path) => wrap(() => fs.removeDirectory(path)),
     makeDirectory: (path) => wrap(() => fs.makeDirectory(path)),

@@ -27,6 +27,7 @@ import { encodeStateFile, type StateFileContent } from "../state-file.ts";
 
 const REPLACEMENT_STATE_FILE = "next-state";
 const GARBAGE_COLLECTED_MARKER_FILE = "collected";
+const HISTORY_MARKER_FILE = "history";
 
 /** Resolves to the directories of set-aside files, the oldest first. */
 export async function listSetAsideDirectories(
@@ -109,6 +110,19 @@ export function hasOnlyGarbageCollectedFiles(fs: FileSystem, aside: ServerPaths)
   return fs.exists(`${aside.directory}/${GARBAGE_COLLECTED_MARKER_FILE}`);
 }
 
+/** Creates an empty set-aside directory for the files of a history (kept-history.ts). */
+export async function createDirectoryForHistory(fs: FileSystem, files: ServerPaths): Promise<ServerPaths> {
+  const aside = directoryAfter(files, await newestSetAsideDirectory(fs, files));
+  await makeDirectoryDurably(fs, aside.directory);
+  await fs.writeFile(`${aside.directory}/${HISTORY_MARKER_FILE}`, new Uint8Array());
+  return aside;
+}
+
+/** Returns whether a set-aside directory is kept only for the history that a revision jump has compacted. */
+export function holdsHistory(fs: FileSystem, aside: ServerPaths): boolean {
+  return fs.exists(`${aside.directory}/${HISTORY_MARKER_FILE}`);
+}
+
 /**
  * Records that synced log entries were lost and that no member has them. The record is a copy of the end mark, the file
  * that shows how far the log was synced. It is saved in a set-aside directory. The `unusedSegmentFiles` are moved there
@@ -151,15 +165,22 @@ async function ensureSetAsideDirectory(
   files: ServerPaths,
   names: readonly string[] = [],
 ): Promise<ServerPaths> {
-  const newest = (await listSetAsideDirectories(fs, files)).at(-1) ?? pathsInSetAsideDirectory(files, 0);
+  const newest = await newestSetAsideDirectory(fs, files);
   const isOpen =
     fs.exists(replacementStateFilePath(newest)) &&
     !names.some((name) => fs.exists(`${newest.directory}/${name}`));
-  const aside = isOpen
-    ? newest
-    : pathsInSetAsideDirectory(files, (parseSetAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
+  const aside = isOpen ? newest : directoryAfter(files, newest);
   await makeDirectoryDurably(fs, aside.directory);
   return aside;
+}
+
+/** Resolves to the directory number 0, which never exists, if there is none. */
+async function newestSetAsideDirectory(fs: FileSystem, files: ServerPaths): Promise<ServerPaths> {
+  return (await listSetAsideDirectories(fs, files)).at(-1) ?? pathsInSetAsideDirectory(files, 0);
+}
+
+function directoryAfter(files: ServerPaths, { stateDir }: ServerPaths): ServerPaths {
+  return pathsInSetAsideDirectory(files, (parseSetAsideNumber(basename(stateDir)) ?? 0) + 1);
 }
 
 async function moveFilesDurably(

@@ -2,6 +2,7 @@
  * Makes a stopped server the only member of a new cluster, with all its data (rule B5):
  *
  *   1. Apply the whole log. The values go into new segments. The segments of the checkpoint stay as they are.
+ *      Keep the old files for their history, as hard links (rebuild/kept-history.ts).
  *   2. Sync the new segments, and write a checkpoint with the new cluster id and this server as the only voter.
  *   3. Replace the state file: it names that checkpoint and no log.
  *   4. Delete the old snapshot and the log, or set them aside if the last log entries are lost or a value is damaged.
@@ -12,11 +13,12 @@
  */
 import { clusterInfoAfter, type Alarm } from "../../kv/cluster-info.ts";
 import { MIN_SERVING_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
-import { firstRevisionOfNewCluster, type RevisionBump } from "../../kv/revision-jump.ts";
+import { revisionAfterGivingUpWrites, type RevisionBump } from "../../kv/revision-jump.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import { findMemberById, type Configuration } from "../../raft/configuration.ts";
 import type { Member, MemberId } from "../../raft/entry.ts";
 import { requireDefined } from "../../../base/assert.ts";
+import { type RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -32,6 +34,7 @@ import {
   STATE_COPY_FILE,
   ADDRESS_CONFLICT_MARKER_FILE,
   DAMAGE_MARKER_FILE,
+  REWOUND_MARKER_FILE,
 } from "../server-files.ts";
 import { requireServerFilesExist } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
@@ -44,6 +47,7 @@ import { ValueFiles } from "../values/value-files.ts";
 import { etcdIdsAfterForceNewCluster } from "../member-ids.ts";
 import { extendClusterUpgradeIndexes } from "../raised-format.ts";
 import { repairStateFileBitFlip } from "../rebuild/damage.ts";
+import { keepHistory } from "../rebuild/kept-history.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
 import { clearLeftoverFiles, unreferencedFiles } from "./left-overs.ts";
 import { removeFile } from "../fs/removal.ts";
@@ -83,6 +87,8 @@ export interface ForceNewClusterResult {
   readonly wasCatchingUp: boolean;
   readonly keyCount: number;
   readonly revision: number;
+  /** Where the history before the jump is kept, or why it is not. Null if the revision has not jumped. */
+  readonly keptHistory: ServerPaths | RaftKvError | null;
   /** The alarms of the former cluster, which the new one does not inherit. */
   readonly endedAlarms: readonly Alarm[];
 }
@@ -145,9 +151,13 @@ async function rewriteAsNewCluster(
   const { state: old, skippedTransactionWarnings } = await applyWholeLog(fs, server, (segments) =>
     valueFiles.writeBufferedSegmentData(segments),
   );
-  // A standby gives out no revisions of its own, and copies the lost ones from its source again.
-  const bump = revisionBump ?? (old.clusterInfo.isStandby ? 0 : null);
-  old.store.jumpToRevision(firstRevisionOfNewCluster(old.store, bump, nowMs));
+  const firstRevision = revisionAfterGivingUpWrites(old, revisionBump, nowMs);
+  const formerFiles = requireDefined(server.stateFileContent, "format 1 was migrated");
+  const compactsHistory = firstRevision > old.store.revision;
+  const keptHistory = compactsHistory
+    ? await keepHistory(fs, paths, formerFiles, "logEnds").catch(raftKvErrorOrRethrow)
+    : null;
+  old.store.jumpToRevision(firstRevision);
   const state = stateForNewCluster(old, serverId, newClusterId);
   // `stateForNewCluster` has advanced `appliedIndex` to one past the end of the log, as if a new leader had appended a
   // no-op. The new checkpoint's file name therefore differs from the old one's, even if the log is empty.
@@ -176,6 +186,7 @@ async function rewriteAsNewCluster(
   await replaceFile(fs, paths.stateFile, encodeStateFile(content));
   if (!state.auth.hasNeverChanged) await saveUsers(fs, paths.stateDir, identity, state.auth);
   await writeCopyOfStateFile(fs, paths.directory, content);
+  await removeFile(fs, `${paths.directory}/${REWOUND_MARKER_FILE}`, "noData");
   await clearLeftoverFiles(fs, paths, {
     names: await unreferencedFiles(fs, paths, content),
     areSafeToDelete: areCovered,
@@ -192,6 +203,7 @@ async function rewriteAsNewCluster(
     wasCatchingUp,
     keyCount: keys,
     revision,
+    keptHistory,
     endedAlarms: old.clusterInfo.alarms,
   };
 }

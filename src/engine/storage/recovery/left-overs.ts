@@ -44,14 +44,19 @@ export interface LeftoverFiles {
   readonly obsoleteLogAndCheckpointNames?: readonly string[];
 }
 
+/** Returns the names of the data files that a state file lists. */
+export function referencedFiles({ snapshot, log, segments = [] }: StateFileContent): readonly string[] {
+  const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => segmentFileName(number, part)));
+  return [...(snapshot === null ? [] : [snapshot]), ...log, ...values];
+}
+
 /** Resolves to the data files in the directory that `state` does not list. */
 export async function unreferencedFiles(
   fs: FileSystem,
   { directory }: ServerPaths,
-  { snapshot, log, segments = [] }: StateFileContent,
+  state: StateFileContent,
 ): Promise<readonly string[]> {
-  const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => segmentFileName(number, part)));
-  const named = new Set([snapshot, ...log, ...values, CLEAN_STOP_FILE]);
+  const named = new Set([...referencedFiles(state), CLEAN_STOP_FILE]);
   return ((await fs.listDirectory(directory)) ?? []).filter(
     (name) => isServerDataFile(name) && !named.has(name),
   );

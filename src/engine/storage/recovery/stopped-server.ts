@@ -25,6 +25,7 @@ import { readSurvivingFiles } from "./surviving-files.ts";
 import { applyOffline } from "./offline-replay.ts";
 import { IntactValueFinder } from "../rebuild/spare-copies.ts";
 import { hasDamagedStateFile } from "../rebuild/damage.ts";
+import type { StateFileContent } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { loadLatestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
@@ -34,6 +35,8 @@ import { type SurvivorRankCriteria, rankSurvivors } from "./survivor-ranking.ts"
 
 export interface StoppedServerData {
   readonly paths: ServerPaths;
+  /** Names the files that were read, which may differ from those in the state file. Null for format 1. */
+  readonly stateFileContent: StateFileContent | null;
   readonly identity: ServerIdentity;
   readonly hardState: HardState;
   readonly snapshot: SnapshotContent | null;
@@ -77,6 +80,7 @@ export async function readStoppedServerFiles(
   ];
   return {
     paths: files,
+    stateFileContent: "log" in content ? content.stateFileContent : null,
     identity: stateFileContent.identity,
     hardState: stateFileContent.hardState,
     snapshot,

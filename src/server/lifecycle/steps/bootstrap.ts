@@ -50,7 +50,7 @@ import {
   programTooOldError,
 } from "../../../engine/kv/cluster-version.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
-import { firstRevisionOfNewCluster } from "../../../engine/kv/revision-jump.ts";
+import { revisionAfterGivingUpWrites } from "../../../engine/kv/revision-jump.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { NoDataFilesError } from "../../../engine/storage/refusal.ts";
@@ -260,7 +260,11 @@ class BootstrappingServer {
   #chooseFirstRevision(): Revision {
     if (this.#backup === null) return 0;
     const bump = this.#clusterSpec.origin?.revisionBump ?? null;
-    return firstRevisionOfNewCluster(this.#backup.state.store, bump, this.#setupContext.system.nowEpochMs());
+    return revisionAfterGivingUpWrites(
+      { store: this.#backup.state.store },
+      bump,
+      this.#setupContext.system.nowEpochMs(),
+    );
   }
 
   /**

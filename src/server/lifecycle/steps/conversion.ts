@@ -37,6 +37,9 @@ import {
   type ConvertedCluster,
 } from "../../../etcd-files/converted-cluster.ts";
 import { cannotConvertDirectoryError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
+import { REUSED_REVISIONS_WARNING } from "../../../engine/kv/revision-jump.ts";
+import { writeRewoundMark } from "../../../engine/storage/copies/rewound-mark.ts";
+import { serverPaths } from "../../../engine/storage/server-files.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { accessSettingsOf } from "../../access/member-guard.ts";
@@ -173,9 +176,12 @@ class ServerConvertingFromEtcd {
       });
     }
     const beginning = convertedInitialState(cluster, auth);
-    return replaceEtcdFiles(fs, etcdDirectory, () =>
-      createServerStorage(fs, stateDirectory, this.#identity(), beginning),
-    );
+    return replaceEtcdFiles(fs, etcdDirectory, async () => {
+      await createServerStorage(fs, stateDirectory, this.#identity(), beginning);
+      if (!etcdDirectory.isRestoredWithoutBump) return;
+      if (this.#setupContext.options.keepsRevisions) this.#log.warn(REUSED_REVISIONS_WARNING);
+      else await writeRewoundMark(fs, serverPaths(stateDirectory, id), "etcdutl");
+    });
   }
 
   /**

@@ -10,12 +10,14 @@
  * - The copied files are inconsistent. The member keeps polling. After the timeout, it also tries to complete its files
  *   from those of other members (rebuilding.ts).
  *
- * A start without all voters' answers has the same risks as a start from a volume snapshot.
+ * A start without all voters' answers has the same risks as a start from a volume snapshot. If a leader is
+ * elected that may lack writes, the revision jumps (engine/node/checks/given-up-writes.ts).
  */
 import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
 
 import { pause } from "../../../base/clock.ts";
 import { RaftKvError } from "../../../base/errors.ts";
+import { REUSED_REVISIONS_WARNING } from "../../../engine/kv/revision-jump.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostLogTail, hardStateAfterForgottenVotes } from "../../../engine/raft/hard-state.ts";
 import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../../engine/raft/snapshot-position.ts";
@@ -26,6 +28,7 @@ import {
   detectCopiedFiles,
   type CopiedFiles,
 } from "../../../engine/storage/copies/copied-files.ts";
+import { writeRewoundMark } from "../../../engine/storage/copies/rewound-mark.ts";
 import { findDamage } from "../../../engine/storage/rebuild/damage.ts";
 import { laterPosition } from "../../../engine/storage/rebuild/log-end.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
@@ -56,14 +59,20 @@ const SHORT_LOG_WARNING =
 const POLL_TIMEOUT_WARNING =
   "some voters have not reported where their logs end. A leader that is elected without them may lack their latest writes";
 
-/**
- * Prepares the member's files for a start if they are a copy. Resolves to true if a usable checkpoint and log were
- * recovered from the copy.
- */
-export async function recoverIfFilesWereCopied(server: FileRepairContext): Promise<boolean> {
+export interface CopyRecovery {
+  /** Whether a usable checkpoint and log were recovered from a copy. */
+  readonly isRecovered: boolean;
+  /** Whether the member has given up waiting for some voters, so that another wait for them would be in vain. */
+  readonly lacksVoters: boolean;
+}
+
+export const NO_COPY_RECOVERY: CopyRecovery = { isRecovered: false, lacksVoters: false };
+
+/** Prepares the member's files for a start if they are a copy. */
+export async function recoverIfFilesWereCopied(server: FileRepairContext): Promise<CopyRecovery> {
   const { fs, filePaths, id, log } = server;
   const copy = await detectCopiedFiles(fs, filePaths);
-  if (copy === null) return false;
+  if (copy === null) return NO_COPY_RECOVERY;
   const lock = await takeLock(fs, filePaths, id);
   try {
     // Intact files that are merely "touched" start like originals, because Kubernetes may chown them at every start.
@@ -76,12 +85,17 @@ export async function recoverIfFilesWereCopied(server: FileRepairContext): Promi
       ...(candidate && { lastLogIndex: candidate.lastPosition.index }),
       syncedIndex: copy.endMark.index,
     };
-    if (copy.kind === "copy" || candidate !== null) log.warn(COPY_WARNING, fields, "startedFromCopy");
-    if (candidate === null) return false;
+    if (copy.kind === "copy" || candidate !== null) {
+      log.warn(COPY_WARNING, fields, "startedFromCopy");
+      if (server.options.keepsRevisions) log.warn(REUSED_REVISIONS_WARNING);
+      else await writeRewoundMark(fs, filePaths, "copy");
+    }
+    if (candidate === null) return NO_COPY_RECOVERY;
     if (isLessUpToDate(candidate.lastPosition, copy.endMark)) log.warn(SHORT_LOG_WARNING, fields);
+    const { isAccepted, poll } = await pollVotersAndAcceptCopiedFiles(server, candidate, copy);
     // Opening the accepted files reads them again, and the other voters may not have polled this member yet.
-    if (await pollVotersAndAcceptCopiedFiles(server, candidate, copy)) await announceReadingCopy(server);
-    return true;
+    if (isAccepted) await announceReadingCopy(server);
+    return { isRecovered: true, lacksVoters: poll.unreachableVoters.length > 0 };
   } finally {
     await lock.release();
   }
@@ -147,16 +161,22 @@ export async function tryAcceptCopiedFiles(
   return true;
 }
 
-/** Answers the other voters' polls while it polls them. Resolves to whether the files were accepted. */
+interface LastPoll {
+  readonly poll: TermPollResult;
+  /** Whether the copied files were accepted. */
+  readonly isAccepted: boolean;
+}
+
+/** Answers the other voters' polls while it polls them. */
 async function pollVotersAndAcceptCopiedFiles(
   server: FileRepairContext,
   candidate: RecoverableFileSet,
   copy: CopiedFiles,
-): Promise<boolean> {
+): Promise<LastPoll> {
   const { fs, filePaths, id } = server;
   const { configuration, stateFileContent, lastPosition } = candidate;
   const { clusterId } = stateFileContent.identity;
-  const keepAsking = (): Promise<boolean> => pollUntilAcceptedOrTimedOut(server, candidate, copy);
+  const keepAsking = (): Promise<LastPoll> => pollUntilAcceptedOrTimedOut(server, candidate, copy);
   if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
   const contacts = addressesOfOthers(server, configuration);
   const isAuthEnabled = await mayHaveAuthEnabled(
@@ -173,14 +193,14 @@ async function pollVotersAndAcceptCopiedFiles(
 }
 
 /**
- * Resolves to whether the files were accepted. Gives up early if there is a leader. Rejects with RaftKvError if the
+ * Gives up early if there is a leader. Rejects with RaftKvError if the
  * member is asked to stop, because opening the files would make the next start take them for originals.
  */
 async function pollUntilAcceptedOrTimedOut(
   server: FileRepairContext,
   candidate: RecoverableFileSet,
   copy: CopiedFiles,
-): Promise<boolean> {
+): Promise<LastPoll> {
   const { log, options } = server;
   const { clock } = server.system;
   const { configuration, stateFileContent } = candidate;
@@ -200,8 +220,8 @@ async function pollUntilAcceptedOrTimedOut(
     if (options.stop.aborted) throw new RaftKvError("unavailable", "stopped before the member had started");
     highestReported = laterPosition(highestReported, poll.highestReportedPosition);
     if (readers.length > 0) endMs = Math.min(clock.nowMs() + TERM_POLL_TIMEOUT_MS, latestEndMs);
-    if (await tryAcceptCopiedFiles(server, candidate, poll)) return true;
-    if (poll.hasLeader) return false;
+    if (await tryAcceptCopiedFiles(server, candidate, poll)) return { poll, isAccepted: true };
+    if (poll.hasLeader) return { poll, isAccepted: false };
 
     for (const address of readers.filter((reader) => !seenReaders.has(reader))) {
       seenReaders.add(address);
@@ -212,9 +232,11 @@ async function pollUntilAcceptedOrTimedOut(
       log.warn(POLL_TIMEOUT_WARNING, { unreachable: addressesOfOthers(server, poll.unreachableVoters) });
     // A voter that has just finished reading gives no notice, although it may not have answered this poll in full.
     const stopsWaiting = isTimedOut || (poll.isMajorityUp && seenReaders.size === 0);
-    if (stopsWaiting && mayStartWithoutAllAnswers(copy, highestReported))
-      return tryAcceptCopiedFiles(server, candidate, { ...poll, highestLogPosition: highestReported });
-    if (isTimedOut) return false;
+    if (stopsWaiting && mayStartWithoutAllAnswers(copy, highestReported)) {
+      const answered = { ...poll, highestLogPosition: highestReported };
+      return { poll, isAccepted: await tryAcceptCopiedFiles(server, candidate, answered) };
+    }
+    if (isTimedOut) return { poll, isAccepted: false };
   }
 }
 

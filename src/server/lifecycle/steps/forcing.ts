@@ -12,6 +12,7 @@ import {
   type FormerCluster,
   forceNewClusterOnDisk,
 } from "../../../engine/storage/recovery/forced-cluster.ts";
+import { HISTORY_NOT_KEPT_ERROR } from "../../../engine/storage/rebuild/kept-history.ts";
 import type { OperatingSystem } from "../../system.ts";
 import type { ForcedStartMarker } from "../facts/force-mark.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
@@ -175,6 +176,8 @@ function logForcedCluster(
     revision,
     ...(endedAlarms.length === 0 ? {} : { endedAlarms }),
   });
+  if (forced.keptHistory instanceof RaftKvError)
+    log.error(HISTORY_NOT_KEPT_ERROR, { error: forced.keptHistory });
   if (forced.lostLogTailMessage !== null)
     log.warn("the loss of the last writes of this server is accepted, and its log is set aside", {
       lost: forced.lostLogTailMessage,

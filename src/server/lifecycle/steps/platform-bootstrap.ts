@@ -5,7 +5,7 @@
  */
 import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { firstRevisionOfNewCluster } from "../../../engine/kv/revision-jump.ts";
+import { revisionAfterGivingUpWrites } from "../../../engine/kv/revision-jump.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { NEW_CLUSTER_IDENTITY_DEFAULTS } from "../../../engine/storage/storage.ts";
 import type { MemberComponents } from "../../options.ts";
@@ -43,7 +43,7 @@ export async function bootstrapAlone(
   await using backup =
     backupPath === null ? null : await openBackup(server, archive ?? backupPath, revisionBump, options.stop);
   const store = backup?.state.store;
-  store?.jumpToRevision(firstRevisionOfNewCluster(store, revisionBump, system.nowEpochMs()));
+  store?.jumpToRevision(revisionAfterGivingUpWrites({ store }, revisionBump, system.nowEpochMs()));
   await inEmptyDirectory(async () => {
     await writeMembershipRecord(server, {
       clusterId,

@@ -10,7 +10,7 @@ import { stoppingError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { closeOnError } from "../../../engine/storage/fs/file-system.ts";
 import {
-  firstRevisionOfNewCluster,
+  revisionAfterGivingUpWrites,
   REUSED_REVISIONS_WARNING,
   type RevisionBump,
 } from "../../../engine/kv/revision-jump.ts";
@@ -25,7 +25,7 @@ type RestoringMember = Pick<MemberSetupContext, "fs" | "id" | "stateDirectory">;
 
 /**
  * Opens a backup: an archive, or the path of a snapshot. Checks that it can take `bump`, but leaves its revision as it
- * is. Rejects like `openSnapshotSource`, `openArchiveSource` and `firstRevisionOfNewCluster`.
+ * is. Rejects like `openSnapshotSource`, `openArchiveSource` and `revisionAfterGivingUpWrites`.
  */
 export async function openBackup(
   member: RestoringMember,
@@ -35,7 +35,7 @@ export async function openBackup(
 ): Promise<RestoreSource> {
   const backup = await openSnapshotOrArchive(member, source, stop);
   return closeOnError({ close: async () => backup[Symbol.asyncDispose]() }, async () => {
-    firstRevisionOfNewCluster(backup.state.store, bump, 0);
+    revisionAfterGivingUpWrites({ store: backup.state.store }, bump, 0);
     return backup;
   });
 }

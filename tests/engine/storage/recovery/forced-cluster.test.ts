@@ -81,7 +81,25 @@ async function backupOf(fs: FileSystem, stateDir: string, id: number): Promise<B
   return readBackupFile(elsewhere, "/backup");
 }
 
+/** Forces a cluster, and resolves to the most disk space that was in use meanwhile. */
+async function peakBytesOf(disk: MemoryDisk, revisionBump: number): Promise<number> {
+  let peak = 0;
+  const fs = disk.mount(() => ((peak = Math.max(peak, disk.usedBytes)), null));
+  await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, revisionBump });
+  return peak;
+}
+
 describe("B5: a forced cluster", () => {
+  test("B2: keeps the history that its jump compacts, and needs no disk space for that", async () => {
+    const { disk, expected } = await survivor();
+    const withoutHistory = await peakBytesOf(disk.copyDurableState(), 0);
+    const stateFileBytes = (await disk.mount().readFile(FILES.stateFile))?.length ?? 0;
+    expect(await peakBytesOf(disk, 1000)).toBeLessThan(withoutHistory + 2 * stateFileBytes);
+    disk.crash();
+    const kept = await backupOf(disk.mount(), `${FILES.directory}/set-aside-1`, 1);
+    expect(readable(kept.state)).toEqual(expected);
+  });
+
   test("has the whole log, a new id and one voter, and keeps the segments of the checkpoint", async () => {
     const { disk, expected } = await survivor();
     const written: string[] = [];

@@ -310,10 +310,10 @@ test("P18: a copy of retired files is replaced, although all voters tell where t
   expect(await recovered()).toMatchObject(REJOINED);
 });
 
-function startFromCopy(server: FileRepairContext): Promise<boolean> {
+async function startFromCopy(server: FileRepairContext): Promise<boolean> {
   server.fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
   const listeningPorts = new ListeningPorts(server.system);
-  return recoverIfFilesWereCopied({ ...server, listeningPorts });
+  return (await recoverIfFilesWereCopied({ ...server, listeningPorts })).isRecovered;
 }
 
 longTest.each([
