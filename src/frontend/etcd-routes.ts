@@ -23,6 +23,7 @@ import { fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 import { ANSWER_LOST_ERROR, etcdError, NOT_PROPOSED_ERROR } from "../net/wire/etcd-errors.ts";
 import { isServingAndHasLeader } from "../api/http/probes.ts";
+import { FENCE_HEADER } from "../api/etcd/cluster/alarm-service.ts";
 import { createHealthWatchMethod } from "../api/etcd/cluster/health-service.ts";
 import { describeFrontendToMember, type FrontendPort } from "../api/etcd/cluster/reachable-urls.ts";
 import { requiresLeader } from "../api/etcd/leader-requirement.ts";
@@ -75,6 +76,7 @@ export function etcdRoutes(
   const extraMetadataByPath = new Map<string, UnaryRoute["metadataFor"]>([
     [RPC.Cluster.MemberList.path, (call) => describeFrontendToMember(call, port)],
     [RPC.Certificates.RevokeCertificate.path, describeClientCertificate],
+    [RPC.Maintenance.Alarm.path, (call) => (call.header(FENCE_HEADER) === null ? [] : [[FENCE_HEADER, "1"]])],
   ]);
   const routeOf = ({ path }: MethodDeclaration): UnaryRoute => ({
     path,

@@ -289,3 +289,23 @@ longTest("a prefix can be exported from a standby, which still refuses a lineari
   });
   expect((await raftkv("list").ended).output).toContain("is a standby");
 });
+
+longTest(
+  "Y9: alarm disarm cannot lift the fence of an interrupted takeover, whose repetition has every write",
+  async () => {
+    await using stack = new AsyncDisposableStack();
+    const { source, standby, member, agent, follow } = await following(stack);
+    const takeover = follow("takeover", "--yes");
+    await said(takeover, "Stop every member");
+    await Promise.all([kill(takeover), kill(agent)]);
+
+    const { alarms } = JSON.parse(await post(source, "maintenance/alarm", {}));
+    const answer = await post(source, "maintenance/alarm", { ...alarms[0], action: "DEACTIVATE" });
+    expect(answer).toContain("raftkv follow takeover");
+    expect(await put(source, "b")).toContain("corrupt cluster");
+
+    await kill(member);
+    expect((await follow("takeover", "--yes", "--stopped=m0").ended).code).toBe(0);
+    expect(await has(standby, "a")).toBe(true);
+  },
+);

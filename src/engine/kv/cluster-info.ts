@@ -40,6 +40,11 @@ export interface Alarm {
    * automatic alarm lacks this field, it was raised because the member's log diverged from the cluster's.
    */
   readonly majority?: { readonly index: number; readonly hash: string };
+  /**
+   * Whether the alarm is a fence that only "raftkv follow" may lift (rule Y9). Members read this field before they
+   * propose a change, never when they apply one. Release 0.8 stores it without reading it, so it needs no cluster version.
+   */
+  readonly isProtectedFence?: boolean;
 }
 
 /** The type of alarm that refuses puts and new leases. */

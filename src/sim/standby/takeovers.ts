@@ -4,11 +4,13 @@
  */
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { reloadStandbyFromSource } from "../../standby/loading.ts";
 import { StandbyClient } from "../../standby/standby-client.ts";
 import { connectSource } from "../../standby/source.ts";
 import { abortTakeover, planTakeoverOfLostSource } from "../../standby/takeover/exits.ts";
 import { fenceAlarmMemberId, setFence } from "../../standby/rpc/fence.ts";
+import { ClusterLink } from "../../standby/rpc/link.ts";
 import { Takeover } from "../../standby/takeover/takeover.ts";
 import { check } from "../checks/violation.ts";
 import type { TakeoverFault } from "../faults/fault-kinds.ts";
@@ -53,6 +55,11 @@ export class TakeoverScenarios {
     await plan.run(parts.log.info);
   };
 
+  readonly #unfence: FollowCommandFunction = async (parts) => {
+    using source = await connectSource(parts.source, parts.clock);
+    await setFence(source, fenceAlarmMemberId(this.#clusters.standby.expectedClusterId), false);
+  };
+
   constructor(pair: SourceAndStandby) {
     this.#clusters = pair;
   }
@@ -73,7 +80,10 @@ export class TakeoverScenarios {
       await this.#stopSourceBeforeFence();
     if (this.#decideWhetherToInjectFault("changedBehindFence", RECOVERABLE_FAULT_CHANCE))
       await this.#addLeaseAndUserAroundFencing();
-    if (this.#decideWhetherToInjectFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) await this.#liftFence();
+    if (this.#decideWhetherToInjectFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) {
+      await this.#liftFence();
+      await this.#disarmAlarmUnobserved();
+    }
     if (this.#decideWhetherToInjectFault("fenceOutOfSight", 0.2)) await this.#liftFenceWhileAgentIsCutOff();
     await (this.#decideWhetherToInjectFault("sourceLost", 0.3)
       ? this.#loseSourceAndTakeOver()
@@ -152,19 +162,13 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Lifts the fence during a takeover, by clearing the alarm that blocks writes at the source. The takeover or an agent
-   * must detect the missing fence even if no client writes.
+   * Lifts the fence during a takeover, as "follow fence --abort" does. The takeover or an agent must detect the missing
+   * fence even if no client writes.
    */
   async #liftFence(): Promise<void> {
-    const { source, standby, workload, checker } = this.#clusters;
+    const { source, workload, checker } = this.#clusters;
     await this.#beginTakeover();
-    await this.#retryUntilSuccess("disarm", async (parts) =>
-      setFence(
-        await connectSource(parts.source, parts.clock),
-        fenceAlarmMemberId(standby.expectedClusterId),
-        false,
-      ),
-    );
+    await this.#retryUntilSuccess("unfence", this.#unfence);
     const liftedMs = wallTimeWithoutDriftMs(source.environment.timeline);
     // `sealedMs` is the time at which the standby last matched the fenced source. Once the fence is lifted, the old
     // value must not remain. It must either be reset to 0, or be replaced by a later time if the takeover has fenced
@@ -179,7 +183,32 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Cuts `raftkv follow` off from the source, then lifts the fence, writes a key and stops the source. The standby
+   * Does what "etcdctl alarm disarm" does, while neither a takeover nor an agent runs. The standby stays sealed, and a
+   * later takeover would trust that, so the source must go on refusing writes.
+   */
+  async #disarmAlarmUnobserved(): Promise<void> {
+    const { source, standby, workload, checker } = this.#clusters;
+    await this.#keepTakeoverRunningUntil("the source may be stopped", () => this.#mayStopSource);
+    this.#takeoverProcess?.kill();
+    await this.#clusters.stopOrKillAgents();
+    const disarm = etcdRequest(
+      "Maintenance/Alarm",
+      [1, 2],
+      [2, fenceAlarmMemberId(standby.expectedClusterId)],
+      [3, CORRUPT_ALARM],
+    );
+    for (const machine of source.machines) await source.callEtcdApi(machine, disarm);
+    const hasWritten = await workload.putPermanentKey();
+    check(
+      "Takeover is safe",
+      !hasWritten || checker.storedNotes?.sealedMs === 0,
+      () => "the source takes a write after alarm disarm, and the standby stays sealed",
+    );
+    this.#clusters.ensureAgentRunning();
+  }
+
+  /**
+   * Cuts `raftkv follow` off from the source, then lifts the fence from another machine, writes a key and stops the source. The standby
    * lacks that key, so the takeover must fail.
    */
   async #liftFenceWhileAgentIsCutOff(): Promise<void> {
@@ -189,14 +218,14 @@ export class TakeoverScenarios {
       STANDBY_AGENT_HOST,
       source.machines.map(({ host }) => host),
     );
-    const disarm = etcdRequest(
-      "Maintenance/Alarm",
-      [1, 2],
-      [2, fenceAlarmMemberId(standby.expectedClusterId)],
-      [3, CORRUPT_ALARM],
-    );
+    const { address } = source.machines[0];
+    const dialer = source.authenticator.privilegedDialer;
     await source.requireEventually("the source takes a write", async () => {
-      await source.callEtcdApi(source.machines[0], disarm);
+      using link = new ClusterLink(
+        { name: "source", addresses: [address], dialer, loadAccounts: async () => [] },
+        address,
+      );
+      await setFence(link, fenceAlarmMemberId(standby.expectedClusterId), false).catch(nullIfRaftKvError);
       return workload.putPermanentKey();
     });
     await source.sleep(PARTITION_DURATION_MS);

@@ -1,6 +1,9 @@
 /**
  * Fences the source by raising etcd's CORRUPT alarm for a nonexistent member id. The source then refuses every change
  * of keys and leases, even after a restart. It still serves reads, lease renewals, and changes of users and members.
+ *
+ * A ClusterLink marks its Alarm calls, and a RaftKV source lets only a marked call lift a fence that one has raised (rule
+ * Y9). etcd and RaftKV 0.8 ignore the mark.
  */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";

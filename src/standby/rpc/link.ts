@@ -19,6 +19,8 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RPCS } from "../../client/core/rpcs.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { SourceRateLimiter, EtcdRangeBounds } from "./budget.ts";
+import { FENCE_HEADER } from "../../api/etcd/cluster/alarm-service.ts";
+import { RPC } from "../../net/methods.ts";
 import { OWN_URLS_HEADER } from "../../api/etcd/cluster/reachable-urls.ts";
 
 export const DEFAULT_MEMBER_CALL_TIMEOUT_MS = 3000;
@@ -234,9 +236,11 @@ export class ClusterLink implements Disposable {
     timeoutMs: number = DEFAULT_MEMBER_CALL_TIMEOUT_MS,
   ): Promise<Response> {
     await this.#waitForRateLimit(this.rateLimiter?.chargeCallAndGetWaitMs(this.#addsLogEntry(rpc, request)));
+    // The only alarm that is changed through a link is the fence.
+    const fenceMark: Metadata = rpc.path === RPC.Maintenance.Alarm.path ? [[FENCE_HEADER, "1"]] : [];
     const response = await this.#transport.send(rpc, request, {
       timeoutMs,
-      metadata: this.#authMetadataFor(rpc.path),
+      metadata: [...this.#authMetadataFor(rpc.path), ...fenceMark],
     });
     this.#throwIfReconnected();
     this.requireSameCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);

@@ -1,7 +1,7 @@
 import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules Y1 to Y8: following and taking over. */
+/** Rules Y1 to Y9: following and taking over. */
 export const standbyMutants: readonly Mutant[] = [
   {
     name: "standby-drops-lease",
@@ -24,6 +24,18 @@ export const standbyMutants: readonly Mutant[] = [
     find: 'port === "refused"',
     replace: 'port !== "open"',
     focus: among(1, "stopOnlySeeming"),
+  },
+  {
+    name: "disarm-lifts-fence",
+    seed: 1,
+    rule: "Y9",
+    violates: "Takeover is safe",
+    what: "Any client can lift the fence by disarming its alarm.",
+    file: "src/api/etcd/cluster/alarm-service.ts",
+    find: "throw PROTECTED_FENCE_ERROR;",
+    replace: "void 0;",
+    caughtBy: "after alarm disarm",
+    focus: among(1, "fenceLifted"),
   },
   {
     name: "no-source-is-kin",

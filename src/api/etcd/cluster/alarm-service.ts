@@ -1,6 +1,6 @@
 /**
  * etcd's Alarm call. Alarms that clients activate are replicated. A full disk is also listed as a NOSPACE alarm, which
- * clears automatically.
+ * clears automatically. An alarm that "raftkv follow" has raised is a fence, which no other client can disarm (rule Y9).
  */
 import {
   withClusterInfoChange,
@@ -11,13 +11,25 @@ import {
 import type { Node } from "../../../engine/node/node.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { encodeFields, messageDecoder, type EtcdMessages } from "../../../net/wire/etcd-codec.ts";
-import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
+import { STATUS } from "../../../net/grpc/status.ts";
+import { argumentError, etcdError, grpcErrorWithReason } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberId } from "../../../engine/node/checks/corruption-alarms.ts";
 import type { Members } from "../../members.ts";
 import type { EtcdContext } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
+
+/** The metadata key by which "raftkv follow" marks its Alarm calls. It guards against mistakes, and proves no right. */
+export const FENCE_HEADER = "raftkv-fence";
+
+const PROTECTED_FENCE_ERROR = grpcErrorWithReason(
+  "other",
+  STATUS.failedPrecondition,
+  'etcdserver: this alarm is the fence of "raftkv follow", and disarming it could lose writes. Finish the takeover, or ' +
+    'run "raftkv follow takeover SOURCE --abort". Without a standby, run "raftkv follow fence SOURCE --abort". Both ' +
+    "need release 0.9 or later, also at a frontend",
+);
 
 /** Values of AlarmAction. */
 const ALARM_ACTION_ACTIVATE = 1;
@@ -62,9 +74,13 @@ export function createAlarmMethod(context: AlarmContext): ServedMethod {
     if (isActive || action === ALARM_ACTION_DEACTIVATE) {
       await access.prepareLinearizableRead(call, () => ["root"]);
       const alarm = toStoredAlarm(members, asked);
-      const wasActive = machine.clusterInfo.alarms.some((each) => isSameAlarm(each, alarm));
-      if (alarm.type === ALARM_TYPE_NONE || (!isActive && !wasActive)) return respond([]);
-      await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive } });
+      const present = machine.clusterInfo.alarms.find((each) => isSameAlarm(each, alarm));
+      if (alarm.type === ALARM_TYPE_NONE || (!isActive && present === undefined)) return respond([]);
+      const isFromFollow = call.header(FENCE_HEADER) !== null;
+      const wasProtected = present?.isProtectedFence === true;
+      if (!isActive && wasProtected && !isFromFollow) throw PROTECTED_FENCE_ERROR;
+      const stored = isFromFollow || wasProtected ? { ...alarm, isProtectedFence: true } : alarm;
+      await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm: stored, isActive } });
       return respond([alarm]);
     }
     authorizer.check(call, NO_PERMISSIONS_REQUIRED);

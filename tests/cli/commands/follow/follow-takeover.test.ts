@@ -4,6 +4,7 @@ import { createUnaryMethod } from "../../../../src/net/grpc/server/unary-method.
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import { fenceAlarmMemberId } from "../../../../src/standby/rpc/fence.ts";
 import { Deployment } from "../../../harness/deployment.ts";
+import { EtcdApi, failure } from "../../../conformance/any-etcd/etcd-api.ts";
 import { longTest } from "../../../long-test.ts";
 import { closeAll, startServer } from "../../../net/grpc/serving.ts";
 import { failureLine } from "../../command-answer.ts";
@@ -62,6 +63,41 @@ longTest(
     expect(await fence(source, "--yes")).toEqual(refused("its data may be wrong"));
     expect(await fence(source, "--abort", "--yes")).toEqual(refused("still has an alarm CORRUPT"));
     await expect(put(source)).rejects.toThrow("corrupt cluster");
+  },
+);
+
+longTest(
+  "Y9: only follow lifts its fence, also at a frontend and after a restart, and other alarms end as ever",
+  async () => {
+    await using source = await Deployment.create();
+    await source.startFrontend();
+    await source.startRaft(1);
+    const fenceAtFrontend = (...flags: readonly string[]) =>
+      raftkv(["follow", "fence", source.frontendAddress, "--yes", ...flags]);
+    const client = new EtcdApi(source.frontendAddress);
+    source.defer(() => client.close());
+    const setAlarm = (action: string, id: bigint) =>
+      client.call("Maintenance/Alarm", { action, alarm: "CORRUPT", memberID: String(id) });
+    const id = fenceAlarmMemberId("");
+
+    expect((await fenceAtFrontend()).exitCode).toBe(0);
+    await source.checkpoint(0);
+    await source.kill([0]);
+    await source.startServer(0);
+    await source.leader(1);
+    // Raising the alarm again does not take its protection away.
+    await setAlarm("ACTIVATE", id);
+    expect(await failure(setAlarm("DEACTIVATE", id))).toMatch(/^9 .*raftkv follow fence SOURCE --abort/);
+    await setAlarm("ACTIVATE", 4711n);
+    await setAlarm("DEACTIVATE", 4711n);
+    await expect(put(source)).rejects.toThrow("corrupt cluster");
+    expect(await fenceAtFrontend("--abort")).toMatchObject({ exitCode: 0, stdout: "The fence is lifted.\n" });
+    await put(source);
+
+    // These are the calls of follow in release 0.8.
+    await setAlarm("ACTIVATE", id);
+    await setAlarm("DEACTIVATE", id);
+    await put(source);
   },
 );
 
