@@ -37,6 +37,8 @@ import type { DamageByObjectName } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
 import { verifyLegacyLog } from "./confirmation.ts";
 
+const GAP: ChangeBatch = { changes: [], isPartial: false, hasGap: true };
+
 const MAX_KEYS_PER_PAGE = 4096;
 const MAX_BYTES_PER_PAGE = 1024 * 1024;
 
@@ -158,6 +160,7 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
       if (readable > from && first > 0) {
         const end = Math.min(readable - 1, last);
         this.#warnOnce(`the archive has a gap: it lacks the changes of the revisions ${from} to ${end}`);
+        yield GAP;
         first = readable;
         continue;
       }
@@ -167,7 +170,10 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
           : await this.#openReplayContainingRevision(from);
       await using _ = this.#keepOpen(replay);
       const lastRevision = await this.#advanceReplayTowardRevision(replay, from, last);
-      if (lastRevision < replay.baseCompactedRevision) return;
+      if (lastRevision < replay.baseCompactedRevision) {
+        if (first > 0) yield GAP;
+        return;
+      }
       let cursor = "";
       do {
         const page = runAllSteps(

@@ -36,7 +36,10 @@ export interface KeysQuery {
   readonly onNewestRevisionResolved?: (revision: Revision) => void;
 }
 
-export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
+export interface ChangeBatch extends Pick<ChangesPage, "changes" | "isPartial"> {
+  /** Whether the source lacks some of the requested revisions, as an archive with a gap does. */
+  readonly hasGap?: boolean;
+}
 
 /** Read access to past revisions. All methods reject with RaftKvError. */
 export interface RevisionHistorySource {

@@ -6,12 +6,19 @@ import type { UndoWrite } from "./undo-step.ts";
  * - put, delete: the undo writes the key.
  * - unchanged: the key already has the wanted value.
  * - changedAgain: skipped, because a later write has changed the key.
+ * - historyMissing: skipped, because the key is absent, and the history that would show a later deletion is compacted.
  * - leased: skipped, because the key has a lease, or its old value had one.
  * - tooLarge: skipped, because a Txn with the old value exceeds the request size limit.
  */
-export type KeyOutcome = "put" | "delete" | "unchanged" | "changedAgain" | "leased" | "tooLarge";
+export type KeyOutcome =
+  "put" | "delete" | "unchanged" | "changedAgain" | "historyMissing" | "leased" | "tooLarge";
 
-export const SKIP_REASONS = ["changedAgain", "tooLarge", "leased"] as const satisfies readonly KeyOutcome[];
+export const SKIP_REASONS = [
+  "changedAgain",
+  "historyMissing",
+  "tooLarge",
+  "leased",
+] as const satisfies readonly KeyOutcome[];
 
 /** The maximum number of keys listed per outcome. Further keys are only counted. */
 const MAX_LISTED_KEYS_PER_REASON = 10_000;
@@ -24,14 +31,18 @@ export class UndoTally {
     delete: 0,
     unchanged: 0,
     changedAgain: 0,
+    historyMissing: 0,
     leased: 0,
     tooLarge: 0,
   };
   readonly skippedKeys: Readonly<Record<(typeof SKIP_REASONS)[number], ByteString[]>> = {
     changedAgain: [],
+    historyMissing: [],
     tooLarge: [],
     leased: [],
   };
+  /** The keys that were recreated although another client has, or may have, put and deleted them just before. */
+  readonly keysToCheck: ByteString[] = [];
   /** The first MAX_EXAMPLE_WRITES writes, for display. */
   readonly exampleWrites: UndoWrite[] = [];
   /** The longest common prefix of the written keys; null if no key is written. */

@@ -5,11 +5,16 @@
  *   apply   writes the old values in transactions, which check that each key has not been modified again. If a
  *           check fails, the undo rereads the keys, and retries without those that have changed.
  *
+ * No check can show that an absent key was put and deleted again. So the undo reads the history before it recreates
+ * a key, and skips the key if another client has or may have deleted it. It reads the history again afterwards, and
+ * reports the keys that were deleted in between.
+ *
  * The same checks make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
  *
  * Example: revision 7 wrote a and b, and revision 9 wrote b again. Undoing 7 requires mod_revision = 7 for each key, so
  * it restores a in revision 10 and reports b as changed again.
  */
+import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { hasErrorName } from "../../client/core/classify.ts";
 import type { EtcdClient } from "../../client/commands/etcd-client.ts";
@@ -23,7 +28,7 @@ import {
   splitIntoTransactions,
   writeIfUnmodified,
 } from "./guarded-writes.ts";
-import { ConcurrentDeletionTracker } from "./later-deletions.ts";
+import { ConcurrentDeletionTracker, recreatesKey, type KeyChangeSource } from "./later-deletions.ts";
 import { newestRevision, type RevisionHistorySource, type StoredKeyValue } from "./history-source.ts";
 import { hasLease, writesToRevertRevision, diffKeysIntoUndoWrites, type UndoWrite } from "./undo-step.ts";
 import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
@@ -38,6 +43,8 @@ export interface UndoGoal {
 export interface UndoContext {
   readonly etcd: Pick<EtcdClient, "call">;
   readonly clusterHistory: RevisionHistorySource;
+  /** Takes the place of `clusterHistory.changes` at etcd. */
+  readonly watchedHistory: KeyChangeSource;
   /** The source of the old values: the cluster, or its archive. */
   readonly oldValueSource: RevisionHistorySource;
   /**
@@ -72,10 +79,16 @@ export class UndoOperation {
   revisionBeforeUndo: Revision = 0;
   readonly #context: UndoContext;
   readonly #concurrentDeletionTracker: ConcurrentDeletionTracker;
+  /** The keys that were recreated since the history was last checked, with the revisions. Infinity: the answer was lost. */
+  readonly #uncheckedRecreations = new Map<ByteString, Revision>();
 
   private constructor(context: UndoContext, since: Revision) {
     this.#context = context;
-    this.#concurrentDeletionTracker = new ConcurrentDeletionTracker(since, this.writtenRevisions);
+    this.#concurrentDeletionTracker = new ConcurrentDeletionTracker(
+      since,
+      this.writtenRevisions,
+      context.watchedHistory,
+    );
   }
 
   /** Works out which writes the undo needs, without changing any key. Rejects with RaftKvError. */
@@ -115,13 +128,35 @@ export class UndoOperation {
   async apply(): Promise<void> {
     const { clusterHistory, onProgress } = this.#context;
     this.revisionBeforeUndo = await this.#withRetries(() => newestRevision(clusterHistory));
+    await this.#readNewDeletions();
     await this.#forEachBatchOfTransactions(async (round) => {
-      await this.#withRetries(() => this.#concurrentDeletionTracker.readNewDeletions(clusterHistory));
-      const results = await Promise.allSettled(round.map((steps) => this.#applyWritesWithRetries(steps)));
-      const failure = results.find((result) => result.status === "rejected");
+      const writes = await Promise.allSettled(round.map((steps) => this.#applyWritesWithRetries(steps)));
+      // Check even after a failure, because a repeated undo would find these keys already as wanted.
+      const checks = await Promise.allSettled([this.#checkRecreatedKeys()]);
+      const failure = [...writes, ...checks].find((result) => result.status === "rejected");
       if (failure !== undefined) throw failure.reason;
       onProgress("writing", this.appliedTally.totalKeyCount);
     });
+  }
+
+  #readNewDeletions(): Promise<void> {
+    const { clusterHistory } = this.#context;
+    return this.#withRetries(() => this.#concurrentDeletionTracker.readNewDeletions(clusterHistory));
+  }
+
+  /** Reads the new deletions, and reports the recreated keys that another client has or may have deleted first. */
+  async #checkRecreatedKeys(): Promise<void> {
+    await this.#readNewDeletions();
+    for (const [key, revision] of this.#uncheckedRecreations)
+      if (this.#concurrentDeletionTracker.wasDeletedBefore(key, revision) !== "no")
+        this.appliedTally.keysToCheck.push(key);
+    this.#uncheckedRecreations.clear();
+  }
+
+  /** `revision` is Infinity if it is unknown. */
+  #recordWrite(step: UndoWrite, revision: Revision): void {
+    this.appliedTally.add(step, writeKindOf(step));
+    if (recreatesKey(step)) this.#uncheckedRecreations.set(step.key, revision);
   }
 
   async #appendWritesToPlanFile(batches: AsyncIterable<readonly UndoWrite[]>): Promise<void> {
@@ -157,13 +192,13 @@ export class UndoOperation {
    * the undo was planned. Their current state is then read before the first attempt, and not only before retries.
    */
   async #applyWritesWithRetries(all: readonly UndoWrite[], isStale = false): Promise<void> {
-    const { etcd, clusterHistory } = this.#context;
+    const { etcd } = this.#context;
     let [steps, failures, isDoubtful] = [all, 0, false];
     for (let mustRead = isStale; ; mustRead = true) {
       const outcomes = await this.#withRetries(() => this.#decideKeyOutcomes(steps, mustRead));
       for (const [step, outcome] of outcomes) {
-        if (outcome === writeKindOf(step)) continue;
-        this.appliedTally.add(step, outcome === "unchanged" && isDoubtful ? writeKindOf(step) : outcome);
+        if (outcome === "unchanged" && isDoubtful) this.#recordWrite(step, Infinity);
+        else if (outcome !== writeKindOf(step)) this.appliedTally.add(step, outcome);
       }
       steps = outcomes.filter(([step, outcome]) => outcome === writeKindOf(step)).map(([step]) => step);
       const [first, second] = steps;
@@ -172,7 +207,7 @@ export class UndoOperation {
         const revision = await writeIfUnmodified(etcd, steps);
         if (revision === null) continue;
         this.writtenRevisions.add(revision);
-        for (const step of steps) this.appliedTally.add(step, writeKindOf(step));
+        for (const step of steps) this.#recordWrite(step, revision);
         return;
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
@@ -187,29 +222,29 @@ export class UndoOperation {
         await this.#backOffOrRethrow(error, (failures += 1));
         // The failed Txn may have been applied, and another client may have deleted its keys since. Read the new
         // deletions, so that the retry does not recreate those keys.
-        await this.#withRetries(() => this.#concurrentDeletionTracker.readNewDeletions(clusterHistory));
+        await this.#readNewDeletions();
       }
     }
   }
 
   /**
    * Resolves to what the undo should do with each key. The keys are read again if `mustRead` is set, or if one of them
-   * is known to have been deleted. Otherwise they are assumed to be unchanged since planning.
+   * may have been deleted. Otherwise they are assumed to be unchanged since planning.
    */
   async #decideKeyOutcomes(
     steps: readonly UndoWrite[],
     mustRead: boolean,
   ): Promise<readonly (readonly [UndoWrite, KeyOutcome])[]> {
-    const isDeleted = ({ key, expectedModRevision }: UndoWrite): boolean =>
-      expectedModRevision === 0 && this.#concurrentDeletionTracker.wasDeleted(key);
+    const wasDeleted = (step: UndoWrite): "yes" | "no" | "unknown" =>
+      recreatesKey(step) ? this.#concurrentDeletionTracker.wasDeletedBefore(step.key, Infinity) : "no";
     const judge = (step: UndoWrite, present: StoredKeyValue | null): KeyOutcome => {
       if (step.isLeased || hasLease(present)) return "leased";
       if (step.value === (present?.value ?? null)) return "unchanged";
-      return (present?.modRevision ?? 0) !== step.expectedModRevision || isDeleted(step)
-        ? "changedAgain"
-        : writeKindOf(step);
+      if ((present?.modRevision ?? 0) !== step.expectedModRevision || wasDeleted(step) === "yes")
+        return "changedAgain";
+      return wasDeleted(step) === "unknown" ? "historyMissing" : writeKindOf(step);
     };
-    if (mustRead || steps.some(isDeleted))
+    if (mustRead || steps.some((step) => wasDeleted(step) !== "no"))
       return readAndMapCurrentKeys(this.#context.etcd, steps, (step, present) => [
         step,
         judge(step, present),

@@ -95,6 +95,10 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
   }
 
+  get hasOpenStream(): boolean {
+    return this.#stream !== null;
+  }
+
   /**
    * Sends a progress request, which the member ignores while the watch is catching up. Resolves to false if the
    * member's progress notifications cannot be trusted.

@@ -119,6 +119,11 @@ test("K2: a history reports a gap, and a read within it is refused", async () =>
     [2, 3, 4, 5, 8, 9, 10],
     [expect.stringContaining("revisions 6 to 7")],
   ]);
+  const hasGapFrom = async (firstRevision: number): Promise<boolean> =>
+    (await Array.fromAsync(past.changes({ range: FULL_KEY_RANGE, firstRevision }))).some(
+      ({ hasGap }) => hasGap === true,
+    );
+  expect([await hasGapFrom(3), await hasGapFrom(8)]).toEqual([true, false]);
   await expect(valuesAt(past, 6)).rejects.toThrow("is missing");
   await expect(past.lookUpRevisionTime({ revision: 7 })).rejects.toThrow("is missing");
   await expect(past.lookUpRevisionTime({ timeMs: START_MS + 10_000 })).rejects.toThrow("is missing");

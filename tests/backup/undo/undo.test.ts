@@ -2,8 +2,10 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import * as fc from "fast-check";
 import { SpillFile } from "../../../src/backup/batch-file.ts";
+import type { RevisionHistorySource } from "../../../src/backup/undo/history-source.ts";
 import type { UndoWrite } from "../../../src/backup/undo/undo-step.ts";
 import { UndoOperation, type UndoGoal } from "../../../src/backup/undo/undo.ts";
+import type { ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
 import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { ModelCluster, type Write } from "./model-cluster.ts";
 import { longTest } from "../../long-test.ts";
@@ -13,6 +15,7 @@ async function undone(
   model: ModelCluster,
   goal: Omit<UndoGoal, "range">,
   meanwhile: (stop: AbortController) => void = () => {},
+  oldValueSource: RevisionHistorySource = model.past,
 ): Promise<UndoOperation> {
   await using file = await SpillFile.create<UndoWrite>(tmpdir());
   const stop = new AbortController();
@@ -20,7 +23,8 @@ async function undone(
   const context = {
     etcd,
     clusterHistory: past,
-    oldValueSource: past,
+    oldValueSource,
+    watchedHistory: past,
     planFile: file,
     signal: stop.signal,
     onProgress() {},
@@ -120,7 +124,10 @@ longTest(
           ]);
           expect(content(model.at(change.revision), key)).toEqual(content(wanted, key));
           // No comparison shows a key that was put and deleted after the last look at the history.
-          if (at > 0) expect([seen.has(key), later[at - 1]?.isDeletion]).toEqual([false, true]);
+          if (at > 0) {
+            expect([seen.has(key), later[at - 1]?.isDeletion]).toEqual([false, true]);
+            expect(undo.appliedTally.keysToCheck).toContain(key);
+          }
           expect(later.some((each) => each.isDeletion && !each.isByUndo && each.revision <= asked)).toBe(
             false,
           );
@@ -202,4 +209,90 @@ test("the oldest revision cannot be undone, because the values before it are com
     /before revision 3 are compacted. --from/,
   );
   expect(model.values()).toEqual({ p0: "new" });
+});
+
+/** Returns a cluster whose last revision has deleted p0 and overwritten p1. */
+function afterMistake(): { readonly model: ModelCluster; readonly revision: number } {
+  const model = new ModelCluster();
+  model.write(puts(2, "old"));
+  return { model, revision: model.write([...puts(1, null), { key: "p1", value: "wrong" }]) };
+}
+
+function recreateAndDelete(model: ModelCluster): void {
+  model.write(puts(1, "theirs"));
+  model.write(puts(1, null));
+}
+
+function writeElsewhere(model: ModelCluster): void {
+  model.write([{ key: "other", value: "" }]);
+}
+
+test.each(["revision", "to"] as const)(
+  "H6: an undo (%s) recreates no key if the later writes of others are compacted, and restores the rest",
+  async (kind) => {
+    const { model, revision } = afterMistake();
+    const { appliedTally } = await undone(
+      model,
+      { kind, revision: revision - (kind === "to" ? 1 : 0) },
+      () => {
+        recreateAndDelete(model);
+        writeElsewhere(model);
+        model.compactedRevision = model.revision;
+      },
+    );
+    expect(model.values()).toEqual({ other: "", p1: "old" });
+    expect(appliedTally.skippedKeys.historyMissing).toEqual(["p0"]);
+  },
+);
+
+test("an undo recreates a key beside other writes and a compaction that hides none of them", async () => {
+  const { model, revision } = afterMistake();
+  const { appliedTally } = await undone(model, { kind: "revision", revision }, () => {
+    writeElsewhere(model);
+    model.compactedRevision = model.revision;
+    model.beforeWrite = () => writeElsewhere(model);
+  });
+  expect([model.values(), appliedTally.keysToCheck]).toEqual([{ other: "", p0: "old", p1: "old" }, []]);
+});
+
+test.each([
+  ["", false, undefined],
+  [", which is compacted", true, undefined],
+  [", whose answer is lost", false, "answer"],
+] as const)(
+  "H6: an undo names a key that was recreated and deleted just before its write%s",
+  async (_, compacts, loss) => {
+    const { model, revision } = afterMistake();
+    model.beforeWrite = () => {
+      recreateAndDelete(model);
+      if (compacts) model.compactedRevision = model.revision;
+      return loss;
+    };
+    const { appliedTally } = await undone(model, { kind: "revision", revision });
+    expect(appliedTally.keysToCheck).toEqual(["p0"]);
+  },
+);
+
+test("a key that is deleted just after the undo has put it needs no check", async () => {
+  const { model, revision } = afterMistake();
+  const { call } = model.etcd;
+  Object.assign(model.etcd, {
+    call: (...args: Parameters<typeof call>) => call(...args).finally(() => model.write(puts(1, null))),
+  });
+  const { appliedTally } = await undone(model, { kind: "revision", revision });
+  expect([appliedTally.counts.put, appliedTally.keysToCheck]).toEqual([2, []]);
+});
+
+test("H6: an undo recreates no key if the archive has a gap after the revision", async () => {
+  const { model, revision } = afterMistake();
+  recreateAndDelete(model);
+  const archive: RevisionHistorySource = Object.assign(Object.create(null), {
+    lookUpRevisionTime: model.past.lookUpRevisionTime.bind(model.past),
+    async *changes(query: ChangesQuery) {
+      if (query.firstRevision === revision) yield* model.past.changes(query);
+      else yield { changes: [], isPartial: false, hasGap: true };
+    },
+  });
+  const { appliedTally } = await undone(model, { kind: "revision", revision }, () => {}, archive);
+  expect([model.values(), appliedTally.skippedKeys.historyMissing]).toEqual([{ p1: "old" }, ["p0"]]);
 });

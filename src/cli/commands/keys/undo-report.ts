@@ -9,6 +9,8 @@ import { pluralize } from "../../../base/format.ts";
 
 const SKIP_REASON_TEXTS = {
   changedAgain: "changed again",
+  historyMissing:
+    "perhaps deleted again, which the history no longer shows; a new undo with --to decides by the present keys",
   tooLarge: "the old value is too large for a transaction",
   leased: "with a lease, now or before",
 } as const;
@@ -47,15 +49,16 @@ export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string 
       ? "no key was written"
       : `put ${pluralize(put, "key")} and deleted ${deleted}${where}`,
     ...skippedKeyLines(tally, Infinity),
+    ...keysToCheckLines(tally),
     ...(back === null ? [] : [`to take this back, with the same --address and login: ${back}${caveat}`]),
   ].join("\n");
 }
 
-export function tallyToJson({ counts, skippedKeys }: UndoTally): object {
+export function tallyToJson({ counts, skippedKeys, keysToCheck }: UndoTally): object {
   const listed = SKIP_REASONS.flatMap((reason) =>
     skippedKeys[reason].map((key) => ({ key: bytesToJson(key), reason })),
   );
-  return { counts, leftAlone: listed };
+  return { counts, leftAlone: listed, toCheck: keysToCheck.map((key) => bytesToJson(key)) };
 }
 
 export function exampleWritesToJson({ exampleWrites }: UndoTally): readonly object[] {
@@ -96,6 +99,14 @@ function skippedKeyLines({ counts, skippedKeys }: UndoTally, limit: number): rea
     lines.push(`${pluralize(counts[reason], "key")} left alone (${SKIP_REASON_TEXTS[reason]}):`, ...listed);
   }
   return lines;
+}
+
+function keysToCheckLines({ keysToCheck }: UndoTally): readonly string[] {
+  if (keysToCheck.length === 0) return [];
+  return [
+    `check ${pluralize(keysToCheck.length, "key")} that the undo has put, but that another client may have deleted just before:`,
+    ...keysToCheck.map((key) => `  ${byteStringKeyToText(key)}`),
+  ];
 }
 
 function indentWithOmittedCount(lines: readonly string[], total: number): readonly string[] {

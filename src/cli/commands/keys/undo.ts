@@ -6,9 +6,11 @@ import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import { SpillFile } from "../../../backup/batch-file.ts";
 import type { UndoWrite } from "../../../backup/undo/undo-step.ts";
 import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
+import { WatchedHistory } from "../../../backup/undo/watched-history.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
+import { FrontendConnection } from "../../../client/commands/frontend-connection.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
@@ -52,7 +54,7 @@ export const undoCommand = defineClientCommand({
   summary: "Take back a revision, or make a prefix what it was",
   details:
     "It shows its plan, and asks. It writes new revisions, so watchers see the changes, and it can be undone itself. A key " +
-    "that has been changed again is left alone and listed, and the exit code is 1. A key that has a lease, or whose " +
+    "that has or may have been changed again is left alone and listed, and the exit code is 1. A key that has a lease, or whose " +
     "old value had one, is also left alone and listed, but the exit code stays 0.\n\nAfter an interruption, run the same command again. The plan takes disk space in $TMPDIR or /var/tmp.",
   arguments: {
     revision: optionalArgument(
@@ -111,9 +113,13 @@ export const undoCommand = defineClientCommand({
         if (!values.json) await printNotice(describeRevisionAndTime(found));
         const file = cleanup.use(await SpillFile.create<UndoWrite>(spoolDirectory()));
         const progress = cleanup.use(new UndoProgress());
+        const connection = cleanup.use(
+          new FrontendConnection(values.addresses, values.timeout, values.dialer),
+        );
         const context = {
           etcd,
           clusterHistory: cluster,
+          watchedHistory: new WatchedHistory(connection, values.login),
           oldValueSource: source,
           planFile: file,
           signal,
@@ -213,8 +219,8 @@ async function applyUndoAndReport(
   return failure === null ? result : { ...result, exitCode: exitCodeOf(failure) };
 }
 
-function hasNoConflictsOrOversizedKeys({ counts }: UndoOperation["plannedTally"]): boolean {
-  return counts.changedAgain + counts.tooLarge === 0;
+function hasNoConflictsOrOversizedKeys({ counts, keysToCheck }: UndoOperation["plannedTally"]): boolean {
+  return counts.changedAgain + counts.historyMissing + counts.tooLarge + keysToCheck.length === 0;
 }
 
 /** Shows progress as one updating line at a terminal, and otherwise as a log line every few seconds. */
