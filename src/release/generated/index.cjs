@@ -2033,6 +2033,9 @@ class ResumingWatch {
   get isStopped() {
     return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
   }
+  get hasOpenStream() {
+    return this.#stream !== null;
+  }
   async tryRequestProgress() {
     const stream = this.#stream;
     if (stream === null)
@@ -2829,6 +2832,7 @@ class MirrorEntries {
   decodingErrorsByKey = new Map;
   keyCountIncludingInvalid = 0;
   #stagedChanges = new Map;
+  #originsByKey = new Map;
   #codec;
   #onInvalidValue;
   constructor(codec, onInvalid) {
@@ -2838,6 +2842,10 @@ class MirrorEntries {
   async stage(kvs) {
     for (const kv of kvs) {
       const key = keyToString(keyInView(kv, this.#codec));
+      if (kv.version === 0n)
+        this.#originsByKey.delete(key);
+      else
+        this.#originsByKey.set(key, originOf(kv));
       let value = STAGED_DELETION;
       try {
         if (kv.version > 0n)
@@ -2853,6 +2861,13 @@ class MirrorEntries {
       else
         this.#stagedChanges.set(key, value);
     }
+  }
+  oldestKey() {
+    let oldest;
+    for (const each of this.#originsByKey.values())
+      if (each.createRevision < (oldest?.createRevision ?? Infinity))
+        oldest = each;
+    return oldest;
   }
   applyStagedChanges() {
     const changes = Array.from(this.#stagedChanges, ([key, value]) => this.#changeOf(key, value));
@@ -2880,6 +2895,14 @@ class MirrorEntries {
     return value === STAGED_DELETION ? { type: "delete", key, previous } : { type: "put", key, value, previous };
   }
 }
+function originOf({ key, create_revision, lease }) {
+  return { storedKey: key.toString("latin1"), createRevision: Number(create_revision), lease };
+}
+function hasOrigin(kv, { createRevision, lease }) {
+  if (kv === undefined || Number(kv.create_revision) !== createRevision)
+    return false;
+  return kv.lease === lease || kv.version > 1n;
+}
 
 // src/client/sdk/reading/mirror.ts
 var FRESHNESS_POLL_MS = 1000;
@@ -2888,6 +2911,7 @@ var RETRY_BACKOFF3 = { firstMs: 10, maxMs: 1000 };
 var DELAY_BEFORE_RESYNC_MS = 100;
 var PROGRESS_REQUEST_BACKOFF = { firstMs: 4, maxMs: 250 };
 var MAX_INITIAL_LIST_ATTEMPTS = 10;
+var MIN_REVISION_AFTER_JUMP = 1e6;
 var PAUSE_MS_PER_MS_OF_SCAN = 10;
 var INFINITELY_LONG_AGO = { monotonicMs: -Infinity, wallMs: -Infinity };
 
@@ -2905,6 +2929,7 @@ class LiveMirror {
   #cache;
   #revision = 0;
   #revisionInCurrentCluster = 0;
+  #lastRevisionByConnection = new WeakMap;
   #error;
   #watch = null;
   #lastKnownFreshAt = INFINITELY_LONG_AGO;
@@ -3033,6 +3058,8 @@ class LiveMirror {
       const session = this.#syncAbortController;
       const fail = (error) => this.#fail(error, session);
       const forget = subscribeToAbort(this.#connection.clusterReplacedSignal, () => session.abort());
+      if (source === null)
+        await this.#waitForRelatedCluster().catch(fail);
       await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollStoreRevision().catch(fail)]);
       forget();
       if (!this.#isStopped())
@@ -3041,7 +3068,7 @@ class LiveMirror {
   }
   async #resetForNewCluster() {
     if (this.#revisionInCurrentCluster > 0)
-      warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
+      this.#lastRevisionByConnection.set(this.#connection, this.#revisionInCurrentCluster);
     this.#syncAbortController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#revisionInCurrentCluster = 0;
@@ -3049,6 +3076,31 @@ class LiveMirror {
     this.#notifyListeners();
     await sleep(DELAY_BEFORE_RESYNC_MS * (0.5 + Math.random()), this.#callOptions);
     this.#connection = this.#connection.latestClusterConnection;
+  }
+  async #waitForRelatedCluster() {
+    const oldest = this.#cache.oldestKey();
+    const key = oldest === undefined ? this.#range.key : Buffer.from(oldest.storedKey, "latin1");
+    while (!this.#syncAbortController.signal.aborted) {
+      const budget = this.#connection.newTimeBudget(this.#callOptions);
+      const response = await this.#connection.read(RPCS.range, { key }, budget).catch(falseIfTransient);
+      if (response !== false) {
+        const revision = responseRevision(response);
+        if (revision < (this.#lastRevisionByConnection.get(this.#connection) ?? 0))
+          this.#lastRevisionByConnection.delete(this.#connection);
+        const isRelated = oldest === undefined || revision >= MIN_REVISION_AFTER_JUMP || hasOrigin(response.kvs[0], oldest) || this.#lastRevisionByConnection.has(this.#connection);
+        if (isRelated)
+          return warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
+        this.#reportUnrelatedCluster();
+      }
+      await sleep(FRESHNESS_POLL_MS, this.#callOptions);
+    }
+  }
+  #reportUnrelatedCluster() {
+    if (this.#error?.code === "clusterChanged")
+      return;
+    const why = "a new cluster without the mirror's keys has answered. If it is meant to replace yours, connect again";
+    this.#setError(new KvError("clusterChanged", why));
+    this.#notifyListeners();
   }
   async #loadAllKeys() {
     const began = readBothClocks();

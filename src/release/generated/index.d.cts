@@ -206,7 +206,8 @@ interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
     readonly isInTouch: boolean;
     /**
      * The error that keeps the mirror from updating. "invalidValue" means that a key's value cannot be decoded, and
-     * clears when that value is corrected. Other errors are permanent. Outages and restores cause no error.
+     * clears when that value is corrected. "clusterChanged" means that a new cluster without the mirror's keys answers, and
+     * clears when the mirror's cluster returns or is restored. Other errors are permanent. Outages cause no error.
      */
     readonly error: KvError | undefined;
     /**

@@ -114,3 +114,33 @@ longTest("a mirror keeps its entries until an invalid value of the backup is cor
   await mirror.reach((await fresh.put("k", "4")).revision);
   expect([mirror.get("k"), mirror.error]).toEqual([4, undefined]);
 });
+
+longTest(
+  "C11: a mirror keeps its entries beside a member that has lost its disk, and then follows the restore",
+  async () => {
+    using warnings = spyOn(process, "emitWarning").mockImplementation(() => {});
+    await using cluster = await Deployment.create({ style: "etcd" });
+    await cluster.start(0);
+    await using kv = await connect({ endpoints: cluster.clientAddress(0) });
+    // The registration gets the same revision in the empty cluster.
+    const registration = await kv.register("s/me", "", { ttl });
+    await save(cluster);
+    await kv.put("s/setting", "precious");
+    const mirror = await kv.mirror({ prefix: "s/" });
+
+    await cluster.kill([0]);
+    await cluster.start(0, { dataDirectory: join(cluster.directory, "empty") });
+    await waitFor("the mirror's verdict", () => mirror.error !== undefined || !mirror.has("s/setting"));
+    await waitFor("the registration", () => registration.isRegistered);
+    expect([mirror.get("s/setting"), mirror.error?.code, mirror.isInTouch]).toEqual([
+      "precious",
+      "clusterChanged",
+      false,
+    ]);
+    expect(warnings.mock.calls.join()).toContain("stays at revision 3");
+
+    await restore(cluster, [0]);
+    await waitFor("the restored keys", () => mirror.isInTouch);
+    expect([[...mirror.keys()], mirror.error]).toEqual([["s/me"], undefined]);
+  },
+);

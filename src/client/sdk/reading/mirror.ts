@@ -1,7 +1,8 @@
 /**
  * A mirror is a local map that always equals the keys under a prefix at some revision. One loop lists the keys and then
  * follows a watch. A second loop polls the store's revision, because an idle watch looks like a dead one. One run of
- * both loops is called a session. If the cluster is restored, a new session lists the keys again.
+ * both loops is called a session. If the cluster is restored, a new session lists the keys again. A new, empty cluster
+ * is no restore: the mirror then keeps its entries, and reports an error.
  *
  * Example: the map is at revision 40, and a linearizable read begun at 12:00:00 returns revision 45. Once the watch
  * reaches 45, the map has every write acknowledged before 12:00:00. A mirror may lag by five seconds
@@ -34,7 +35,7 @@ import type { Codec } from "../values.ts";
 import { warn } from "../warning.ts";
 import { ResumingWatch, clusterChanged, falseIfTransient } from "../watch.ts";
 import { FIRST_PAGE_KEY_LIMIT, readPage, type PageRequest } from "./pages.ts";
-import { MirrorEntries } from "./replica.ts";
+import { hasOrigin, MirrorEntries } from "./replica.ts";
 
 const FRESHNESS_POLL_MS = 1000;
 /**
@@ -47,6 +48,8 @@ const DELAY_BEFORE_RESYNC_MS = 100;
 const PROGRESS_REQUEST_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How many times `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_INITIAL_LIST_ATTEMPTS = 10;
+/** A restore or a forced start jumps beyond this revision, whereas a new cluster begins at 1. */
+const MIN_REVISION_AFTER_JUMP = 1_000_000;
 /** `#advanceRevisionIfKeysUnchanged` makes the server scan all mirrored keys. A pause after each scan limits that load. */
 const PAUSE_MS_PER_MS_OF_SCAN = 10;
 
@@ -89,6 +92,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * field is 0 until the mirror has loaded the keys again.
    */
   #revisionInCurrentCluster = 0;
+  /** The revision at which the mirror has left each cluster, so that it recognises one that returns. */
+  readonly #lastRevisionByConnection = new WeakMap<FailoverConnection, number>();
   #error: KvError | undefined;
   #watch: ResumingWatch | null = null;
   /** The mirror is known to have every write that was acknowledged before the time stored here. */
@@ -251,6 +256,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
       const session = this.#syncAbortController;
       const fail = (error: KvError): void => this.#fail(error, session);
       const forget = subscribeToAbort(this.#connection.clusterReplacedSignal, () => session.abort());
+      if (source === null) await this.#waitForRelatedCluster().catch(fail);
       await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollStoreRevision().catch(fail)]);
       forget();
       if (!this.#isStopped()) await this.#resetForNewCluster();
@@ -259,7 +265,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   async #resetForNewCluster(): Promise<void> {
     if (this.#revisionInCurrentCluster > 0)
-      warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
+      this.#lastRevisionByConnection.set(this.#connection, this.#revisionInCurrentCluster);
     this.#syncAbortController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#revisionInCurrentCluster = 0;
@@ -267,6 +273,45 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#notifyListeners();
     await sleep(DELAY_BEFORE_RESYNC_MS * (0.5 + Math.random()), this.#callOptions);
     this.#connection = this.#connection.latestClusterConnection;
+  }
+
+  /**
+   * Resolves when the session ends, or the cluster may replace the mirror's entries. That holds if the mirror is empty,
+   * or the cluster has jumped, or has the mirror's oldest key, or is one that the mirror has followed before and has not
+   * gone back. Any other cluster may be a member that has lost its disk and begun anew.
+   */
+  async #waitForRelatedCluster(): Promise<void> {
+    const oldest = this.#cache.oldestKey();
+    const key = oldest === undefined ? this.#range.key : Buffer.from(oldest.storedKey, "latin1");
+    while (!this.#syncAbortController.signal.aborted) {
+      const budget = this.#connection.newTimeBudget(this.#callOptions);
+      const response = await this.#connection.read(RPCS.range, { key }, budget).catch(falseIfTransient);
+      if (response !== false) {
+        const revision = responseRevision(response);
+        // etcd keeps its cluster id when it begins anew, so only the revision tells. That evidence must not expire.
+        if (revision < (this.#lastRevisionByConnection.get(this.#connection) ?? 0))
+          this.#lastRevisionByConnection.delete(this.#connection);
+        const isRelated =
+          oldest === undefined ||
+          revision >= MIN_REVISION_AFTER_JUMP ||
+          hasOrigin(response.kvs[0], oldest) ||
+          this.#lastRevisionByConnection.has(this.#connection);
+        if (isRelated)
+          return warn(
+            `${this.#labelForWarnings} starts over, because a restored or different cluster has answered`,
+          );
+        this.#reportUnrelatedCluster();
+      }
+      await sleep(FRESHNESS_POLL_MS, this.#callOptions);
+    }
+  }
+
+  #reportUnrelatedCluster(): void {
+    if (this.#error?.code === "clusterChanged") return;
+    const why =
+      "a new cluster without the mirror's keys has answered. If it is meant to replace yours, connect again";
+    this.#setError(new KvError("clusterChanged", why));
+    this.#notifyListeners();
   }
 
   /** Lists the keys into a new map. Readers keep the old one meanwhile. */

@@ -8,6 +8,14 @@ import { invalidValue, keyInView, keyToString, type Codec } from "../values.ts";
 /** Marks a staged deletion. undefined cannot do that, because a schema may decode a value to undefined. */
 const STAGED_DELETION = Symbol("absent");
 
+/** Where a key comes from. Another cluster that has a key with the same origin shares this cluster's past. */
+interface KeyOrigin {
+  /** The key as it is stored, in Latin-1. A Buffer would keep the whole response in memory. */
+  readonly storedKey: string;
+  readonly createRevision: number;
+  readonly lease: bigint;
+}
+
 export class MirrorEntries<Value> {
   readonly entries = new Map<string, Value>();
   /** The keys whose latest value is not valid. */
@@ -15,6 +23,8 @@ export class MirrorEntries<Value> {
   /** The number of mirrored keys at the revision that readers see, including keys with invalid values. */
   keyCountIncludingInvalid = 0;
   readonly #stagedChanges = new Map<string, Value | typeof STAGED_DELETION>();
+  /** The origins of the keys, with the staged changes. */
+  readonly #originsByKey = new Map<string, KeyOrigin>();
   readonly #codec: Codec<Value, never>;
   readonly #onInvalidValue: (error: KvError) => void;
 
@@ -26,6 +36,8 @@ export class MirrorEntries<Value> {
   async stage(kvs: readonly KeyValue[]): Promise<void> {
     for (const kv of kvs) {
       const key = keyToString(keyInView(kv, this.#codec));
+      if (kv.version === 0n) this.#originsByKey.delete(key);
+      else this.#originsByKey.set(key, originOf(kv));
       let value: Value | typeof STAGED_DELETION = STAGED_DELETION;
       try {
         if (kv.version > 0n) value = await this.#codec.decode(kv.value);
@@ -40,6 +52,14 @@ export class MirrorEntries<Value> {
       if (value === STAGED_DELETION && !this.entries.has(key)) this.#stagedChanges.delete(key);
       else this.#stagedChanges.set(key, value);
     }
+  }
+
+  /** Returns the key that a backup most likely has, which is the oldest; undefined if there is no key. */
+  oldestKey(): KeyOrigin | undefined {
+    let oldest: KeyOrigin | undefined;
+    for (const each of this.#originsByKey.values())
+      if (each.createRevision < (oldest?.createRevision ?? Infinity)) oldest = each;
+    return oldest;
   }
 
   /** Applies the staged changes to `entries`, and returns them. */
@@ -70,4 +90,16 @@ export class MirrorEntries<Value> {
       ? { type: "delete", key, previous }
       : { type: "put", key, value, previous };
   }
+}
+
+function originOf({ key, create_revision, lease }: KeyValue): KeyOrigin {
+  return { storedKey: key.toString("latin1"), createRevision: Number(create_revision), lease };
+}
+
+/** Returns whether another cluster's `kv` is the key with this origin, and not just one with the same name. */
+export function hasOrigin(kv: KeyValue | undefined, { createRevision, lease }: KeyOrigin): boolean {
+  if (kv === undefined || Number(kv.create_revision) !== createRevision) return false;
+  // A registration also puts its key into an empty cluster, with a new lease, and perhaps at the same revision. In a
+  // restored cluster, it overwrites the key of the backup.
+  return kv.lease === lease || kv.version > 1n;
 }

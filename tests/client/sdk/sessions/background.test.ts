@@ -108,3 +108,56 @@ test("a registration and a mirror start over if the revision falls under the sam
   expect([registration.isRegistered, String(store.keys.get("k")?.value)]).toEqual([true, "me"]);
   expect([mirror.revision, mirror.isInTouch]).toEqual([3, true]);
 });
+
+test.each([
+  ["another cluster id", 2n],
+  ["the same cluster id, as with etcd", 1n],
+])(
+  "C11: a mirror keeps its entries if a new cluster answers with %s, also when that one has grown",
+  async (_, clusterId) => {
+    using servers = new ScriptedServers();
+    const warnings = recordWarnings();
+    const { store } = servers;
+    const connection = servers.connect({ addresses: ["a"] });
+    store.revision = 5n;
+    store.put("k", Buffer.from("precious"));
+    const mirror = await servers.resultOf(newClient(connection).mirror({ prefix: "k" }));
+    await servers.pass(10);
+
+    connection.currentEndpoint?.abandon();
+    servers.a.clusterId = clusterId;
+    store.revision = 1n;
+    store.changes.length = 0;
+    store.keys.clear();
+    store.watchers.clear();
+    await servers.pass(3000);
+    for (let count = 0; count < 10; count++) store.put("k", Buffer.from("new"));
+    await servers.pass(3000);
+    expect([mirror.get("k"), mirror.error?.code, mirror.isInTouch]).toEqual([
+      "precious",
+      "clusterChanged",
+      false,
+    ]);
+    expect(warnings).toEqual([expect.stringContaining("stays at revision 6")]);
+  },
+);
+
+test("C11: a mirror that has refused a new cluster returns to its own, even if that has deleted its keys", async () => {
+  using servers = new ScriptedServers();
+  recordWarnings();
+  const { store } = servers;
+  const connection = servers.connect({ addresses: ["a"] });
+  store.put("k");
+  const mirror = await servers.resultOf(newClient(connection).mirror({ prefix: "k" }));
+  await servers.pass(10);
+
+  connection.currentEndpoint?.abandon();
+  servers.a.clusterId = 2n;
+  store.watchers.clear();
+  store.delete("k");
+  await servers.pass(3000);
+  expect([mirror.size, mirror.error?.code]).toEqual([1, "clusterChanged"]);
+  servers.a.clusterId = 1n;
+  await servers.pass(10_000);
+  expect([mirror.size, mirror.error, mirror.isInTouch]).toEqual([0, undefined, true]);
+});

@@ -29,6 +29,8 @@ type ModelOperation = Partial<Record<"request_txn" | "request_range" | "request_
 interface Version extends Pick<ModelRequest, "key" | "value" | "lease"> {
   readonly create_revision: bigint;
   readonly mod_revision: bigint;
+  /** 0 in a deletion. */
+  readonly version: bigint;
 }
 
 export const NO_LEASE: Refusal = { code: STATUS.notFound, details: "etcdserver: requested lease not found" };
@@ -67,6 +69,7 @@ export class ModelStore {
       value,
       lease: lease || (this.keys.get(key)?.lease ?? 0n),
       mod_revision: revision,
+      version: (this.keys.get(key)?.version ?? 0n) + 1n,
     };
     this.keys.set(key, version);
     this.#publish(version);
@@ -75,7 +78,7 @@ export class ModelStore {
   delete(key: string): void {
     const version = this.keys.get(key);
     this.keys.delete(key);
-    if (version !== undefined) this.#publish({ ...version, mod_revision: ++this.revision });
+    if (version !== undefined) this.#publish({ ...version, mod_revision: ++this.revision, version: 0n });
   }
 
   revoke(id: bigint): void {
