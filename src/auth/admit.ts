@@ -188,12 +188,10 @@ function mayActAsMember(
   caller: Caller,
   method: MethodDeclaration,
 ): boolean {
-  // Two calls come from servers that this member's list lacks. A server that joins asks for the commit index, which
-  // every status shows. A cluster claims a member that has lost its files, and has begun a cluster of one.
+  // A server that joins is not in this member's list yet. It asks for the commit index, which every status shows.
   const isJoining = method === RPC.KeyValueStore.ReadIndex;
   if (isJoining && caller.hasServerCertificate && caller.sender === "unproven") return true;
-  const expectsOthers = isJoining || method === RPC.KeyValueStore.Claim;
-  const known = expectsOthers ? { isAuthEnabled: stage.isAuthEnabled, isAlone: false } : stage;
+  const known = isJoining ? { isAuthEnabled: stage.isAuthEnabled, isAlone: false } : stage;
   const keepsCallerOut = !caller.passesClientPorts || settings.requiresAuth;
   if (demandsMemberProof(settings, known, keepsCallerOut)) return caller.identity === "member";
   return !caller.isStranger;

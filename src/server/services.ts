@@ -299,6 +299,7 @@ function nativeApiContext(
     version: releaseVersion,
     processId: server.processId,
     onClaimedAsClusterMember: createClaimRpcHandler(server, identity, node),
+    onCalledByOtherCluster: (clusterId) => server.callingClusterTracker.recordRaftMessage(clusterId),
     joinRefusalReason: (address) => reasonToRefuseNewMember(server, identity.clusterId, address),
     addressesFromFlags: () => addressesToWhichMembersMayMove(server.options.intent),
     readFile: createReadFileRpcHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),

@@ -119,7 +119,7 @@ export class SetAsideFileCleaner {
   }
 
   #needsOperatorReview({ path, kind, cachedLineages }: SetAsideDirectory): boolean {
-    if (!this.#memberFiles.fs.exists(path)) return false;
+    if (this.#memberFiles.fs.uniqueFileIdOf(path) === null) return false;
     if (kind === "lostEnd" || cachedLineages === null) return true;
     return cachedLineages.some((history) => mayHaveWritesMissingFromCluster(history, this.#engine.machine));
   }

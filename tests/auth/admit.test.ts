@@ -106,6 +106,8 @@ const RULES_FOR_SERVED: Record<string, (it: Situation) => boolean> = {
     it.settings.needsMemberProof !== "always" ||
     it.caller.identity === "member" ||
     (it.method === RPC.KeyValueStore.ReadIndex && it.caller.hasServerCertificate),
+  "2: a Claim, which can stop a member, needs the proof of a Raft message": (it) =>
+    it.method !== RPC.KeyValueStore.Claim || isServed(it, { method: RPC.KeyValueStore.AppendEntries }),
   "2: only a peer port serves the calls between members": (it) =>
     !isBetweenMembers(it.method) || it.port === "peer",
   "3: without a proof, a peer port gives no more than a client port, unless it takes Raft messages from the caller":

@@ -37,6 +37,8 @@ export interface PeerContext extends MemberAdmissionContext {
   readonly addresses: MemberAddressBook;
   /** Handles the Claim RPC, by which a cluster tells this process: "your address is in my member list". */
   readonly onClaimedAsClusterMember: (claim: ClaimArgs, sender: string) => Promise<void>;
+  /** Called before a Raft message is refused because it is meant for a member of another cluster. */
+  readonly onCalledByOtherCluster: (clusterId: string) => void;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
   readonly checkPeer: (call: CallContext) => PeerCheck;
 }
@@ -66,6 +68,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
   const senders = new OldSenderCheck(context);
   return {
     AppendEntries: async (args, call) => {
+      if (args.clusterId !== identity.clusterId) context.onCalledByOtherCluster(args.clusterId);
       checkRecipient(identity, args);
       if (senders.mayBeOld) await senders.refuseIfOld(args.leaderId, call.connection);
       const reply = await node.handleRequest(appendEntriesRequestFromWire(args));
@@ -74,6 +77,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     },
 
     RequestVote: async (args, call) => {
+      if (args.clusterId !== identity.clusterId) context.onCalledByOtherCluster(args.clusterId);
       checkRecipient(identity, args);
       if (senders.mayBeOld) await senders.refuseIfOld(args.candidateId, call.connection);
       const reply = await node.handleRequest(requestVoteFromWire(args));

@@ -20,11 +20,13 @@ export interface ServerIdentity {
   /** The server's cluster ids before each --force-new-cluster (forced-cluster.ts), oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
   /**
-   * Set if the server had no files, and --auto-rejoin let it bootstrap an empty single-member cluster. That may have
-   * been a mistake: the server may belong to an existing cluster, and merely have lost its files. If the existing
-   * cluster contacts it, the server abandons the new one (server/lifecycle/facts/callers.ts).
+   * Set if the server had no files, and bootstrapped an empty single-member cluster. That may have been a mistake: the
+   * server may belong to an existing cluster, and merely have lost its files. If the existing cluster contacts it, the
+   * server abandons the new one (server/lifecycle/model/claims.ts).
    */
   readonly yieldsToClaims?: true;
+  /** The wall-clock time of that bootstrap. Present only with `yieldsToClaims`, and absent if release 0.8 made it. */
+  readonly bootstrappedAtMs?: number;
   /**
    * Present if the cluster uses 64-bit, etcd-style ids. Most of these ids are computed by hashing (member-ids.ts). This
    * field lists the exceptions, which were inherited from etcd or from before --force-new-cluster.

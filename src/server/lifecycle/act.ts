@@ -12,7 +12,7 @@ import { callMemberOnce } from "../../net/probe.ts";
 import type { PendingEtcdConversion, ServerOptionsWithoutId } from "../options.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { ForcedStartMarker } from "./facts/force-mark.ts";
-import { writeMembershipRecord, setMemberFilesAside } from "./facts/own-files.ts";
+import { writeMembershipRecord, setClaimedFilesAside, setMemberFilesAside } from "./facts/own-files.ts";
 import { readLocalState } from "./facts/read-local.ts";
 import { type StartupFacts, requireOwnFiles } from "./model/facts.ts";
 import {
@@ -79,7 +79,7 @@ export class StartupStepRunner {
       case "join":
         return this.#join(step, stop);
       case "rejoin":
-        return this.#rejoin(step);
+        return this.#rejoin(step, facts);
       case "apply":
         return this.#requestToJoinAsLearner(step.clusterId, step.leader);
       case "found":
@@ -151,15 +151,21 @@ export class StartupStepRunner {
     await this.#createMemberFiles(id, (server) => join(server, contacts, stop, clusterId));
   }
 
-  async #rejoin(step: RejoinStep): Promise<void> {
+  async #rejoin(step: RejoinStep, { local }: StartupFacts): Promise<void> {
     const { intent, restoreFlag } = this.#options;
     const { id, clusterId, members } = step;
     const isVoter = findMemberById(members, id) !== null;
-    this.#warnOfUnrequestedJoin(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
+    if (local.kind === "empty")
+      this.#warnOfUnrequestedJoin(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
     await this.#createMemberFiles(id, async (server) => {
       if (intent.kind === "automatic")
         await writeMembershipRecord(server, { clusterId, id, standing: isVoter ? "member" : "new" });
-      await rejoin(server, step);
+      await rejoin(server, step, async () => {
+        if (local.kind !== "files") return;
+        const directory = await setClaimedFilesAside(server, local, id);
+        const { log } = this.#member.getOrCreateComponents();
+        log.warn("this member has set its cluster of one aside, and rejoins", { clusterId, directory });
+      });
     });
     if (restoreFlag !== null && intent.kind === "manual")
       this.#member.getOrCreateComponents().incidents.recordRestoreWithoutEffect("flag");

@@ -17,8 +17,12 @@ import {
   type ReplicaState,
   EMPTY_SURVEY,
   peersWithData,
+  type OwnFilesState,
   ownReplicaState,
+  requireOwnFiles,
 } from "./model/facts.ts";
+import { ADDRESS_CONFLICT_MARKER_FILE, serverPaths } from "../../engine/storage/server-files.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { type AutoJoinIntent, asAutoJoinIntent } from "./model/intent.ts";
 import {
   NO_CLUSTER_ID,
@@ -36,6 +40,16 @@ import {
   WAIT_FOR_PARTITION_TO_HEAL_MS,
   isPeerDiskStateUnknown,
 } from "./model/verdict.ts";
+
+/** Says why a member has stopped serving a cluster that it bootstrapped by mistake, and how to go on. */
+function claimedFilesText({ id, claimingCluster }: OwnFilesState, directory: string): string {
+  const mark = `${serverPaths(directory, id).directory}/${ADDRESS_CONFLICT_MARKER_FILE}`;
+  return (
+    `${directory} has a new cluster of one member, but this is the address of a member of cluster ${claimingCluster?.clusterId}. ` +
+    `It sets these files aside, and rejoins, when that cluster has a leader and at least ${MIN_VOTERS_FOR_REJOIN} voters: start its members, or mount the right volume here. ` +
+    `${offlineBackupCommand(directory)} saves the writes that it lacks. To serve these files instead, stop its members for good, and delete ${mark}`
+  );
+}
 
 /**
  * Returns the log message that says why the member waits, and what the operator should do. `failure` is the error from
@@ -61,6 +75,8 @@ export function waitingText(
       return "it is looking for its cluster";
     case "called":
       return `cluster ${rememberedFacts.idOfClusterThatBlocksBootstrap} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
+    case "claimed":
+      return claimedFilesText(requireOwnFiles(facts), directory);
     case "noPlatform":
       return `the StatefulSet and the record of the cluster cannot be read: ${memberLookupFailure}. Check the API server and the Role of this pod`;
     case "notWanted":

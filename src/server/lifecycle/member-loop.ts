@@ -16,7 +16,7 @@ import { type ServingMember, startServer } from "../server.ts";
 import { StartupStepRunner } from "./act.ts";
 import { leaderlessText, ignoredRecoveryOrderText, waitingText } from "./advice.ts";
 import { type StartupDecision, StartupFactCollector } from "./facts/observer.ts";
-import { finishSettingAside } from "./facts/own-files.ts";
+import { finishSettingAside, finishSettingClaimedFilesAside } from "./facts/own-files.ts";
 import { readReplicaStateFromFiles, readLocalState } from "./facts/read-local.ts";
 import {
   type StartupFacts,
@@ -149,6 +149,7 @@ class MemberLifecycleLoop {
     const { intent, stateDirectory } = this.#options;
     const location = { fs: this.#member.fs, stateDirectory };
     if (intent.kind === "automatic") await finishSettingAside(location);
+    else await finishSettingClaimedFilesAside(location, intent.id);
     const local = await readLocalState(location, intent);
     return local.kind === "files" ? { ...local, ...this.#localStateOverrides } : local;
   }
@@ -325,7 +326,7 @@ class MemberLifecycleLoop {
   }
 
   /**
-   * Resolves to whether an empty member should retry its failed start. That depends on the step that failed:
+   * Resolves to whether an empty or claimed member should retry its failed start. That depends on the step that failed:
    * - A join is retried, because the cluster may accept the member later.
    * - A rejoin is retried if the cluster has at least `MIN_VOTERS_FOR_REJOIN` voters.
    * - For any other step, such as a bootstrap, the start is retried only if `decide` now chooses a different step. That
@@ -336,6 +337,8 @@ class MemberLifecycleLoop {
     error: RaftKvError,
     failed: StartupDecision | null,
   ): Promise<boolean> {
+    if (failed?.step.kind === "rejoin" && failed.facts.local.kind === "files")
+      return error.code === "failedPrecondition";
     if (!intent.rejoinsIfListedByCluster || failed?.facts.local.kind !== "empty") return false;
     // The member's volume was mounted late. The next attempt finds its files.
     if (error instanceof ReplacedDirectoryError) return true;

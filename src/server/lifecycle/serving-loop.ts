@@ -4,7 +4,7 @@
  */
 import type { ServerStatus } from "../../../proto/raft.ts";
 import { tellProcessItBelongsToCluster } from "../../api/peer/peer-check.ts";
-import { assert, requireDefined } from "../../base/assert.ts";
+import { assert } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -20,9 +20,11 @@ import {
   ignoredRecoveryOrderText,
   waitingText,
 } from "./advice.ts";
+import { MAX_WAIT_FOR_CLAIM_RPC_MS } from "./facts/callers.ts";
 import { type StartupDecision, StartupFactCollector } from "./facts/observer.ts";
 import type { StateLocation } from "./facts/own-files.ts";
 import { type SurveyAnswer, replicaStateFromStatus } from "./facts/survey.ts";
+import { mayBeBootstrappedByMistake } from "./model/claims.ts";
 import {
   type StartupFacts,
   type ReplicaState,
@@ -55,7 +57,10 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
   /** Adapts the membership to the desired size; null without --auto-join. */
   readonly #resizer: ClusterResizer | null;
   readonly #log: RepeatSuppressingLog;
+  readonly #bootstrappedAtMs: number | undefined;
   #ownFiles: OwnFilesState;
+  /** Set once clients have been refused in expectation of a Claim. That happens at most once, and ends by `endMs`. */
+  #waitForClaim: { readonly endMs: number; readonly admitClients: () => void } | null = null;
   #nextSurveyAtMs = -Infinity;
   #termOfLastHandover = 0;
 
@@ -70,6 +75,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
     this.#memberComponents = server;
     this.#node = node;
+    this.#bootstrappedAtMs = files.identity.bootstrappedAtMs;
     this.#stateDirectoryLocation = { fs: files.fs, stateDirectory };
     this.#ownFiles = {
       ...local,
@@ -80,6 +86,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
       startupPhase: "opened",
     };
     callingClusterTracker.takeClaimRequest();
+    callingClusterTracker.onUnexplainedRaftMessage = () => this.#refuseClientsUntilClaimIsJudged();
     this.#factCollector = new StartupFactCollector(options, () => server, callingClusterTracker);
     this.#resizer =
       intent.kind === "manual"
@@ -128,6 +135,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
         this.#resizer?.reconcileIntervalMs ?? LIFECYCLE_CHECK_INTERVAL_MS,
       )
     ) {
+      const admitClients = this.#isWaitForClaimOver() ? this.#waitForClaim?.admitClients : undefined;
       const survey = await this.#survey();
       if (stop.aborted) break;
       this.#factCollector.recordLeaderSeen(this.#node.health.leaderLastSeenAtMs);
@@ -135,6 +143,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
         this.#factCollector.decideFromSurvey(this.#ownFilesWithFreshLogSummary(), survey),
       );
       if (why !== null) return why;
+      admitClients?.();
       await this.#resizer?.reconcileWithPlatform(survey).catch(nullIfRaftKvError);
     }
     return null;
@@ -144,9 +153,41 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
     await this.#resizer?.waitForScaleDownRemoval(drain, () => !isActiveMembership(this.#ownFiles));
   }
 
+  get #mayHaveToReturnToOtherCluster(): boolean {
+    const { intent } = this.#memberComponents.options;
+    return intent.kind === "manual" && mayBeBootstrappedByMistake(this.#ownFilesWithFreshLogSummary());
+  }
+
+  /** A cluster's Raft messages arrive seconds before its Claim. Writes in between would be missing from that cluster. */
+  #refuseClientsUntilClaimIsJudged(): void {
+    if (this.#waitForClaim !== null || !this.#mayHaveToReturnToOtherCluster) return;
+    const { clientRefusals, system } = this.#memberComponents;
+    const why = "another cluster calls this member, which checks whether it belongs to that cluster";
+    this.#log.warn(why);
+    this.#waitForClaim = {
+      endMs: system.clock.nowMs() + MAX_WAIT_FOR_CLAIM_RPC_MS,
+      admitClients: clientRefusals.refuseUntilLifted(why),
+    };
+  }
+
+  #isWaitForClaimOver(): boolean {
+    const { callingClusterTracker, options, system } = this.#memberComponents;
+    return (
+      callingClusterTracker.idOfClusterThatBlocksBootstrap(options.intent) === null ||
+      system.clock.nowMs() >= (this.#waitForClaim?.endMs ?? Infinity)
+    );
+  }
+
   async #survey(): Promise<PeerSurvey> {
     const { intent, peerAddressesFromFlags } = this.#memberComponents.options;
     const { clock } = this.#memberComponents.system;
+    const claimants = this.#mayHaveToReturnToOtherCluster
+      ? this.#factCollector.addressesOfClaimingCluster()
+      : [];
+    if (claimants.length > 0)
+      return this.#factCollector.survey(this.#ownFilesWithFreshLogSummary(), EMPTY_SURVEY, {
+        extraAddressesToAsk: claimants,
+      });
     const own = this.#replicaState();
     const isForced = this.#ownFiles.formerClusters.length > 0;
     // A member also surveys addresses outside its configuration in two cases:
@@ -251,12 +292,11 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
       }
       case "fence": {
         clientRefusals.refuseUntilLifted("this member gives way to another cluster");
-        const error = requireDefined(
-          (await persistLifecycleDecision(this.#stateDirectoryLocation, step, facts).catch(
-            raftKvErrorOrRethrow,
-          )) ?? null,
-          "a fence has a reason",
+        const error = await persistLifecycleDecision(this.#stateDirectoryLocation, step, facts).catch(
+          raftKvErrorOrRethrow,
         );
+        if (error === undefined)
+          return `this member has bootstrapped an empty cluster, but belongs to cluster ${step.claim?.clusterId}`;
         if (options.intent.kind === "manual") throw error;
         return error.message;
       }
@@ -285,7 +325,9 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
   }
 
   #ownFilesWithFreshLogSummary(): OwnFilesState {
-    return { ...this.#ownFiles, logSummary: this.#replicaState() };
+    const own = { ...this.#ownFiles, logSummary: this.#replicaState() };
+    if (this.#bootstrappedAtMs === undefined) return own;
+    return { ...own, msSinceBootstrap: this.#memberComponents.system.nowEpochMs() - this.#bootstrappedAtMs };
   }
 
   #replicaState(): ReplicaState {

@@ -118,6 +118,7 @@ export const LIFECYCLE_FAULTS = [
   "mixedDamage",
   "forcedBesideLeader",
   "majorityUnmounted",
+  "firstDiskLost",
   "startInterrupted",
 ] as const;
 /** The faults of backup/backup-rounds.ts. Enabling any of them makes the run a backup test, with faults from this list only. */

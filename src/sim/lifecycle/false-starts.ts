@@ -6,7 +6,10 @@ import { requireDefined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
-import { removeForcedMarkerAndStart, TIME_FOR_FSYNC_TO_FINISH_MS } from "./disasters.ts";
+import type { WorkloadClients } from "./clients.ts";
+import { mountEmptyVolume, removeForcedMarkerAndStart, TIME_FOR_FSYNC_TO_FINISH_MS } from "./disasters.ts";
+import { requireAllWritesServed } from "./file-copies.ts";
+import type { SimMachine } from "./machine.ts";
 import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
 
@@ -17,6 +20,8 @@ import { Volume } from "./volume.ts";
 const TIME_TO_WATCH_FOR_SECOND_CLUSTER_MS = 4000;
 /** Time for the service manager to start a member twice. */
 const TIME_FOR_TWO_AUTO_RESTARTS_MS = 5000;
+/** The value that a client writes to a cluster that was bootstrapped by mistake. */
+const STRAY_VALUE = "written to the second cluster";
 
 /**
  * Checks that --force-new-cluster is refused while the cluster has a leader, and stays refused after the other members
@@ -85,7 +90,7 @@ export async function restartMajorityOnEmptyVolumes(site: ClusterSite): Promise<
     check("One cluster", mayServe || !isServing, () => `${host} serves without the members that have data`);
   }
   for (const machine of machines) machine.start();
-  for (const machine of unmounted.filter(({ flags }) => flags.autoRejoin))
+  for (const machine of unmounted)
     check("One cluster", await site.pollUntil(() => !machine.isServing), () => {
       return `${machine.host} keeps its second cluster after the first has returned`;
     });
@@ -95,4 +100,57 @@ export async function restartMajorityOnEmptyVolumes(site: ClusterSite): Promise<
   }
   for (const machine of unmounted) machine.start();
   await site.learnClusterIdFromEach(machines);
+}
+
+/**
+ * Starts the first member on an empty volume, with flags that list only itself and no others, as kubeadm leaves them.
+ * The other members either run, or start after it has acknowledged a write. Checks that it returns to their cluster
+ * without an operator, and keeps and reports that write (rule P19).
+ */
+export async function restartFirstMemberWithoutItsDisk(
+  site: ClusterSite,
+  clients: WorkloadClients,
+): Promise<void> {
+  const [first, ...others] = site.machines;
+  const { random, faultCounter } = site.environment;
+  const { flags } = first;
+  if (others.length < 2) return;
+  await requireAllWritesServed(site, clients);
+  site.traceOperatorAction(`starts ${first.host} without its disk, and with default flags`);
+  faultCounter.increment("firstDiskLost");
+  const areOthersLate = random.chance(0.5);
+  if (areOthersLate) for (const machine of others) machine.kill();
+  mountEmptyVolume(first);
+  first.flags = {
+    initialCluster: [first.address],
+    initialClusterState: "new",
+    autoRejoin: false,
+    forceNewCluster: false,
+  };
+  first.start();
+  if (areOthersLate) {
+    const put = etcdRequest("KV/Put", [1, "stray"], [2, STRAY_VALUE]);
+    await site.requireEventually(
+      `${first.host} accepts a write`,
+      async () => typeof (await site.callEtcdApi(first, put)) !== "string",
+    );
+    if (random.chance(0.5)) first.kill();
+    await site.startInRandomOrder(TIME_TO_WATCH_FOR_SECOND_CLUSTER_MS);
+  }
+  check("One cluster", await site.pollUntil(() => site.isEligibleToVote(first)), () => {
+    return `${first.host} does not return to its cluster. Its last exit: ${first.lastExitError}`;
+  });
+  await requireAllWritesServed(site, clients);
+  if (areOthersLate) await checkStrayWriteIsKept(site, first);
+  first.flags = flags;
+}
+
+async function checkStrayWriteIsKept(site: ClusterSite, machine: SimMachine): Promise<void> {
+  const isStored = machine.drive.volume
+    .dataFiles()
+    .some(({ file }) => Buffer.from(file.read()).includes(STRAY_VALUE));
+  const isReported = (await site.statusOf(machine))?.vitals?.setAsideWrites !== undefined;
+  check("Last copy is kept", isStored && isReported, () => {
+    return `${machine.host} has ${isStored ? "hidden" : "dropped"} a write that only it has acknowledged`;
+  });
 }

@@ -20,7 +20,11 @@ import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
 import { WorkloadClients, type OutcomeCounts } from "./clients.ts";
 import { runForceNewClusterScenario, restoreSiteFromBackup } from "./disasters.ts";
-import { tryForceNewClusterDespiteLeader, restartMajorityOnEmptyVolumes } from "./false-starts.ts";
+import {
+  tryForceNewClusterDespiteLeader,
+  restartFirstMemberWithoutItsDisk,
+  restartMajorityOnEmptyVolumes,
+} from "./false-starts.ts";
 import { FaultRound } from "./round.ts";
 import { ClusterSite } from "./site.ts";
 import { restartMajorityOnStaleVolumes } from "./rollback.ts";
@@ -172,6 +176,7 @@ export class LifecycleRun {
       recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "disks fail, and the operator makes mistakes" });
       if (happens("forcedBesideLeader", 0.15)) await tryForceNewClusterDespiteLeader(site);
       if (happens("majorityUnmounted", 0.15)) await restartMajorityOnEmptyVolumes(site);
+      if (happens("firstDiskLost", 0.15)) await restartFirstMemberWithoutItsDisk(site, clients);
       if (happens("forcedCluster", 0.1))
         await runForceNewClusterScenario(site, (survivor) => clients.verifyAllWrites(survivor));
       if (happens("repeatedRestore", 0.1))

@@ -42,7 +42,8 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
     await restartWithVolume(context, machine, mountPoint);
     return async () => {
       if (random.chance(0.5)) await stopOrKill(context, machine);
-      const mayRejoin = machine.flags.autoRejoin || machine.flags.initialClusterState === "rejoin";
+      const { autoRejoin, initialClusterState, initialCluster } = machine.flags;
+      const mayRejoin = autoRejoin || initialClusterState === "rejoin" || initialCluster.length === 1;
       if (mayRejoin && site.machines.length > 1)
         faultImpact.addEffects(machine, "impaired", "formerIncarnation");
       machine.drive.mount(own);

@@ -54,10 +54,10 @@ test("P19: a single member with --auto-rejoin listens for three seconds, and yie
   expect(peers.linesWith("warn")).toEqual([]);
 });
 
-test("P19: a single member without --auto-rejoin neither listens nor yields", async () => {
+test("P19: a single member without --auto-rejoin does not listen, but yields to later claims", async () => {
   const { peers, created } = bootstrapping({ rejoinsIfListedByCluster: false });
   expect(await peers.outcomeOf(created, 100)).toMatchObject({ members: voters(0) });
-  expect(await created).not.toHaveProperty("yieldsToClaims");
+  expect(await created).toMatchObject({ yieldsToClaims: true });
 });
 
 test("P19: a valid claim ends the bootstrap", async () => {
@@ -151,6 +151,21 @@ test.each<[string, Partial<ServerIdentity>, boolean, number[], boolean, boolean]
   expect(peers.linesWith("another cluster lists").length > 0).toBe(logs);
   await claim({ ...CLAIM, clusterId: identity.clusterId, members: [] }, "m1");
   expect(peers.linesWith("a duplicate of this member")).toHaveLength(1);
+});
+
+test("P19: a claim that no member of its cluster confirms does not stop a new cluster of one", async () => {
+  const peers = new ScriptedPeers();
+  peers.own.configuration = voters(0);
+  peers.down(1, 2);
+  const { running, claim } = await serve(peers, {
+    ...YIELDING,
+    bootstrappedAtMs: peers.server.system.nowEpochMs(),
+  });
+  await claim(CLAIM, "m1");
+  expect(await peers.outcomeOf(running, 5000)).toBe("pending");
+  peers.set(1, {});
+  await claim(CLAIM, "m1");
+  expect(await peers.outcomeOf(running, 5000)).toContain("belongs to cluster c");
 });
 
 test("P19: a past claim does not stop a cluster that shrinks to one member", async () => {

@@ -67,6 +67,17 @@ export const lifecycleMutants: readonly Mutant[] = [
     focus: among(3, "lostWrites"),
   },
   {
+    name: "claim-ignored-by-default",
+    seed: 1,
+    rule: "P19",
+    violates: "One cluster",
+    what: "A first member that has lost its disk keeps serving an empty cluster, unless it has --auto-rejoin.",
+    file: "src/server/lifecycle/model/manual.ts",
+    find: "if (claim !== null) return",
+    replace: "if (claim !== null && intent.rejoinsIfListedByCluster) return",
+    focus: among(3, "firstDiskLost"),
+  },
+  {
     name: "forked-candidate-elected",
     seed: 5,
     rule: "D5",

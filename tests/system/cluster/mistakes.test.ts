@@ -208,6 +208,26 @@ describe("a member knows whose files it has", () => {
     await expectRecovery(cluster);
   });
 
+  longTest(
+    "P19: a first member with default flags rejoins, and keeps what it has acknowledged alone",
+    async () => {
+      await using cluster = await OperatedDeployment.onVolumes(3);
+      await cluster.bootstrapOneByOne();
+      await write(cluster, 0);
+      await cluster.stop(cluster.members);
+      await cluster.exchange(0);
+      cluster.launch(0);
+      await cluster.putAll(0, [{ key: "stray", value: "" }]);
+      for (const n of [1, 2]) cluster.launch(n);
+      await waitFor(
+        "m0 has the keys of the others",
+        async () => (await read(cluster, 0)).length === PAIRS.length,
+      );
+      await expectRecovery(cluster);
+      expect((await cluster.probe(0))?.vitals?.setAsideWrites).toContain("server_0.replaced-");
+    },
+  );
+
   longTest("P19: an added member rejoins while the only peer in its flags is down", async () => {
     await using cluster = await OperatedDeployment.onVolumes(5);
     await cluster.bootstrapOneByOne();

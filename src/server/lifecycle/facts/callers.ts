@@ -26,7 +26,7 @@ import type { StartupIntent } from "../model/intent.ts";
  * A Raft message from an unknown cluster blocks a bootstrap for this long. That gives the cluster time to claim this
  * server as its member, with the Claim RPC. A leader sends a Claim every five seconds.
  */
-const MAX_WAIT_FOR_CLAIM_RPC_MS = 12_000;
+export const MAX_WAIT_FOR_CLAIM_RPC_MS = 12_000;
 
 export class CallingClusterTracker {
   /**
@@ -34,6 +34,8 @@ export class CallingClusterTracker {
    * Raft messages from the cluster that sent the latest Claim are not counted, because they reveal nothing new.
    */
   recordedCallCount = 0;
+  /** Called for each Raft message from a cluster whose Claim has yet to arrive. */
+  onUnexplainedRaftMessage: () => void = () => {};
   readonly #clock: Clock;
   readonly #resolver: Resolver;
   #lastRaftMessageArrival: { readonly clusterId: string; readonly atMs: number } | null = null;
@@ -69,6 +71,14 @@ export class CallingClusterTracker {
       : null;
   }
 
+  /** Records a Raft message that is meant for a member of another cluster. */
+  recordRaftMessage(clusterId: string): void {
+    if (clusterId === "" || clusterId === this.#clusterIdOfLastClaimRequest) return;
+    this.#lastRaftMessageArrival = { clusterId, atMs: this.#clock.nowMs() };
+    this.recordedCallCount += 1;
+    this.onUnexplainedRaftMessage();
+  }
+
   /** Returns and clears the last Claim request, in which a cluster says that it lists this address as a member. */
   takeClaimRequest(): ClaimArgs | null {
     const claim = this.#pendingClaimRequest;
@@ -99,10 +109,7 @@ export class CallingClusterTracker {
     ownAddresses: readonly string[],
   ): Pick<Handlers<"KeyValueStore">, "AppendEntries" | "RequestVote" | "Claim"> {
     const called = async ({ clusterId }: Recipient): Promise<never> => {
-      if (clusterId !== "" && clusterId !== this.#clusterIdOfLastClaimRequest) {
-        this.#lastRaftMessageArrival = { clusterId, atMs: this.#clock.nowMs() };
-        this.recordedCallCount += 1;
-      }
+      this.recordRaftMessage(clusterId);
       throw new RaftKvError("unavailable", "the server is being created");
     };
     const Claim = async (claim: ClaimArgs): Promise<Record<string, never>> => {

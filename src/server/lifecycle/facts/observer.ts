@@ -80,6 +80,12 @@ export class StartupFactCollector {
     if (atMs !== null) this.#leaderSeenAtMs = Math.max(this.#leaderSeenAtMs, atMs);
   }
 
+  /** Returns the other members of a cluster whose Claim awaits a decision. */
+  addressesOfClaimingCluster(): readonly string[] {
+    const { ownAddressInOtherCluster, lastSeenCluster } = this.#updateFactsFromIncomingCalls();
+    return ownAddressInOtherCluster === null ? [] : (lastSeenCluster?.addresses ?? []);
+  }
+
   /** Decides the next step, and surveys the peers first if the decision needs that. */
   async decide(local: LocalState): Promise<StartupDecision> {
     const unasked = this.decideFromSurvey(local, null);
@@ -177,6 +183,7 @@ export class StartupFactCollector {
         ...(intent.rejoinsIfListedByCluster ? intent.ownAddresses : []),
         ...peerAddressesFromFlags,
         ...(rememberedFacts.lastSeenCluster?.addresses ?? []),
+        ...(own?.claimingCluster?.addresses ?? []),
       ];
       const members = ownReplicaState(local)?.members ?? [];
       return {

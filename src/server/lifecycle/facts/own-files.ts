@@ -1,5 +1,5 @@
 /**
- * Stores the membership status of a member with --auto-join, and sets aside the files that it no longer uses.
+ * Stores the membership status of a member with --auto-join, and sets aside the files that a member no longer uses.
  *
  *   raftkv-standing.json         an `OwnMembershipRecord`. It is ignored unless its cluster id and member id match
  *                                the member's current files
@@ -7,8 +7,10 @@
  *                                has joined CLUSTER again
  *   raftkv-replaced-CLUSTER-N/   any other files. They may have the last copy of writes, so only an operator
  *                                deletes them
+ *   server_ID.replaced-CLUSTER/  without --auto-join, the files of a cluster that was bootstrapped by mistake. ID is
+ *                                the id with which the member has rejoined. Other members may share the state directory
  *
- * Both kinds of directory have the layout of a data directory. The name ends with ".tmp" until all files have been
+ * These directories have the layout of a data directory. The name ends with ".tmp" until all files have been
  * moved, so that the next start can finish an interrupted move.
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -36,6 +38,7 @@ const MEMBERSHIP_STATUS_FILE = "raftkv-standing.json";
 const MEMBER_FILE_PATTERN = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
 const SET_ASIDE_DIRECTORY_PATTERN = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
 const UNFINISHED_SET_ASIDE_PATTERN = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
+const UNFINISHED_CLAIMED_FILES_PATTERN = /^(server_(\d+)\.replaced-.*)\.tmp$/;
 
 export interface StateLocation {
   readonly fs: FileSystem;
@@ -95,6 +98,30 @@ export async function setMemberFilesAside(
   return target;
 }
 
+/** Moves the files of a claimed member away, so that it can rejoin as `newId`. Resolves to their directory. */
+export async function setClaimedFilesAside(
+  location: StateLocation,
+  own: OwnMembershipRecord,
+  newId: MemberId,
+): Promise<string> {
+  const { directory } = serverPaths(location.stateDirectory, newId);
+  const target = `${directory}.replaced-${encodeURIComponent(own.clusterId)}`;
+  await moveMemberFiles(location, target, own.id);
+  return target;
+}
+
+/** Finishes a `setClaimedFilesAside` that was interrupted. `id` is null if the member has the directory to itself. */
+export async function finishSettingClaimedFilesAside(
+  location: StateLocation,
+  id: MemberId | null,
+): Promise<void> {
+  for (const name of (await location.fs.listDirectory(location.stateDirectory)) ?? []) {
+    const [, target, owner] = UNFINISHED_CLAIMED_FILES_PATTERN.exec(name) ?? [];
+    if (target !== undefined && (id === null || id === Number(owner)))
+      await moveMemberFiles(location, `${location.stateDirectory}/${target}`, id);
+  }
+}
+
 /**
  * Looks for set-aside files in the state directory. Resolves to their cluster's id and the peer addresses saved with
  * them, or to null if there are no such files.
@@ -125,9 +152,14 @@ export async function finishSettingAside(location: StateLocation): Promise<void>
   }
 }
 
-async function moveMemberFiles({ fs, stateDirectory }: StateLocation, target: string): Promise<void> {
+/** Moves the files of all members, or only the data files of member `onlyId`. */
+async function moveMemberFiles(
+  { fs, stateDirectory }: StateLocation,
+  target: string,
+  onlyId: MemberId | null = null,
+): Promise<void> {
   await using locks = new AsyncDisposableStack();
-  for (const id of await listServerIdsOnDisk(fs, stateDirectory)) {
+  for (const id of onlyId === null ? await listServerIdsOnDisk(fs, stateDirectory) : [onlyId]) {
     const files = serverPaths(stateDirectory, id);
     if (fs.exists(files.lockFile)) locks.adopt(await takeLock(fs, files, id), (lock) => lock.release());
   }
@@ -135,6 +167,7 @@ async function moveMemberFiles({ fs, stateDirectory }: StateLocation, target: st
   await makeDirectoryDurably(fs, unfinished);
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
     if (!MEMBER_FILE_PATTERN.test(name) && name !== MEMBERSHIP_STATUS_FILE) continue;
+    if (onlyId !== null && name.split(".")[0] !== `server_${onlyId}`) continue;
     // Overwrite the target, because a power loss during an earlier move may have left the file under both names.
     await renameOver(fs, `${stateDirectory}/${name}`, `${unfinished}/${name}`, "verifiedCopy");
     await fs.syncDirectory(unfinished);

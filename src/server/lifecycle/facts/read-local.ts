@@ -7,7 +7,7 @@
  *   server_N/damage-found     a running member has found damage
  *   server_N/retired          the member has rejoined with other files
  *   server_N/other-history    these files have diverged from the running cluster. The file has the reason, or is empty
- *   server_N/claimed          another cluster lists this address
+ *   server_N/claimed          another cluster lists this address. The file has a `ClaimingCluster`, or is empty
  *
  * One more marker, server_N/corrupt, takes effect later. It makes loading the data fail, which the member treats as
  * damage beyond repair.
@@ -37,8 +37,15 @@ import {
 } from "../../../engine/storage/server-files.ts";
 import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import { decodeStateFile, readIdentities } from "../../../engine/storage/state-file.ts";
+import { firstRecordOf } from "../../../engine/storage/text-record.ts";
 import { PeerAddressFile } from "../../peer-hint.ts";
-import type { FilesCondition, ReplicaState, NoFiles, OwnFilesState } from "../model/facts.ts";
+import type {
+  ClaimingCluster,
+  FilesCondition,
+  ReplicaState,
+  NoFiles,
+  OwnFilesState,
+} from "../model/facts.ts";
 import { type StartupIntent, prefersJoiningToBootstrapping } from "../model/intent.ts";
 import { ForcedStartMarker } from "./force-mark.ts";
 import {
@@ -76,6 +83,8 @@ export async function readLocalState(
   const identity = isStateDamaged ? await recoverIdentity(fs, files, intent) : await readIdentity(fs, files);
   const { clusterId, members, formerClusters = [], yieldsToClaims = false } = identity;
   const { serverId } = files;
+  // A force leaves the marker behind, but makes the files those of an intended cluster.
+  const claimingCluster = yieldsToClaims ? await readClaimingCluster(fs, files) : null;
   const { peers: hinted, cancelledOrderTerms } = await new PeerAddressFile(
     fs,
     files.directory,
@@ -87,7 +96,8 @@ export async function readLocalState(
       : { clusterId, id: serverId, standing: "member" }),
     kind: "files",
     refusedOrder,
-    condition: detectFilesCondition(fs, files, intent, isStateDamaged),
+    condition: claimingCluster === null ? detectFilesCondition(fs, files, intent, isStateDamaged) : "claimed",
+    ...(claimingCluster !== null && { claimingCluster }),
     lastForceNewClusterOutcome: await new ForcedStartMarker(
       fs,
       stateDirectory,
@@ -100,6 +110,15 @@ export async function readLocalState(
     logSummary: "unread",
     startupPhase: "closed",
   };
+}
+
+async function readClaimingCluster(
+  fs: FileSystem,
+  { directory }: ServerPaths,
+): Promise<ClaimingCluster | null> {
+  const path = `${directory}/${ADDRESS_CONFLICT_MARKER_FILE}`;
+  const json = fs.exists(path) ? firstRecordOf(await fs.readFile(path)) : null;
+  return json === null ? null : (JSON.parse(json) as ClaimingCluster);
 }
 
 function detectFilesCondition(

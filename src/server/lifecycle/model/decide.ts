@@ -38,9 +38,14 @@ function assertValidStep(step: StartupStep, local: NoFiles | OwnFilesState): Sta
   switch (step.kind) {
     case "bootstrap":
     case "join":
-    case "rejoin":
     case "apply":
       assert(local.kind === "empty", "only a member without files gets new ones");
+      break;
+    case "rejoin":
+      assert(
+        local.kind === "empty" || local.claimingCluster !== undefined,
+        "a rejoin replaces only claimed files",
+      );
       break;
     case "serve":
       assert(

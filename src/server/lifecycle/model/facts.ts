@@ -50,6 +50,10 @@ export interface OwnFilesState extends OwnMembershipRecord {
    * to an existing cluster that was merely down at the time.
    */
   readonly yieldsToClaims: boolean;
+  /** The time since that bootstrap. Known only while the member serves, and only if its files record it. */
+  readonly msSinceBootstrap?: number;
+  /** The cluster for which these files have stopped serving, and which the member rejoins (claims.ts). */
+  readonly claimingCluster?: ClaimingCluster;
   /**
    * A summary of the log. Reading the log is slow, so this stays "unread" until a decision needs it. "unreadable" means
    * that not even a forced start can use the log.
@@ -191,6 +195,11 @@ export interface ClusterIdAndAddresses {
   readonly clusterId: string;
   /** Addresses at which the cluster's other members may be running. */
   readonly addresses: readonly string[];
+}
+
+/** A cluster that has claimed this member, and lists it at `ownAddress`. */
+export interface ClaimingCluster extends ClusterIdAndAddresses {
+  readonly ownAddress: string;
 }
 
 export const NO_REMEMBERED_FACTS: RememberedFacts = {

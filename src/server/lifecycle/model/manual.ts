@@ -6,6 +6,8 @@
  *
  *   --force-new-cluster is set, and was refused at an earlier start         refuse
  *   --force-new-cluster is set, and was not set at the previous start       force (force-guard.ts may object)
+ *   the files have stopped for a cluster that claims this member            rejoin, or wait until that is possible
+ *   a cluster confirms its claim to a new cluster of one (claims.ts)        fence
  *   a peer's cluster has replaced this member's cluster                     fence
  *   the files were fenced before (`FilesCondition` "forked" or "claimed")   refuse
  *   it is the only member, and would cause a split brain (clusters.ts)      fence
@@ -20,15 +22,16 @@
  *   `howToCreateFiles` is "bootstrap", "join" or "rejoin"                     that step
  *   in all other cases                                                      refuse
  */
-import type { MemberId } from "../../../engine/raft/entry.ts";
+import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
+import { type MembershipInDiscoveredCluster, findConfirmedClaim, findLostMembership } from "./claims.ts";
 import {
   PRE_BOOTSTRAP_WAIT_MS,
-  type DiscoveredCluster,
   decideWhetherBootstrapMustWait,
   groupPeersByCluster,
   decideToServeUnlessSplitBrain,
 } from "./clusters.ts";
 import {
+  type ClaimingCluster,
   type StartupFacts,
   type NoFiles,
   type OwnFilesState,
@@ -41,11 +44,6 @@ import { type StartupStep, waitStep } from "./step.ts";
 /** How long an empty member searches for its cluster. This is long enough for a running majority to elect a leader. */
 const CLUSTER_SEARCH_TIMEOUT_MS = 10_000;
 
-interface MembershipInDiscoveredCluster {
-  readonly cluster: DiscoveredCluster;
-  readonly memberId: MemberId;
-}
-
 export function decideForManualMembership(
   intent: ManualMembershipIntent,
   local: NoFiles | OwnFilesState,
@@ -56,11 +54,28 @@ export function decideForManualMembership(
     return { kind: "refuse", why: "forceRefused" };
   if (intent.forceNewCluster !== null && local.lastForceNewClusterOutcome === "none")
     return { kind: "force", isCopy: false };
+  if (local.claimingCluster !== undefined) return decideReturnToCluster(intent, local.claimingCluster, facts);
+  const claim = findConfirmedClaim(facts, local);
+  if (claim !== null) return { kind: "fence", why: "claimed", address: claim.ownAddress, claim };
   const successor = peersWithData(facts.survey?.peers ?? []).find(({ formerClusters }) =>
     formerClusters.includes(local.clusterId),
   );
   if (successor !== undefined) return { kind: "fence", why: "replaced", address: successor.address };
   return decideToServeUnlessSplitBrain(facts, local);
+}
+
+function decideReturnToCluster(
+  intent: ManualMembershipIntent,
+  claim: ClaimingCluster,
+  { survey }: StartupFacts,
+): StartupStep {
+  if (survey === null) return { kind: "survey" };
+  const listing = findLostMembership(claim, survey);
+  if (listing === null || listing.cluster.leaderAddress === null) return waitStep("claimed");
+  if (intent.id !== null && intent.id !== listing.memberId)
+    return { kind: "refuse", why: "otherId", memberIdAtOwnAddress: listing.memberId };
+  const step = buildRejoinStep(listing);
+  return step.members.length < MIN_VOTERS_FOR_REJOIN ? waitStep("claimed") : step;
 }
 
 function decideWithoutFiles(intent: ManualMembershipIntent, facts: StartupFacts): StartupStep {

@@ -1,6 +1,6 @@
 /** The results of `decide`. act.ts carries them out. */
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { ReplicaState, SurveyedPeer } from "./facts.ts";
+import type { ClaimingCluster, ReplicaState, SurveyedPeer } from "./facts.ts";
 import type { BootstrapStep, JoinStep, RejoinStep } from "./intent.ts";
 import type { RecoveryOrder } from "./order.ts";
 
@@ -31,8 +31,16 @@ export type StepWithSideEffects =
    * as obsolete may be down at the next start.
    */
   | { readonly kind: "giveUp"; readonly standing: "removed" | "replaced" | "outdated" }
-  /** Stops the member from serving until an operator acts, because another cluster, found at `address`, takes precedence. */
-  | { readonly kind: "fence"; readonly why: "replaced" | "rival" | "claimed"; readonly address: string }
+  /**
+   * Stops the member from serving, because another cluster, found at `address`, takes precedence. With a `claim`, the
+   * member goes on to rejoin that cluster. Otherwise an operator must act.
+   */
+  | {
+      readonly kind: "fence";
+      readonly why: "replaced" | "rival" | "claimed";
+      readonly address: string;
+      readonly claim?: ClaimingCluster;
+    }
   /** Sets the member's files aside in a subdirectory. */
   | { readonly kind: "putAway" }
   /**
@@ -80,6 +88,7 @@ export interface WaitStep {
 export type WaitReason =
   | "listening"
   | "called"
+  | "claimed"
   | "searching"
   | "noPlatform"
   | "notWanted"

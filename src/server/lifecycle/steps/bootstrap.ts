@@ -295,7 +295,7 @@ class BootstrappingServer {
 
   get #willStopIfListedByOtherCluster(): boolean {
     const mayYield = this.#backup === null || this.#clusterSpec.yieldsAfterRestore === true;
-    return this.#existingClusterDetector !== null && this.#members.length === 1 && mayYield;
+    return this.#members.length === 1 && mayYield;
   }
 
   get whyWaiting(): string {
@@ -393,7 +393,7 @@ class BootstrappingServer {
     revision,
   }: NewClusterIdentity): Promise<void> {
     this.#backup?.state.store.jumpToRevision(revision);
-    const { id, addresses } = this.#setupContext;
+    const { id, addresses, system } = this.#setupContext;
     const lowest = requireDefined(this.#members[0], "a cluster has members");
     const identity: ServerIdentity = {
       clusterId,
@@ -401,7 +401,9 @@ class BootstrappingServer {
       members: this.#members,
       ...NEW_CLUSTER_IDENTITY_DEFAULTS,
       firstVersion,
-      ...(this.#willStopIfListedByOtherCluster ? { yieldsToClaims: true } : {}),
+      ...(this.#willStopIfListedByOtherCluster
+        ? { yieldsToClaims: true, bootstrappedAtMs: system.nowEpochMs() }
+        : {}),
     };
     this.#filesCreatedPromise = fetchSecret(this.#setupContext, addresses.addressToDial(lowest)).then(() =>
       createFilesOrRollBack(this.#setupContext, identity, this.#backup),

@@ -11,6 +11,7 @@ import {
   DIVERGED_MARKER_FILE,
   serverPaths,
 } from "../../../engine/storage/server-files.ts";
+import { encodeTextRecord } from "../../../engine/storage/text-record.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
 import { REFUSED_RECOVERY_ORDER_FILE } from "../facts/read-local.ts";
 import { type StartupFacts, type OwnFilesState, requireOwnFiles, peersWithData } from "../model/facts.ts";
@@ -24,7 +25,8 @@ export type PersistedDecision = Extract<StepWithSideEffects, { kind: "giveUp" | 
  * - "giveUp" is written to the member's membership record.
  * - "refuseOrder" is written to the platform's cluster record, or to a file if there is no record. A failed
  *   compare-and-swap is ignored, because the member reads the record again for its next decision.
- * - "fence" (this member must stop serving) is written to a marker file. The function then rejects with the reason.
+ * - "fence" (this member must stop serving) is written to a marker file. The function then rejects with the reason,
+ *   unless the member can go on to rejoin the cluster that claims it.
  */
 export async function persistLifecycleDecision(
   location: StateLocation,
@@ -51,9 +53,13 @@ export async function persistLifecycleDecision(
     const path = `${directory}/${step.why === "claimed" ? ADDRESS_CONFLICT_MARKER_FILE : DIVERGED_MARKER_FILE}`;
     const why = step.why === "claimed" ? "" : clusterReplacedText(step, requireOwnFiles(facts), path);
     await fs
-      .writeFile(path, Buffer.from(why))
+      .writeFile(
+        path,
+        step.claim === undefined ? Buffer.from(why) : encodeTextRecord(JSON.stringify(step.claim)),
+      )
       .then(() => Promise.all([fs.syncFile(path), fs.syncDirectory(directory)]))
       .catch(nullIfRaftKvError);
+    if (step.claim !== undefined) return;
     throw why === "" ? conflictingClusterError(stateDirectory, facts) : new LeftOutOfForcedClusterError(why);
   }
 }

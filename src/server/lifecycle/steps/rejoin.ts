@@ -77,14 +77,21 @@ export interface ClusterToRejoin {
  *   voters, or if no majority commits the server's new incarnation.
  * - "io" if the server's port is in use, or a file cannot be written.
  * - "diskFull".
+ *
+ * `makeRoom` runs once the cluster has accepted the member, just before the files are created.
  */
-export async function rejoin(server: MemberSetupContext, cluster: ClusterToRejoin): Promise<void> {
+export async function rejoin(
+  server: MemberSetupContext,
+  cluster: ClusterToRejoin,
+  makeRoom?: () => Promise<void>,
+): Promise<void> {
   if (!joinsAsLearner(server, cluster.members))
     requireEnoughVotersToRejoin(server.id, cluster.members.length);
   const { fs, stateDirectory, id } = server;
   const create = async (): Promise<void> => {
     const { identity, hardState } = await planRejoin(server, cluster);
     const { formerClusters = [] } = cluster;
+    await makeRoom?.();
     await createServerStorage(
       fs,
       stateDirectory,
