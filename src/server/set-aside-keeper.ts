@@ -121,7 +121,10 @@ export class SetAsideFileCleaner {
   #needsOperatorReview({ path, kind, cachedLineages }: SetAsideDirectory): boolean {
     if (this.#memberFiles.fs.uniqueFileIdOf(path) === null) return false;
     if (kind === "lostEnd" || cachedLineages === null) return true;
-    return cachedLineages.some((history) => mayHaveWritesMissingFromCluster(history, this.#engine.machine));
+    const { node, machine } = this.#engine;
+    const { abstains, leaderId } = node.status();
+    const isCaughtUp = !abstains && leaderId !== null;
+    return cachedLineages.some((history) => mayHaveWritesMissingFromCluster(history, machine, isCaughtUp));
   }
 
   /** Deletes redundant set-aside files periodically, until `stop` is aborted. */

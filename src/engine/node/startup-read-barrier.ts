@@ -11,6 +11,7 @@
  * index. So the server keeps requesting read indexes until it has applied its log up to any of them.
  */
 import { assert } from "../../base/assert.ts";
+import { checksumOfSampleAtOrBefore } from "../kv/state/lineage.ts";
 import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
@@ -159,7 +160,12 @@ export class StartupReadBarrier {
     );
     const term = this.#context.raft.termAt(index);
     // The term is null while a leader's snapshot is replacing the log.
-    if (term !== null) await this.#context.storage.saveCommitIndex({ index, term }, coversServed, syncs);
+    if (term === null) return;
+    const { machine, storage } = this.#context;
+    const applied = Math.min(index, machine.appliedIndex);
+    const checksum = checksumOfSampleAtOrBefore(machine.lineage.samples, applied);
+    const lineage = checksum === 0 ? undefined : { index: applied, checksum };
+    await storage.saveCommitIndex({ index, term, lineage }, coversServed, syncs);
   }
 }
 

@@ -28,7 +28,7 @@ import {
 } from "./snapshot/snapshot-stream.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import type { StateFileContent, StateFile } from "./state-file.ts";
-import type { SnapshotContent, IncomingSnapshot, SnapshotWriter, Storage } from "./storage.ts";
+import type { CommitHint, SnapshotContent, IncomingSnapshot, SnapshotWriter, Storage } from "./storage.ts";
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../kv/store/value-segment.ts";
@@ -197,7 +197,7 @@ export class RunningStorage implements Storage {
   }
 
   async saveCommitIndex(
-    position: LogPosition,
+    position: CommitHint,
     coversServed: boolean,
     syncsEndMark: boolean = true,
   ): Promise<void> {

@@ -5,6 +5,7 @@ import type { LogReadLimits, EntriesFromDisk, PendingDiskWrites } from "../raft/
 import type { LogIndex } from "../raft/entry.ts";
 import type { SavedLog } from "../raft/persistent-state.ts";
 import type { HardState } from "../raft/hard-state.ts";
+import type { LineageSample } from "../kv/state/lineage.ts";
 import type { LogPosition } from "../raft/snapshot-position.ts";
 import type { PointInTimeSegment } from "../kv/store/frozen-store.ts";
 import type { SegmentManifest } from "../kv/store/segment-loader.ts";
@@ -79,7 +80,7 @@ export interface Storage {
    *
    * Calls must not overlap each other, but may overlap `persist`. Rejects with the same errors as `persist`.
    */
-  saveCommitIndex(position: LogPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
+  saveCommitIndex(position: CommitHint, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
   readonly snapshotInfo: SnapshotInfo | null;
   /** The current snapshot file's size, and whether the keys are in it rather than in segments. */
@@ -184,4 +185,10 @@ export function isSameSnapshot(a: SnapshotInfo, b: SnapshotInfo): boolean {
     a.totalBytes === b.totalBytes &&
     a.checksum === b.checksum
   );
+}
+
+/** The position of a committed entry. */
+export interface CommitHint extends LogPosition {
+  /** An applied index, with the checksum of the last lineage sample up to there. Release 0.8 does not write it. */
+  readonly lineage?: LineageSample | undefined;
 }

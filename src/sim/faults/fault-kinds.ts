@@ -114,6 +114,7 @@ export const LIFECYCLE_FAULTS = [
   "forcedCluster",
   "repeatedRestore",
   "rolledBackMajority",
+  "damagedWitness",
   "fileCopies",
   "mixedDamage",
   "forcedBesideLeader",

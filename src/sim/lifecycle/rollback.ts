@@ -1,6 +1,7 @@
 /**
  * Rolls a majority back to older volume copies, and lets it accept new writes. The other members still have the writes
- * that the rollback erased. When they restart, they must detect the divergence (rule D5).
+ * that the rollback erased. When they restart, they must detect the divergence (rule D5). One with damaged files may
+ * instead repair itself from the majority, but must then keep and report those writes (rule P15).
  */
 import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
@@ -9,12 +10,15 @@ import type { WorkloadClients } from "./clients.ts";
 import { killClusterAndResetExpectations, mountEmptyVolume } from "./disasters.ts";
 import { writeIdsStoredOn } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
+import { destroyStateFile, truncateLastLogFile } from "./mixed-damage.ts";
 import type { ClusterSite } from "./site.ts";
 import type { Volume } from "./volume.ts";
 
 /** The time within which a member records on disk that a write is committed. */
 const COMMIT_INDEX_SAVE_WAIT_MS = 2500;
 const ELECTION_WAIT_MS = 2000;
+/** The time within which a member compares its set-aside files with its cluster. */
+const SET_ASIDE_COMPARISON_WAIT_MS = 12_000;
 
 /**
  * Restarts a majority of the members from older copies of their volumes, and resolves when the cluster is healthy
@@ -40,6 +44,9 @@ export async function restartMajorityOnStaleVolumes(
   environment.faultCounter.increment("rolledBackMajority");
   const lost = ledgerOfWrites.acknowledgedWriteIds.slice(kept.length);
   await killClusterAndResetExpectations(site, kept);
+  // A caller that acts while the histories are forked relies on witnesses that stop.
+  const isDamaged = whileForked === undefined && site.decideWhetherToInjectFault("damagedWitness", 0.4);
+  if (isDamaged) for (const machine of witnesses) damageWitness(site, machine);
   const evidence = new Map(
     witnesses.map((machine) => [machine, writeIdsStoredOn(machine.drive.volume).intersection(new Set(lost))]),
   );
@@ -50,6 +57,7 @@ export async function restartMajorityOnStaleVolumes(
   await site.learnClusterIdFromEach(rolledBack);
   await runRandomWritesAndElections(site, clients, rolledBack);
 
+  if (isDamaged) return checkDamagedWitnessesKeepWrites(site, evidence);
   if (random.chance(0.5))
     await checkDivergedMembersElectNoLeader(site, [...witnesses, ...rolledBack].slice(0, rolledBack.length));
   for (const machine of witnesses) machine.lastExitError = "";
@@ -66,13 +74,64 @@ export async function restartMajorityOnStaleVolumes(
       writes.isSubsetOf(writeIdsStoredOn(machine.drive.volume)),
       () => `${machine.host} has dropped lost writes`,
     );
-    mountEmptyVolume(machine);
-    machine.flags.initialClusterState = "rejoin";
-    machine.flags.initialCluster = machines.map(({ address }) => address);
-    machine.start();
-    await site.requireEventually(`${machine.host} votes`, () => site.isEligibleToVote(machine));
+    await rejoinWithEmptyVolume(site, machine);
   }
-  await requireDivergenceReported(site, machines, 0);
+  await requireOneHistory(site);
+}
+
+/** Damages the state file, the snapshots, or the start or the end of the log. */
+function damageWitness(site: ClusterSite, machine: SimMachine): void {
+  const { volume } = machine.drive;
+  const part = site.environment.random.pick(["state", "snapshot", "log", "end"] as const);
+  if (part === "state") return destroyStateFile(site, machine);
+  if (part === "end") return truncateLastLogFile(site, machine);
+  for (const found of volume
+    .dataFiles()
+    .filter(({ path }) => new RegExp(`^server_\\d+/${part}-`).test(path))) {
+    site.traceOperatorAction(`the disk of ${machine.host} zeroes the start of ${found.path}`);
+    const zeros = new Uint8Array(Math.min(found.file.size, 400));
+    site.ledgerOfWrites.damageFileAndRecordLostCopies(volume, found, () => found.file.overwrite(0, zeros));
+  }
+  volume.sync();
+}
+
+/** Starts each damaged member. If it still has any of the lost writes, it must keep them, and stop or report them. */
+async function checkDamagedWitnessesKeepWrites(
+  site: ClusterSite,
+  evidence: ReadonlyMap<SimMachine, ReadonlySet<number>>,
+): Promise<void> {
+  for (const [machine, writes] of evidence) {
+    const hasStopped = (): boolean => machine.lastExitError.includes("another history");
+    machine.lastExitError = "";
+    machine.start();
+    if (writes.size > 0) {
+      await site.requireEventually(
+        `${machine.host} stops or votes`,
+        () => hasStopped() || site.isEligibleToVote(machine),
+      );
+      await site.sleep(SET_ASIDE_COMPARISON_WAIT_MS);
+      const isReported = hasStopped() || (await site.statusOf(machine))?.vitals?.setAsideWrites !== undefined;
+      const isKept = writes.isSubsetOf(writeIdsStoredOn(machine.drive.volume));
+      check("Last copy is kept", isKept && isReported, () => {
+        return `the repair of ${machine.host} has ${isKept ? "hidden" : "dropped"} writes that the majority has lost`;
+      });
+    }
+    await rejoinWithEmptyVolume(site, machine);
+  }
+  site.ledgerOfWrites.markAllVolumesRepaired();
+  await requireOneHistory(site);
+}
+
+async function rejoinWithEmptyVolume(site: ClusterSite, machine: SimMachine): Promise<void> {
+  mountEmptyVolume(machine);
+  machine.flags.initialClusterState = "rejoin";
+  machine.flags.initialCluster = site.machines.map(({ address }) => address);
+  machine.start();
+  await site.requireEventually(`${machine.host} votes`, () => site.isEligibleToVote(machine));
+}
+
+async function requireOneHistory(site: ClusterSite): Promise<void> {
+  await requireDivergenceReported(site, site.machines, 0);
   await site.requireEventually("the members have the same keys", () => areStateHashesEqual(site));
 }
 

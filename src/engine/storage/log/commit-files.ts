@@ -4,15 +4,15 @@
  * supplies the commit index.
  *
  *   the commit hint   Overwritten while the server runs, and never synced. It is a lower bound of the commit index.
+ *                     It also has a lineage checksum, which identifies the history even if the log is destroyed.
  *   the stop mark     Written by a clean stop. It also guarantees that the server has never served a later state.
  *                     The guarantee ends when the server runs again, so startup deletes this file durably.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { TermsByLogIndex } from "../../raft/term-runs.ts";
 import type { FileRepairableFromMemory } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import type { RecoveredStorage } from "../storage.ts";
+import type { CommitHint, RecoveredStorage } from "../storage.ts";
 import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
 import { canReadIntact } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
@@ -33,7 +33,7 @@ export class CommitIndexFiles {
    * The position that COMMIT_HINT_FILE should contain, against which the file is checked for damage. Null disables the
    * check while the file may be torn: during a write, or after startup has found no valid position in it.
    */
-  #expectedPositionInHintFile: LogPosition | null = null;
+  #expectedPositionInHintFile: CommitHint | null = null;
   #pendingHintFileRewrite: Promise<boolean> | null = null;
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
@@ -80,7 +80,7 @@ export class CommitIndexFiles {
   }
 
   /** Implements Storage.saveCommitIndex. */
-  async save(position: LogPosition, coversServed: boolean): Promise<void> {
+  async save(position: CommitHint, coversServed: boolean): Promise<void> {
     if (this.#pendingHintFileRewrite !== null) await this.#pendingHintFileRewrite;
     await this.#writeCommitHintFile(position);
     if (!coversServed || !(await this.#tryWriteCommitPosition(CLEAN_STOP_FILE, position))) return;
@@ -88,10 +88,10 @@ export class CommitIndexFiles {
     await this.#fs.syncDirectory(this.#directory);
   }
 
-  async #writeCommitHintFile({ index, term }: LogPosition): Promise<boolean> {
+  async #writeCommitHintFile(hint: CommitHint): Promise<boolean> {
     this.#expectedPositionInHintFile = null;
-    const isWritten = await this.#tryWriteCommitPosition(COMMIT_HINT_FILE, { index, term });
-    if (isWritten) this.#expectedPositionInHintFile = { index, term };
+    const isWritten = await this.#tryWriteCommitPosition(COMMIT_HINT_FILE, hint);
+    if (isWritten) this.#expectedPositionInHintFile = hint;
     return isWritten;
   }
 
@@ -99,10 +99,9 @@ export class CommitIndexFiles {
    * Writes a committed position to the file `name`. Resolves to false on a disk error, and leaves it to the next log
    * write to report the failing disk.
    */
-  async #tryWriteCommitPosition(name: string, { index, term }: LogPosition): Promise<boolean> {
-    const record = encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, index, term }));
+  async #tryWriteCommitPosition(name: string, hint: CommitHint): Promise<boolean> {
     try {
-      await this.#fs.writeFile(`${this.#directory}/${name}`, record);
+      await this.#fs.writeFile(`${this.#directory}/${name}`, encodeCommitHint(this.#clusterId, hint));
       return true;
     } catch (error) {
       if (error instanceof RaftKvError) return false;
@@ -110,10 +109,14 @@ export class CommitIndexFiles {
     }
   }
 
-  async #loadCommitPosition(name: string, terms: TermsByLogIndex): Promise<LogPosition | null> {
+  async #loadCommitPosition(name: string, terms: TermsByLogIndex): Promise<CommitHint | null> {
     const position = await readCommitHint(this.#fs, this.#directory, this.#clusterId, name);
     return position !== null && terms.termAt(position.index) === position.term ? position : null;
   }
+}
+
+export function encodeCommitHint(clusterId: string, { index, term, lineage }: CommitHint): Buffer {
+  return encodeTextRecord(JSON.stringify({ clusterId, index, term, lineage }));
 }
 
 /**
@@ -125,9 +128,9 @@ export async function readCommitHint(
   directory: string,
   ownClusterId: string,
   name: string = COMMIT_HINT_FILE,
-): Promise<LogPosition | null> {
+): Promise<CommitHint | null> {
   const path = `${directory}/${name}`;
   const json = fs.exists(path) ? firstRecordOf(await fs.readFile(path)) : null;
-  const { clusterId, index, term }: LogPosition & { readonly clusterId: string } = JSON.parse(json ?? "{}");
-  return clusterId === ownClusterId ? { index, term } : null;
+  const { clusterId, ...hint }: CommitHint & { readonly clusterId: string } = JSON.parse(json ?? "{}");
+  return clusterId === ownClusterId ? hint : null;
 }

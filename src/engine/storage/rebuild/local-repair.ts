@@ -5,7 +5,7 @@
 import { requireDefined } from "../../../base/assert.ts";
 import { votersOf } from "../../raft/configuration.ts";
 import { hardStateAfterLostLogTail } from "../../raft/hard-state.ts";
-import { isLessUpToDate } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate, type LogPosition } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { truncateOpenFile, removeFile } from "../fs/removal.ts";
@@ -18,7 +18,7 @@ import {
 } from "../recovery/server-recovery.ts";
 import { STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { encodeStateFile, writeCopyOfStateFileAtStartup } from "../state-file.ts";
-import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
+import { COMMIT_HINT_FILE, encodeCommitHint, readCommitHint } from "../log/commit-files.ts";
 import type { MemberId } from "../../raft/entry.ts";
 
 /**
@@ -78,7 +78,7 @@ export async function truncateDamagedLogTail(
   await truncateOpenFile(file, log.entriesEndOffset, "noData")
     .then(() => file.sync())
     .finally(() => file.close());
-  await removeFile(fs, `${files.directory}/${COMMIT_HINT_FILE}`, "noData");
+  await lowerCommitHint(fs, files, stateFileContent.identity.clusterId, log.lastPosition, lastAcknowledged);
   // Replace the copy of the state file, which predates this repair. If lost-state.ts later restored that copy, the member
   // would forget that it must abstain. Delete it first, because a failure of the write is ignored.
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
@@ -88,6 +88,30 @@ export async function truncateDamagedLogTail(
     await EndMark.open(fs, files.directory, stateFileContent.identity.clusterId, log.lastPosition)
   ).close();
   return true;
+}
+
+/**
+ * Keeps the commit hint within a log that now ends at `last`. Without a hint, the remaining entries would count as
+ * uncommitted, and a leader whose disk was rolled back could overwrite them (rule D5).
+ */
+async function lowerCommitHint(
+  fs: FileSystem,
+  { directory }: ServerPaths,
+  clusterId: string,
+  last: LogPosition,
+  formerLast: LogPosition | null,
+): Promise<void> {
+  const path = `${directory}/${COMMIT_HINT_FILE}`;
+  const hint = await readCommitHint(fs, directory, clusterId);
+  if (hint !== null && hint.index <= last.index && !isLessUpToDate(last, hint)) return;
+  // The remaining entries are committed if the hinted entry followed them in this log.
+  const hasFollowed =
+    hint !== null &&
+    hint.index > last.index &&
+    (hint.term === last.term || (formerLast !== null && !isLessUpToDate(formerLast, hint)));
+  if (!hasFollowed) return removeFile(fs, path, "noData");
+  await fs.writeFile(path, encodeCommitHint(clusterId, last));
+  await fs.syncFile(path);
 }
 
 function votersIn({

@@ -58,6 +58,7 @@ import { snapshotRepairCandidates } from "./snapshot-copy.ts";
 import { beginSetAside, setAside } from "./set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { removeFile, renameOver } from "../fs/removal.ts";
+import { CLEAN_STOP_FILE, COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import { EndMark } from "../log/end-mark.ts";
 import { nullIfRaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../identity.ts";
@@ -151,6 +152,12 @@ export async function resetFilesForRejoin(
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
   await setAside(fs, files, await unreferencedFiles(fs, files, state));
+  // These files describe the old log. If the cluster was rolled back, they are ahead of its log, and the next start
+  // would take that for a lost end.
+  for (const name of [COMMIT_HINT_FILE, CLEAN_STOP_FILE])
+    await removeFile(fs, `${files.directory}/${name}`, "noData");
+  await fs.syncDirectory(files.directory);
+  await (await EndMark.open(fs, files.directory, identity.clusterId, LOG_ORIGIN)).close();
 }
 
 async function openSourceMember(

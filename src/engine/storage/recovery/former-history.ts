@@ -46,12 +46,16 @@ export async function readLineageOfSetAsideFiles(
   const owner = (await readNewestStateFile(localFileChunkReader(fs, files)))?.identity.clusterId ?? clusterId;
   const needsProof = clusterId === null || owner !== clusterId || names.includes(DIVERGED_MARKER_FILE);
   const content = await loadServerFilesExceptSegments(fs, files).catch(nullIfRaftKvError);
-  if (content === null || hasLeftoverSnapshotAheadOfLog(content))
+  const hint = owner === null ? null : await readCommitHint(fs, files.directory, owner);
+  if (content === null || hasLeftoverSnapshotAheadOfLog(content)) {
+    // The commit hint still identifies the committed entries. It proves nothing about later ones.
+    const sample = needsProof ? undefined : hint?.lineage;
     return {
       requiresLineageMatch: needsProof,
-      lastIndexToCompareWithCluster: names.some(isServerDataFile) ? Infinity : 0,
-      lineageSamples: [],
+      lastIndexToCompareWithCluster: names.some(isServerDataFile) ? (sample?.index ?? Infinity) : 0,
+      lineageSamples: sample === undefined ? [] : [sample],
     };
+  }
   const { stateFileContent, snapshot, log } = content;
   const base = snapshot?.info.position.index ?? 0;
   const entries = log.entries.filter(({ index }) => index > base);
@@ -63,7 +67,6 @@ export async function readLineageOfSetAsideFiles(
     );
     if (version >= MIN_VERSION_FOR_LINEAGE) recorder.add(entry);
   }
-  const hint = await readCommitHint(fs, files.directory, stateFileContent.identity.clusterId);
   const last = entries.findLast(({ index, term, payload }) =>
     needsProof ? payload.kind === "command" : term === hint?.term && index <= hint.index,
   );
@@ -76,13 +79,15 @@ export async function readLineageOfSetAsideFiles(
 
 /**
  * Returns whether a member's former files may contain writes that the running cluster lacks. If so, they stay until an
- * operator discards them.
+ * operator discards them. `isCaughtUp` says that the member should have applied everything that was committed before.
  */
 export function mayHaveWritesMissingFromCluster(
   { requiresLineageMatch, lastIndexToCompareWithCluster, lineageSamples }: LineageOfSetAsideFiles,
   { appliedIndex, lineage }: Pick<StateReader, "appliedIndex" | "lineage">,
+  isCaughtUp: boolean = false,
 ): boolean {
   if (lastIndexToCompareWithCluster === 0) return false;
+  if (isCaughtUp && lineageSamples.length > 0 && lastIndexToCompareWithCluster > appliedIndex) return true;
   const common = Math.min(lastIndexToCompareWithCluster, appliedIndex);
   const former = checksumOfSampleAtOrBefore(lineageSamples, common);
   const present = checksumOfSampleAtOrBefore(lineage.samples, common);

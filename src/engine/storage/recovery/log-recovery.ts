@@ -127,7 +127,7 @@ export async function readSyncedEnd(
   const mark = await readEndMark(fs, directory, clusterId);
   return hint === null || (mark !== null && !isLessUpToDate(mark, hint))
     ? mark
-    : { ...hint, coversAllAckedEntries: false };
+    : { index: hint.index, term: hint.term, coversAllAckedEntries: false };
 }
 
 async function readLastLogFile(
