@@ -188,7 +188,13 @@ longTest("an address that serves a second cluster fails the check, from either s
   await using cluster = await Deployment.create({ style: "etcd" });
   const operator = await bootstrapped(cluster, ALL);
   await loseDisks(cluster, [0]);
-  await cluster.start(0);
+  // A cluster of one that was only bootstrapped would return to the others by itself.
+  await cluster.stop([1, 2]);
+  for (const flags of [[], ["--force-new-cluster"]]) {
+    await cluster.start(0, { flags });
+    await cluster.stop([0]);
+  }
+  await Promise.all(ALL.map((n) => cluster.start(n)));
   await operator.runPrinted(await operator.finds("otherCluster", "see different data"), "snapshot save");
   const claim = await new Operator(cluster, "--address", cluster.clientAddress(0)).finds("otherCluster");
   const advice = await new Operator(cluster, ...printed(claim, "raftkv check").slice(2)).finds(
