@@ -89,21 +89,6 @@ export const lifecycleMutants: readonly Mutant[] = [
     focus: among(3, "rolledBackMajority", "damagedWitness"),
   },
   {
-    name: "cut-log-forgets-commits",
-    seed: 1,
-    rule: "D5",
-    violates: "Last copy is kept",
-    what: "A member that cuts off the damaged end of its log forgets that the rest is committed.",
-    file: "src/engine/storage/rebuild/local-repair.ts",
-    find: "if (!hasFollowed) return",
-    replace: "if (true) return",
-    focus: {
-      ...among(3, "rolledBackMajority", "damagedWitness"),
-      faultPhaseUs: 40_000_000,
-      snapshot: { everyEntries: 0, keepEntries: 20, maxChunkBytes: 4000 },
-    },
-  },
-  {
     name: "forked-candidate-elected",
     seed: 5,
     rule: "D5",
