@@ -8,6 +8,7 @@
  * Example: 1,000 clients that log in at once with the same user and password share one slow hash. If address A has
  * queued 500 guesses, a login from address B waits for one of them, not for all 500.
  */
+import { declarePendingWork } from "../base/process/pending-work.ts";
 import { createHmac } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
@@ -116,6 +117,10 @@ export class PasswordService {
     this.#bcryptCost = cost;
     this.#clock = clock;
     this.#hmacKeyForCache = processKey;
+    declarePendingWork(
+      "pending checks of passwords",
+      () => this.#queuedHashCount + this.#inFlightChecks.size,
+    );
   }
 
   /** Hashes a new password. Rejects with GrpcError if the queue is full. */

@@ -8,6 +8,7 @@
  *   (routing/writes/write-routing.ts).
  * - A watch is checked when it begins, and again after every change of users and roles.
  */
+import { declarePendingWork } from "../base/process/pending-work.ts";
 import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
@@ -100,6 +101,10 @@ export class Authorizer {
     this.#authSource = users;
     this.#authLastSeenByListeners = users.auth;
     this.#isMemberCatchingUp = node.status().abstains;
+    // One listener, that for revoked certificates, lasts as long as the member.
+    declarePendingWork("calls that listen for changes of permissions", () =>
+      Math.max(0, this.#permissionListeners.size - 1),
+    );
   }
 
   /** Authenticates and authorizes the caller. Throws GrpcError if the caller lacks a required permission. */

@@ -2,6 +2,7 @@
  * When a member delays a forwarded call because of a rate limit, it notifies the frontend. The frontend tracks these
  * calls here. It releases the memory that it has reserved for them, so that other calls can proceed.
  */
+import { declarePendingWork } from "../base/process/pending-work.ts";
 import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "../api/limits/delay-notice.ts";
 import type { ReplyFromFrontend } from "../routing/calls/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
@@ -28,6 +29,8 @@ export class DelayedCalls {
   constructor(maxCalls: number, maxBytes: number) {
     this.#maxCalls = maxCalls;
     this.#maxBytes = maxBytes;
+    declarePendingWork("delayed calls", () => this.#requestBytesByCall.size);
+    declarePendingWork("bytes of delayed calls", () => this.#totalRequestBytes);
   }
 
   /** Returns `metadata`, with `TOO_MANY_DELAYED_CALLS_HEADER` added if too many calls are waiting for rate limits. */

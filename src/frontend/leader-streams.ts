@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../base/process/pending-work.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
@@ -75,6 +76,9 @@ export class LeaderStreamRelay {
 
   constructor(current: CurrentCluster) {
     this.currentCluster = current;
+    declarePendingWork("streams relayed to members", () =>
+      this.#connections.values().reduce((sum, { openStreamCount }) => sum + openStreamCount, 0),
+    );
   }
 
   /**

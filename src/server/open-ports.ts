@@ -10,6 +10,7 @@
  * files skips the first two stages: it is ready as soon as its ports open, even without a leader. The exception is its
  * first start from a copy of its files (lifecycle/steps/copied-member.ts).
  */
+import { declarePendingWork } from "../base/process/pending-work.ts";
 import {
   processMemoryBudget,
   RpcServer,
@@ -115,6 +116,7 @@ export class ListeningPort {
     this.#system = system;
     this.callQueue = new FairScheduler(system.tuning.callQueueClock);
     this.#isForClients = isForClients;
+    declarePendingWork("calls that are held at a port", () => this.#queuedCalls.size);
   }
 
   get isQueueingCalls(): boolean {

@@ -9,6 +9,7 @@
  * Example: the quota is 100 keys, 97 exist, and in-flight writes may add 2. A write of 1 new key is admitted, a write
  * of 3 is retried later, and a write of 4 is refused.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import {
@@ -59,6 +60,7 @@ export class QuotaGate implements ProposalQuotaGate {
 
   constructor(parts: QuotaGateDependencies) {
     this.#dependencies = parts;
+    declarePendingWork("writes that reserve a quota", () => this.#inFlightWrites.size);
   }
 
   get hasAnyQuota(): boolean {

@@ -3,6 +3,7 @@
  * not count against the memory budget for active calls (net/grpc/README.md). A call that cannot wait any longer is
  * rejected. It has had no effect, because its handler never got the request.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import type { Authorizer } from "../../auth/rights.ts";
 import { failedReply } from "../../routing/calls/frontend-reply.ts";
 import type { RateLimitKind } from "../../engine/kv/limits.ts";
@@ -66,6 +67,8 @@ export class RateGate {
 
   constructor(parts: RateGateDependencies) {
     this.dependencies = parts;
+    declarePendingWork("calls that wait for a rate limit", () => this.waitingCalls.size);
+    declarePendingWork("bytes that wait for a rate limit", () => this.queuedRequestBytes);
   }
 
   /**

@@ -10,6 +10,7 @@
  * Example: at 100 writes per second, a full bucket holds 20 tokens. A transaction of 50 writes is admitted and leaves
  * -30, so the next write waits 300 ms.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import type { UsageLimit, RateLimitKind } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
@@ -125,6 +126,10 @@ export class TokenBucketQueue {
     this.#onUsageReportDue = onReportDue;
     this.#tokenBalance = BURST_WINDOW_MS * this.#tokensPerMs;
     this.#refilledAtMs = clock.nowMs();
+    declarePendingWork(
+      "calls in the queue of a rate limit",
+      () => this.#waiters.size + this.#responseSizeDeadlineByCall.size,
+    );
   }
 
   get limit(): UsageLimit {

@@ -1,4 +1,5 @@
 /** Publishes finished client calls to their listeners: load accounting and the call log. */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthGuard } from "../../auth/guard.ts";
 import { cachedIdentityOf, type CallWithCallerInfo } from "../../auth/identity.ts";
@@ -67,6 +68,7 @@ export class FinishedCallPublisher {
 
   constructor(guard: Pick<AuthGuard, "authenticator">) {
     this.#authGuard = guard;
+    declarePendingWork("watch streams in the accounts of load", () => this.watchStreams.size);
   }
 
   addListener(listener: FinishedCallListener): void {

@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../kv/commands/command-codec.ts";
@@ -39,6 +40,7 @@ export class Applier {
   constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "metrics">, onApplied: OnApplied) {
     this.#node = node;
     this.#onApplied = onApplied;
+    declarePendingWork("batches that wait to be applied", () => this.#queuedBatches.length);
   }
 
   get hasQueuedEntries(): boolean {

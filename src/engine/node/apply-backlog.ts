@@ -5,6 +5,7 @@
  *
  * To Raft, a held reply is a slow one. Heartbeats are never held.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { remove } from "../../base/remove.ts";
 import { entriesByteLength, type LogIndex } from "../raft/entry.ts";
 import { ENTRY_MEMORY_OVERHEAD_BYTES } from "../raft/log.ts";
@@ -26,6 +27,11 @@ export class ApplyBacklog {
 
   constructor(node: NodeContext) {
     this.#node = node;
+    // A repeated or replaced message rightly stays in the list until the next one arrives.
+    declarePendingWork("bytes in the backlog of no message", () =>
+      this.#messages.reduce((rest, { bytes }) => rest - bytes, this.#bytes),
+    );
+    declarePendingWork("replies that wait for applying", () => this.#heldReplies.length);
   }
 
   /** Whether acknowledgements wait for applying. The leader must know, or it would blame itself for entries that do not arrive. */

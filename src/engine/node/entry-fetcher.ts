@@ -1,4 +1,5 @@
 /** Reads entries that the Raft core no longer has in memory from the log files (raft/fetches.ts). */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { assert } from "../../base/assert.ts";
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { entriesByteLength } from "../raft/entry.ts";
@@ -28,6 +29,7 @@ export class DiskEntryFetcher {
     this.#onDiskReadFailed = onUnreadable;
     this.#node = node;
     this.#rateLimiter = rate;
+    declarePendingWork("reads of old entries", () => this.#fetchesInFlight.size);
   }
 
   startFetch(wanted: LogFetchFromDisk): void {

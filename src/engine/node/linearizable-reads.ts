@@ -11,6 +11,7 @@
  *
  * When the leader is lost, a pending read fails at once, unless its read index is known to be committed (rule C5).
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { assert, unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { remove } from "../../base/remove.ts";
@@ -132,6 +133,13 @@ export class LinearizableReads {
   constructor(parts: LinearizableReadsDependencies) {
     this.#dependencies = parts;
     this.#readIndexRequestPacer = new PeerRequestPacer(parts.clock, parts.wake);
+    declarePendingWork("pending reads", () => this.#pendingReadCount);
+    declarePendingWork("groups of reads that wait for a quorum", () => this.#groupsAwaitingQuorum.size);
+    declarePendingWork(
+      "groups of reads that wait for the leader",
+      () => this.#groupsAwaitingReadIndexReply.length,
+    );
+    declarePendingWork("groups of reads that wait for an entry", () => this.#groupsAwaitingApply.length);
   }
 
   /** The lowest read index confirmed since this process started, or Infinity. */

@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { assert } from "../../base/assert.ts";
 import type { ApplyResult } from "../kv/state-machine.ts";
 import type { MembershipChangeRefusal } from "../raft/configuration.ts";
@@ -58,6 +59,8 @@ export class PendingProposals<R> {
   constructor(maxCount: number, maxBytes: number) {
     this.#maxCount = maxCount;
     this.#maxBytes = maxBytes;
+    declarePendingWork("pending proposals", () => this.#pending.length);
+    declarePendingWork("bytes of pending proposals", () => this.#totalCommandBytes);
   }
 
   get totalCommandBytes(): number {

@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { remove } from "../../base/remove.ts";
 import type { RpcId } from "../raft/batch.ts";
@@ -17,6 +18,7 @@ export class PendingIncomingRpcs {
 
   constructor(maxCount: number) {
     this.#maxCount = maxCount;
+    declarePendingWork("unanswered messages of peers", () => this.#pending.length);
   }
 
   /** Allocates a request id and calls `feed`, which passes the request to the Raft core. Resolves to the core's reply. */

@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import type { MemberId, Term } from "../raft/entry.ts";
 import type { Raft } from "../raft/raft.ts";
 import type { RaftStatus } from "../raft/status.ts";
@@ -38,6 +39,7 @@ export class PendingLeaderTransfers {
   constructor(raft: Pick<Raft, "transferLeadership" | "status">, clock: Clock) {
     this.#raft = raft;
     this.#clock = clock;
+    declarePendingWork("pending leadership transfers", () => this.#pending.size);
   }
 
   /** Begins a transfer as Raft.transferLeadership does. Resolves when a new leader is known, or after `deadlineMs`. */

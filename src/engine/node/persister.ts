@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { assert } from "../../base/assert.ts";
 import type { ReadyBatch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
@@ -28,6 +29,7 @@ export class Persister {
     this.#storage = storage;
     this.#onPersisted = onPersisted;
     this.#onFailure = onFailure;
+    declarePendingWork("groups of writes that wait for the disk", () => this.#queuedWriteGroups.length);
   }
 
   get isBusy(): boolean {

@@ -9,6 +9,7 @@
  *
  * Example: at revision 100, a watch starts from 90. It reads 90 to 100 from the history, and the hub then pushes 101.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import type { KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
 import type { StateReader } from "../kv/state-reader.ts";
@@ -83,6 +84,13 @@ export class WatchHub {
     this.maxBatchBytes = maxSliceBytes;
     this.#deliveredRevision = machine.revision;
     this.#lastSeenStandbyFullCopyCount = machine.clusterInfo.standby?.loads ?? 0;
+    declarePendingWork(
+      "watch streams",
+      () => this.metricCounts.streams + this.standbyStoreReplacedListeners.size,
+    );
+    declarePendingWork("watches", () => this.metricCounts.watches + this.metricCounts.inStep);
+    declarePendingWork("unsent events", () => this.metricCounts.pendingEvents);
+    declarePendingWork("actions that wait for a delivery of events", () => this.#deliveryWaiters.length);
   }
 
   /** Registers a watch as synced. It must already have received every change in the store. */

@@ -11,6 +11,7 @@
  *
  * If no more slots can be parked and work keeps waiting, the calls whose clients do not read are ended.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { ClientMemoryQuota, MemorySemaphore, type MemoryReservation } from "./http2/memory-semaphore.ts";
 
 export const MAX_SMALL_SLOT_BYTES = 256 * 1024;
@@ -66,6 +67,8 @@ export class Gate {
     this.smallLane = new MemorySemaphore({ totalBytes: laneBytes / 2, perClientBytes, isProcessShort });
     this.largeLane = new MemorySemaphore({ totalBytes: laneBytes, perClientBytes, isProcessShort });
     this.#maxParkedBytes = parkedBytes;
+    declarePendingWork("slots of the gate", () => this.grantedSlots.size + this.waitingSlots.size);
+    declarePendingWork("bytes parked at the gate", () => this.parkedBytes);
   }
 
   resize({ laneBytes, perClientBytes, parkedBytes }: GateLimits): void {

@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
@@ -102,6 +103,7 @@ export class ClusterConnection {
     this.#mayRelay = mayRelay;
     this.#members = new KnownMembers(cluster, addresses);
     this.#clients = new MemberRpcClients(this.#members.cluster, dialer);
+    declarePendingWork("calls that wait for a leader", () => this.#waiters.size);
   }
 
   /** The cluster's id and members, as last reported by the leader. */

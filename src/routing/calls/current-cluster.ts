@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import { CLUSTER_NOT_READY_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../../base/deadline.ts";
@@ -32,6 +33,7 @@ export class CurrentCluster {
   ) {
     this.authenticator = authenticator;
     this.#options = options;
+    declarePendingWork("calls that wait for a cluster", () => this.#connectionWaiters.size);
   }
 
   /** The connection to the cluster, or null if there is no cluster now. */

@@ -5,6 +5,7 @@
  * Example: router 7 has sent calls 1 to 4, and only call 3 is unanswered. Its next write carries "7/5/3": this is call
  * 5, and no call below 3 will be resent. The state machine can then forget the results of calls 1 and 2.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { SequentialIdMap } from "../../base/sequence-map.ts";
 import type { RetryIds } from "../../engine/kv/commands/command.ts";
 import { validateFrontendRetryIds } from "../../engine/kv/commands/write-ids.ts";
@@ -24,6 +25,7 @@ export class RetryIdAllocator {
   /** `routerId` is unique among all processes, past ones included, and never 0. */
   constructor(routerId: number) {
     this.#routerId = routerId;
+    declarePendingWork("unfinished call numbers", () => this.#pendingCallNumbers.size);
   }
 
   next(): RetryIds {

@@ -1,4 +1,5 @@
 /** Routes a leader-only request, such as a lease renewal, to the leader. Retries at the next leader if the term changes. */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { pause } from "../../base/clock.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { GrpcError } from "../../net/grpc/status.ts";
@@ -39,6 +40,7 @@ export class LeaderOnlyRequestRouting {
         if (this.#callbacksToAbortAttempts.size > 0) this.#abortAttemptsIfTermChanged();
       },
     });
+    declarePendingWork("requests to the leader", () => this.#callbacksToAbortAttempts.size);
   }
 
   async askLeader(

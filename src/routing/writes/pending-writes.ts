@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { CallMap } from "../../engine/kv/retries/call-map.ts";
 import type { RetryIds } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
@@ -53,6 +54,8 @@ export class PendingWrites {
 
   constructor(onFinished: (ids: RetryIds) => void) {
     this.#onFinished = onFinished;
+    declarePendingWork("unanswered writes", () => this.#count);
+    declarePendingWork("bytes of unanswered writes", () => this.#bytes);
   }
 
   get count(): number {

@@ -16,6 +16,7 @@
  * skips its entry by installing a snapshot, and so misses the result. The state machine deduplicates resent writes
  * (rule C1). A leader takes the same steps, without messages.
  */
+import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { requireDefined } from "../../base/assert.ts";
 import { remove } from "../../base/remove.ts";
 import { LOAD_THRESHOLDS } from "../../base/load-thresholds.ts";
@@ -107,6 +108,14 @@ export class WriteRouting {
       afterTurn: () => this.#afterTurn(),
       onHalted: () => this.#stop(),
     });
+    declarePendingWork(
+      "writes to send",
+      () => this.#sendQueue.length + this.#writesAwaitingQuotaRetry.length,
+    );
+    declarePendingWork(
+      "forwarded batches",
+      () => this.#inFlightBatches.length + this.#batchesAwaitingApply.length,
+    );
   }
 
   /** Resolves when this member has applied the command. At the latest, resolves when the writer's deadline passes. */

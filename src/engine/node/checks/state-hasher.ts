@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import type { IncrementalStateHash } from "../../kv/state/state-hash.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -35,6 +36,7 @@ export class StateHasher {
 
   constructor(node: Pick<NodeContext, "machine" | "clock">) {
     this.#node = node;
+    declarePendingWork("calls that wait for a hash", () => this.#waiters.size);
   }
 
   /** Starts hashing, or returns the finished hash. It never waits: the leader polls until the hash is ready. */

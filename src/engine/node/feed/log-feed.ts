@@ -3,6 +3,7 @@
  * log files that are held for the archive (maintenance/file-retention.ts). Reading them never appends to the log or
  * delays a write.
  */
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { assert } from "../../../base/assert.ts";
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import { RaftKvError, stoppingError } from "../../../base/errors.ts";
@@ -57,6 +58,7 @@ export class LogFeedForBackups {
     this.archiveProgress.setRegisteredArchives(node.machine.clusterInfo.archives);
     this.#lastIndexAtStartup = node.raft.status().lastLogIndex;
     this.rememberCurrentStateSummary();
+    declarePendingWork("readers that wait at the log feed", () => this.#waitersForNextApply.size);
   }
 
   /** The state after the last applied entry. */

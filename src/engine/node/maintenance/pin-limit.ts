@@ -3,6 +3,7 @@
  * Near a limit, only readers that make no progress give way. At the limit, all do. An evicted range or backup fails. An
  * evicted watch restarts from the history, or is cancelled as compacted.
  */
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import type { Pins, StoreSizeLimitPressure } from "../../kv/store/pins.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -69,6 +70,7 @@ export class SlowReaderEvictor {
 
   constructor(node: SlowReaderEvictorContext) {
     this.#node = node;
+    declarePendingWork("pinned revisions", () => node.machine.store.segments.pins.size);
   }
 
   /** Called before a snapshot replaces the store, so that slow readers of the old store can still be evicted. */

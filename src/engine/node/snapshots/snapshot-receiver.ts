@@ -11,6 +11,7 @@
  * (rule S6). A chunk of a different snapshot starts a new transfer, if that snapshot is newer or comes from a later
  * leader.
  */
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { assert } from "../../../base/assert.ts";
 import { stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
@@ -57,6 +58,7 @@ export class SnapshotReceiver {
   constructor(node: NodeContext, askCore: (request: InstallSnapshot) => Promise<Reply>) {
     this.#node = node;
     this.#submitToRaft = askCore;
+    declarePendingWork("queued chunks of snapshots", () => this.#queuedChunkCount);
   }
 
   /**

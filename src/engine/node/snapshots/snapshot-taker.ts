@@ -8,6 +8,7 @@
  * A crash before the end of step 3 leaves the previous snapshot and the whole log in place (rules S1, S2). The new
  * snapshot is abandoned if the disk fills up, or if a snapshot from the leader replaces the state (rule S4).
  */
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { assert } from "../../../base/assert.ts";
 import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
 import { MIN_SERVING_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
@@ -104,6 +105,7 @@ export class SnapshotTaker {
   constructor(node: NodeContext, feed: LogFeedForBackups) {
     this.#logFeed = feed;
     this.#node = node;
+    declarePendingWork("calls that wait for a snapshot", () => this.#snapshotWaiters.length);
   }
 
   /** Called for every entry that was applied, with the size of its command. */

@@ -1,4 +1,5 @@
 /** The client's end of a stream of multiplexed calls (../multiplexing.ts). */
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import { SequentialIdMap } from "../../../base/sequence-map.ts";
@@ -61,6 +62,7 @@ export class UnaryCallMultiplexer implements ResponseHandler {
     this.#stream = new ClientCall(this, STREAM_CALL_OPTIONS, maxMessageBytes, () => {});
     this.#stream.start(connection, fields);
     this.#setIdle(true);
+    declarePendingWork("multiplexed calls that wait for an answer", () => this.#pending.size);
   }
 
   /**

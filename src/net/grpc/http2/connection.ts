@@ -5,6 +5,7 @@
  *   socket --> Inbox --> FrameReader --> this class --> HeaderDecoder --> Stream.listener
  *   socket <------------ FrameWriter <-- Outbox <------ HeaderEncoder <-- Stream.send...
  */
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { describeSocketError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { Http2ConnectionOptions } from "./connection-options.ts";
@@ -105,6 +106,7 @@ export class Http2Connection implements StreamOwner {
     socket.on("end", () => this.#end(null, "the connection was lost"));
     socket.on("error", (error: Error) => this.#end(null, describeSocketError(error)));
     socket.on("close", () => this.#end(null, "the connection was lost"));
+    declarePendingWork("bytes charged to no open stream", () => this.#bytesOutsideOpenStreams);
   }
 
   /** When bytes last arrived, on the clock of `performance.now()`. */
@@ -191,6 +193,15 @@ export class Http2Connection implements StreamOwner {
     this.outbox.frames.appendResetStream(stream.id, code);
     this.outbox.flushSoon();
     this.#closeStream(stream, { kind: "reset", code, reason });
+  }
+
+  /** The memory of partial frames, unsent bytes and ended calls. Open streams are left out, because members keep some for ever. */
+  get #bytesOutsideOpenStreams(): number {
+    if (this.#isClosed) return 0;
+    return [...this.#streams].reduce(
+      (rest, stream) => rest - stream.chargedMemoryBytes,
+      this.memory.chargedBytes,
+    );
   }
 
   chargeMemory(stream: Stream, bytes: number): void {

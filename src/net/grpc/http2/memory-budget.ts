@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { Gate, GateClient, type GateLimits } from "../gate.ts";
 import { MemorySemaphore, ClientMemoryQuota, type SemaphoreSize } from "./memory-semaphore.ts";
 import type { MemoryGauge } from "../../../base/process/memory-gauge.ts";
@@ -131,6 +132,12 @@ export class MemoryBudget {
     });
     this.decompressionMemory = new MemorySemaphore({ ...sizes.decompression, ...timeouts });
     this.gate = new Gate({ ...sizes.gate, isProcessShort });
+    declarePendingWork("bytes charged to no connection", () =>
+      this.#accounts
+        .values()
+        .reduce((rest, { chargedBytes }) => rest - chargedBytes, this.#totalChargedBytes),
+    );
+    declarePendingWork("bytes held for open streams", () => this.openStreamBytes);
   }
 
   /** Changes the limits. What is already granted stays. */

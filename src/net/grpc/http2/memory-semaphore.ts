@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { remove } from "../../../base/remove.ts";
 
 /** A client need not queue for memory as long as it reserves at most this many bytes in total. */
@@ -66,6 +67,11 @@ export class MemorySemaphore {
 
   constructor(limits: SemaphoreLimits) {
     this.limits = limits;
+    declarePendingWork(
+      "bytes reserved at a semaphore",
+      () => this.reservedBytes + this.bytesExemptFromTotalLimit,
+    );
+    declarePendingWork("reservations that wait at a semaphore", () => this.waitingReservationCount);
   }
 
   resize(size: SemaphoreSize): void {

@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import { ConnectionError, ERROR_CODE } from "./frame.ts";
 import type { Stream } from "./stream.ts";
@@ -18,6 +19,7 @@ export class StreamTable {
 
   constructor(isClient: boolean) {
     this.#isClient = isClient;
+    declarePendingWork("handlers of closed streams", () => this.#closedWithRunningHandlerCount);
   }
 
   /** The number of streams that are open, or closed with a handler still running. */

@@ -1,4 +1,5 @@
 /** The server's end of a stream of multiplexed calls (../multiplexing.ts). */
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import { LENGTH_PREFIX_BYTES } from "../message.ts";
 import { encodeErrorResponse, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
@@ -43,6 +44,7 @@ class MultiplexedCalls implements CallHandler {
     this.#serve = serve;
     stream.markHandlerRunning();
     stream.sendHeaders();
+    declarePendingWork("unanswered multiplexed calls", () => this.#inFlightCount);
   }
 
   onMessage(message: Buffer): void {

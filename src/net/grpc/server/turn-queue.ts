@@ -1,3 +1,4 @@
+import { declarePendingWork } from "../../../base/process/pending-work.ts";
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { Clock } from "../../../base/clock.ts";
 import { ProcessLocal } from "../../../base/process/process-local.ts";
@@ -89,6 +90,7 @@ export class FairScheduler {
 
   constructor(clock: Clock = EVENT_LOOP_CLOCK) {
     this.clock = clock;
+    declarePendingWork("queues of tasks that wait for a turn", () => this.#runnableQueues.length);
   }
 
   /** Whether a task may run at once: no other one is queued, and there is time left in this turn. */
