@@ -11,6 +11,7 @@ import {
   MAX_SUPPORTED_CLUSTER_VERSION,
 } from "../engine/kv/cluster-version.ts";
 import {
+  ACCESS_MEETINGS,
   FAULT_KINDS,
   BACKUP_FAULTS,
   LIFECYCLE_FAULTS,
@@ -169,7 +170,10 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
  * many seeds enable a fault but none triggers it.
  */
 export function enabledFaults(settings: SimulationSettings): readonly FaultKind[] {
-  if (settings.lifecycle !== null) return [...settings.lifecycle, ...OUTAGES, ...ROUND_OUTCOMES];
+  if (settings.lifecycle !== null) {
+    const meetings = settings.lifecycle.includes("plainText") ? ACCESS_MEETINGS : [];
+    return [...settings.lifecycle, ...meetings, ...OUTAGES, ...ROUND_OUTCOMES];
+  }
   const { network, disk, faults, clockDrift, servers, snapshot } = settings;
   const membership = faults.includes("membership");
   const transfer = faults.includes("transfer");
@@ -206,6 +210,13 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     transferOnStop: many,
     refusedByQuota: true,
     refusedByRate: true,
+    killedInFragments: servers >= MIN_CLUSTER_SIZE_TO_REPLACE_SERVER,
+    resentPut: true,
+    resentDelete: true,
+    resentTxn: true,
+    resentNoAnswer: true,
+    resentToNewLeader: many,
+    resentAfterLoad: true,
   };
   const enabled: Readonly<Partial<Record<FaultKind, boolean>>> = others;
   const random: ReadonlySet<FaultKind> = new Set(faults);

@@ -149,6 +149,7 @@ class Simulation {
       healed.endFaults();
       awaitDamageDetection(healed);
       healed.convergeAndRepairMembers();
+      healed.auditQuietCluster("after the random faults");
       runTenantWorkload(healed);
       injectTargetedFaults(healed);
       this.#checkFinalState();
@@ -237,7 +238,8 @@ class Simulation {
       this.#serverOfLastEvent = null;
       if (isDone()) return true;
     }
-    return false;
+    // The loop tests only after the events of servers, but the last event may be a client's.
+    return isDone();
   }
 
   #throwIfFailed(): void {

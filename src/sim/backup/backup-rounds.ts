@@ -168,13 +168,13 @@ export class BackupRounds {
   async #requireHealthCheckPasses(): Promise<void> {
     const site = this.#site;
     let problems: readonly string[] = [];
-    await site.pollUntil(async () => {
+    const passes = await site.pollUntil(async () => {
       await site.sleep(750);
       await runBackupForgetForLostClusters(site);
       problems = await this.#runHealthCheck();
       return problems.length === 0;
     });
-    check("Check passes again", problems.length === 0, () => problems.join("\n"));
+    check("Check passes again", passes, () => problems.join("\n"));
   }
 
   /** One function per kind of fault. Each injects the fault, and returns an undo function if it needs one. */

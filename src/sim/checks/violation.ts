@@ -16,6 +16,7 @@ export type CheckedProperty =
   | "Membership"
   | "Leadership transfer"
   | "Bounded queues"
+  | "Quiet means empty"
   | "Bounded log"
   | "Bounded files"
   | "Bounded history"

@@ -28,7 +28,10 @@ export function damageValues(healed: HealedCluster): void {
     if (!executeAtLeader(healed, { kind: "put", key, value: expectedValueFor(key) })) return;
   healed.runUntilConverged("before values are damaged");
   for (const { node } of healed.runningMembers)
-    healed.runUntilSettled(node.maintenance.takeSnapshot().catch(() => null));
+    healed.runUntilSettled(
+      "a request for a snapshot",
+      node.maintenance.takeSnapshot().catch(() => null),
+    );
   for (const [at, server] of servers.entries())
     for (const key of keys.toSpliced(at, 1)) corruptValue(healed, server, expectedValueFor(key));
   if (random.chance(0.7)) executeAtLeader(healed, comparisonTxn(keys));

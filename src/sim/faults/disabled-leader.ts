@@ -1,4 +1,3 @@
-import { check } from "../checks/violation.ts";
 import { putEndKey, type HealedCluster } from "./healed-cluster.ts";
 
 /** A leader with a partial network failure must step down within five seconds. The extra 10 % allows for a slow clock. */
@@ -22,11 +21,12 @@ export function partiallyIsolateLeader(healed: HealedCluster): void {
   if (isBlocked) network.blockPort(server.id);
   else network.dropNonEmptyAppendsSentBy(server.id);
   void putEndKey(node, "give way");
-  const isReplaced = healed.runUntil(
+  healed.runUntil(
+    "Convergence",
     STEP_DOWN_TIMEOUT_US,
     () => (healed.leader?.server ?? server) !== server,
+    () => `${what}, and no other server leads: ${healed.describe()}`,
   );
-  check("Convergence", isReplaced, () => `${what}, and no other server leads: ${healed.describe()}`);
   network.heal();
   healed.runUntilConverged(`after server ${server.id} gave way`);
 }

@@ -75,6 +75,7 @@ export const TARGETED_FAULTS = [
   "removeNeededVoter",
   "skipForwardedWrite",
   "loseReplyToForward",
+  "resendWrites",
   "killLeaderBetweenFragments",
   "fillDiskAtCheckpoint",
   "serveThroughFailovers",
@@ -121,6 +122,7 @@ export const LIFECYCLE_FAULTS = [
   "majorityUnmounted",
   "firstDiskLost",
   "startInterrupted",
+  "plainText",
 ] as const;
 /** The faults of backup/backup-rounds.ts. Enabling any of them makes the run a backup test, with faults from this list only. */
 export const BACKUP_FAULTS = [
@@ -223,6 +225,31 @@ export const RESIZING_FAULTS = [
   "orderForSome",
   "withoutPlatform",
 ] as const;
+/**
+ * Two things that must meet before a certain rule is used at all. Chance hardly ever brings them together, so a targeted
+ * fault aims at each. The summary counts them with the faults.
+ */
+const MEETINGS = [
+  /** A leader was killed while a client had only some fragments of a revision. */
+  "killedInFragments",
+  /** A write of this kind was sent again after another client had put its key. */
+  "resentPut",
+  "resentDelete",
+  "resentTxn",
+  /** A write was sent again to a member that had not kept its answer. */
+  "resentNoAnswer",
+  /** A write was sent again after the leader had changed, or after all members had loaded it from a snapshot. */
+  "resentToNewLeader",
+  "resentAfterLoad",
+] as const;
+/** The meetings of access/plain-text.ts: what a member was like when a stranger on another machine called it. */
+export const ACCESS_MEETINGS = [
+  "strangerAlone",
+  "strangerInCluster",
+  "strangerWithAuth",
+  "strangerAndSecret",
+  "strangerAtLoopback",
+] as const;
 /** The outcomes of a round of faults: the cluster recovered, or the faults destroyed too much for any recovery. */
 export const ROUND_OUTCOMES = ["recovered", "beyondRepair"] as const;
 
@@ -241,7 +268,8 @@ export type LifecycleFault =
   | StandbyReplicationFault
   | TakeoverFault
   | (typeof LIFECYCLE_FAULTS)[number];
-export type LifecycleEventKind = LifecycleFault | Outage | (typeof ROUND_OUTCOMES)[number];
+export type LifecycleEventKind =
+  LifecycleFault | Outage | (typeof ACCESS_MEETINGS)[number] | (typeof ROUND_OUTCOMES)[number];
 
 /** The faults that cut links. */
 export const PARTITION_FAULTS: readonly RandomFault[] = ["partition", "oneWayPartition", "partialPartition"];
@@ -294,6 +322,8 @@ export const FAULT_KINDS = [
   /** A write was refused because it exceeded a quota, or because a rate limit delayed it until its deadline. */
   "refusedByQuota",
   "refusedByRate",
+  ...MEETINGS,
+  ...ACCESS_MEETINGS,
   ...LIFECYCLE_FAULTS,
   ...BACKUP_FAULTS,
   ...STANDBY_FAULTS,

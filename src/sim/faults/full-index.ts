@@ -54,13 +54,15 @@ export function deleteFromFullIndex(healed: HealedCluster): void {
   const evictionsBefore = machine.pinInvalidationCount;
   const evictions = (): number => machine.pinInvalidationCount - evictionsBefore;
   const waitForWatches = (what: string): void => {
+    const describeSilence = (): string =>
+      `a watch at ${server.name} gets neither ${what} nor an error, after ${evictions()} evictions`;
     healed.runUntil(
+      "Watches",
       MAX_PAUSE_US + CONVERGENCE_TIMEOUT_US,
       () => isDelivered() || evictions() > MAX_EVICTIONS,
+      describeSilence,
     );
-    check("Watches", isDelivered(), () => {
-      return `a watch at ${server.name} gets neither ${what} nor an error, after ${evictions()} evictions`;
-    });
+    check("Watches", isDelivered(), describeSilence);
   };
   waitForWatches("its first response");
 
@@ -71,13 +73,17 @@ export function deleteFromFullIndex(healed: HealedCluster): void {
   const operation = { kind: "delete", range: prefixKeyRange(KEY_PREFIX), wantsFormer: false } as const;
   healed.runUntilExecuted({ kind: "operation", operation });
   const { revision } = cluster.checks.stateMachineChecker.model;
-  healed.runUntil(MAX_PAUSE_US, () => machine.store.compactedRevision >= revision || isDelivered());
+  healed.runAtMost(
+    MAX_PAUSE_US,
+    () => machine.store.compactedRevision >= revision || isDelivered(),
+    "a paused watch still pins the deletion",
+  );
   if (random.chance(LOWER_LIMIT_CHANCE)) {
     healed.runFor(MAX_TASK_TURN_US);
     cluster.spaceLimits.maxIndexBytes /= 2;
   }
   // An evicted watch races with the freeing of its revision. Let the run decide which of them is faster.
-  healed.runUntil(MAX_PAUSE_US, () => evictions() > 0 || isDelivered());
+  healed.runAtMost(MAX_PAUSE_US, () => evictions() > 0 || isDelivered(), "no watch was evicted yet");
   server.taskTurnUs = random.pick(TASK_TURNS_US);
   waitForWatches("the deletion");
 

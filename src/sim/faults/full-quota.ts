@@ -23,6 +23,7 @@ export function fillQuota(healed: HealedCluster): void {
   const { model } = cluster.checks.stateMachineChecker;
   const put = (n: number) =>
     healed.runUntilSettled(
+      "a put under the quota",
       client.call(operationRequest(plainPut({ key: `quota ${n}`, value: `${n}`.padEnd(VALUE_BYTES, "q") })), {
         n,
       }),

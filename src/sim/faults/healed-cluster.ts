@@ -5,7 +5,8 @@ import { votersOf, type Configuration, type ConfigurationChange } from "../../en
 import type { Term } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { describeConfiguration } from "../checks/raft/configurations.ts";
-import { check } from "../checks/violation.ts";
+import { QUIET_TIMEOUT_MS, QuietAudit } from "../checks/quiet/quiet-audit.ts";
+import { check, type CheckedProperty } from "../checks/violation.ts";
 import { NOSPACE_ALARM } from "../model/store-model.ts";
 import { MIN_CLUSTER_SIZE_TO_REPLACE_SERVER, type DiskSettings, type NetworkSettings } from "../settings.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
@@ -96,11 +97,12 @@ export class HealedCluster {
     const leases = (): number =>
       Math.max(...this.runningMemberServers.map(({ machine }) => machine?.store.leases.size ?? 0));
     if (leases() === 0) return;
-    const haveEnded = this.runUntil(
+    this.runUntil(
+      "Leases",
       MAX_LEASE_TTL_US + CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs,
       () => leases() === 0,
+      () => `${leases()} leases do not end: ${this.describe()}`,
     );
-    check("Leases", haveEnded, () => `${leases()} leases do not end: ${this.describe()}`);
     this.runUntilConverged("after the leases have ended");
   }
 
@@ -119,9 +121,10 @@ export class HealedCluster {
       server.repair();
       // Allow time for one full snapshot transfer per running member, because a rebuild may try each member's snapshot.
       const allowedUs = CONVERGENCE_TIMEOUT_US + this.runningMembers.length * this.maxCatchUpUs;
-      this.runUntil(
+      this.runAtMost(
         mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, BEST_EFFORT_REPAIR_TIMEOUT_US),
         () => !server.isGettingFiles,
+        "the server has no files yet",
       );
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
         return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
@@ -157,38 +160,92 @@ export class HealedCluster {
     this.#dependencies.runUntil(durationUs, () => false);
   }
 
-  /** Runs the simulation until `isDone` returns true. Returns false if it does not within `durationUs`. */
-  runUntil(durationUs: number, isDone: () => boolean): boolean {
-    return this.#dependencies.runUntil(durationUs, isDone);
+  /** Runs the simulation until `isDone` returns true. If it does not within `durationUs`, `property` is violated. */
+  runUntil(
+    property: CheckedProperty,
+    durationUs: number,
+    isDone: () => boolean,
+    message: () => string,
+  ): void {
+    check(property, this.#dependencies.runUntil(durationUs, isDone), message);
   }
 
   /**
-   * Runs the simulation until `promise` settles, and returns its value. Returns null on timeout, or if `promise` is
-   * undefined.
+   * Waits for something that a correct cluster need not do, such as the best moment for a fault. Returns false on
+   * timeout, and adds `meaningOfTimeout` to the trace.
    */
-  runUntilSettled<T>(promise: Promise<T> | undefined): T | null {
+  runAtMost(durationUs: number, isDone: () => boolean, meaningOfTimeout: string): boolean {
+    if (this.#dependencies.runUntil(durationUs, isDone)) return true;
+    this.cluster.recordTraceEvent({ subject: "simulator", what: `stops waiting: ${meaningOfTimeout}` });
+    return false;
+  }
+
+  /**
+   * Runs the simulation until `call` settles, and returns its value. Throws a Violation on timeout. `call` is undefined
+   * if there was no node to call, and the result is then null.
+   */
+  runUntilSettled<T>(
+    what: string,
+    call: Promise<T> | undefined,
+    property: CheckedProperty = "Pending requests are answered",
+  ): T | null {
+    if (call === undefined) {
+      this.runAtMost(
+        CONVERGENCE_TIMEOUT_US,
+        () => this.leader !== null,
+        `no server leads, so ${what} is left out`,
+      );
+      return null;
+    }
     const outcomes: { readonly value: T }[] = [];
-    promise?.then((value) => outcomes.push({ value }), this.cluster.fail);
-    this.runUntil(CONVERGENCE_TIMEOUT_US, () => outcomes.length > 0);
+    call.then((value) => outcomes.push({ value }), this.cluster.fail);
+    this.runUntil(
+      property,
+      CONVERGENCE_TIMEOUT_US,
+      () => outcomes.length > 0,
+      () => `${what} gets no answer: ${this.describe()}`,
+    );
     return outcomes[0]?.value ?? null;
   }
 
-  /** Runs the simulation until `leader` answers a command. Returns null on timeout, or if there is no leader. */
+  /** Closes the watchers' streams for a moment, and checks that no process holds anything for a call. */
+  auditQuietCluster(when: string): void {
+    const { watchers, cluster } = this.#dependencies;
+    for (const watcher of watchers) watcher.disconnect();
+    const audit = new QuietAudit(cluster.network.tcp);
+    if (!audit.hasPassed())
+      this.runUntil(
+        "Quiet means empty",
+        QUIET_TIMEOUT_MS * 1000,
+        () => audit.hasPassed(),
+        () => audit.describe(when),
+      );
+    for (const watcher of watchers) watcher.connect();
+    this.runUntilConverged(when);
+  }
+
+  /** Runs the simulation until `leader` answers a command. Returns null if there is no leader. */
   runUntilExecuted(
     content: CommandContent,
     leader: ServerWithNode | null = this.leader,
   ): CommandOutcome | null {
-    return this.runUntilSettled(executeAt(leader?.node, content));
+    return this.runUntilSettled(
+      `a command of the kind "${content.kind}"`,
+      executeAt(leader?.node, content),
+      "Convergence",
+    );
   }
 
-  /** Asks a server for a membership change. Returns null if it does not answer in time. */
+  /** Asks a server for a membership change. Returns null if there is none to ask. */
   changeMembership(
     asked: ServerWithNode | null,
     change: ConfigurationChange,
   ): ConfigurationChangeOutcome | null {
     if (asked === null) return null;
     return this.runUntilSettled(
+      "a membership change",
       this.cluster.checks.membershipResponseChecker.requestChange(asked.server, change),
+      "Membership",
     );
   }
 
@@ -276,7 +333,7 @@ export class HealedCluster {
     const allowedUs = CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs;
     const servers = this.runningMemberServers;
     for (const watcher of watchers) watcher.serversToCatchUpFrom = servers;
-    check("Watches", this.runUntil(allowedUs, areComplete), () => {
+    this.runUntil("Watches", allowedUs, areComplete, () => {
       return `a watch misses changes ${(allowedUs / 1e6).toFixed(1)} s after all servers have agreed`;
     });
     for (const watcher of watchers) watcher.serversToCatchUpFrom = null;
@@ -285,9 +342,8 @@ export class HealedCluster {
 
   #awaitConvergence(what: string): void {
     const allowedUs = CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs;
-    // Test once more at the end: `runUntil` tests only after server events, but the last event may be a client's.
     const agreeWithin = (durationUs: number): boolean =>
-      this.runUntil(durationUs, () => this.hasConverged) || this.hasConverged;
+      this.#dependencies.runUntil(durationUs, () => this.hasConverged);
     check(
       "Convergence",
       // Wait longer if a client is still busy. It may be calling only removed servers, and then has to wait for its

@@ -64,13 +64,9 @@ export function checkIdleServers(healed: HealedCluster): void {
 /** Requests two snapshots from every member. The second must be answered although nothing was written since the first. */
 function checkSnapshotRequestsAreAnswered(healed: HealedCluster): void {
   for (const what of ["a snapshot", "another snapshot"]) {
-    const outcomes = healed.runUntilSettled(
+    healed.runUntilSettled(
+      `a request for ${what}`,
       Promise.allSettled(healed.runningMembers.map(({ node }) => node.maintenance.takeSnapshot())),
-    );
-    check(
-      "Pending requests are answered",
-      outcomes !== null,
-      () => `a server was asked for ${what}, and takes none: ${healed.describe()}`,
     );
   }
 }
@@ -101,7 +97,11 @@ function checkLogLengths(healed: HealedCluster): void {
         if (!(error instanceof RaftKvError)) fail(error);
       });
     }
-    areShort = healed.runUntil(SETTLE_TIME_US, () => tooLong().length === 0);
+    areShort = healed.runAtMost(
+      SETTLE_TIME_US,
+      () => tooLong().length === 0,
+      "the logs need another snapshot",
+    );
   }
   check("Bounded log", areShort, () => {
     return `after ${MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS} snapshots, at most ${maxEntries} entries may be left: ${tooLong().join(", ")}`;
@@ -119,6 +119,7 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
     healed.runningMembers.flatMap(({ server: { id, disk, state } }) => {
       if (state.kind !== "running") return [];
       const content = healed.runUntilSettled(
+        "a read of a server's files",
         loadServerFiles(disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, id), id),
       );
       const segments = state.machine.store.segments.all();
@@ -177,7 +178,11 @@ function checkHistoryLimits(healed: HealedCluster): void {
     // Write once more. If a compaction ran during a snapshot, the compacted history stays in memory until the next
     // write.
     void healed.leader?.node.execute(createPut(`history ${attempt}`));
-    areShort = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => tooLong().length === 0);
+    areShort = healed.runAtMost(
+      CONVERGENCE_TIMEOUT_US,
+      () => tooLong().length === 0,
+      "the history needs another write",
+    );
   }
   check("Bounded history", areShort, () => {
     return `at most ${revisions} changes of ${bytes} bytes may be left: ${tooLong().join(", ")}`;
@@ -188,13 +193,14 @@ function checkHistoryLimits(healed: HealedCluster): void {
 function checkRetention(healed: HealedCluster, retention: AutoCompactionRetention): void {
   const { model } = healed.cluster.checks.stateMachineChecker;
   const due = model.revision - (retention.mode === "revision" ? retention.revisions : 0);
-  const isCompacted = healed.runUntil(
+  healed.runUntil(
+    "Bounded history",
     2 * CONVERGENCE_TIMEOUT_US,
     () => Math.max(1, model.compactedRevision) >= due,
+    () => {
+      return `the retention keeps nothing before revision ${due}, but the history begins at ${model.compactedRevision}`;
+    },
   );
-  check("Bounded history", isCompacted, () => {
-    return `the retention keeps nothing before revision ${due}, but the history begins at ${model.compactedRevision}`;
-  });
 }
 
 /** Checks that no queue slots have leaked: an idle server must accept exactly as many concurrent calls as its limits allow. */
@@ -245,7 +251,8 @@ function findReadQueueProblems(healed: HealedCluster): readonly string[] {
     const reads = Array.from({ length: SIM_QUEUE_LIMITS.maxPendingReads + 1 }, () =>
       node.awaitLinearizableRead(),
     );
-    const outcomes = healed.runUntilSettled(Promise.all(reads)) ?? [];
+    const outcomes =
+      healed.runUntilSettled("a full queue of reads", Promise.all(reads), "Bounded queues") ?? [];
     const refused = outcomes.filter(({ kind }) => kind === "overloaded").length;
     return refused === 1 ? [] : [`server ${server.id} refuses ${refused} of ${reads.length} reads, not one`];
   });
@@ -260,7 +267,9 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
   // later snapshots test the splitting of data over several sections.
   const large = createPutOfEncodedSize(maxPendingBytes - encodeCommand(small).length, attempt);
   const puts = [small, large, createPut(`too much ${attempt}`)].map((put) => leader.node.execute(put));
-  const outcomes = (healed.runUntilSettled(Promise.all(puts)) ?? []).map(({ kind }) => kind);
+  const outcomes = (
+    healed.runUntilSettled("a full queue of puts", Promise.all(puts), "Bounded queues") ?? []
+  ).map(({ kind }) => kind);
   return outcomes.join() === "done,done,overloaded"
     ? []
     : [
@@ -273,7 +282,8 @@ function findSnapshotChunkQueueProblems(healed: HealedCluster): readonly string[
     const chunks = Array.from({ length: MAX_QUEUED_CHUNKS }, () =>
       node.handleRequest(SNAPSHOT_CHUNK_WITH_STALE_TERM),
     );
-    const outcomes = healed.runUntilSettled(Promise.allSettled(chunks)) ?? [];
+    const outcomes =
+      healed.runUntilSettled("a full queue of snapshot chunks", Promise.allSettled(chunks)) ?? [];
     const refused = outcomes.filter(({ status }) => status === "rejected").length;
     return refused === 0 ? [] : [`server ${server.id} refuses ${refused} of ${chunks.length} snapshots`];
   });

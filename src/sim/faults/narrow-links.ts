@@ -21,11 +21,18 @@ export function throttleLeaderLinks(healed: HealedCluster): void {
   void putEndKey(node, LARGE_VALUE);
   const leads = (): boolean => leadsTerm(node, currentTerm);
   const isCommitted = (): boolean => node.status().commitIndex > lastLogIndex;
-  healed.runUntil(LARGE_PUT_TRANSIT_SECONDS * 1e6 + CONVERGENCE_TIMEOUT_US, () => isCommitted() || !leads());
-  check("Convergence", leads() && isCommitted(), () => {
-    return `${what}, and it ${leads() ? "commits nothing" : "has lost its term"}: ${healed.describe()}`;
-  });
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !network.hasBusyThrottledLink);
+  healed.runUntil(
+    "Convergence",
+    LARGE_PUT_TRANSIT_SECONDS * 1e6 + CONVERGENCE_TIMEOUT_US,
+    () => isCommitted() || !leads(),
+    () => `${what}, and it commits nothing: ${healed.describe()}`,
+  );
+  check("Convergence", leads(), () => `${what}, and it has lost its term: ${healed.describe()}`);
+  healed.runAtMost(
+    CONVERGENCE_TIMEOUT_US,
+    () => !network.hasBusyThrottledLink,
+    "the links widen while they still carry the put",
+  );
   network.heal();
   healed.runUntilConverged("after the narrow links");
 }

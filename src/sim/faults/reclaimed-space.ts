@@ -30,7 +30,7 @@ export function checkSpaceReclaimed(healed: HealedCluster): void {
     ),
     putEndKey(leader.node, "reclaimed"),
   ];
-  healed.runUntilSettled(Promise.all(writes));
+  healed.runUntilSettled("the deletion of most keys", Promise.all(writes));
   const { revision } = model;
   healed.runUntilExecuted({ kind: "compact", revision }, leader);
   const live = model.history.keyValuesInRangeAt(FULL_KEY_RANGE, revision);

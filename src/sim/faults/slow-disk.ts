@@ -55,9 +55,18 @@ export function slowDownLeaderDiskReads(healed: HealedCluster): void {
     );
     server.disk.blockingReadLatencyUs = DISK_READ_LATENCY_US;
     sendAndCheckOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
-    const isAnswered = healed.runUntil(allowedUs, () => client.isIdle);
+    const isAnswered = healed.runAtMost(
+      allowedUs,
+      () => client.isIdle,
+      "the read is not answered, which fails the run once the leader's term is checked",
+    );
     server.disk.blockingReadLatencyUs = 0;
-    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !clock.isEventLoopBlocked);
+    healed.runUntil(
+      "Convergence",
+      CONVERGENCE_TIMEOUT_US,
+      () => !clock.isEventLoopBlocked,
+      () => `${what}, and it stays blocked when they are fast again`,
+    );
     healed.runFor(ELECTION_TIMEOUT_US);
     check("Stable leader", leads(), () => `${what}, and it has lost its term: ${healed.describe()}`);
     check("Pending requests are answered", isAnswered, () => `${what}, and a long read gets no answer`);

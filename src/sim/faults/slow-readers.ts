@@ -9,6 +9,7 @@ import { RandomOperations } from "../world/clients/random-operations.ts";
 import { sendRandomRead } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
+import { CLIENT_STOP_TIMEOUT_US } from "./targeted/durations.ts";
 
 /** The probability that an eligible run tests slow readers. Only runs that split reads into steps of a few keys are eligible. */
 const SLOW_READER_TEST_CHANCE = 0.5;
@@ -45,7 +46,12 @@ export function compactDuringSlowReads(healed: HealedCluster): void {
     commit({ kind: "compact", revision: checks.stateMachineChecker.model.revision });
   }
   server.taskTurnUs = null;
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => client.isIdle);
+  healed.runUntil(
+    "Pending requests are answered",
+    CLIENT_STOP_TIMEOUT_US,
+    () => client.isIdle,
+    () => `a slow read at ${server.name} does not end`,
+  );
   watcher.stop();
   Object.assign(cluster.historyLimits, settings.history);
   healed.runUntilConverged("after the slow reads");

@@ -1,4 +1,3 @@
-import { check } from "../checks/violation.ts";
 import { putEndKey, type HealedCluster } from "./healed-cluster.ts";
 
 /**
@@ -26,16 +25,24 @@ export function stallDisk(healed: HealedCluster): void {
   let outcome = "no answer";
   const put = putEndKey(leader.node, "stall");
   put?.then(({ kind }) => (outcome = kind), healed.cluster.fail);
-  const isHandled = healed.runUntil(DISK_STALL_DURATION_US, () => {
-    if (!node.status().diskStalled) return false;
-    if (!canSpareOne) return outcome === "unknown";
-    return outcome === "done" && (healed.leader?.server ?? server) !== server;
-  });
-  check("Pending requests are answered", isHandled, () => {
-    return `the disk of server ${server.id} hangs, and a write has got "${outcome}": ${healed.describe()}`;
-  });
+  healed.runUntil(
+    "Pending requests are answered",
+    DISK_STALL_DURATION_US,
+    () => {
+      if (!node.status().diskStalled) return false;
+      if (!canSpareOne) return outcome === "unknown";
+      return outcome === "done" && (healed.leader?.server ?? server) !== server;
+    },
+    () => {
+      return `the disk of server ${server.id} hangs, and a write has got "${outcome}": ${healed.describe()}`;
+    },
+  );
   server.disk.settings = settings;
-  const hasRecovered = healed.runUntil(2 * DISK_STALL_DURATION_US, () => !node.status().diskStalled);
-  check("Convergence", hasRecovered, () => `server ${server.id} still reports that its disk hangs`);
+  healed.runUntil(
+    "Convergence",
+    2 * DISK_STALL_DURATION_US,
+    () => !node.status().diskStalled,
+    () => `server ${server.id} still reports that its disk hangs`,
+  );
   healed.runUntilConverged(`after the disk of server ${server.id} hung`);
 }

@@ -32,6 +32,7 @@
  *                                                               election timeout
  *   syncs are slow, and the leader fails or all restart         a leader is elected, and commits (E17)
  *   a frontend repeats calls that the servers have forgotten    they do not take effect again (C1)
+ *   a write is sent again after its key has changed             it takes effect once, and gets no other answer (C1)
  *   members and frontends fail while programs work              see targeted/failovers.ts
  *   clients wait for leases and locks                           see waiting-clients.ts
  *   keys are compacted while a server reads them slowly         see slow-readers.ts
@@ -76,6 +77,7 @@ import { forwardPutThenCatchUpBySnapshot } from "./targeted/skipped-write.ts";
 import { serveThroughFailovers } from "./targeted/failovers.ts";
 import { electWithSlowSyncs } from "./targeted/slow-syncs.ts";
 import { loseReplyToForward } from "./targeted/lost-forward.ts";
+import { resendWrites } from "./targeted/resent-writes.ts";
 import { killLeaderBetweenFragments } from "./targeted/watch-fragments.ts";
 
 /** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
@@ -131,6 +133,7 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   removeNeededVoter: tryRemovalThatBreaksQuorum,
   skipForwardedWrite: forwardPutThenCatchUpBySnapshot,
   loseReplyToForward,
+  resendWrites,
   killLeaderBetweenFragments,
   fillDiskAtCheckpoint,
   serveThroughFailovers,
@@ -142,7 +145,10 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
  */
 export function injectTargetedFaults(healed: HealedCluster): void {
   const { settings, random } = healed.cluster;
-  for (const fault of settings.targeted ?? chooseFaultsForRun(random)) FAULT_INJECTORS[fault](healed);
+  for (const fault of settings.targeted ?? chooseFaultsForRun(random)) {
+    FAULT_INJECTORS[fault](healed);
+    healed.auditQuietCluster(`after the fault ${fault}`);
+  }
 }
 
 function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
@@ -160,6 +166,7 @@ function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
   if (random.chance(LOST_REPLY_CHANCE)) yield "loseReplyToForward";
   if (random.chance(KILL_BETWEEN_FRAGMENTS_CHANCE)) yield "killLeaderBetweenFragments";
   yield "repeatForgottenCalls";
+  yield "resendWrites";
   yield "serveThroughFailovers";
   yield "serveWaitingClients";
   yield "compactUnderReaders";

@@ -63,7 +63,12 @@ function transferLeadership(healed: HealedCluster): void {
     // times out just after sending TimeoutNow, the leader accepts writes again. The target then campaigns with an
     // outdated log, and may lose.
     candidacies = follower.server.electionsStarted;
-    outcome = healed.runUntilSettled(leader.node.transferLeadership(to))?.kind ?? null;
+    outcome =
+      healed.runUntilSettled(
+        "a leadership transfer",
+        leader.node.transferLeadership(to),
+        "Leadership transfer",
+      )?.kind ?? null;
   }
   const isLeader = follower.node.status().role === "leader";
   check("Leadership transfer", outcome === "done" && isLeader, () => {
@@ -85,8 +90,16 @@ function transferLeadershipToDeadServer(healed: HealedCluster): void {
   const [from, to] = [leader.server.id, follower.server.id];
   healed.beginPhase(`server ${from} tries to transfer leadership to server ${to}, which is dead`);
   follower.server.kill();
-  const transfer = healed.runUntilSettled(leader.node.transferLeadership(to));
-  const put = healed.runUntilSettled(putEndKey(leader.node, "transferred"));
+  const transfer = healed.runUntilSettled(
+    "a transfer to a server that is away",
+    leader.node.transferLeadership(to),
+    "Leadership transfer",
+  );
+  const put = healed.runUntilSettled(
+    "a put after a failed transfer",
+    putEndKey(leader.node, "transferred"),
+    "Leadership transfer",
+  );
   const stillLeads = leadsTerm(leader.node, currentTerm);
   check("Leadership transfer", transfer?.kind === "failed" && stillLeads && put?.kind === "done", () => {
     return `server ${from} led term ${currentTerm}; the transfer to dead server ${to}: ${transfer?.kind}, a write after it: ${put?.kind}: ${healed.describe()}`;
@@ -105,17 +118,18 @@ function stopLeader(healed: HealedCluster): void {
   leader.server.stop();
   const others = runningVoters.filter(({ server }) => server !== leader.server);
   let isTransferred = false;
-  const hasNewLeader = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
+  const hasNewLeader = (): boolean => {
     const isElected = others.some(({ node }) => node.status().role === "leader");
     // The transfer, and not an election timer, must begin the election. Timers that fire later are allowed, because a
     // server with a slow disk may have to finish writing a snapshot before it saves a vote.
     const hasBegun = isElected || leader.node.status().currentTerm > currentTerm;
     isTransferred ||= hasBegun && countElectionsStarted(healed) === candidacies;
     return isElected;
-  });
-  check("Leadership transfer", hasNewLeader && isTransferred, () => {
-    return `server ${id} led term ${currentTerm} and stopped without a leadership transfer: ${healed.describe()}`;
-  });
+  };
+  const describeStop = (): string =>
+    `server ${id} led term ${currentTerm} and stopped without a leadership transfer: ${healed.describe()}`;
+  healed.runUntil("Leadership transfer", CONVERGENCE_TIMEOUT_US, hasNewLeader, describeStop);
+  check("Leadership transfer", isTransferred, describeStop);
   healed.runUntilConverged("after the leader stopped");
 }
 
@@ -148,18 +162,23 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
   const { checks, network, random, fail } = healed.cluster;
   healed.beginPhase(`server ${server.id} is cut off before it can replicate the removal of server ${id}`);
   // The leader may be asked for a snapshot below. Write an entry, so that the snapshot has something new to include.
-  healed.runUntilSettled(putEndKey(node, "undone"));
+  healed.runUntilSettled("a put", putEndKey(node, "undone"));
   checks.membershipResponseChecker.requestChange(server, { kind: "remove", id }).catch(fail);
   healed.isolate(server);
   const isReplaced = (): boolean => node.status().role !== "leader" && healed.leader !== null;
-  check("Convergence", healed.runUntil(CONVERGENCE_TIMEOUT_US, isReplaced), () => {
+  healed.runUntil("Convergence", CONVERGENCE_TIMEOUT_US, isReplaced, () => {
     return `server ${server.id} is cut off, and no other server leads: ${healed.describe()}`;
   });
   if (random.chance(0.5)) {
-    healed.runUntilSettled(node.maintenance.takeSnapshot());
+    healed.runUntilSettled("a request for a snapshot", node.maintenance.takeSnapshot());
   } else {
     server.stop();
-    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => server.node === null);
+    healed.runUntil(
+      "Convergence",
+      CONVERGENCE_TIMEOUT_US,
+      () => server.node === null,
+      () => `server ${server.id} was asked to stop, and runs on`,
+    );
   }
   network.heal();
   healed.runUntilConverged("after a removal was undone");
@@ -197,9 +216,10 @@ function removeLeader(healed: HealedCluster): void {
     const next = healed.leader;
     return next?.server === leader.server ? null : next;
   };
-  check(
+  healed.runUntil(
     "Membership",
-    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => newLeader() !== null),
+    CONVERGENCE_TIMEOUT_US,
+    () => newLeader() !== null,
     () => {
       return `server ${leader.server.id} was removed, and no other server leads: ${healed.describe()}`;
     },
@@ -223,7 +243,7 @@ function addServer(healed: HealedCluster, leader: ServerWithNode, server: SimSer
   const { id } = server;
   if (server.state.kind === "empty" || healed.cluster.random.chance(0.5)) {
     server.removeFiles();
-    const hasJoined = healed.runUntilSettled(server.join()) === true;
+    const hasJoined = healed.runUntilSettled("a new server's join", server.join(), "Membership") === true;
     check("Membership", hasJoined, () => `server ${id} cannot join: ${healed.describe()}`);
   } else {
     server.start();

@@ -50,6 +50,7 @@ export function runLeaseOrLockScenario(healed: HealedCluster): void {
   // Revoke the remaining leases, so that `awaitLeaseExpiry` need not wait for their TTLs to run out.
   const { leases } = checks.stateMachineChecker.model;
   healed.runUntilSettled(
+    "the revocation of leases",
     Promise.all([...leases.keys()].map((lease) => sendAndCheckWrite(client, { kind: "revokeLease", lease }))),
   );
   healed.awaitLeaseExpiry();
@@ -58,7 +59,10 @@ export function runLeaseOrLockScenario(healed: HealedCluster): void {
 
 /** Grants a lease. Returns null if the call times out on slow disks. */
 function grantLease(healed: HealedCluster, client: DirectToServerClient, seconds: number): LeaseId | null {
-  return healed.runUntilSettled(grantWithAutoId(client, seconds * healed.cluster.settings.leaseSpeed));
+  return healed.runUntilSettled(
+    "the grant of a lease",
+    grantWithAutoId(client, seconds * healed.cluster.settings.leaseSpeed),
+  );
 }
 
 /** Checks that leases expire on time, and cannot be renewed afterwards (rule W6). */
@@ -74,22 +78,20 @@ function checkLeasesExpireOnTime(healed: HealedCluster, client: DirectToServerCl
     return lease === null ? [] : [{ lease, seconds }];
   });
   for (const { lease, seconds } of random.subset(granted, 0.3)) {
-    if (healed.runUntilSettled(renewLeaseAndCheck(client, lease)) === null) ends.delete(lease);
+    if (healed.runUntilSettled("a renewal", renewLeaseAndCheck(client, lease)) === null) ends.delete(lease);
     else ends.set(lease, timeline.nowUs + seconds * ONE_SECOND_ON_SLOWEST_CLOCK_US);
   }
   for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
     // A renewal must fail once the TTL is over, even if the leader has not revoked the lease yet.
     healed.runFor(endUs - timeline.nowUs);
-    const seconds = random.chance(0.5) ? healed.runUntilSettled(renewLeaseAndCheck(client, lease)) : null;
+    const seconds = random.chance(0.5)
+      ? healed.runUntilSettled("a renewal", renewLeaseAndCheck(client, lease))
+      : null;
     check("Leases", (seconds ?? 0) === 0, () => `lease ${lease} is renewed after its time`);
     const allowedUs =
       endUs + MAX_LEASE_EXPIRY_DELAY_US + 5 * healed.meanReplicationLatencyUs - timeline.nowUs;
     const hasEnded = (): boolean => !checks.stateMachineChecker.model.leases.has(lease);
-    check(
-      "Leases",
-      hasEnded() || healed.runUntil(allowedUs, hasEnded),
-      () => `lease ${lease} outlives its time`,
-    );
+    if (!hasEnded()) healed.runUntil("Leases", allowedUs, hasEnded, () => `lease ${lease} outlives its time`);
   }
 }
 
@@ -106,13 +108,14 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectToServerClient
   const [idle = null, ...renewed] = leases;
   if (idle === null) return;
   healed.runFor((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * ONE_SECOND_ON_SLOWEST_CLOCK_US);
-  const before = healed.runUntilSettled(queryLeaseTtlAndCheck(client, idle));
+  const before = healed.runUntilSettled("a request for a lease's TTL", queryLeaseTtlAndCheck(client, idle));
   const savedSeconds = (): number =>
     checks.stateMachineChecker.model.leases.get(idle)?.checkpointedTtlSeconds ?? Infinity;
   const maxSeconds = (before ?? LONG_TTL_SECONDS) + TTL_CHECKPOINT_INTERVAL_SECONDS;
-  check(
+  healed.runUntil(
     "Leases",
-    healed.runUntil(ONE_SECOND_ON_SLOWEST_CLOCK_US, () => savedSeconds() <= maxSeconds),
+    ONE_SECOND_ON_SLOWEST_CLOCK_US,
+    () => savedSeconds() <= maxSeconds,
     () => {
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
@@ -121,13 +124,14 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectToServerClient
   // saved its TTL. The leader is restarted after each renewal, so the second lease tests that a new leader clears a TTL
   // that its predecessor saved.
   for (const lease of renewed.filter((each) => each !== null)) {
-    healed.runUntilSettled(renewLeaseAndCheck(client, lease));
+    healed.runUntilSettled("a renewal", renewLeaseAndCheck(client, lease));
     const { server } = healed.leader ?? {};
     server?.kill();
     server?.start();
     healed.runUntilConverged("after the leader has restarted");
     queryLeaseTtlAndCheck(client, lease).catch(fail);
-    const after = healed.runUntilSettled(queryLeaseTtlAndCheck(client, idle)) ?? 0;
+    const after =
+      healed.runUntilSettled("a request for a lease's TTL", queryLeaseTtlAndCheck(client, idle)) ?? 0;
     check("Leases", after <= maxSeconds, () => `lease ${idle} had ${before} s left, and now ${after} s`);
   }
 }
@@ -145,7 +149,7 @@ function renewLeaseDuringSlowTxn(healed: HealedCluster, client: DirectToServerCl
   const success = RANGE_WORKLOAD_KEYS.map(
     (key) => ({ kind: "put", key, value: "", lease: NO_LEASE, wantsFormer: false }) as const,
   );
-  healed.runUntilSettled(sendAndCheckOperation(client, unconditionalTxn(success)));
+  healed.runUntilSettled("a transaction", sendAndCheckOperation(client, unconditionalTxn(success)));
   const reused = [2, 6].map((seconds) => grantLease(healed, client, seconds));
   const lease = grantLease(healed, client, 2);
   if (lease === null) return;
@@ -189,7 +193,7 @@ function checkLockHandover(healed: HealedCluster, client: DirectToServerClient):
   const { fail } = healed.cluster;
   healed.beginPhase("a lock is released: the client that waits must get it");
   const [first = null, second = null] = [6, 6].map((seconds) => grantLease(healed, client, seconds));
-  const key = first === null ? null : healed.runUntilSettled(lock(client, first));
+  const key = first === null ? null : healed.runUntilSettled("a call for a free lock", lock(client, first));
   if (key === null || second === null) return;
   const waiting = lock(
     new DirectToServerClient(
@@ -202,10 +206,10 @@ function checkLockHandover(healed: HealedCluster, client: DirectToServerClient):
   );
   waiting.catch(fail);
   healed.runFor(5 * healed.meanReplicationLatencyUs);
-  healed.runUntilSettled(unlock(client, key));
+  healed.runUntilSettled("an unlock", unlock(client, key));
   check(
     "Locks",
-    healed.runUntilSettled(waiting) !== null,
+    healed.runUntilSettled("a call for a lock that was released", waiting, "Locks") !== null,
     () => `${key} is unlocked, and the next client still waits`,
   );
 }

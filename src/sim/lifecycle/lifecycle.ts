@@ -7,7 +7,9 @@
 import { drainMicrotasks } from "bun:jsc";
 import { requireDefined } from "../../base/assert.ts";
 import { Random } from "../../base/random.ts";
+import { callPlainTextMembersAsStranger } from "../access/plain-text.ts";
 import { BackupRounds } from "../backup/backup-rounds.ts";
+import { auditQuietSite } from "../checks/quiet/quiet-site.ts";
 import { check, type Violation, errorToViolation, type CheckedProperty } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS, type LifecycleFault } from "../faults/fault-kinds.ts";
@@ -97,6 +99,7 @@ export class LifecycleRun {
       enabledNetworkFaults(settings).length > 0 || isResizingRun(settings) ? 0 : rounds,
     )
       .then(() => this.#runRoundsReplacingLostClusters(settings.servers, rounds))
+      .then(() => callPlainTextMembersAsStranger(this.#environment))
       .finally(() => (isOver = true));
     const goesOn = (): boolean => !isOver && this.#failure === null;
     for (drainMicrotasks(); goesOn(); drainMicrotasks()) {
@@ -146,17 +149,17 @@ export class LifecycleRun {
     if (backupFaults.length > 0) {
       await new BackupRounds(site, this.#outcomeCounts).run(backupFaults, this.#roundsLeft);
       this.#roundsLeft = 0;
-      return;
+      return auditQuietSite(site);
     }
     if (STANDBY_FAULTS.some((kind) => settings.lifecycle?.includes(kind))) {
       await new StandbyFaultRounds(site, this.#outcomeCounts).run(this.#roundsLeft);
       this.#roundsLeft = 0;
-      return;
+      return auditQuietSite(site);
     }
     if (isResizingRun(settings)) {
       await runResizingRounds(site, this.#outcomeCounts, this.#roundsLeft);
       this.#roundsLeft = 0;
-      return;
+      return auditQuietSite(site);
     }
     const happens = (kind: LifecycleFault, probability: number): boolean =>
       settings.lifecycle?.includes(kind) === true && random.chance(probability);
@@ -168,7 +171,7 @@ export class LifecycleRun {
       for (let left = OUTAGE_ROUND_COUNT_MULTIPLIER * this.#roundsLeft; left > 0; left--)
         await runOutageRound(site, clients, [first, ...others]);
       this.#roundsLeft = 0;
-      return;
+      return auditQuietSite(site);
     }
     await site.sleep(2000);
     while (this.#roundsLeft > 0) {
@@ -187,6 +190,7 @@ export class LifecycleRun {
       const isHealthy = await this.#runSingleThenMixedFaultRounds(site, clients);
       faultCounter.increment(isHealthy ? "recovered" : "beyondRepair");
       if (!isHealthy) return;
+      await auditQuietSite(site);
     }
   }
 

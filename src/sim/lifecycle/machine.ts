@@ -69,6 +69,8 @@ export class SimMachine {
   isDurabilityCheckEnabled = false;
   /** Overrides for the server's simulated dependencies, such as its wall clock or engine factory. */
   serverDependencyOverrides: Partial<ServerOptions["system"]> = {};
+  /** Options that replace those which the flags and settings give. */
+  optionOverrides: Partial<ServerOptionsWithoutId> = {};
   /** If set, the member uses this configuration instead of one derived from the simulation's settings. */
   config: Config | null = null;
   onLog: ((line: string) => void) | null = null;
@@ -226,6 +228,7 @@ export class SimMachine {
       allowsAnonymousAdmin: true,
       stopsWhenRemoved: true,
       stop: stopController.signal,
+      ...this.optionOverrides,
     };
   }
 

@@ -97,7 +97,7 @@ export class SourceAndStandby {
       ) {
         await this.stopOrKillAgents();
         this.startAgent(true);
-        await source.pollUntil(isCurrent, 20_000);
+        return source.pollUntil(isCurrent, 20_000);
       }
       return isCurrent();
     });

@@ -1,3 +1,4 @@
+import { accessMutants } from "./access.ts";
 import { backupMutants } from "./backups.ts";
 import { clientMutants } from "./clients.ts";
 import { damagedValueMutants } from "./damaged-values.ts";
@@ -49,6 +50,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...tenantMutants,
   ...programMutants,
   ...streamMutants,
+  ...accessMutants,
 ];
 
 /** Throws TypeError for a name that no mutant has. */

@@ -1,4 +1,4 @@
-import { TRANSFERS } from "./focus.ts";
+import { PLAIN, targeting, TRANSFERS } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 const WRITES = "src/routing/writes/write-routing.ts";
@@ -33,5 +33,41 @@ export const routingMutants: readonly Mutant[] = [
     file: WRITES,
     find: 'Number(reply === "lost") * batch.length',
     replace: "0",
+  },
+  {
+    name: "resent-delete-runs-again",
+    seed: 2,
+    rule: "C1",
+    violates: "Applied once",
+    what: "A Delete with the request id of an earlier one deletes its key again.",
+    file: "src/engine/kv/retries/retry-window.ts",
+    find: "if (this.#lastWriteByRequestId.get(name)?.fingerprint === fingerprint) return true;",
+    replace:
+      'if (this.#lastWriteByRequestId.get(name)?.fingerprint === fingerprint) return write.kind !== "operation";',
+    focus: { ...PLAIN, ...targeting("resendWrites") },
+  },
+  {
+    name: "dropped-answer-forgets-call",
+    seed: 3,
+    rule: "C1",
+    violates: "Applied once",
+    what: "A call whose answer is dropped to save memory is no longer recognised.",
+    file: "src/engine/kv/retries/remembered-calls.ts",
+    find: "return this.#fifoNodesByCall.get(routerId, routerCall)?.value;",
+    replace:
+      "const call = this.#fifoNodesByCall.get(routerId, routerCall)?.value; return call?.revisionOfDroppedResponse === undefined ? call : undefined;",
+    focus: { ...PLAIN, ...targeting("resendWrites"), retryWindow: 8 },
+  },
+  {
+    name: "resumed-watch-skips-too-much",
+    seed: 1,
+    rule: "W10",
+    violates: "Watches",
+    what: "A frontend that resumes a watch within a revision drops all further events of that watch.",
+    file: "src/frontend/relayed-watches.ts",
+    find: "watch.duplicateEventsToSkip -= repeated;",
+    replace: "watch.duplicateEventsToSkip = Infinity;",
+    caughtBy: "misses events after the leader was killed between two fragments",
+    focus: { ...PLAIN, ...targeting("killLeaderBetweenFragments") },
   },
 ];

@@ -26,15 +26,20 @@ export function awaitDamageDetection(healed: HealedCluster): void {
       findMemberById(healed.configuration, id) === null;
     while (isUnaware() && !isStranded() && !areFilesValid(disk, id)) {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
-      healed.runUntil(POLL_INTERVAL_US, () => !isUnaware());
+      healed.runAtMost(POLL_INTERVAL_US, () => !isUnaware(), "the damage is not found yet");
     }
     // Data written after the last checkpoint may still be damaged, and must not get into the next checkpoint. A restart
     // discards that data, because the server loads the last checkpoint and applies the log again.
     if (isUnaware()) server.kill();
     server.start();
-    healed.runUntil(DAMAGE_DETECTION_TIMEOUT_US, () => {
-      server.start();
-      return server.state.kind !== "starting";
-    });
+    healed.runUntil(
+      "Recovery",
+      DAMAGE_DETECTION_TIMEOUT_US,
+      () => {
+        server.start();
+        return server.state.kind !== "starting";
+      },
+      () => `server ${id} neither starts nor refuses to`,
+    );
   }
 }

@@ -26,10 +26,11 @@ export function damageMajority(healed: HealedCluster): void {
     `server ${behind.id} is behind, and all other voters are damaged: they must rebuild each other`,
   );
   behind.kill();
-  for (const value of ["a", "b", "c", "d"]) healed.runUntilSettled(putEndKey(healed.leader?.node, value));
+  for (const value of ["a", "b", "c", "d"])
+    healed.runUntilSettled("a put", putEndKey(healed.leader?.node, value));
   const { lastLogIndex = 0 } = healed.leader?.node.status() ?? {};
   const areLevel = (): boolean => victims.every(({ node }) => node?.status().durableIndex === lastLogIndex);
-  if (healed.runUntil(REBUILD_TIMEOUT_US, areLevel)) {
+  if (healed.runAtMost(REBUILD_TIMEOUT_US, areLevel, "the logs differ, so no file is damaged")) {
     for (const victim of victims) victim.kill();
     // Damage only entries after the newest snapshot of any victim, so that the other victims' logs hold an intact copy.
     const first =
@@ -43,7 +44,11 @@ export function damageMajority(healed: HealedCluster): void {
   }
   for (const server of [behind, ...victims]) server.start();
   const areRunning = (): boolean => victims.every(({ node }) => node !== null);
-  for (let waitedUs = 0; !healed.runUntil(RETRY_INTERVAL_US, areRunning); waitedUs += RETRY_INTERVAL_US) {
+  for (
+    let waitedUs = 0;
+    !healed.runAtMost(RETRY_INTERVAL_US, areRunning, "the rebuilds need another attempt");
+    waitedUs += RETRY_INTERVAL_US
+  ) {
     check(
       "Damage is repaired",
       waitedUs < REBUILD_TIMEOUT_US + healed.maxCatchUpUs + healed.maxLogFetchUs,

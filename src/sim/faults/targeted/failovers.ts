@@ -10,6 +10,7 @@ import { runBulkWorkload, runRangeWorkload } from "../../world/clients/range-cli
 import { SimWatcher } from "../../world/clients/watcher.ts";
 import { range } from "../../world/cluster.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
+import { CLIENT_STOP_TIMEOUT_US } from "./durations.ts";
 import { NEVER_EVICTING_RETRY_WINDOW_SIZE } from "../../settings.ts";
 import type { SimServer } from "../../world/server.ts";
 import { runMonitor } from "../../world/clients/monitor.ts";
@@ -70,9 +71,18 @@ export function serveThroughFailovers(healed: HealedCluster): void {
     failOneProcess(healed);
   }
   for (const client of clients) client.resume(1);
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => history.operations.length >= MIN_HISTORY_LENGTH);
+  healed.runAtMost(
+    CONVERGENCE_TIMEOUT_US,
+    () => history.operations.length >= MIN_HISTORY_LENGTH,
+    "the history stays shorter, because the clients are slow",
+  );
   for (const each of [...workloads, ...watchers]) each.stop();
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => workloads.every(({ isIdle }) => isIdle));
+  healed.runUntil(
+    "Pending requests are answered",
+    CLIENT_STOP_TIMEOUT_US,
+    () => workloads.every(({ isIdle }) => isIdle),
+    () => `a client still waits after the failovers: ${healed.describe()}`,
+  );
   checks.availabilityChecker.promise([]);
   healed.runUntilConverged("after the failovers");
   healed.awaitLeaseExpiry();
@@ -99,10 +109,16 @@ export function failOneProcess(healed: HealedCluster): void {
   healed.runFor(ABSENCE_US);
   network.heal();
   server?.resume();
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
-    target.start();
-    return target.isServing;
-  });
+  healed.runUntil(
+    "Recovery",
+    CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs,
+    () => {
+      target.start();
+      // A restart may find damage that the random faults have left.
+      return target.isServing || (target === server && server.state.kind === "refused");
+    },
+    () => `${target.name} does not serve again: ${healed.describe()}`,
+  );
   healed.cluster.sharedConnections.delete(target);
   checks.availabilityChecker.recordRecovery(timeline.nowUs + RECOVERY_US);
   healed.runFor(RECOVERY_US);
@@ -116,5 +132,9 @@ function runUntilWithinResponse(healed: HealedCluster, server: SimServer): void 
   );
   for (const socket of toFrontends) socket.bufferBytes = NARROW_BUFFER_BYTES;
   const minBytes = random.int(1, 5 * NARROW_BUFFER_BYTES);
-  healed.runUntil(500_000, () => toFrontends.some(({ refusedBytes }) => refusedBytes >= minBytes));
+  healed.runAtMost(
+    500_000,
+    () => toFrontends.some(({ refusedBytes }) => refusedBytes >= minBytes),
+    "the server fails between two responses",
+  );
 }

@@ -86,9 +86,10 @@ function disturbFollower(
   inject(follower, leader);
   healed.runFor(FAULT_DURATION_US);
   undo(follower);
-  const askedForVotes = healed.runUntil(
+  const askedForVotes = healed.runAtMost(
     FAULT_DURATION_US,
     () => !followerMayStartPreVote && follower.node?.status().role !== "follower",
+    "the follower has started no election",
   );
   check("Stable leader", !askedForVotes && leadsTerm(leader.node, term), () => {
     return `server ${follower.id} ${description} for ${FAULT_DURATION_US / 1e6} s; server ${leader.id} led term ${term}: ${healed.describe()}`;
@@ -135,9 +136,10 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   healed.isolate(follower);
   for (const client of clients) client.resume(HEAVY_LOAD_THINK_TIME_US);
   const discards = (): boolean =>
-    healed.runUntil(
+    healed.runAtMost(
       LOG_COMPACTION_TIMEOUT_US,
       () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1,
+      "the leader has kept its log",
     );
   // Wait once more if too few entries were written to trigger a snapshot. This happens if the run has a single client,
   // which spends seconds waiting for the isolated follower.
@@ -169,11 +171,15 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
     const leaderIndex = leader.node?.status().lastLogIndex;
     return follower.node?.status().durableIndex === leaderIndex;
   };
-  let hasCaughtUp = healed.runUntil(allowedUs / 2, isCaughtUp);
+  let hasCaughtUp = healed.runAtMost(allowedUs / 2, isCaughtUp, "the follower is still behind");
   if (!hasCaughtUp) {
     // The clients may be adding entries faster than the follower can store them one by one. Slow them to a tenth.
     for (const client of clients) client.resume(10 * clients.length * healed.meanReplicationLatencyUs);
-    hasCaughtUp = healed.runUntil(allowedUs / 2, isCaughtUp);
+    hasCaughtUp = healed.runAtMost(
+      allowedUs / 2,
+      isCaughtUp,
+      "the follower stays behind, which fails the run below",
+    );
   }
   for (const client of clients) client.stop();
   const snapshots = follower.installedSnapshotCount - installedSnapshotCount;
@@ -222,10 +228,14 @@ function measurePeakInflight(
     });
   }
   let inFlight = 0;
-  healed.runUntil(2 * settings.network.latencyMaxUs, () => {
-    inFlight = Math.max(inFlight, leader.inFlightAppendCount(follower.id, currentTerm));
-    return inFlight >= settings.maxInflight;
-  });
+  healed.runAtMost(
+    2 * settings.network.latencyMaxUs,
+    () => {
+      inFlight = Math.max(inFlight, leader.inFlightAppendCount(follower.id, currentTerm));
+      return inFlight >= settings.maxInflight;
+    },
+    "the window has not filled",
+  );
   return inFlight;
 }
 
@@ -234,7 +244,11 @@ function fillDiskDuringSnapshot(healed: HealedCluster, follower: SimServer): voi
   follower.disk.limitFreeSpaceTo(0);
   healed.runFor(FAULT_DURATION_US);
   follower.disk.removeCapacityLimit();
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => follower.isReceivingSnapshot);
+  healed.runAtMost(
+    CONVERGENCE_TIMEOUT_US,
+    () => follower.isReceivingSnapshot,
+    "the follower has caught up without a snapshot, or has it already",
+  );
 }
 
 /**

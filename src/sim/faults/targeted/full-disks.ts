@@ -24,9 +24,11 @@ export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   const { server, node } = leader;
   healed.beginPhase(`the disk of server ${server.id} has little space for a snapshot`);
   // Write an entry first, or the server would reuse its last snapshot.
-  healed.runUntilSettled(putEndKey(node, "snapshot"));
+  healed.runUntilSettled("a put", putEndKey(node, "snapshot"));
   server.disk.limitFreeSpaceTo(random.intSkewedToMin(0, server.disk.usedBytes));
-  healed.runUntilSettled(Promise.allSettled([node.maintenance.takeSnapshot()]));
+  let hasEnded = false;
+  void Promise.allSettled([node.maintenance.takeSnapshot()]).then(() => (hasEnded = true));
+  healed.runAtMost(CONVERGENCE_TIMEOUT_US, () => hasEnded, "the snapshot waits for disk space");
   server.disk.removeCapacityLimit();
   healed.runUntilConverged("after a snapshot on a full disk");
 }
@@ -48,12 +50,16 @@ export function fillLeadersDisk(healed: HealedCluster): void {
       leader.disk.shrinkCapacityToUsedBytes();
       return others.some(isLeaderWithNoopApplied);
     };
-    check("Full disk", healed.runUntil(CONVERGENCE_TIMEOUT_US, hasNewLeader), () => {
+    healed.runUntil("Full disk", CONVERGENCE_TIMEOUT_US, hasNewLeader, () => {
       return `server ${leader.id} still leads with a full disk, although others have free space: ${healed.describe()}`;
     });
   } else {
     healed.runFor(FAULT_DURATION_US);
-    const read = healed.runUntilSettled(leader.node?.awaitLinearizableRead());
+    const read = healed.runUntilSettled(
+      "a read on a full disk",
+      leader.node?.awaitLinearizableRead(),
+      "Full disk",
+    );
     check("Full disk", read?.kind === "ready", () => {
       return `server ${leader.id} serves no reads while its disk is full: ${healed.describe()}`;
     });
@@ -77,35 +83,36 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { server, node } = leader;
   const put = (): void => {
     const value = `missed at ${cluster.timeline.nowUs}`;
-    healed.runUntilSettled(putEndKey(node, value));
+    healed.runUntilSettled("a put", putEndKey(node, value));
   };
   healed.beginPhase(`the disk of server ${server.id} fills during a checkpoint that followers need`);
   for (const follower of others.slice(needed - 1)) healed.isolate(follower.server);
   healed.runFor(2 * ELECTION_TIMEOUT_US);
   for (let puts = 0; puts < PUTS_DURING_ISOLATION; puts++) put();
-  healed.runUntilSettled(Promise.allSettled([node.maintenance.takeSnapshot()]));
+  healed.runUntilSettled("a request for a snapshot", Promise.allSettled([node.maintenance.takeSnapshot()]));
   put();
   const { snapshotIndex } = node.status();
   void Promise.allSettled([node.maintenance.takeSnapshot()]);
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => node.status().snapshotIndex > snapshotIndex);
+  healed.runAtMost(
+    CONVERGENCE_TIMEOUT_US,
+    () => node.status().snapshotIndex > snapshotIndex,
+    "the disk fills before the checkpoint, not during it",
+  );
   server.disk.limitFreeSpaceTo(0);
   cluster.network.heal();
   const staysFull = (isDone: () => boolean) => (): boolean => {
     server.disk.shrinkCapacityToUsedBytes();
     return isDone();
   };
-  healed.runUntil(
+  healed.runAtMost(
     FAULT_DURATION_US,
     staysFull(() => node.status().diskFull),
+    "the checkpoint needed no more space",
   );
   const acceptsWrites = (): boolean => !node.status().diskFull || others.some(isLeaderWithNoopApplied);
-  check(
-    "Full disk",
-    healed.runUntil(CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs, staysFull(acceptsWrites)),
-    () => {
-      return `server ${server.id} blocks writes with a snapshot that it cannot save: ${healed.describe()}`;
-    },
-  );
+  healed.runUntil("Full disk", CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs, staysFull(acceptsWrites), () => {
+    return `server ${server.id} blocks writes with a snapshot that it cannot save: ${healed.describe()}`;
+  });
   server.disk.removeCapacityLimit();
   healed.runUntilConverged("after a disk was full during a checkpoint");
 }

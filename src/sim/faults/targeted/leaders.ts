@@ -44,7 +44,11 @@ export function isolateTwoSuccessiveLeaders(healed: HealedCluster): void {
   const term = second.node?.termAt(lastLogIndex);
   network.heal();
   // Fill the second leader's disk just as it truncates its uncommitted entry.
-  healed.runUntil(FAULT_DURATION_US, () => second.node?.termAt(lastLogIndex) !== term);
+  healed.runAtMost(
+    FAULT_DURATION_US,
+    () => second.node?.termAt(lastLogIndex) !== term,
+    "the entry has survived, or is replaced after the disk has filled",
+  );
   second.disk.limitFreeSpaceTo(0);
   healed.runFor(FAULT_DURATION_US);
   second.disk.removeCapacityLimit();
@@ -53,12 +57,13 @@ export function isolateTwoSuccessiveLeaders(healed: HealedCluster): void {
 
 /** Runs the simulation until another server than `former` leads. Throws a Violation if that takes too long. */
 function awaitNextLeader(healed: HealedCluster, former: SimServer): SimServer {
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => healed.leader !== null && healed.leader.server !== former);
-  const leader = healed.leader?.server ?? former;
-  check("Convergence", leader !== former, () => {
-    return `server ${former.id} is cut off, and no other server leads: ${healed.describe()}`;
-  });
-  return leader;
+  healed.runUntil(
+    "Convergence",
+    CONVERGENCE_TIMEOUT_US,
+    () => healed.leader !== null && healed.leader.server !== former,
+    () => `server ${former.id} is cut off, and no other server leads: ${healed.describe()}`,
+  );
+  return healed.leader?.server ?? former;
 }
 
 /**
@@ -98,13 +103,18 @@ export function deposeLeaderWithPendingProposals(healed: HealedCluster): void {
   const write = putEndKey(node, "replaced");
   healed.runFor(settings.network.latencyMaxUs);
   server.pause();
-  healed.runUntilSettled(putEndKey(awaitNextLeader(healed, server).node, "replacing"));
+  healed.runUntilSettled(
+    "a put at the next leader",
+    putEndKey(awaitNextLeader(healed, server).node, "replacing"),
+  );
   network.heal();
   healed.runFor(LEADER_PAUSE_US);
   server.resume();
   for (const [what, proposal] of Object.entries({ write, change })) {
-    const kind = healed.runUntilSettled(proposal?.then((outcome) => outcome.kind));
-    check("Pending requests are answered", kind !== null, () => `a replaced ${what} gets no answer`);
+    const kind = healed.runUntilSettled(
+      `a replaced ${what}`,
+      proposal?.then((outcome) => outcome.kind),
+    );
     check("Committed before acknowledged", kind !== "done", () => {
       return `server ${server.id} reports a replaced ${what} as done`;
     });
@@ -129,7 +139,7 @@ export function killLeader(healed: HealedCluster): void {
   }
   leader.kill();
   const hasNewLeader = (): boolean => others.some(({ node }) => node.status().role === "leader");
-  check("Convergence", healed.runUntil(CONVERGENCE_TIMEOUT_US, hasNewLeader), () => {
+  healed.runUntil("Convergence", CONVERGENCE_TIMEOUT_US, hasNewLeader, () => {
     return `no leader ${CONVERGENCE_TIMEOUT_US / 1e6} s after server ${leader.id} was killed: ${healed.describe()}`;
   });
   leader.start();
@@ -147,19 +157,24 @@ export function restartOnSlowDisk(healed: HealedCluster): void {
   healed.beginPhase(`server ${server.id}, the only voter, restarts with a slow disk: it must lead`);
   server.kill();
   server.start();
-  const hasStarted = healed.runUntil(
+  healed.runUntil(
+    "Convergence",
     CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs,
     () => server.node !== null,
+    () => `server ${server.id} does not start: ${healed.describe()}`,
   );
-  check("Convergence", hasStarted, () => `server ${server.id} does not start: ${healed.describe()}`);
   const { settings } = server.disk;
   server.disk.settings = {
     ...settings,
     latencyMinUs: SLOW_DISK_LATENCY_US,
     latencyMaxUs: SLOW_DISK_LATENCY_US,
   };
-  const leads = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => healed.leader !== null);
-  check("Convergence", leads, () => `server ${server.id} has a slow disk: ${healed.describe()}`);
+  healed.runUntil(
+    "Convergence",
+    CONVERGENCE_TIMEOUT_US,
+    () => healed.leader !== null,
+    () => `server ${server.id} has a slow disk: ${healed.describe()}`,
+  );
   server.disk.settings = settings;
   healed.runUntilConverged(`after server ${server.id} was restarted`);
 }

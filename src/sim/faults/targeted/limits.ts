@@ -47,7 +47,10 @@ interface PutOptions {
 export function hitQuotaAndRateLimits(healed: HealedCluster): void {
   if (healed.leader === null) return;
   healed.beginPhase("clients reach the quota and the rate of a prefix");
-  const first = healed.runUntilSettled(put(healed, "limited first", { retryIds: RETRIED_CALL_IDS }));
+  const first = healed.runUntilSettled(
+    "the first put under a quota",
+    put(healed, "limited first", { retryIds: RETRIED_CALL_IDS }),
+  );
   const operation = {
     kind: "delete",
     range: prefixKeyRange(PREFIX_WITH_QUOTA_AND_RATE_LIMIT),
@@ -59,7 +62,11 @@ export function hitQuotaAndRateLimits(healed: HealedCluster): void {
   if (first?.outcome === "done") {
     // Retry the first put. Its key has been deleted, so the retry looks like a put that adds a key to the full quota. A
     // server that checked the quota before recognising the retry would wrongly refuse it.
-    const repeated = healed.runUntilSettled(put(healed, first.value, { retryIds: RETRIED_CALL_IDS }));
+    const repeated = healed.runUntilSettled(
+      "a repeated put",
+      put(healed, first.value, { retryIds: RETRIED_CALL_IDS }),
+      "Limits",
+    );
     check(
       "Limits",
       repeated?.outcome !== "refusedByQuota",
@@ -70,7 +77,7 @@ export function hitQuotaAndRateLimits(healed: HealedCluster): void {
 
   commitAtLeader(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: LIMIT_SUBJECT } });
   expectLimits(healed, []);
-  const last = healed.runUntilSettled(put(healed, "limited last"));
+  const last = healed.runUntilSettled("a put without a limit", put(healed, "limited last"), "Limits");
   check("Limits", last?.outcome === "done", () => `without a limit, a put ends as ${last?.outcome}`);
   healed.runUntilConverged("after the limit was removed");
   for (const { value, outcome } of [...raced, ...flooded]) {
@@ -112,11 +119,18 @@ function fillQuotaWithConcurrentPuts(healed: HealedCluster): readonly PutAttempt
   healed.runFor(FAULT_DURATION_US);
   network.heal();
   if (fault === "leaderKilled") picked?.leader.server.start();
-  healed.runUntil(2 * CONVERGENCE_TIMEOUT_US, () => puts.length === CONCURRENT_PUT_COUNT);
+  healed.runUntil(
+    "Pending requests are answered",
+    2 * CONVERGENCE_TIMEOUT_US,
+    () => puts.length === CONCURRENT_PUT_COUNT,
+    () => `only ${puts.length} of ${CONCURRENT_PUT_COUNT} puts under a quota have ended`,
+  );
   expectLimits(healed, [limit]);
 
   // The leader's failure may have lost some puts, so fill the rest of the quota one put at a time.
-  const rest = range(keys + 1).flatMap((n) => healed.runUntilSettled(put(healed, `limited rest ${n}`)) ?? []);
+  const rest = range(keys + 1).flatMap(
+    (n) => healed.runUntilSettled("a put under a quota", put(healed, `limited rest ${n}`)) ?? [],
+  );
   const all = [...puts, ...rest];
   const used = all.filter(({ value }) => countAppliedPuts(healed, value) > 0).length;
   const outcome = rest.at(-1)?.outcome;
@@ -142,7 +156,7 @@ function exceedRateLimit(healed: HealedCluster): readonly PutAttempt[] {
     });
     return each;
   });
-  const puts = healed.runUntilSettled(Promise.all(flood)) ?? [];
+  const puts = healed.runUntilSettled("a flood of puts", Promise.all(flood), "Limits") ?? [];
   const passed = puts.filter(({ value }) => countAppliedPuts(healed, value) > 0).length;
   check("Limits", passed > 1 && passed <= MAX_ADMITTED_PUTS, () => {
     return `a rate of ${RATE_LIMIT_WRITES_PER_SECOND} per second lets ${passed} puts pass in ${FLOOD_PUT_TIMEOUT_US / 1e6} s`;

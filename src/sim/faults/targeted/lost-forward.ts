@@ -24,9 +24,13 @@ export function loseReplyToForward(healed: HealedCluster): void {
   const request = operationRequest(plainPut({ key: "end", value }));
   cluster.network.cut(picked.leader.server.id, server.id);
   const call = client.call(request, { value }, server, { isGoClient: true });
-  healed.runUntil(PUT_TIMEOUT_US, () => client.isIdle);
+  healed.runAtMost(
+    PUT_TIMEOUT_US,
+    () => client.isIdle,
+    "the put's deadline is due, and its answer is awaited below",
+  );
   cluster.network.heal();
-  const answer = healed.runUntilSettled(call);
+  const answer = healed.runUntilSettled("a forwarded put", call);
   healed.runUntilConverged(`after server ${server.id} has lost a reply`);
   const hasFailed = answer instanceof GrpcError && !isUnknownOutcome(answer);
   const times = cluster.checks.stateMachineChecker.model.countPutsOfValue(value);

@@ -1,5 +1,4 @@
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
-import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
 import { callEtcdApiWithoutRetry } from "../../world/clients/etcd-call.ts";
 import { operationRequest } from "../../world/clients/operation-messages.ts";
@@ -27,13 +26,17 @@ export function forwardPutThenCatchUpBySnapshot(healed: HealedCluster): void {
     isAnswered = answer !== null;
   });
   healed.runFor(FOLLOWER_UNREACHABLE_AFTER_US);
-  healed.runUntilSettled(Promise.allSettled([picked.leader.node.maintenance.takeSnapshot()]));
+  healed.runUntilSettled(
+    "a request for a snapshot",
+    Promise.allSettled([picked.leader.node.maintenance.takeSnapshot()]),
+  );
   cluster.network.heal();
   healed.runUntilConverged(`after server ${server.id} accepted connections again`);
   // Accept an error as an answer, because the member's own timeout can expire while it receives a large snapshot.
-  check(
+  healed.runUntil(
     "Pending requests are answered",
-    healed.runUntil(FAULT_DURATION_US, () => isAnswered),
+    FAULT_DURATION_US,
+    () => isAnswered,
     () => {
       return `server ${server.id} has caught up, and does not answer a put that it has forwarded`;
     },

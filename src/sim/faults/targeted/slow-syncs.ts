@@ -1,5 +1,4 @@
 /** Elections on disks that need longer to save a vote than an election timeout lasts (rule E17). */
-import { check } from "../../checks/violation.ts";
 import type { SimServer } from "../../world/server.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
 
@@ -32,14 +31,18 @@ export function electWithSlowSyncs(healed: HealedCluster): void {
   else restartTogether(healed, servers);
   for (const server of servers) slowDown(server);
   const allowedUs = CONVERGENCE_TIMEOUT_US + MAX_SYNCS_UNTIL_COMMIT * latencyUs;
-  const hasNewLeader = healed.runUntil(allowedUs, () => {
-    const status = healed.leader?.node.status();
-    if (status === undefined || status.currentTerm === currentTerm) return false;
-    return status.commitIndex >= (status.noopIndex ?? Infinity);
-  });
-  check("A leader is elected", hasNewLeader, () => {
-    return `${what}, and no leader commits within ${allowedUs / 1e6} s: ${healed.describe()}`;
-  });
+  healed.runUntil(
+    "A leader is elected",
+    allowedUs,
+    () => {
+      const status = healed.leader?.node.status();
+      if (status === undefined || status.currentTerm === currentTerm) return false;
+      return status.commitIndex >= (status.noopIndex ?? Infinity);
+    },
+    () => {
+      return `${what}, and no leader commits within ${allowedUs / 1e6} s: ${healed.describe()}`;
+    },
+  );
   for (const { disk } of servers) disk.syncLatencyUs = 0;
   network.heal();
   leader.start();
@@ -53,9 +56,11 @@ function restartTogether(healed: HealedCluster, servers: readonly SimServer[]): 
     healed.isolate(server);
     server.start();
   }
-  const haveStarted = healed.runUntil(CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs, () =>
-    servers.every(({ node, state }) => node !== null || state.kind === "refused"),
+  healed.runUntil(
+    "Convergence",
+    CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs,
+    () => servers.every(({ node, state }) => node !== null || state.kind === "refused"),
+    () => `not all servers start: ${healed.describe()}`,
   );
-  check("Convergence", haveStarted, () => `not all servers start: ${healed.describe()}`);
   healed.cluster.network.heal();
 }

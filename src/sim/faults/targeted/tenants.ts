@@ -1,5 +1,6 @@
 import { startTenants } from "../../world/clients/tenants/workload.ts";
-import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
+import type { HealedCluster } from "../healed-cluster.ts";
+import { CLIENT_STOP_TIMEOUT_US } from "./durations.ts";
 import { commitAtLeader } from "./limits.ts";
 import { DirectToServerClient } from "../../world/clients/direct-client.ts";
 import { fetchAndCheckLimits } from "../../world/clients/tenants/limit-calls.ts";
@@ -27,10 +28,18 @@ export function runTenantWorkload(healed: HealedCluster): void {
   healed.cluster.network.heal();
   failOneProcess(healed);
   for (const client of clients) client.stop();
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => clients.every(({ isIdle }) => isIdle));
+  healed.runUntil(
+    "Pending requests are answered",
+    CLIENT_STOP_TIMEOUT_US,
+    () => clients.every(({ isIdle }) => isIdle),
+    () => `a tenant still waits for an answer: ${healed.describe()}`,
+  );
   healed.runUntilConverged("after the tenants have stopped");
   for (const { server } of healed.runningMembers)
-    healed.runUntilSettled(fetchAndCheckLimits(new DirectToServerClient("root", healed.cluster, [server])));
+    healed.runUntilSettled(
+      "a request for the limits",
+      fetchAndCheckLimits(new DirectToServerClient("root", healed.cluster, [server])),
+    );
   removeLimits(healed);
   healed.awaitLeaseExpiry();
 }

@@ -4,7 +4,7 @@ import { plainPut } from "../../model/store-model.ts";
 import { WatchConnection, type ClientWatch } from "../../world/clients/watch-connection.ts";
 import { RANGE_WORKLOAD_KEYS } from "../../world/clients/random-operations.ts";
 import { range } from "../../world/cluster.ts";
-import { executeAt, type HealedCluster } from "../healed-cluster.ts";
+import { CONVERGENCE_TIMEOUT_US, executeAt, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_DURATION_US } from "./durations.ts";
 
 const KEYS = RANGE_WORKLOAD_KEYS.slice(0, 10);
@@ -40,7 +40,12 @@ export function killLeaderBetweenFragments(healed: HealedCluster): void {
     recordTraceEvent({ subject: "watcher of fragments", what, detail }),
   );
   for (const watch of watches.slice(1)) connection.add(watch);
-  healed.runUntil(FAULT_DURATION_US, () => watches.every(({ eventChecker }) => eventChecker !== null));
+  healed.runUntil(
+    "Watches",
+    CONVERGENCE_TIMEOUT_US,
+    () => watches.every(({ eventChecker }) => eventChecker !== null),
+    () => `${frontend.name} does not create a watch`,
+  );
 
   // With a wide buffer, all fragments would have left before the first one arrives.
   for (const socket of server.process.sockets)
@@ -50,15 +55,23 @@ export function killLeaderBetweenFragments(healed: HealedCluster): void {
   );
   void executeAt(node, { kind: "operation", operation: unconditionalTxn(puts) });
   const minEvents = random.int(1, KEYS.length / 2);
-  healed.runUntil(2 * FAULT_DURATION_US, () => connection.bufferedEventCount >= minEvents);
+  healed.runAtMost(
+    2 * FAULT_DURATION_US,
+    () => connection.bufferedEventCount >= minEvents,
+    "the leader is killed before or after the fragments",
+  );
+  if (connection.bufferedEventCount > 0) cluster.faultCounter.increment("killedInFragments");
   server.kill();
   healed.runFor(FAULT_DURATION_US);
   server.start();
   healed.runUntilConverged(`after server ${server.id} was killed between two fragments`);
   // A later event shows whether the end of the revision was lost.
   healed.runUntilExecuted({ kind: "operation", operation: unconditionalTxn(puts.slice(0, 1)) });
-  healed.runUntil(FAULT_DURATION_US, () =>
-    watches.every(({ eventChecker }) => eventChecker?.hasReceivedAllEvents),
+  healed.runUntil(
+    "Watches",
+    CONVERGENCE_TIMEOUT_US,
+    () => watches.every(({ eventChecker }) => eventChecker?.hasReceivedAllEvents),
+    () => `a watch at ${frontend.name} misses events after the leader was killed between two fragments`,
   );
   connection.call.close();
   healed.runUntilConverged("after the fragments");

@@ -38,6 +38,7 @@ export class SimWatcher {
   #watches: readonly ClientWatch[];
 
   readonly #endpoints: readonly SimEndpoint[];
+  #connection: WatchConnection | null = null;
   #isStopped = false;
 
   constructor(
@@ -52,7 +53,7 @@ export class SimWatcher {
     this.#randomOperations = new RandomOperations(cluster);
     this.#serverRotationIndex = cluster.random.int(0, cluster.servers.length - 1);
     this.#watches = range(watches).map(() => this.#newWatch());
-    this.#connect();
+    this.connect();
   }
 
   /** Whether every watch has received all events committed so far. */
@@ -65,7 +66,13 @@ export class SimWatcher {
     this.#isStopped = true;
   }
 
-  #connect(): void {
+  /** Closes the connection. The watches resume at the next `connect`. */
+  disconnect(): void {
+    this.#connection?.call.close();
+    this.#connection = null;
+  }
+
+  connect(): void {
     const { timeline, random } = this.#cluster;
     this.#serverRotationIndex += 1;
     const isFree = this.serversToCatchUpFrom === null;
@@ -82,6 +89,7 @@ export class SimWatcher {
         detail,
       }),
     );
+    this.#connection = connection;
     const { call } = connection;
     // A stream at a frontend lasts longer, so that it often lives through a failover.
     const lastsUs = random[server instanceof SimServer ? "intSkewedToMin" : "int"](
@@ -108,6 +116,7 @@ export class SimWatcher {
    * a response keep arriving, because a reconnect would restart that response from its first fragment.
    */
   #closeAndReconnect(connection: WatchConnection, fragmentedBefore: number): void {
+    if (connection !== this.#connection) return;
     const { bufferedEventCount } = connection;
     if (this.serversToCatchUpFrom !== null && bufferedEventCount > fragmentedBefore) {
       this.#cluster.timeline.schedule(FRAGMENT_TIMEOUT_US, () =>
@@ -115,8 +124,8 @@ export class SimWatcher {
       );
       return;
     }
-    connection.call.close();
-    if (!this.#isStopped) this.#connect();
+    this.disconnect();
+    if (!this.#isStopped) this.connect();
   }
 
   /** Returns a random watch that starts now, in the past, or in the near future. */

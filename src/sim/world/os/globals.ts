@@ -5,6 +5,7 @@
  */
 import type { SocketHandler } from "bun";
 import type { Timer } from "../../../base/clock.ts";
+import { collectPendingWorkWith } from "../../../base/process/pending-work.ts";
 import { separateProcessLocalsBy } from "../../../base/process/process-local.ts";
 import { poisonReturnedBuffers } from "../../../net/grpc/spare-buffers.ts";
 import { currentProcess, wallTimeWithoutDriftMs, type HostProcess } from "./host-process.ts";
@@ -53,6 +54,7 @@ export function installSimulatedGlobals(): void {
   if (areInstalled) return;
   areInstalled = true;
   separateProcessLocalsBy(() => currentProcess()?.localValues);
+  collectPendingWorkWith((work) => currentProcess()?.pendingWork.push(work));
   poisonReturnedBuffers();
   replaceTime();
   replaceRandomness();

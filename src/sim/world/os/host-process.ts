@@ -1,4 +1,5 @@
 import type { SocketHandler } from "bun";
+import type { PendingWork } from "../../../base/process/pending-work.ts";
 import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { SimProcess } from "../process.ts";
 import { runningProcess } from "./running-process.ts";
@@ -50,6 +51,8 @@ export class HostProcess extends SimProcess {
   readonly sockets: Set<SimSocket> = new Set();
   /** This process's value of each `ProcessLocal`. */
   readonly localValues: Map<object, unknown> = new Map();
+  /** The budgets, queues and tables of calls that this process has created. */
+  readonly pendingWork: PendingWork[] = [];
 
   constructor(network: ProcessNetwork, host: string, clockRate: number, onRan: () => void) {
     super(network.environment.timeline, clockRate, onRan);

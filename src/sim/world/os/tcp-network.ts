@@ -56,6 +56,10 @@ export class TcpNetwork {
     return process;
   }
 
+  get liveProcesses(): readonly HostProcess[] {
+    return [...this.#processes];
+  }
+
   /** The open sockets of all processes. */
   get sockets(): readonly SimSocket[] {
     return [...this.#processes].flatMap(({ sockets }) => Array.from(sockets));

@@ -1,0 +1,37 @@
+/** Checks that no process holds memory, slots or entries for calls that have ended (rule I3). */
+import type { PendingWork } from "../../../base/process/pending-work.ts";
+import type { HostProcess } from "../../world/os/host-process.ts";
+import type { TcpNetwork } from "../../world/os/tcp-network.ts";
+
+/** How long a count may stay above zero. The work for a call whose client has left ends within 7 s, even without a leader. */
+export const QUIET_TIMEOUT_MS = 20_000;
+
+interface ProcessWork extends PendingWork {
+  readonly owner: HostProcess;
+}
+
+/**
+ * Members never fall silent, because they send heartbeats and ask for each other's status. So the counts need not be
+ * zero at the same moment: each must be zero at one call of `hasPassed`. A count with a leak never is.
+ */
+export class QuietAudit {
+  #neverEmpty: readonly ProcessWork[];
+
+  constructor(network: TcpNetwork) {
+    this.#neverEmpty = network.liveProcesses.flatMap((owner) =>
+      owner.pendingWork.map((work) => ({ ...work, owner })),
+    );
+  }
+
+  hasPassed(): boolean {
+    this.#neverEmpty = this.#neverEmpty.filter(({ owner, count }) => owner.isAlive && count() !== 0);
+    return this.#neverEmpty.length === 0;
+  }
+
+  describe(when: string): string {
+    const leftovers = this.#neverEmpty.map(
+      ({ owner, what, count }) => `${owner.host} has ${count()} ${what}`,
+    );
+    return `${when}, the clients are quiet, and for ${QUIET_TIMEOUT_MS / 1000} s ${leftovers.join(", and ")}`;
+  }
+}
