@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const lifecycleMutants: readonly Mutant[] = [
   {
     name: "restores-jump-alike",
-    seed: 2,
+    seed: 1,
     rule: "B2",
     violates: "Revisions",
     what: "Each restore adds the same number to the revision of its backup.",
@@ -28,7 +28,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "unreadable-values-collected",
-    seed: 1,
+    seed: 3,
     rule: "P15",
     violates: "Last copy is kept",
     what: "A values file that cannot be read is replaced with zeros.",
@@ -46,7 +46,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "directory-not-pinned",
-    seed: 1,
+    seed: 3,
     rule: "P16",
     violates: "Foreign files are untouched",
     what: "A member goes on after a volume was mounted over its directory.",
@@ -79,7 +79,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "damaged-history-not-compared",
-    seed: 9,
+    seed: 1,
     rule: "P15",
     violates: "Last copy is kept",
     what: "Set-aside files that are damaged count as covered by the cluster, although it was rolled back.",
