@@ -31,6 +31,7 @@ import { FaultRound } from "./round.ts";
 import { ClusterSite } from "./site.ts";
 import { restartMajorityOnStaleVolumes } from "./rollback.ts";
 import { restoreFileCopies } from "./file-copies.ts";
+import { restoreBesideData, saveSnapshotWithoutMajority, takeRestoreBack } from "./runbook-mistakes.ts";
 import { testRecoveryFromDamageAndLag } from "./mixed-damage.ts";
 
 /**
@@ -184,6 +185,9 @@ export class LifecycleRun {
         await runForceNewClusterScenario(site, (survivor) => clients.verifyAllWrites(survivor));
       if (happens("repeatedRestore", 0.1))
         await restoreSiteFromBackup(site, () => clients.put(site.machines[0]), random.int(1, 2));
+      if (happens("restoreTakenBack", 0.05)) await takeRestoreBack(site, clients);
+      if (happens("restoreBesideData", 0.05)) await restoreBesideData(site);
+      if (happens("snapshotWithoutMajority", 0.05)) await saveSnapshotWithoutMajority(site);
       if (happens("rolledBackMajority", 0.2)) await restartMajorityOnStaleVolumes(site, clients);
       if (happens("fileCopies", 0.3)) await restoreFileCopies(site, clients);
       if (happens("mixedDamage", 0.2)) await testRecoveryFromDamageAndLag(site, clients);

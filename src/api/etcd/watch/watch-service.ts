@@ -57,7 +57,7 @@ const INVALID_WATCH_ID = -1;
  * A watch that begins this far beyond the leader's revision has its revision from another history, such as a restore
  * that was taken back. It would wait for ever, so it is cancelled as compacted, and its client reads the keys again.
  */
-const MIN_DISTANCE_OF_FOREIGN_REVISION = 1_000_000;
+export const MIN_DISTANCE_OF_FOREIGN_REVISION = 1_000_000;
 
 /** Returns the estimated memory of an idle watch. Its request stays in memory, and its range is copied. */
 function watchMemoryBytes({ start, end }: KeyRange): number {
