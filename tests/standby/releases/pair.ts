@@ -1,5 +1,6 @@
 /** One etcd and its standby. Their ports are fixed, because a recorded standby remembers the addresses of its source. */
 import { Deployment } from "../../harness/deployment.ts";
+import type { LaunchOptions } from "../../harness/layout.ts";
 import type { LoggedProcess } from "../../harness/processes.ts";
 import { realEtcd } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -32,8 +33,8 @@ export class Pair implements AsyncDisposable {
     return new Pair(source, await Deployment.create({ style: "etcd", program, firstPort: 11_500 }), program);
   }
 
-  async start(): Promise<void> {
-    await Promise.all([this.source.start(0), this.standby.start(0)]);
+  async start(standbyOptions?: LaunchOptions): Promise<void> {
+    await Promise.all([this.source.start(0), this.standby.start(0, standbyOptions)]);
   }
 
   follow(

@@ -8,6 +8,8 @@ import { Pair, put, untilSaid, type Stage } from "./pair.ts";
 setDefaultTimeout(600_000);
 const { longTest } = needsProgram("go");
 const CONFIRMED = ["--yes", "--stopped", "m0"];
+/** The recorded files are copies, whose revisions would jump. */
+const MOVED = { flags: ["--bump-revision=0"] };
 
 async function recorded(commit: string, stage: Stage) {
   const pair = await Pair.create(EXECUTABLE);
@@ -47,7 +49,7 @@ describe.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866", "9f757db6"])("the
     "O1: a standby that was %s catches up with one load in all, and takes over",
     async (stage, revision) => {
       await using pair = await recorded(commit, stage);
-      await pair.start();
+      await pair.start(MOVED);
       await expect(put(pair.standby, "own", "")).rejects.toThrow("is a standby");
       await put(pair.source, "new", "value");
       pair.follow("run");
@@ -61,7 +63,7 @@ describe.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866", "9f757db6"])("the
 
   longTest("O1: a standby that was held keeps its data until --reload", async () => {
     await using pair = await recorded(commit, "held");
-    await pair.start();
+    await pair.start(MOVED);
     const agent = pair.follow("run");
     await untilSaid(agent, "keeps its data");
     await agent.stop("SIGTERM");
@@ -73,7 +75,7 @@ describe.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866", "9f757db6"])("the
 
   longTest("O1: a standby that was fenced needs its source, and copies the rest", async () => {
     await using pair = await recorded(commit, "fenced");
-    await pair.standby.start(0);
+    await pair.standby.start(0, MOVED);
     expect((await pair.follow("takeover", ["--yes"]).ended).output).toContain("start the source again");
     await pair.source.start(0);
     await takeOver(pair);
@@ -82,14 +84,14 @@ describe.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866", "9f757db6"])("the
 
   longTest("O1: a standby that was sealed opens without its source", async () => {
     await using pair = await recorded(commit, "sealed");
-    await pair.standby.start(0);
+    await pair.standby.start(0, MOVED);
     expect(await pair.follow("takeover", CONFIRMED).ended).toMatchObject({ code: 0 });
     await expectOpen(pair, 3);
   });
 
   longTest("O1: the fence of a standby that was sealed can be lifted", async () => {
     await using pair = await recorded(commit, "sealed");
-    await pair.start();
+    await pair.start(MOVED);
     await expect(put(pair.source, "new", "")).rejects.toThrow("corrupt cluster");
     expect(await pair.follow("takeover", ["--abort"]).ended).toMatchObject({ code: 0 });
     expect(await put(pair.source, "new", "")).toMatchObject({ header: { revision: "4" } });
@@ -97,7 +99,7 @@ describe.each(["afa4fc6c", "95f98a20", "08ae288b", "fe22a866", "9f757db6"])("the
 
   longTest("O1: a standby that was open stays open", async () => {
     await using pair = await recorded(commit, "open");
-    await pair.standby.start(0);
+    await pair.standby.start(0, MOVED);
     await expectOpen(pair, 3);
   });
 });
