@@ -159,8 +159,11 @@ export function announceMember(member: AssembledMember): () => Promise<void> {
     });
   }
   if (options.stopsWhenRemoved) {
+    // The wait also ends with a shutdown. If that is for a restart, the process must not end as if it were removed.
     if (options.intent.kind === "manual")
-      void waitUntilRemoved(membership, stopping.signal).then(ended.resolve);
+      void waitUntilRemoved(membership, stopping.signal).then(
+        () => stopping.signal.aborted || ended.resolve(),
+      );
     logFirstPeerConnections(membership, stopping.signal).catch(ended.reject);
   }
   return () => published ?? waitUntilCaughtUp(membership, stopping.signal);

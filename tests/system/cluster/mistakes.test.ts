@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { describe, expect } from "bun:test";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
+import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
 import { zeroBlock } from "../../harness/blocks.ts";
 import { CAN_INJECT, failCalls } from "../../harness/failing-disk.ts";
 import { OperatedDeployment, SPARE, type FileKind } from "../torture/mistakes/operated-deployment.ts";
@@ -218,6 +219,12 @@ describe("a member knows whose files it has", () => {
       await cluster.exchange(0);
       cluster.launch(0);
       await cluster.putAll(0, [{ key: "stray", value: "" }]);
+      // An open stream makes the shutdown before the rejoin take longer.
+      const api = new EtcdApi(cluster.clientAddress(0));
+      cluster.defer(() => api.close());
+      const watching = api.watch();
+      watching.ask("stray", {});
+      await watching.stream.next();
       for (const n of [1, 2]) cluster.launch(n);
       await waitFor(
         "m0 has the keys of the others",
