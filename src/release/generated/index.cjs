@@ -2869,6 +2869,9 @@ class MirrorEntries {
         oldest = each;
     return oldest;
   }
+  get hasOnlyKeysWithLeases() {
+    return this.#originsByKey.values().every(({ lease }) => lease !== 0n);
+  }
   applyStagedChanges() {
     const changes = Array.from(this.#stagedChanges, ([key, value]) => this.#changeOf(key, value));
     for (const change of changes)
@@ -3087,7 +3090,7 @@ class LiveMirror {
         const revision = responseRevision(response);
         if (revision < (this.#lastRevisionByConnection.get(this.#connection) ?? 0))
           this.#lastRevisionByConnection.delete(this.#connection);
-        const isRelated = oldest === undefined || revision >= MIN_REVISION_AFTER_JUMP || hasOrigin(response.kvs[0], oldest) || this.#lastRevisionByConnection.has(this.#connection);
+        const isRelated = oldest === undefined || this.#cache.hasOnlyKeysWithLeases || revision >= MIN_REVISION_AFTER_JUMP || hasOrigin(response.kvs[0], oldest) || this.#lastRevisionByConnection.has(this.#connection);
         if (isRelated)
           return warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
         this.#reportUnrelatedCluster();

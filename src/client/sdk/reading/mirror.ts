@@ -278,7 +278,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
   /**
    * Resolves when the session ends, or the cluster may replace the mirror's entries. That holds if the mirror is empty,
    * or the cluster has jumped, or has the mirror's oldest key, or is one that the mirror has followed before and has not
-   * gone back. Any other cluster may be a member that has lost its disk and begun anew.
+   * gone back. Any other cluster may be a member that has lost its disk and begun anew. A mirror whose keys all have
+   * leases follows even that one, because their owners register them there again.
    */
   async #waitForRelatedCluster(): Promise<void> {
     const oldest = this.#cache.oldestKey();
@@ -293,6 +294,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
           this.#lastRevisionByConnection.delete(this.#connection);
         const isRelated =
           oldest === undefined ||
+          this.#cache.hasOnlyKeysWithLeases ||
           revision >= MIN_REVISION_AFTER_JUMP ||
           hasOrigin(response.kvs[0], oldest) ||
           this.#lastRevisionByConnection.has(this.#connection);

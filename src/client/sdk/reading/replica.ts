@@ -62,6 +62,10 @@ export class MirrorEntries<Value> {
     return oldest;
   }
 
+  get hasOnlyKeysWithLeases(): boolean {
+    return this.#originsByKey.values().every(({ lease }) => lease !== 0n);
+  }
+
   /** Applies the staged changes to `entries`, and returns them. */
   applyStagedChanges(): readonly MirrorChange<Value>[] {
     const changes = Array.from(this.#stagedChanges, ([key, value]) => this.#changeOf(key, value));
