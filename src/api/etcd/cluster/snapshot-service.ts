@@ -50,8 +50,9 @@ const SNAPSHOT_ABORTED_ERROR = new GrpcError(
   "the snapshot was given up: this member needs the space of the compacted revisions that it has. Save another one",
 );
 
+/** etcdctl would retry UNAVAILABLE without end, so that a nightly job would hang. */
 const NO_LEADER_ERROR = new GrpcError(
-  STATUS.unavailable,
+  STATUS.failedPrecondition,
   'this member has no leader, so its data may be old. In an emergency, run "raftkv snapshot save --consistency local"',
 );
 
