@@ -18,6 +18,7 @@ export function fillQuota(healed: HealedCluster): void {
   const { cluster, leader, runningVoters } = healed;
   if (leader === null) return;
   healed.beginPhase("clients fill the quota: writes must be refused until there is room again");
+  healed.clearNoSpaceAlarms();
   const servers = runningVoters.map(({ server }) => server);
   const client = new DirectToServerClient("filler", cluster, servers, CONVERGENCE_TIMEOUT_US);
   const { model } = cluster.checks.stateMachineChecker;

@@ -62,7 +62,7 @@ function transferLeadership(healed: HealedCluster): void {
     // Count only the elections during the last attempt, because a failed attempt can cause extra ones. If an attempt
     // times out just after sending TimeoutNow, the leader accepts writes again. The target then campaigns with an
     // outdated log, and may lose.
-    candidacies = follower.server.electionsStarted;
+    candidacies = follower.server.termsOfElectionTimeouts.length;
     outcome =
       healed.runUntilSettled(
         "a leadership transfer",
@@ -74,11 +74,17 @@ function transferLeadership(healed: HealedCluster): void {
   check("Leadership transfer", outcome === "done" && isLeader, () => {
     return `server ${from} led term ${currentTerm}; the transfer to server ${to}: ${outcome}: ${healed.describe()}`;
   });
-  // The target's election timer must not have fired. The other servers' timers may fire while they wait for the target,
+  // The target's election timer must not have begun the election. The other servers' timers may fire while they wait for the target,
   // which on a slow disk may have to finish writing a snapshot before it saves its vote.
-  check("Leadership transfer", follower.server.electionsStarted === candidacies, () => {
-    return `an election timeout passed during the transfer from server ${from}: ${healed.describe()}`;
-  });
+  // The target's own timer may fire in the term that it then wins, if a voter's disk is slow to save the vote.
+  const timeouts = follower.server.termsOfElectionTimeouts.slice(candidacies);
+  check(
+    "Leadership transfer",
+    timeouts.every((term) => term === follower.node.currentTerm),
+    () => {
+      return `an election timeout passed during the transfer from server ${from}: ${healed.describe()}`;
+    },
+  );
   healed.runUntilConverged("after a leadership transfer");
 }
 
@@ -283,5 +289,5 @@ function changeMembershipOrFail(
 
 /** Returns how often members have started an election. */
 function countElectionsStarted(healed: HealedCluster): number {
-  return healed.runningMembers.reduce((sum, { server }) => sum + server.electionsStarted, 0);
+  return healed.runningMembers.reduce((sum, { server }) => sum + server.termsOfElectionTimeouts.length, 0);
 }

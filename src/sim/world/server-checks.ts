@@ -4,7 +4,7 @@ import { openServerStorage } from "../../engine/storage/server-storage.ts";
 import type { EnvironmentWithChecks } from "../checks/observed-node.ts";
 import { Violation } from "../checks/violation.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
-import type { MemberId } from "../../engine/raft/entry.ts";
+import type { MemberId, Term } from "../../engine/raft/entry.ts";
 
 interface CheckedServer {
   readonly id: MemberId;
@@ -14,7 +14,7 @@ interface CheckedServer {
   readonly state:
     | { readonly kind: "running"; readonly machine: { pinInvalidationCount: number } }
     | { readonly kind: "empty" | "down" | "starting" | "refused" };
-  electionsStarted: number;
+  readonly termsOfElectionTimeouts: Term[];
   installedSnapshotCount: number;
 }
 
@@ -34,7 +34,7 @@ export function reportNodeEventToChecks(
       checks.electionChecker.onCaughtUp(server.id);
       break;
     case "becamePreCandidate":
-      server.electionsStarted += 1;
+      server.termsOfElectionTimeouts.push(event.term);
       break;
     case "transferFailed":
       faultCounter.increment("transferFailed");

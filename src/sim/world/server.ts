@@ -118,8 +118,8 @@ export class SimServer {
   #wasRepairAttempted = false;
   /** How many snapshots this server has installed from a leader. */
   installedSnapshotCount = 0;
-  /** How many elections this server has started, counted at the pre-vote. */
-  electionsStarted = 0;
+  /** The term that this server was in at each pre-vote that it has begun. */
+  readonly termsOfElectionTimeouts: number[] = [];
 
   /** `clockRate` is the speed of the server's clock; 1 is exact. */
   constructor(id: MemberId, clockRate: number, parts: SimServerDependencies) {
