@@ -119,5 +119,6 @@ export class StandbyCopies implements StandbyCopyKeeper {
       await removeFile(fs, `${stateDirectory}/${name}`, "requested");
       this.#member.log.info("deleted an old copy of the standby's data", { file: name });
     }
+    await fs.syncDirectory(stateDirectory);
   }
 }
