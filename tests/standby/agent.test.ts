@@ -34,7 +34,7 @@ function hasUser(pair: SourceAndStandby, name: string): boolean {
 
 longTest("a standby gets the users of a rolled-back source before its revisions", () =>
   atSite(1, async (source) => {
-    const pair = await following(source);
+    const pair = await following(source, 0);
     const rollBack = prepareRollback(pair);
     await addUser(source, "former");
     await pair.waitForStandbyCatchUp();
@@ -56,7 +56,7 @@ longTest("a standby gets the users of a rolled-back source before its revisions"
 longTest("Y4: a standby without keys keeps its users when the source comes back empty", () =>
   atSite(1, async (source) => {
     const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
-    await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
+    await Promise.all([source.bootstrap(), pair.standby.bootstrap(0)]);
     await addUser(source, "kept");
     await pair.waitForStandbyCatchUp();
     await pair.stopOrKillAgents();

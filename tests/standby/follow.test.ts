@@ -10,6 +10,9 @@ import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { forward } from "./balancer.ts";
 
+/** Makes a copy look like a volume snapshot, which no member recognises. */
+const WITHOUT_JUMP = "--bump-revision=0";
+
 async function post(members: Deployment, path: string, body: object) {
   return (
     await fetch(`${members.clientUrl(0)}/v3/${path}`, { method: "POST", body: JSON.stringify(body) })
@@ -176,7 +179,7 @@ longTest(
     await post(source, "auth/user/add", { name: "former", password: "p" });
     await said(agent, "users and roles of the source are copied");
     await Promise.all([kill(agent), kill(later)]);
-    await source.start(0, { flags: [`--data-dir=${copy}`] });
+    await source.start(0, { flags: [`--data-dir=${copy}`, WITHOUT_JUMP] });
     await post(source, "auth/user/add", { name: "present", password: "p" });
     await said(follow("takeover", "--yes"), "Stop every member");
     expect(await post(standby, "auth/user/list", {})).toContain('["present"]');
@@ -202,7 +205,7 @@ async function startCopy({ source, member, agent }: Awaited<ReturnType<typeof fo
   await Promise.all([kill(agent), kill(member)]);
   const copy = join(source.directory, "copy");
   await cp(source.dataDirectory(0), copy, { recursive: true });
-  await Promise.all([source.start(0), source.start(1, { flags: [`--data-dir=${copy}`] })]);
+  await Promise.all([source.start(0), source.start(1, { flags: [`--data-dir=${copy}`, WITHOUT_JUMP] })]);
 }
 
 longTest("Y3: an agent does not follow a copy that is still equal", async () => {

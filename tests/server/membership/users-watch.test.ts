@@ -244,6 +244,7 @@ test.each(["sends", "withholds"])(
       await site.enableAuthentication();
       await late.stop();
       await site.callEtcdApi(witness, etcdRequest("Auth/AuthDisable"));
+      await site.sleep(1000);
       await witness.stop();
       loseMajority(site);
       if (how === "withholds") withoutProof(witness);

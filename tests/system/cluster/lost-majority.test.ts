@@ -144,9 +144,10 @@ longTest(
     await cluster.start(0);
     await waitFor("a write", () => cluster.call(0, "kv/txn", { success: [put("lost", value)] }));
     await cluster.stop([0]);
-    // This leaves the value in a segment, and in no log.
+    // This leaves the value in a segment, and in no log but that of the kept history, from which it could be repaired.
     await cluster.start(0, { flags: ["--force-new-cluster"] });
     await keysAt(cluster, 0);
+    await Bun.$`rm -r ${cluster.dataDirectory(0)}/server_0/set-aside-1`;
     const compare = (result: string, operand: string) => [
       { key, target: "VALUE", result, value: btoa(operand) },
     ];
