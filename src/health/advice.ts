@@ -157,7 +157,7 @@ export function lostQuorumAdvice(
     (members.some(hasDnsTlsOrAddressFault) ? "Repair the connections first. " : "") +
     (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
-    "That loses the history, and the acknowledged writes that only the others had. " +
+    "That sets the history aside, and loses the acknowledged writes that only the others had. " +
     damagedMembersAdvice(members, survivor, naming) +
     `${choice ?? "An archive may have more."} A stopped member may have a longer log: see "A lost majority" in the manual first.`
   );
@@ -209,7 +209,7 @@ function damagedMembersAdvice(
 export function damagedFilesAdvice(stateDirectory: string, stateFile: string): string {
   return (
     `If they are lost for good, stop all members, compare the survivor that ${quotedCommand("raftkv", "inspect", stateDirectory)} shows with theirs, ` +
-    `and start the one with the highest term and index once with "--force-new-cluster". That loses the history, and the writes that it lacks. ${salvageAdvice(stateFile)}`
+    `and start the one with the highest term and index once with "--force-new-cluster". That sets the history aside, and loses the writes that it lacks. ${salvageAdvice(stateFile)}`
   );
 }
 

@@ -20,7 +20,7 @@ import { syncDirectoryUntilFailure } from "../engine/storage/fs/failed-syncs.ts"
 import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
-import { openRewoundMark } from "../engine/storage/copies/rewound-mark.ts";
+import { openRewoundMark, removeRewoundMark } from "../engine/storage/copies/rewound-mark.ts";
 import { HISTORY_NOT_KEPT_ERROR } from "../engine/storage/rebuild/kept-history.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuildIfDamaged, replaceFilesOfEarlierIncarnation } from "./lifecycle/steps/rebuilding.ts";
@@ -93,6 +93,7 @@ export async function openMemberFiles(
     return openStorageFiles(server, fs, reserve);
   });
   reportRecoveredStorage(server.log, opened.recovered, copy.isRecovered);
+  if (options.keepsRevisions) await removeRewoundMark(fs, files);
   const mark = await openRewoundMark(fs, files, (error) =>
     server.log.error(HISTORY_NOT_KEPT_ERROR, { error }),
   );

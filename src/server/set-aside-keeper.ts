@@ -5,7 +5,8 @@
  * hold the only copy of some data, so it keeps them, except for directories with nothing but garbage-collected
  * segments.
  *
- * The history from before a revision jump stays until disk space is low, when the store would compact it too.
+ * The history from before a revision jump stays until disk space is low, when the store would compact it too. It goes
+ * without a verification, which would take so long that writes are refused meanwhile.
  *
  * Files that may contain writes missing from the cluster are never deleted. `raftkv check` reports them until an
  * operator removes them.
@@ -141,6 +142,7 @@ export class SetAsideFileCleaner {
     const { fs, diskSpace } = this.#memberFiles;
     const { log, system, incidents } = this.#memberComponents;
     const { intent, stateDirectory } = this.#memberComponents.options;
+    await this.#deleteHistoriesIfSpaceIsLow();
     await this.refreshDirectoryList();
     for (const each of this.#directories.values())
       each.cachedLineages ??= await each.readLineages().catch(nullIfRaftKvError);
@@ -151,11 +153,11 @@ export class SetAsideFileCleaner {
     const all = [...removed, ...(await listSetAsideDirectories(fs, this.#filePaths))];
     if (all.length === 0) return RESCAN_DELAY_MS;
     const nowMs = system.clock.nowMs();
-    const histories = all.filter((each) => holdsHistory(fs, each));
-    const others = all.filter((each) => !histories.includes(each));
+    const histories = new Set(all.filter((each) => holdsHistory(fs, each)));
+    const others = all.filter((each) => !histories.has(each));
     for (const aside of all.filter((each) => !this.#firstSeenAtMs.has(each.stateDir))) {
       const { stateDir } = aside;
-      if (histories.includes(aside))
+      if (histories.has(aside))
         log.info("this member keeps its history from before a jump of the revision", { directory: stateDir });
       else log.warn("this member keeps files that it has set aside", { directory: stateDir });
       this.#firstSeenAtMs.set(stateDir, nowMs);
@@ -170,7 +172,6 @@ export class SetAsideFileCleaner {
     const unwanted = others
       .filter((each, at) => needsSpace || at < others.length - MAX_RETAINED_DIRECTORIES || isOld(each))
       .filter((each) => votersOf(configuration).length > 1 || hasOnlyGarbageCollectedFiles(fs, each))
-      .concat(needsSpace ? histories : [])
       .filter(mayDelete);
     if (
       leaderId === null ||
@@ -200,6 +201,25 @@ export class SetAsideFileCleaner {
       });
     }
     return CLEANUP_POLL_MS;
+  }
+
+  async #deleteHistoriesIfSpaceIsLow(): Promise<void> {
+    const { fs, diskSpace } = this.#memberFiles;
+    const { node, machine } = this.#engine;
+    // Before it can delete old segments, the store may have to copy all that it has.
+    const isLow =
+      diskSpace.lacksSpaceForWritesOrSnapshot || diskSpace.availableBytes < machine.store.liveAndHistoryBytes;
+    if (!isLow || node.health.damagedValueCount > 0) return;
+    for (const aside of await listSetAsideDirectories(fs, this.#filePaths)) {
+      if (!holdsHistory(fs, aside)) continue;
+      await deleteSetAsideDirectory(fs, aside, "covered");
+      this.#memberComponents.log.warn(
+        "disk space is low: deleted the history from before a jump of the revision",
+        {
+          directory: aside.stateDir,
+        },
+      );
+    }
   }
 
   async #isOwnStateIntact(): Promise<boolean> {

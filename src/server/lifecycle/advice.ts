@@ -202,13 +202,13 @@ function remedyText(advice: RecoveryAdvice, facts: StartupFacts): string {
     case "force": {
       const force = `${recoveryOrderInstructions(intent, view, remedy)} to go on with`;
       if (view === null && facts.local.kind === "files" && facts.local.condition === "forked")
-        return `Stop all members, and ${force} the files of ${remedy.survivorName}. That loses the history, and sets aside the writes that only the others have.`;
+        return `Stop all members, and ${force} the files of ${remedy.survivorName}. That sets aside the history, and the writes that only the others have.`;
       if (facts.local.kind === "files" && isFromOtherInstallation(intent, facts.local))
         return `${unreachableMembersText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivorName}. That keeps its keys without their history. First give the backup agent an archive that the original does not use.`.trim();
       return (
         `${unreachableMembersText(advice)} Bringing the other members back with their files loses nothing. ` +
         `If their files are lost for good, ${force} those of ${remedy.survivorName}. ` +
-        "That loses the history, and the acknowledged writes that only the others had. " +
+        "That sets the history aside, and loses the acknowledged writes that only the others had. " +
         adviceToForceNewClusterOrRestore(intent, view, advice, remedy)
       ).trim();
     }

@@ -33,6 +33,12 @@ export async function writeRewoundMark(
   await fs.syncDirectory(files.directory);
 }
 
+export async function removeRewoundMark(fs: FileSystem, files: ServerPaths): Promise<void> {
+  if (!fs.exists(pathOfMark(files))) return;
+  await removeFile(fs, pathOfMark(files), "noData");
+  await fs.syncDirectory(files.directory);
+}
+
 /**
  * Resolves to the mark, or to undefined if there is none. Keeps the history of a new copy, so call it when the storage
  * is open, and before the node starts. `onHistoryNotKept` gets the reason if that fails, as on a full disk.
@@ -56,8 +62,7 @@ export async function openRewoundMark(
     }
   }
   const remove = async (hasJumped: boolean): Promise<void> => {
-    await removeFile(fs, pathOfMark(files), "noData");
-    await fs.syncDirectory(files.directory);
+    await removeRewoundMark(fs, files);
     if (!hasJumped && history !== null) await deleteSetAsideDirectory(fs, history, "covered");
   };
   // A mark that stays costs at most a needless jump after the next start.
