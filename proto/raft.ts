@@ -439,6 +439,7 @@ export interface Vitals {
   readonly ignoresRestore?: boolean;
   readonly hadRetiredFiles?: boolean;
   readonly hasUnusedRestoreFlag?: boolean;
+  readonly awaitsRevisionJump?: boolean;
   readonly claimedBy?: string;
   readonly claimedAt?: string;
   readonly hasUnusedRootPassword?: boolean;

@@ -259,6 +259,10 @@ export class Node {
     return this.#context.machine.clusterInfo.isStandby;
   }
 
+  get isRevisionJumpPostponed(): boolean {
+    return this.#givenUpWrites.isJumpPostponed;
+  }
+
   get clusterVersion(): number {
     return this.#context.machine.clusterInfo.version;
   }

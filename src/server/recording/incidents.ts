@@ -53,6 +53,8 @@ export class IncidentTracker {
   needsThirdMember = false;
   /** Whether --restore is new at this start, although the member already had files. */
   hasUnusedRestoreFlag = false;
+  /** The recorder replaces this default function once the node exists. */
+  isRevisionJumpPostponed: () => boolean = () => false;
   /** The TERM of the last order to force that this process has printed (peer-hint.ts). */
   printedOrderTerm: number | null = null;
   readonly #journal: Journal;
@@ -140,6 +142,7 @@ export class IncidentTracker {
       ...(crashes > 0 && { crashes }),
       ...((cause === "flag" || cause === "etcdutl") && { ignoresRestore: true }),
       ...(this.hasUnusedRestoreFlag && cause === undefined && { hasUnusedRestoreFlag: true }),
+      ...(this.isRevisionJumpPostponed() && { awaitsRevisionJump: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),
       ...(clock.nowMs() - claimedMs < REPORT_ADDRESS_CONFLICT_FOR_MS && claim),
     };

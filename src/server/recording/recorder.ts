@@ -59,6 +59,7 @@ export class JournalRecorder {
   }
 
   start(machine: StateReader): void {
+    this.#memberComponents.incidents.isRevisionJumpPostponed = () => this.#node.isRevisionJumpPostponed;
     const { options, journal, audit, system } = this.#memberComponents;
     const { clock, nowEpochMs } = system;
     const { unmeteredFs, recovered } = this.#files;

@@ -2,7 +2,7 @@
 import { $ } from "bun";
 import { expect } from "bun:test";
 import { Deployment } from "../../harness/deployment.ts";
-import { realEtcdutl } from "../../harness/programs.ts";
+import { earlierRelease, EXECUTABLE, realEtcdutl } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { needsProgram } from "../../needs.ts";
@@ -68,6 +68,28 @@ for (const [what, members, changed, script, flags, jumps] of [
       expect((await cluster.call(0, "kv/range", { key, revision: old })).kvs?.[0]?.value).toBe(btoa("old"));
   });
 }
+
+longTest(
+  "B2: check reports a jump that waits for the cluster version, until the last member runs",
+  async () => {
+    const [all, peers] = [[0, 1, 2], { peers: [0, 1, 2], program: EXECUTABLE }];
+    await using cluster = await Deployment.create({ style: "etcd" });
+    await cluster.bootstrap(all, { program: earlierRelease("9f757db6") });
+    await put(cluster, "old");
+    await waitFor("cluster version 5", async () => (await cluster.status(1)).clusterVersion === 5);
+    await cluster.stop(all);
+    for (const n of all) await $`sh -ec ${MOVE} sh ${cluster.dataDirectory(n)}`;
+    await Promise.all([0, 1].map((n) => cluster.start(n, peers)));
+    const isReported = async () =>
+      (await cluster.run("check", "--address", cluster.clientAddress(0))).stdout.includes(
+        "revisions of lost writes",
+      );
+    await waitFor("the report", isReported);
+    await cluster.start(2, peers);
+    await waitFor("the jump", async () => (await put(cluster, "new")) > JUMPED);
+    expect(await isReported()).toBe(false);
+  },
+);
 
 longTest("B2: a force keeps the survivor's history, which check does not take for lost writes", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });

@@ -130,6 +130,12 @@ export class GivenUpWritesGuard {
     if (outcome.kind !== "done" && this.#settledTerm === term) this.#settledTerm = 0;
   }
 
+  /** Whether this leader owes a jump that the cluster version does not allow yet. */
+  get isJumpPostponed(): boolean {
+    const { isStandby } = this.#dependencies.node.machine.clusterInfo;
+    return this.#mayOweJump && !this.#canJump && !isStandby && !this.#isElectedByEnoughIntactVoters;
+  }
+
   get #canJump(): boolean {
     return this.#dependencies.node.machine.clusterInfo.version >= MIN_VERSION_FOR_REVISION_JUMPS;
   }
