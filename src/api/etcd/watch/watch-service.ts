@@ -247,7 +247,10 @@ class WatchStream implements ParentWatchStream {
     this.#sendControlResponse({ watchId, created: true });
     const watch = new WatchOnStream(this, watchId, creation);
     this.#watches.set(watchId, watch);
-    if (this.#isFarAhead(creation)) return this.onWatchCompacted(watchId, this.watchHub.store.revision);
+    if (this.#isFarAhead(creation)) {
+      watch.close();
+      return this.onWatchCompacted(watchId, this.watchHub.store.revision);
+    }
     if (creation.wantsProgress && this.#progressTimer === null) this.#scheduleProgressNotify();
     watch.start();
   }
