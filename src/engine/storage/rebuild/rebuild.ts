@@ -17,7 +17,7 @@ import { FIRST_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../../kv/store/value-segment.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
-import { LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
@@ -58,7 +58,7 @@ import { snapshotRepairCandidates } from "./snapshot-copy.ts";
 import { beginSetAside, setAside } from "./set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { removeFile, renameOver } from "../fs/removal.ts";
-import { CLEAN_STOP_FILE, COMMIT_HINT_FILE } from "../log/commit-files.ts";
+import { CLEAN_STOP_FILE, COMMIT_HINT_FILE, readCommitHint } from "../log/commit-files.ts";
 import { EndMark } from "../log/end-mark.ts";
 import { nullIfRaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../identity.ts";
@@ -152,12 +152,15 @@ export async function resetFilesForRejoin(
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
   await setAside(fs, files, await unreferencedFiles(fs, files, state));
-  // These files describe the old log. If the cluster was rolled back, they are ahead of its log, and the next start
-  // would take that for a lost end.
-  for (const name of [COMMIT_HINT_FILE, CLEAN_STOP_FILE])
-    await removeFile(fs, `${files.directory}/${name}`, "noData");
-  await fs.syncDirectory(files.directory);
+  await removeCommitIndexFiles(fs, files);
   await (await EndMark.open(fs, files.directory, identity.clusterId, LOG_ORIGIN)).close();
+}
+
+/** These files describe the old log. If they are ahead of the new one, the next start would take that for a lost end. */
+async function removeCommitIndexFiles(fs: FileSystem, { directory }: ServerPaths): Promise<void> {
+  for (const name of [COMMIT_HINT_FILE, CLEAN_STOP_FILE])
+    await removeFile(fs, `${directory}/${name}`, "noData");
+  await fs.syncDirectory(directory);
 }
 
 async function openSourceMember(
@@ -266,11 +269,17 @@ async function rebuildFrom(
   const kept = localMember.stateFileContent.hardState;
   const hardState = currentTerm > kept.currentTerm ? { ...kept, currentTerm, votedFor: null } : kept;
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
-  if (donor !== localMember) await beginSetAside(fs, paths, state);
+  const end = entries.at(-1) ?? position;
+  if (donor !== localMember) {
+    await beginSetAside(fs, paths, state);
+    // A donor that was rolled back lacks entries that this member knew to be committed. The set-aside hint records that.
+    const hint = await readCommitHint(fs, paths.directory, identity.clusterId);
+    if (hint !== null && isLessUpToDate(end, hint)) await removeCommitIndexFiles(fs, paths);
+  }
   await replaceFile(fs, paths.stateFile, encodeStateFile(state));
   // Rewrite the end mark. It still names the old log's last entry, which is gone if that log conflicted with the
   // snapshot.
-  await (await EndMark.open(fs, paths.directory, identity.clusterId, entries.at(-1) ?? position)).close();
+  await (await EndMark.open(fs, paths.directory, identity.clusterId, end)).close();
   return true;
 }
 
