@@ -30,7 +30,7 @@ import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 /**
  * Loads the users and roles with which the member starts. A damaged users file is rewritten from the peers' users, or
  * else from the snapshot. Resolves to null if no peer supplies the users and the snapshot's users may be outdated. The
- * file then stays damaged, so that a restart is as careful.
+ * file then stays damaged, so that a restart is as careful. Also resolves to null if the file may lack an AuthEnable.
  */
 export async function loadStartupAuthState(
   server: MemberComponents,
@@ -46,7 +46,8 @@ export async function loadStartupAuthState(
       loadSavedUsers(fs, stateDirectory, identity),
     );
   try {
-    return await read();
+    const saved = await read();
+    return mayHaveMissedAuthEnable(saved, recovered) ? null : saved;
   } catch (error) {
     if (!isCorruptionError(error)) throw error;
     const auth =
@@ -67,7 +68,7 @@ export function refuseClientsWhileUsersAreUnknown(
   fs: FileSystem,
   users: LatestAuthStateTracker,
 ): () => Promise<void> {
-  const why = `a users file in ${server.options.stateDirectory} is damaged. This member refuses clients until it has its users from a leader: start a majority of the members`;
+  const why = `a users file in ${server.options.stateDirectory} is damaged or outdated. This member refuses clients until it has its users from a leader: start a majority of the members`;
   server.log.warn(why);
   const reopen = server.clientRefusals.refuseUntilLifted(why);
   const path = usersPath(server.options.stateDirectory, server.options.id);
@@ -103,6 +104,15 @@ async function fetchUsersFromPeers(
       .flat()
       .toSorted((a, b) => b.revision - a.revision)[0] ?? null
   );
+}
+
+/** A full disk can keep a member from saving its users and its commit index, after its log has got the entry. */
+function mayHaveMissedAuthEnable(saved: AuthState, recovered: RecoveredStorage): boolean {
+  if (saved.isEnabled) return false;
+  const switches = entriesBeyondReplay(recovered)
+    .map(authChangeOf)
+    .filter((change) => change?.kind === "enable" || change?.kind === "disable");
+  return switches.at(-1)?.kind === "enable";
 }
 
 /** Returns the entries that the log replay does not apply, because they are not known to be committed. */
