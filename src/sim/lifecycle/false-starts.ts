@@ -142,7 +142,8 @@ export async function restartFirstMemberWithoutItsDisk(
   });
   await requireAllWritesServed(site, clients);
   if (areOthersLate) await checkStrayWriteIsKept(site, first);
-  first.flags = flags;
+  // The new volume has no record of an earlier force, so that flag would act again.
+  first.flags = { ...flags, forceNewCluster: false };
 }
 
 async function checkStrayWriteIsKept(site: ClusterSite, machine: SimMachine): Promise<void> {
