@@ -238,8 +238,9 @@ export async function openServerStorage(
       ...leftOvers,
       names: names.filter((name) => !held.includes(name)),
     });
-    // If the log has lost its end, the bytes after the checkpoint may be the last copy of those entries' values.
-    if (hardState.hasLostEnd !== true) await truncateSegmentFiles(fs, valueFiles, segments);
+    // After a lost end or a rebuild, the bytes after the checkpoint may be the last copy of the old log's values.
+    if (hardState.hasLostEnd !== true && leftOvers.areSafeToDelete)
+      await truncateSegmentFiles(fs, valueFiles, segments);
     const commitFiles = new CommitIndexFiles(fs, directory, identity.clusterId);
     const known = await commitFiles.readIndexAndDeleteCleanStopFile(found.terms);
     const copyState = (next: StateFileContent): Promise<void> =>
