@@ -140,6 +140,7 @@ export interface AppendEntriesArgs {
   readonly toIncarnation?: number;
   readonly history: LogHistory | null;
   readonly runId?: number;
+  readonly mayDeferSync: boolean;
 }
 
 export interface AppendEntriesReply {

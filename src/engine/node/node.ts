@@ -505,7 +505,11 @@ export class Node {
       await (drain === undefined ? transferred : transferred.then(drain));
     }
     // Check the state again, because a disk failure during the wait may already have halted the node.
-    if (this.#state === "running") this.#halt("stopping", "the server is stopping");
+    if (this.#state === "running") {
+      const deferred = this.#raft.takeDeferredDiskWrites();
+      if (deferred !== null) this.#persister.add(deferred);
+      this.#halt("stopping", "the server is stopping");
+    }
     await Promise.all([this.#persister.waitUntilIdle(), this.maintenance.stop(), this.#messenger.stop()]);
     if (this.#state === "stopping")
       await this.#readBarrier.saveCommitIndexOnShutdown().catch(this.#context.fail);

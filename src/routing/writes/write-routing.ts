@@ -298,6 +298,17 @@ export class WriteRouting {
       this.#logIndexToApplyBeforeForwarding = 0;
       node.wake();
     }
+    // The timer would wake the process for nothing.
+    if (this.#hasNothingToRetry) {
+      this.#retryTimer?.cancel();
+      this.#retryTimer = null;
+    }
+  }
+
+  get #hasNothingToRetry(): boolean {
+    const queued =
+      this.#sendQueue.length + this.#writesAwaitingQuotaRetry.length + this.#batchesAwaitingApply.length;
+    return this.#pendingWrites.count + queued === 0 && !this.#isPausedUntilRetry;
   }
 
   #requeue(writes: Batch): void {

@@ -3,6 +3,7 @@ import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import { MAX_PIPELINED_MESSAGES } from "../../engine/node/pipeline.ts";
 import { findMemberById, type Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
+import { MAX_DEFERRED_REQUESTS } from "../../engine/raft/progress.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
 import { check } from "./violation.ts";
@@ -75,7 +76,9 @@ export class PeerTrafficChecker {
     if (request.kind === "snapshotChunk")
       return { name: `snapshot chunks to ${this.#peerIdWithResetCount(to)}`, maxMessages: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
-    const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
+    const pipelined = pipelinesOnlyFullBatches(this.#settings)
+      ? MAX_PIPELINED_MESSAGES + MAX_DEFERRED_REQUESTS
+      : 0;
     // While the leader searches for a follower's match index, it may send one AppendEntries beyond `maxInflight`.
     return {
       name: this.#nameOfAppendEntriesWindow(to, request.term),

@@ -135,7 +135,8 @@ test("between near members, entries wait for the last reply", async () => {
   const writes = [];
   for (let n = 0; n < 4; n++, await clock.advance(0.5)) writes.push(write(0, put("k")));
   await cluster.finish(Promise.all(writes));
-  expect(requests.map(({ entries }) => entries.length).filter((count) => count > 0)).toEqual([1, 1, 3, 3]);
+  // The third message takes the first entry to the spare.
+  expect(requests.map(({ entries }) => entries.length).filter((count) => count > 0)).toEqual([1, 3, 1]);
 });
 
 test("a follower with watches learns of each commit at once", async () => {
@@ -173,40 +174,77 @@ async function writingAt(id: number) {
     [1, 2].filter((each) => cluster.node(each).status().lastLogIndex < cluster.node(0).appliedIndex);
   for (let n = 0; n < 10 && behind().length === 0; n++) await writes(1);
   expect(behind()).toHaveLength(1);
-  return { ...started, timed, writes, plainMs, resting: behind()[0] as number };
+  return { ...started, timed, writes, plainMs, spare: behind()[0] as number };
 }
 
+const TICK_MS = 10;
+
 test.each([0, 1, 2])(
-  "R13: a follower that no write at server %d waits for gets them together, within 5 ms",
+  "R13: a follower that no write at server %d waits for gets them together, and syncs once per tick",
   async (id) => {
-    const { cluster, clock, writes, plainMs, resting } = await writingAt(id);
+    const { cluster, clock, writes, plainMs, spare } = await writingAt(id);
     const requests = cluster.record("appendEntries");
-    expect(resting).not.toBe(id);
+    const syncsBefore = cluster.storage(spare).persists.length;
+    expect(spare).not.toBe(id);
     expect(new Set(await writes(40))).toEqual(new Set([plainMs]));
-    expect(requests.filter(({ entries }) => entries.length > 0).length).toBeLessThanOrEqual(
-      41 + (40 * plainMs) / 5,
-    );
-    await clock.advance(5.25);
-    expect(cluster.node(resting).status().lastLogIndex).toBe(cluster.node(0).appliedIndex);
+    const ticks = 1 + (40 * plainMs) / TICK_MS;
+    expect(requests.filter(({ entries }) => entries.length > 0).length).toBeLessThanOrEqual(40 + ticks);
+    expect(cluster.storage(spare).persists.length - syncsBefore).toBeLessThanOrEqual(ticks);
+    await clock.advance(2 * TICK_MS + 2);
+    expect(cluster.node(spare).status().durableIndex).toBe(cluster.node(0).appliedIndex);
   },
 );
 
-test.each(["read", "write"])(
-  "R13: a %s at a resting follower does not wait for the end of the rest",
-  async (kind) => {
-    const { cluster, timed, write, resting } = await writingAt(0);
-    expect(
-      await timed(kind === "read" ? cluster.node(resting).awaitLinearizableRead() : write(resting, put("k"))),
-    ).toBeLessThanOrEqual(2);
+test.each(["read", "write"])("R13: a %s at a spare does not wait for a tick", async (kind) => {
+  const { cluster, timed, write, spare } = await writingAt(0);
+  expect(
+    await timed(kind === "read" ? cluster.node(spare).awaitLinearizableRead() : write(spare, put("k"))),
+  ).toBeLessThanOrEqual(2);
+});
+
+test.each(["is cut off", "syncs slowly"])(
+  "R13: when the other follower %s, one write waits for the spare",
+  async (fault) => {
+    const { cluster, writes, plainMs, spare } = await writingAt(0);
+    if (fault === "is cut off") cluster.isolate(3 - spare);
+    else cluster.storage(3 - spare).delayMs = 30;
+    const [first, ...later] = await writes(60);
+    expect(first).toBeLessThanOrEqual(5 + plainMs);
+    expect(new Set(later)).toEqual(new Set([plainMs]));
   },
 );
 
-test("R13: when the other follower stalls, one write waits for the resting one", async () => {
-  const { cluster, writes, plainMs, resting } = await writingAt(0);
-  cluster.isolate(3 - resting);
-  const [first, ...later] = await writes(20);
-  expect(first).toBeLessThanOrEqual(5 + plainMs);
-  expect(new Set(later)).toEqual(new Set([plainMs]));
+test("R13: a follower that is slower than the spare, but never late, becomes the spare", async () => {
+  const { cluster, writes, plainMs, spare } = await writingAt(0);
+  cluster.storage(3 - spare).delayMs = 3;
+  const durations = await writes(300);
+  expect(durations[0]).toBe(plainMs + 2);
+  expect(new Set(durations.slice(80))).toEqual(new Set([plainMs]));
+});
+
+/** A spare that has applied entries whose sync it postpones, early in a tick. */
+async function deferringSpare() {
+  const writing = await writingAt(0);
+  const { cluster, clock, timed, writes, spare } = writing;
+  await clock.advance(2 * TICK_MS - (clock.nowMs() % TICK_MS));
+  await writes(1);
+  await timed(cluster.node(spare).awaitLinearizableRead());
+  const { durableIndex, lastLogIndex } = cluster.node(spare).status();
+  expect([durableIndex, lastLogIndex]).toEqual([lastLogIndex - 1, cluster.node(0).appliedIndex]);
+  return { ...writing, lastLogIndex };
+}
+
+test("R13: a handover to a spare does not wait for a tick", async () => {
+  const { cluster, clock, spare } = await deferringSpare();
+  void cluster.node(0).transferLeadership(spare);
+  await clock.advance(2);
+  expect(cluster.node(spare).status().role).not.toBe("follower");
+});
+
+test("R13: a spare saves its entries at a clean stop", async () => {
+  const { cluster, spare, lastLogIndex } = await deferringSpare();
+  await cluster.finish(cluster.node(spare).stop());
+  expect(cluster.storage(spare).entries.at(-1)?.index).toBe(lastLogIndex);
 });
 
 test("a follower with watches learns the commit of its own writes from the replies alone", async () => {
