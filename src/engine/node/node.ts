@@ -450,7 +450,7 @@ export class Node {
     this.#context.diskSpace.recordWriteSuccess();
     this.#diskStallDetector.recordWriteSuccess();
     this.maintenance.snapshotTaker.onPersisted();
-    this.#stepRaft((raft) => raft.reportPersisted(sequence));
+    if (this.#state === "running" && this.#raft.reportPersisted(sequence)) this.requestTurn();
     this.#readBarrier.onLogPersisted();
   }
 
