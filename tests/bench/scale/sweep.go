@@ -2,7 +2,7 @@ package main
 
 // The sweep compares the CPU time that one member of etcd and one of RaftKV need for each call of etcd's API.
 //
-//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 25ms] [-report-only] ETCD RAFTKV
+//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 25ms] [-tls] [-report-only] ETCD RAFTKV
 //
 // Each group of cases starts a member of each program, and runs all cases with a size, and then with ten times that size. The two members are
 // measured at the same time, so that a change in the speed of the machine meets both. The exit code is 1 if RaftKV loses a case.
@@ -93,18 +93,23 @@ func sweep() (exitCode int) {
 	if err != nil {
 		refuse("-only must be a regular expression: %v", err)
 	}
-	if flag.NArg() != 2 || *sweepCallers < 1 || *sweepCPU <= 0 || *withTLS {
-		refuse("the sweep needs two programs, -callers and -cpu above 0, and no -tls")
+	if flag.NArg() != 2 || *sweepCallers < 1 || *sweepCPU <= 0 {
+		refuse("the sweep needs two programs, and -callers and -cpu above 0")
 	}
 	groups := chosenGroups(wanted)
 	directory := must(os.MkdirTemp("", "sweep"))
 	defer os.RemoveAll(directory)
+	flags := []string{"--max-txn-ops", "2000"}
+	if *withTLS {
+		flags = append(flags, makeCertificates(directory)...)
+		httpTransport.TLSClientConfig = clientTLS.Clone()
+	}
 	fmt.Printf("%-67s%-27s%-27s%s\n", "CPU time of a call, in µs", "at the size", "at ten times the size", "growth")
 	fmt.Printf("%-44s%18s%9s%9s%9s%9s%9s%9s%8s%8s\n", "case", "size", "etcd", "RaftKV", "ratio", "etcd", "RaftKV", "ratio", "etcd", "RaftKV")
 	var rows, lost, failed int
 	for _, group := range groups {
 		rows += len(group.sizes) * len(group.cases)
-		groupLost, groupFailed := group.run(directory)
+		groupLost, groupFailed := group.run(directory, flags)
 		lost += groupLost
 		failed += groupFailed
 	}
@@ -132,8 +137,8 @@ func chosenGroups(wanted *regexp.Regexp) (chosen []sweepGroup) {
 }
 
 // run prints a row for each size and case, and returns how many are lost, and how many of those have failed.
-func (g sweepGroup) run(directory string) (lost, failed int) {
-	subjects := launchSubjects(directory)
+func (g sweepGroup) run(directory string, flags []string) (lost, failed int) {
+	subjects := launchSubjects(directory, flags)
 	for _, s := range subjects {
 		defer s.end()
 	}

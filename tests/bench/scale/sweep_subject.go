@@ -27,9 +27,9 @@ type subject struct {
 }
 
 // launchSubjects returns etcd and RaftKV.
-func launchSubjects(directory string) (subjects [2]*subject) {
+func launchSubjects(directory string, flags []string) (subjects [2]*subject) {
 	for program := range subjects {
-		t := launch(directory, flag.Arg(program), 1, "--max-txn-ops", "2000")
+		t := launch(directory, flag.Arg(program), 1, flags...)
 		subjects[program] = &subject{trial: t, ctx: context.Background()}
 	}
 	// A member in service has compiled the code that all calls share.
@@ -113,7 +113,10 @@ func (s *subject) drain(method string, request any) {
 	}
 }
 
-var httpClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 1000, DisableCompression: true}}
+var (
+	httpTransport = &http.Transport{MaxIdleConnsPerHost: 1000, DisableCompression: true}
+	httpClient    = &http.Client{Transport: httpTransport}
+)
 
 // openHTTP sends a POST, or a GET if the body is empty.
 func (s *subject) openHTTP(path, body string) io.ReadCloser {
