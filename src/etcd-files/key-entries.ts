@@ -86,7 +86,8 @@ class BoltEntryForPut implements KeyBucketEntry {
 
   /** Throws RaftKvError if the value is damaged. */
   writeValue(target: Buffer, at: number): void {
-    const version = this.#keyVersionView.moveTo(this.versionId);
+    const view = this.#keyVersionView;
+    const version = view.id === this.versionId ? view : view.moveTo(this.versionId);
     assert(version.modRevision === this.revision, "a version is read before it is freed");
     sharedMessageWriter.setOutputBuffer(target, at + this.valueByteLength);
     writeKeyValue(sharedMessageWriter, version, "all", false);

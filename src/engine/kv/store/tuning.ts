@@ -51,7 +51,7 @@ const mutableAlgorithmThresholds = {
   revisionRadix: 4096,
   /**
    * The number of version table rows assumed to fit in the CPU cache. If a response has more keys than this, the
-   * encoder prefetches their rows.
+   * encoder prefetches their rows. If the store has more rows, so does a scan of the index.
    */
   cachedRows: 4096,
   /** Long keys are compared in substrings of at least this many bytes, which is faster than a loop over single bytes. */

@@ -7,10 +7,12 @@ import type { ByteString } from "../../../../base/byte-string.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
+import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 import {
   KEY_REF_COLUMN,
   MOD_REVISION_COLUMN,
   NO_VERSION,
+  unusedResultOfCpuPrefetch,
   type VersionId,
   type VersionTable,
 } from "../version-table.ts";
@@ -19,6 +21,7 @@ const LOG2_MAX_KEYS_PER_LEAF = 7;
 const MAX_KEYS_PER_LEAF = 1 << LOG2_MAX_KEYS_PER_LEAF;
 const SLOT_MASK = 2 * MAX_KEYS_PER_LEAF - 1;
 const MAX_LINEAR_SEARCH_KEYS = 2;
+const ROWS_PER_PREFETCH = 32;
 
 /** A position in the index: a leaf number and a slot, possibly one past the end. Valid until a key is inserted or removed. */
 export type IndexPosition = number;
@@ -209,6 +212,7 @@ export class KeyIndex {
     const [start, end] = this.#positionsOf(range);
     if (end <= start) return null;
     const step = isBackwards ? -1 : 1;
+    const prefetches = this.#versions.count > ALGORITHM_THRESHOLDS.cachedRows;
     let left = maxKeys;
     for (let number = leafOf(isBackwards ? end : start); ; number += step) {
       const leaf = this.#leaves[number] as Uint32Array;
@@ -220,10 +224,20 @@ export class KeyIndex {
           const key = this.#keys.keyString(leaf[2 * slot] as KeyRef);
           return isBackwards ? { start: range.start, end: `${key}\0` } : { start: key, end: range.end };
         }
+        if (prefetches && slot % ROWS_PER_PREFETCH === (isBackwards ? ROWS_PER_PREFETCH - 1 : 0))
+          this.#prefetchRows(leaf, slot & -ROWS_PER_PREFETCH, size);
         if (!visit(leaf[2 * slot + 1] as VersionId, packPosition(number, slot))) return null;
       }
       if (number === leafOf(isBackwards ? start : end)) return null;
     }
+  }
+
+  /** The rows of neighbouring keys are scattered in memory. A tight loop lets the CPU overlap the cache misses. */
+  #prefetchRows(leaf: Uint32Array, firstSlot: number, size: number): void {
+    let fetched = 0;
+    for (let slot = firstSlot; slot < Math.min(size, firstSlot + ROWS_PER_PREFETCH); slot++)
+      fetched ^= this.#versions.readToWarmCpuCache(leaf[2 * slot + 1] as VersionId);
+    unusedResultOfCpuPrefetch[0] = fetched;
   }
 
   /** Counts the keys in a range. `live` counts existing keys, and `all` also counts deleted keys that are still in the index. */
