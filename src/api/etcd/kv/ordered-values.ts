@@ -59,7 +59,10 @@ export function* prefetchRequiredValues(machine: StateReader, operation: KvOpera
 
 function* prefetchForIgnoreValuePut({ store }: StateReader, key: ByteString): Steps<void> {
   try {
-    yield* retryAfterRepair(() => store.get(key)?.value);
+    yield* retryAfterRepair(() => {
+      const version = store.get(key);
+      if (version !== null) store.verifyValue(version);
+    });
   } catch (error) {
     if (!(error instanceof DamagedValueError) || error.intactCopySearchState !== "lost") throw error;
   }
@@ -76,8 +79,8 @@ function* prefetchRangeValues({ store }: StateReader, range: KeyRange, wanted: R
   const unpin = store.pin(revision);
   try {
     for (const version of store.versionsAt(range, revision)) {
-      const value = yield* retryAfterRepair(() => version?.value ?? "");
-      if (pace.chargeAndCheckExhausted(1 + value.length / BYTES_PER_WORK_UNIT)) yield;
+      if (version !== null) yield* retryAfterRepair(() => store.verifyValue(version));
+      if (pace.chargeAndCheckExhausted(1 + (version?.valueLength ?? 0) / BYTES_PER_WORK_UNIT)) yield;
     }
   } finally {
     unpin();

@@ -32,7 +32,7 @@ import { Stamps } from "./stamps.ts";
 import { StoreOperationCounts } from "./store-counts.ts";
 import { findChangesInKeyRange, countKeysAt, visitKeysAt, type QueryableStore } from "./store-queries.ts";
 import type { StoreReader, StoreUsage, NumericFieldOfKeyVersion } from "./store-reader.ts";
-import { StoredVersion } from "./stored-version.ts";
+import { StoredVersion, verifyValue } from "./stored-version.ts";
 import {
   CREATE_REVISION_COLUMN,
   PREVIOUS_VERSION_ID_COLUMN,
@@ -169,6 +169,10 @@ export class RevisionStore implements StoreReader, QueryableStore {
 
   readValue(id: VersionId, target: Buffer): void {
     this.segments.readThroughCache(id, target, 0);
+  }
+
+  verifyValue(version: KeyVersionWithValue): void {
+    verifyValue(version);
   }
 
   throwIfDamaged(id: VersionId): void {

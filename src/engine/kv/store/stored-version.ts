@@ -95,6 +95,11 @@ export function compareValue(version: KeyVersion, { bytes, start, length }: Byte
   return readIntoScratch(version, false).compare(bytes, start, start + length, 0, version.valueLength);
 }
 
+/** Reads a value only to find out whether it is intact. Throws DamagedValueError. */
+export function verifyValue(version: KeyVersion): void {
+  readIntoScratch(version, false);
+}
+
 /** Reads a value into the start of a shared scratch buffer, and returns that buffer. The next call may overwrite it. */
 function readIntoScratch(version: KeyVersion, isAlone: boolean): Buffer {
   let bytes = version.valueLength <= scratch.length ? scratch : largeScratch?.deref();
