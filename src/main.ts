@@ -24,7 +24,7 @@ import {
 } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 import { followMemoryLimit } from "./base/process/memory-shares.ts";
-import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "./engine/storage/rebuild/needs-rebuild.ts";
 import { systemClock } from "./net/system-clock.ts";
 import { hasOption } from "./cli/has-option.ts";
 

@@ -4,14 +4,14 @@
  */
 import { readFileSync } from "node:fs";
 import { basename } from "node:path";
-import { MEMBER_BUN_TUNING, SMALL_ADDRESS_SPACE_TUNING } from "../base/config/runtime-settings.ts";
+import { memberBunTuning, SMALL_ADDRESS_SPACE_TUNING } from "../base/config/runtime-settings.ts";
 import { reexecUnlessBunTuned } from "./shared/execute-again.ts";
 import { setProcessName } from "./shared/process/process-name.ts";
 
 const isInvokedViaEtcdLink = basename(process.argv0) === "etcd";
 const isEtcdCommand = isInvokedViaEtcdLink || process.argv[2] === "etcd";
 const isInfoOnlyInvocation = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
-if (isEtcdCommand && !isInfoOnlyInvocation) reexecUnlessBunTuned(MEMBER_BUN_TUNING);
+if (isEtcdCommand && !isInfoOnlyInvocation) reexecUnlessBunTuned(memberBunTuning());
 else if (isMemoryOvercommitDisabled()) reexecUnlessBunTuned(SMALL_ADDRESS_SPACE_TUNING);
 // After a re-exec, Linux names a process after the executable, and not after the symlink through which it was started.
 if (isInvokedViaEtcdLink) setProcessName("etcd");

@@ -11,7 +11,7 @@ import { serverAddress } from "../base/config/config.ts";
 import { isDiskFull, RaftKvError, nullIfRaftKvError } from "../base/errors.ts";
 import type { Node } from "../engine/node/node.ts";
 import { findMemberById } from "../engine/raft/configuration.ts";
-import { NeedsRebuildError } from "../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../engine/storage/rebuild/needs-rebuild.ts";
 import { createEngineDependencies } from "./engine-parts.ts";
 import type { MemberFiles } from "./files.ts";
 import { MemberRpcServers } from "./ports.ts";

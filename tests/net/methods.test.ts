@@ -1,13 +1,14 @@
 import { expect, test } from "bun:test";
 import { METHODS } from "../../src/net/methods.ts";
-import { schema } from "../../src/net/wire/definition.ts";
+import { nativeSchema } from "../../src/net/wire/definition.ts";
 import { etcdSchema } from "../../src/net/wire/etcd-schema.ts";
 
 test("each row is a method in proto/, and streams as that does", () => {
   for (const [path, { stream }] of METHODS) {
     const [, service = "", name = ""] = path.split("/");
     if (service.startsWith("grpc.")) continue;
-    const method = (service.startsWith("raft.") ? schema : etcdSchema()).lookupService(service).methods[name];
+    const method = (service.startsWith("raft.") ? nativeSchema() : etcdSchema()).lookupService(service)
+      .methods[name];
     expect([path, method?.name, method?.requestStream === true, method?.responseStream === true]).toEqual([
       path,
       name,

@@ -3,7 +3,7 @@ import { $ } from "bun";
 import { equal, ok } from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { MEMBER_BUN_TUNING } from "../../src/base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../src/base/config/runtime-settings.ts";
 import { shellEscape } from "../../src/health/command-text.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor, withPauses } from "../harness/waiting.ts";
@@ -61,7 +61,7 @@ export async function tryEmulated(command: readonly string[], directory: string)
   const start = () =>
     Bun.spawn([...command, "etcd", ...urls], {
       cwd: directory,
-      env: MEMBER_BUN_TUNING,
+      env: memberBunTuning(),
       stderr: "ignore",
     });
   const poll = withPauses(500);

@@ -21,7 +21,7 @@ import { GrpcError, isDataLoss, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { METHODS } from "../../net/methods.ts";
-import { schema } from "../../net/wire/definition.ts";
+import { nativeSchema } from "../../net/wire/definition.ts";
 import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
 import { jsonRequestTimeoutMs } from "./json-deadline.ts";
 import { jsonToProtobuf } from "./json-request.ts";
@@ -328,8 +328,8 @@ class JsonResponseBody {
 /** Returns the protobuf definition of the method `name`, given as "package.Service/Method". */
 function lookUpMethodDefinition(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
-  const nativeSchema = isKeyCall(name) ? schemaWithTextKeys() : schema;
-  const root = name.startsWith("raft.") ? nativeSchema : etcdSchema();
+  const ownSchema = isKeyCall(name) ? schemaWithTextKeys : nativeSchema;
+  const root = name.startsWith("raft.") ? ownSchema() : etcdSchema();
   return resolveSchemaMethod(root.resolveAll(), service, method);
 }
 

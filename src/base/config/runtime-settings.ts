@@ -19,30 +19,33 @@ export const SMALL_ADDRESS_SPACE_TUNING: BunTuningVariables = {
 /** Below this memory limit, the allocator returns freed memory at once. That saves up to 8 MB under load, and costs page faults. */
 const MIN_LIMIT_FOR_DELAYED_PURGES_BYTES = 96 * 1024 * 1024;
 
-export const MEMBER_BUN_TUNING: BunTuningVariables = {
-  ...SMALL_ADDRESS_SPACE_TUNING,
-  ...(memoryLimitBytes() < MIN_LIMIT_FOR_DELAYED_PURGES_BYTES ? { MIMALLOC_PURGE_DELAY: "0" } : {}),
-  // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
-  // index.
-  BUN_JSC_gcMaxHeapSize: "6291456",
-  // Trigger a full garbage collection when the heap has grown by 20%. With the defaults, most of a busy member's memory
-  // is garbage. The runtime computes the allowed growth like this:
-  //
-  //   factor = smallHeapGrowthFactor = 11
-  //   ratio  = minEdenToOldGenerationRatio = 0.893
-  //   growth = (factor - 1) / ratio - factor = 0.2
-  //
-  // On machines with more than 16 GB, `factor` comes from the two heapGrowth settings instead.
-  BUN_JSC_smallHeapGrowthFactor: "11",
-  BUN_JSC_heapGrowthMaxIncrease: "10",
-  BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
-  BUN_JSC_minEdenToOldGenerationRatio: "0.893",
-  // Avoid full garbage collections while the heap is below 16 MB. That leaves room for the 4 MB that a member uses at
-  // startup, plus up to 4 MiB of Raft log. The runtime computes the threshold as
-  // largeHeapSize * (1 - minEdenToOldGenerationRatio).
-  BUN_JSC_largeHeapSize: "150000000",
-  // By default, a timer triggers a garbage collection every second, which takes a quarter of an idle member's CPU time.
-  BUN_GC_TIMER_INTERVAL: "30000",
-  // How often the allocator returns the free parts of its pages to the system. At the default of 100 ms, an idle member spends most of its CPU time on it.
-  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",
-};
+/** Returns the settings for a member. It reads the files of the cgroups, which other commands need not wait for. */
+export function memberBunTuning(): BunTuningVariables {
+  return {
+    ...SMALL_ADDRESS_SPACE_TUNING,
+    ...(memoryLimitBytes() < MIN_LIMIT_FOR_DELAYED_PURGES_BYTES ? { MIMALLOC_PURGE_DELAY: "0" } : {}),
+    // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
+    // index.
+    BUN_JSC_gcMaxHeapSize: "6291456",
+    // Trigger a full garbage collection when the heap has grown by 20%. With the defaults, most of a busy member's memory
+    // is garbage. The runtime computes the allowed growth like this:
+    //
+    //   factor = smallHeapGrowthFactor = 11
+    //   ratio  = minEdenToOldGenerationRatio = 0.893
+    //   growth = (factor - 1) / ratio - factor = 0.2
+    //
+    // On machines with more than 16 GB, `factor` comes from the two heapGrowth settings instead.
+    BUN_JSC_smallHeapGrowthFactor: "11",
+    BUN_JSC_heapGrowthMaxIncrease: "10",
+    BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
+    BUN_JSC_minEdenToOldGenerationRatio: "0.893",
+    // Avoid full garbage collections while the heap is below 16 MB. That leaves room for the 4 MB that a member uses at
+    // startup, plus up to 4 MiB of Raft log. The runtime computes the threshold as
+    // largeHeapSize * (1 - minEdenToOldGenerationRatio).
+    BUN_JSC_largeHeapSize: "150000000",
+    // By default, a timer triggers a garbage collection every second, which takes a quarter of an idle member's CPU time.
+    BUN_GC_TIMER_INTERVAL: "30000",
+    // How often the allocator returns the free parts of its pages to the system. At the default of 100 ms, an idle member spends most of its CPU time on it.
+    MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",
+  };
+}

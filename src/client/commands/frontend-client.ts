@@ -3,7 +3,7 @@ import type { PackageDefinition } from "@grpc/proto-loader";
 import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../../net/dialer.ts";
-import { schema } from "../../net/wire/definition.ts";
+import { nativeSchema } from "../../net/wire/definition.ts";
 import { errorCodeFromWire } from "../../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../../net/rpc-client.ts";
 import type { ServiceRpcs, WireCode } from "../../net/wire/wire.ts";
@@ -26,7 +26,7 @@ let cachedPackageDefinition: PackageDefinition | null = null;
 
 /** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
 function frontEndServiceDefinition(): ServiceDefinition {
-  cachedPackageDefinition ??= protoLoader().fromJSON(schema.toJSON(), {
+  cachedPackageDefinition ??= protoLoader().fromJSON(nativeSchema().toJSON(), {
     keepCase: true,
     longs: Number,
     enums: String,

@@ -2,7 +2,7 @@
 import { closeSync, fstatSync, openSync } from "node:fs";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import { MEMBER_BUN_TUNING } from "../../base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../base/config/runtime-settings.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { processName } from "./process-table.ts";
 
@@ -87,7 +87,7 @@ export function launchServer(
     const logStartBytes = fstatSync(log).size;
     const child = Bun.spawn([...raftkvCommand, ...identity, ...creation], {
       argv0: name,
-      env: { ...MEMBER_BUN_TUNING, ...environment },
+      env: { ...memberBunTuning(), ...environment },
       // Detach the server, so that Ctrl-C in a terminal signals only the frontend, which then stops its servers
       // cleanly.
       detached: true,

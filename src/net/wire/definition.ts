@@ -1,4 +1,4 @@
-import protobuf from "protobufjs";
+import type protobuf from "protobufjs";
 import type { ByteChain } from "../../base/byte-chain.ts";
 import { fillLengthPrefix, LENGTH_PREFIX_BYTES } from "../grpc/message.ts";
 import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
@@ -27,22 +27,24 @@ export type ServiceName = keyof ServiceRpcs;
 /** The largest message that clients and servers accept. It is above every limit on keys, values and batches. */
 export const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 
-/** The messages and services of raft.proto. */
-export const schema: protobuf.Namespace = loadSchema();
-
 export const services = Object.fromEntries(
-  (schema.lookup("raft") as protobuf.Namespace).nestedArray
-    .filter((item) => item instanceof protobuf.Service)
-    .map((service) => [service.name, buildServiceRpcs(service)]),
+  declaredServices().map(([name, service]) => [name, buildServiceRpcs(name, service)]),
 ) as {
   readonly [S in ServiceName]: RpcsByMethodName & Readonly<Record<keyof ServiceRpcs[S], RpcWithGrpcFraming>>;
 };
+
+let schema: protobuf.Namespace | null = null;
+
+/** Returns the messages and services of raft.proto. They are built on first use, because many commands call only etcd's API. */
+export function nativeSchema(): protobuf.Namespace {
+  return (schema ??= loadSchema());
+}
 
 /** Returns the codec of a message of raft.proto. */
 export function codecOfNativeMessage<Name extends keyof Messages & `raft.${string}`>(
   name: Name,
 ): MessageCodec<Messages[Name]> {
-  return MessageCodec.of(schema.lookupType(name));
+  return MessageCodec.of(nativeSchema().lookupType(name));
 }
 
 function loadSchema(): protobuf.Namespace {
@@ -52,19 +54,31 @@ function loadSchema(): protobuf.Namespace {
   return root;
 }
 
-function buildServiceRpcs({ methodsArray }: protobuf.Service): RpcsByMethodName {
-  return withPutManyDecodeLimit(
-    Object.fromEntries(methodsArray.map((rpc) => [rpc.name, buildRpcWithGrpcFraming(rpc)])),
+function declaredServices(): readonly (readonly [string, protobuf.IService])[] {
+  const { raft } = JSON.parse(RAFT_SCHEMA) as { readonly raft: Required<protobuf.INamespace> };
+  return Object.entries(raft.nested).filter(
+    (entry): entry is [string, protobuf.IService] => "methods" in entry[1],
   );
 }
 
-function buildRpcWithGrpcFraming(method: protobuf.Method): RpcWithGrpcFraming {
-  const { name, parent } = method;
+function buildServiceRpcs(service: string, { methods }: protobuf.IService): RpcsByMethodName {
+  const rpcs = Object.entries(methods).map(([name, method]) => [
+    name,
+    buildRpcWithGrpcFraming(service, name, method),
+  ]);
+  return withPutManyDecodeLimit(Object.fromEntries(rpcs));
+}
+
+function buildRpcWithGrpcFraming(
+  service: string,
+  name: string,
+  method: protobuf.IMethod,
+): RpcWithGrpcFraming {
   const request = lazyCodec(method.requestType);
   const response = lazyCodec(method.responseType);
   const sharesCommands = name === "AppendEntries" || name === "Forward";
   return {
-    path: `/raft.${parent?.name}/${name}`,
+    path: `/raft.${service}/${name}`,
     requestSerialize: (message) => request().encode(message),
     requestDeserialize: (bytes) => request().decode(bytes),
     responseSerialize: (message) => response().encode(message),
@@ -81,7 +95,7 @@ function buildRpcWithGrpcFraming(method: protobuf.Method): RpcWithGrpcFraming {
 /** Builds a codec on first use, because startup needs only a few of them. */
 function lazyCodec(type: string): () => MessageCodec {
   let codec: MessageCodec | undefined;
-  return () => (codec ??= MessageCodec.of(schema.lookupType(`raft.${type}`)));
+  return () => (codec ??= MessageCodec.of(nativeSchema().lookupType(`raft.${type}`)));
 }
 
 /**

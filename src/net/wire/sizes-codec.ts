@@ -15,15 +15,12 @@ import type { ServedRpc } from "./rpc.ts";
  */
 const MAX_SEARCH_PATTERN_BYTES = 1024;
 
-const REQUEST_CODEC = codecOfNativeMessage("raft.ChildrenArgs");
-const REPLY_CODEC = codecOfNativeMessage("raft.ChildrenReply");
-
 export const SIZES_UNDER_PREFIX_RPC: ServedRpc<PrefixSizesQuery, SizeBreakdownUnderPrefix> = {
   path: "/raft.Sizes/Children",
   requestSerialize: ({ range, ...rest }) =>
-    REQUEST_CODEC.encode({ ...rest, start: range.start, end: range.end ?? "" }),
+    codecOfNativeMessage("raft.ChildrenArgs").encode({ ...rest, start: range.start, end: range.end ?? "" }),
   requestDeserialize: (bytes) => {
-    const args = REQUEST_CODEC.decode(bytes);
+    const args = codecOfNativeMessage("raft.ChildrenArgs").decode(bytes);
     const { limit, byName, withoutDeleted } = args;
     if (limit < 0 || limit > MAX_KEY_GROUPS_TO_LIST)
       throw invalidArgumentError(`limit must be from 0 to ${MAX_KEY_GROUPS_TO_LIST}`);
@@ -41,9 +38,9 @@ export const SIZES_UNDER_PREFIX_RPC: ServedRpc<PrefixSizesQuery, SizeBreakdownUn
       withoutDeleted,
     };
   },
-  responseSerialize: (sizes) => REPLY_CODEC.encode(sizes),
+  responseSerialize: (sizes) => codecOfNativeMessage("raft.ChildrenReply").encode(sizes),
   responseDeserialize: (bytes) => {
-    const sizes = REPLY_CODEC.decode(bytes);
+    const sizes = codecOfNativeMessage("raft.ChildrenReply").decode(bytes);
     const children = sizes.children.map(({ name, isPrefix, stem, size }) => {
       return { name: name.toString("latin1"), isPrefix, stem: stem.toString("latin1"), size };
     });

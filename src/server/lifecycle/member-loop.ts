@@ -7,7 +7,7 @@ import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { pause } from "../../base/clock.ts";
 import { ReplacedDirectoryError } from "../../engine/storage/fs/pinned-file-system.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { type MemberFiles, openMemberFiles } from "../files.ts";
 import type { ServerOptionsWithoutId, MemberComponents } from "../options.ts";

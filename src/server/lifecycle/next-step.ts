@@ -27,7 +27,7 @@ import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { MemberComponents } from "../options.ts";
 import { PeerAddressFile } from "../peer-hint.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
 import { formatAddress } from "../../base/config/peers.ts";
 import { type SurveyDependencies, surveyPeers } from "./facts/survey.ts";
 

@@ -8,7 +8,7 @@ import { assert } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
 import { ClusterResizer } from "../membership/resizer.ts";
 import type { MemberComponents } from "../options.ts";
 import type { MemberLifecycleHooks, LifecycleHookDependencies } from "../server.ts";

@@ -9,10 +9,10 @@ import { VanishedFileError } from "../../engine/storage/fs/file-system.ts";
 import {
   findDamage,
   markDamaged,
-  NeedsRebuildError,
   markAsEarlierIncarnation,
   EarlierIncarnationError,
 } from "../../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import type { MemberFiles } from "../files.ts";
 import type { MemberRpcServers } from "../ports.ts";

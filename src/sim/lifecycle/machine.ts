@@ -2,7 +2,7 @@
 import { crc32 } from "node:zlib";
 import { defaultConfig, type Config } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
 import { PeerUrlSelector } from "../../net/peer-urls.ts";
 import type { ServerOptions, ServerOptionsWithoutId } from "../../server/options.ts";
 import type { AutoJoinSettings } from "../../server/lifecycle/model/platform.ts";

@@ -18,8 +18,8 @@ import {
   findDamage,
   isMarkedAsEarlierIncarnation,
   EarlierIncarnationError,
-  NeedsRebuildError,
 } from "../../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer } from "../../engine/storage/server-storage.ts";
 import type { Storage } from "../../engine/storage/storage.ts";

@@ -1,7 +1,7 @@
 /** I5: requests in JSON are read as they were meant, or refused. */
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { schema } from "../../../src/net/wire/definition.ts";
+import { nativeSchema } from "../../../src/net/wire/definition.ts";
 import { etcdSchema } from "../../../src/net/wire/etcd-schema.ts";
 import { jsonToProtobuf } from "../../../src/api/http/json-request.ts";
 import { parseJsonSequence, type Json } from "../../../src/api/http/json-text.ts";
@@ -70,8 +70,9 @@ test.each<[string, string, string | Buffer]>([
 });
 
 test("server 0 in an optional field is not taken for nobody", () => {
-  const { requestType = "" } = schema.lookupService("raft.FrontEnd").methods["TransferLeadership"] ?? {};
-  expect(jsonToProtobuf(schema.lookupType(requestType), Buffer.from('{"to":0}'))).toEqual([
+  const { requestType = "" } =
+    nativeSchema().lookupService("raft.FrontEnd").methods["TransferLeadership"] ?? {};
+  expect(jsonToProtobuf(nativeSchema().lookupType(requestType), Buffer.from('{"to":0}'))).toEqual([
     Buffer.from([8, 0]),
   ]);
 });

@@ -4,7 +4,7 @@ import { createServer } from "node:net";
 import { join } from "node:path";
 import { requireDefined } from "../../../src/base/assert.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
-import { MEMBER_BUN_TUNING } from "../../../src/base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../../src/base/config/runtime-settings.ts";
 import { FrontendLock } from "../../../src/frontend/supervisor/frontend-lock.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
@@ -43,7 +43,7 @@ describe("StartRaft", () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(1);
     const environment = await readFile(`/proc/${await supervised.pid(0)}/environ`, "utf8");
-    for (const [name, value] of Object.entries(MEMBER_BUN_TUNING)) {
+    for (const [name, value] of Object.entries(memberBunTuning())) {
       expect(environment.split("\0")).toContain(`${name}=${process.env[name] ?? value}`);
     }
   });

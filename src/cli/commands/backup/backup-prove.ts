@@ -2,7 +2,7 @@
 import { setPriority } from "node:os";
 import { findDamageByTestRestore } from "../../../backup/archive/test-restore.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
-import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../../base/config/runtime-settings.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { MemoryGuard } from "./memory-guard.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
@@ -64,7 +64,7 @@ export async function testRestoreInChild(
     const args = [...selfCommand(), COMMAND_NAME, ...flags, "--", archive, base];
     const child = Bun.spawn(args, {
       stdio: [key === null ? "ignore" : Buffer.from(await key.reloadAndSerialize()), "pipe", "pipe"],
-      env: { ...MEMBER_BUN_TUNING, ...process.env },
+      env: { ...memberBunTuning(), ...process.env },
       signal,
       killSignal: "SIGKILL",
     });

@@ -3,10 +3,10 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
+  FROM_CLUSTER_OPTION,
   archiveCliArguments,
   openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
-import { FROM_CLUSTER_OPTION } from "../../shared/archive/restore-options.ts";
 import { defineCommand } from "../../shared/command.ts";
 import { verdictResult } from "../../shared/result.ts";
 import {

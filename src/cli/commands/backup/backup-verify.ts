@@ -6,9 +6,10 @@ import {
 import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
+  FROM_CLUSTER_OPTION,
   openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
-import { archiveReadContextForCli, FROM_CLUSTER_OPTION } from "../../shared/archive/restore-options.ts";
+import { archiveReadContextForCli } from "../../shared/archive/restore-options.ts";
 import { defineCommand } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { verdictResult } from "../../shared/result.ts";

@@ -1,8 +1,4 @@
 /** The options --at and --from, with which commands read an earlier revision or a backup archive. */
-import { listArchivedHistories } from "../../../backup/archive/archive-objects.ts";
-import type { ArchivedHistory } from "../../../backup/archive/catalogue.ts";
-import { chooseHistoryToRestore } from "../../../backup/archive/choice.ts";
-import { ArchiveHistorySource } from "../../../backup/archive/archive-history-source.ts";
 import { ClusterHistorySource, MAX_PAGE_BYTES } from "../../../backup/undo/cluster-history-source.ts";
 import {
   resolvePastPoint,
@@ -20,18 +16,16 @@ import { EtcdClient } from "../../../client/commands/etcd-client.ts";
 import { HistoryClient } from "../../../client/commands/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
 import {
-  archiveReadContextForCli,
-  openArchiveAt,
+  ARCHIVE_OPTIONS,
+  archiveLocationReader,
   FROM_CLUSTER_OPTION,
-} from "../../shared/archive/restore-options.ts";
+} from "../../shared/archive/archive-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
-import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { printNotice } from "../../shared/terminal.ts";
 import { revisionOrTimeReader } from "../../shared/values.ts";
-import { historyId } from "../../../backup/archive/coverage-text.ts";
+import type { ArchivedHistoryChooser } from "./past-archive.ts";
 
 export const FROM_ARCHIVE_OPTIONS = {
   from: option(
@@ -71,38 +65,21 @@ export function openClusterHistory(
   return { etcd, cluster: new ClusterHistorySource(etcd, history, pager) };
 }
 
-/** Opens the archive that --from names, or resolves to null without --from. `choose` picks one of the archived clusters. */
+/** Opens the archive that --from names, or resolves to null without --from. `choose` is that of `openArchivedHistory`. */
 export async function openArchiveIfGiven(
   values: FromArchiveFlagValues,
   point: RevisionOrTime | null,
   cleanup: AsyncDisposableStack,
-  choose: (
-    location: string,
-    clusters: readonly ArchivedHistory[],
-  ) => ArchivedHistory | Promise<ArchivedHistory>,
+  choose: ArchivedHistoryChooser | null,
   signal?: AbortSignal,
 ): Promise<RevisionHistorySource | null> {
   if (values.from === null) {
     if (values["from-cluster"] !== null) throw new UsageError("--from-cluster needs --from ARCHIVE");
     return null;
   }
-  const store = await openArchiveAt(values.from, values, point, signal);
-  const clusters = await listArchivedHistories(store);
-  const cluster = await choose(store.location, clusters);
-  const others = clusters
-    .filter((each) => each !== cluster)
-    .map((each) =>
-      each.clusterId === cluster.clusterId ? `${each.clusterId}.${each.branch}` : historyId(each),
-    );
-  if (others.length > 0) {
-    await printNotice(
-      `reading cluster ${historyId(cluster)} of the archive. --from-cluster reads another: ${others.join(", ")}`,
-    );
-  }
-  const reading = { store, ...archiveReadContextForCli(cleanup.use(new ProgressLine()), signal) };
-  return cleanup.use(
-    new ArchiveHistorySource(reading, cluster, (warning) => void printNotice(`warning: ${warning}`)),
-  );
+  // Reading an archive needs the whole store, which would slow down the start of every command.
+  const { openArchivedHistory } = await import("./past-archive.ts");
+  return openArchivedHistory(values.from, values, point, cleanup, choose, signal);
 }
 
 /**
@@ -115,10 +92,8 @@ export async function openHistorySource(
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
 ): Promise<RevisionHistorySource> {
-  const choose = (location: string, clusters: readonly ArchivedHistory[]): ArchivedHistory =>
-    chooseHistoryToRestore(location, clusters, values["from-cluster"], point);
   return (
-    (await openArchiveIfGiven(values, point, cleanup, choose, signal)) ??
+    (await openArchiveIfGiven(values, point, cleanup, null, signal)) ??
     openClusterHistory(values, cleanup).cluster
   );
 }

@@ -33,7 +33,7 @@ import {
 } from "../../etcd/initial-cluster.ts";
 import { buildClientPorts, buildPeerPortOptions } from "../../etcd/ports.ts";
 import { openLogOutputs } from "../../etcd/log-outputs.ts";
-import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../../base/config/runtime-settings.ts";
 import { reexecUnlessBunTuned } from "../../shared/execute-again.ts";
 import { verifiesPeerAddressesByDefault, persistPeerAddressCheckSetting } from "../../etcd/source-check.ts";
 import { raftTimingFromFlags } from "../../etcd/timing.ts";
@@ -64,7 +64,7 @@ export const etcdCommand: CliCommand = {
     const { flags } = settings;
     if (flags.version)
       return successResult(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${RAFTKV_VERSION}`, {});
-    reexecUnlessBunTuned(MEMBER_BUN_TUNING);
+    reexecUnlessBunTuned(memberBunTuning());
     dropRootIfBitnamiDataDirectory(flags);
     configureLogging(flags["log-level"], openLogOutputs(flags));
     if (flags["wal-dir"] !== null) {

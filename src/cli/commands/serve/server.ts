@@ -18,7 +18,7 @@ import {
   type ServerOptions,
   type ServerOptionsWithoutId,
 } from "../../../server/options.ts";
-import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
@@ -375,5 +375,5 @@ function reexecToSetProcessName(id: number, stateDirectory: string): void {
   if (process.argv0 === name) return;
   const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
   const args = [name, ...selfCommand().slice(1), ...identity, ...process.argv.slice(2)];
-  process.execve?.(process.execPath, args, { ...MEMBER_BUN_TUNING, ...process.env });
+  process.execve?.(process.execPath, args, { ...memberBunTuning(), ...process.env });
 }

@@ -8,7 +8,7 @@ import { createLogger } from "../../../base/observability/logger.ts";
 import { UsageError } from "../../shared/result.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "../flag-table.ts";
 import { dataDirectoryOf, readFlags, type EnvVariables } from "../flags.ts";
-import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../../base/config/runtime-settings.ts";
 import { reexecSelf } from "../../shared/execute-again.ts";
 import { BITNAMI_DATA_DIR, translateBitnamiEnv, uidForDataDirectory } from "./bitnami.ts";
 import { detectContainer, isOnVolume, mayHoldMemberData, type Container } from "./container.ts";
@@ -93,7 +93,7 @@ export function dropRootIfBitnamiDataDirectory(flags: EtcdFlags): void {
     return createLogger("server").warn(`cannot change the user: run this container as the user ${user}`);
   }
   // Re-execute after setuid, or the files in /proc/self would still belong to root.
-  reexecSelf(MEMBER_BUN_TUNING);
+  reexecSelf(memberBunTuning());
 }
 
 export function warnOfMissingVolume(flags: EtcdFlags): void {

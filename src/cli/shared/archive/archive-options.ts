@@ -3,7 +3,6 @@ import { resolve } from "node:path";
 import type { EnvelopeStore } from "../../../backup/objects/envelope.ts";
 import type { ArchiveAccessSettings } from "../../../backup/objects/open-store.ts";
 import type { ValueReader } from "../../../base/config/value-reader.ts";
-import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { argument, booleanFlag, option, type ValuesOf } from "../command.ts";
 import { UsageError } from "../result.ts";
 import { directoryPathReader, filePathReader, verbatimTextReader } from "../values.ts";
@@ -29,6 +28,12 @@ const s3RegionReader: ValueReader<string> = {
 export const ARCHIVE_ARGUMENT = argument(
   archiveLocationReader,
   "The archive: a directory, or s3://BUCKET/PREFIX",
+);
+
+export const FROM_CLUSTER_OPTION = option(
+  "ID",
+  { expected: "the id of a cluster", read: (text) => text || null },
+  'The cluster to read, if the archive has several. "raftkv backup status" lists them',
 );
 
 export const ARCHIVE_OPTIONS = {
@@ -99,5 +104,6 @@ export async function openArchiveObjectStore(
   if (s3Flag !== null && !location.startsWith("s3://"))
     throw new UsageError(`${s3Flag} needs an archive s3://BUCKET/PREFIX, but ${location} is a local path`);
   const { openObjectStore } = await import("../../../backup/objects/open-store.ts");
+  const { OsFileSystem } = await import("../../../engine/storage/fs/os-file-system.ts");
   return openObjectStore(new OsFileSystem(), location, archiveAccessFromFlags(values), purpose, readKey);
 }

@@ -16,15 +16,10 @@ import { revisionOrTimeReader } from "../values.ts";
 import {
   ARCHIVE_OPTIONS,
   archiveLocationReader,
+  FROM_CLUSTER_OPTION,
   givenS3Flag,
   openArchiveObjectStore,
 } from "./archive-options.ts";
-
-export const FROM_CLUSTER_OPTION = option(
-  "ID",
-  { expected: "the id of a cluster", read: (text) => text || null },
-  'The cluster to read, if the archive has several. "raftkv backup status" lists them',
-);
 
 export const RESTORE_OPTIONS = {
   at: option(

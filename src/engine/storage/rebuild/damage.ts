@@ -30,17 +30,6 @@ import { removeFile } from "../fs/removal.ts";
  */
 const MAX_BYTES_TO_SEARCH_FOR_BIT_FLIP = 8 * 1024;
 
-/** Thrown when a running member can no longer use its files. The process then restarts and rebuilds them. */
-export class NeedsRebuildError extends RaftKvError {
-  /** The message that is logged before the restart. */
-  readonly messageToLogBeforeRestart: string;
-
-  constructor(cause: RaftKvError, summary: string = "a file is damaged: starting again to rebuild it") {
-    super("corruption", cause.message, { cause });
-    this.messageToLogBeforeRestart = summary;
-  }
-}
-
 /** Stops a member that runs with outdated files: those that it used before it rejoined its cluster with new ones. */
 export class EarlierIncarnationError extends RaftKvError {
   constructor(id: MemberId) {

@@ -8,7 +8,7 @@ import { describeError, RaftKvError, nullIfRaftKvError } from "../../../base/err
 import type { Node } from "../../../engine/node/node.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import { retryingFileSystem } from "../../../engine/storage/fs/retrying-file-system.ts";
-import { NeedsRebuildError } from "../../../engine/storage/rebuild/damage.ts";
+import { NeedsRebuildError } from "../../../engine/storage/rebuild/needs-rebuild.ts";
 import { resetFilesForRejoin } from "../../../engine/storage/rebuild/rebuild.ts";
 import { isSegmentFile, serverPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { MEMBER_BUN_TUNING } from "../../../../src/base/config/runtime-settings.ts";
+import { memberBunTuning } from "../../../../src/base/config/runtime-settings.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -8,7 +8,7 @@ import { waitFor } from "../../../harness/waiting.ts";
 async function hasServerEnvironment(pid: number): Promise<boolean> {
   if (process.platform !== "linux") return true;
   const words = (await Bun.file(`/proc/${pid}/environ`).text()).split("\0");
-  return Object.entries(MEMBER_BUN_TUNING).every(([name, value]) =>
+  return Object.entries(memberBunTuning()).every(([name, value]) =>
     words.includes(`${name}=${process.env[name] ?? value}`),
   );
 }
