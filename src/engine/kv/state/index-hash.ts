@@ -9,6 +9,9 @@ import type { VersionId } from "../store/store-reader.ts";
 import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 
 const writer = new MessageWriter();
+/** The numeric fields of one key. Filling and copying them is faster than a `Buffer` method for each. */
+const numberBytes = new Uint8Array(32);
+const numbers = new DataView(numberBytes.buffer);
 
 /**
  * Hashes the keys as of `revision`, which must not have been compacted when hashing starts. Uses the stored checksum of
@@ -25,13 +28,12 @@ export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: 
       const { key, modRevision, createRevision, version, lease } = view.moveTo(id);
       if (lease !== NO_LEASE) writer.writeField(1, lease);
       writer.writeByteRange(key);
-      const at = writer.reserve(32);
-      const { buffer } = writer;
-      buffer.writeDoubleLE(modRevision, at);
-      buffer.writeDoubleLE(createRevision, at + 8);
-      buffer.writeDoubleLE(version, at + 16);
-      buffer.writeUInt32LE(view.valueChecksum(), at + 24);
-      buffer.writeUInt32LE(key.length, at + 28);
+      numbers.setFloat64(0, modRevision, true);
+      numbers.setFloat64(8, createRevision, true);
+      numbers.setFloat64(16, version, true);
+      numbers.setUint32(24, view.valueChecksum(), true);
+      numbers.setUint32(28, key.length, true);
+      writer.writeBytes(numberBytes);
     }
     hash = crc32(writer.buffer.subarray(writer.messageStartOffset), hash);
     run.length = 0;
