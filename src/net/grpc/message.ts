@@ -4,7 +4,6 @@
  *   byte 0            1        5
  *        | compressed | length | message, `length` bytes |
  */
-import { sliceOrCopy } from "../../base/slice-or-copy.ts";
 import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
 import { LengthPrefixedRecordReader } from "./http2/record-reader.ts";
@@ -67,12 +66,6 @@ export interface MessageReceiver {
    */
   isReadyForMessage?(byteLength: number): boolean;
 }
-
-/**
- * Returning a message as a subarray of the receive buffer saves a copy, but keeps the whole buffer alive. So a message
- * is copied unless it takes up at least this fraction of the buffer.
- */
-const MIN_SHARE_OF_BUFFER_FOR_ZERO_COPY = 7 / 8;
 
 /** Splits the data of an HTTP/2 stream into gRPC messages. */
 export class MessageReader extends LengthPrefixedRecordReader {
@@ -165,14 +158,12 @@ export class MessageReader extends LengthPrefixedRecordReader {
   }
 
   /**
-   * Returns `bytes[start..end)` as a buffer that the receiver can keep. A small message is usually copied, because a
-   * view would keep the socket's much larger read buffer alive. A message larger than a frame already has its own
-   * buffer.
+   * Returns `bytes[start..end)` as a buffer that the receiver can keep. A small message is copied, because it may lie
+   * in the socket's read buffer. A message that does not fit into one frame already has its own buffer.
    */
   #sliceOrCopyMessage(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;
     if (byteLength >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
-    if (byteLength >= MIN_SHARE_OF_BUFFER_FOR_ZERO_COPY * bytes.length) return sliceOrCopy(bytes, start, end);
     const message = this.allocate(byteLength);
     bytes.copy(message, 0, start, end);
     return message.length === byteLength ? message : message.subarray(0, byteLength);

@@ -14,6 +14,9 @@ const MIN_POOLED_BUFFER_BYTES = 1024;
 /** The pool is emptied this long after it receives its first buffer, so that idle servers and unused sizes hold no memory. */
 const POOL_CLEAR_DELAY_MS = 1000;
 
+/** For a smaller buffer, `freeBuffer` would cost more than the garbage collector does. */
+const MIN_FREED_BUFFER_BYTES = 16 * 1024;
+
 const buffersByChunk = new WeakMap<object, Buffer>();
 
 const POISON_BYTE = 0xdb;
@@ -70,6 +73,17 @@ export function returnBufferOfChunk(chunk: object): void {
   if (bytes === undefined) return;
   buffersByChunk.delete(chunk);
   returnBufferToPool(bytes);
+}
+
+/**
+ * Frees a buffer that the runtime has allocated, without waiting for the garbage collector. The next allocation then
+ * gets memory that is still mapped and in the CPU's cache. Neither the buffer nor any view of it may be used afterwards.
+ */
+export function freeBuffer(bytes: Buffer): void {
+  if (isPoisoning) bytes.fill(POISON_BYTE);
+  // A buffer that is only a part of its allocation shares it with others.
+  if (bytes.length >= MIN_FREED_BUFFER_BYTES && bytes.length === bytes.buffer.byteLength)
+    (bytes.buffer as ArrayBuffer).transfer(0);
 }
 
 function sizeClassOf(byteLength: number): number {

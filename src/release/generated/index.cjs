@@ -935,6 +935,7 @@ var memoryShares = new ProcessLocal(() => sharesOfLimit(memoryLimitBytes()));
 var memoryShareListeners = new ProcessLocal(() => new Set);
 
 // src/net/grpc/spare-buffers.ts
+var MIN_FREED_BUFFER_BYTES = 16 * 1024;
 var buffersByChunk = new WeakMap;
 var spareBuffers = new ProcessLocal(() => ({
   buffersBySizeClass: new Map,
@@ -989,7 +990,6 @@ function lengthPrefixOf(byteLength) {
 function writeLengthPrefix(writer) {
   writer.writeBytes(lengthPrefixOf(writer.byteLength));
 }
-var MIN_SHARE_OF_BUFFER_FOR_ZERO_COPY = 7 / 8;
 
 // src/base/received.ts
 function invalidArgumentError(message) {

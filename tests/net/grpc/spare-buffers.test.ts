@@ -1,7 +1,13 @@
 import { afterEach, expect, test } from "bun:test";
 import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
-import { borrowBuffer, handOverAsChunk, returnBufferToPool } from "../../../src/net/grpc/spare-buffers.ts";
-import { call, closeAll, newClient, startServer } from "./serving.ts";
+import {
+  borrowBuffer,
+  freeBuffer,
+  handOverAsChunk,
+  returnBufferToPool,
+} from "../../../src/net/grpc/spare-buffers.ts";
+import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
+import { call, closeAll, ECHO, newClient, onCleanUp, startServer } from "./serving.ts";
 
 afterEach(closeAll);
 
@@ -11,6 +17,38 @@ test("a test that reads a returned buffer finds other bytes in it", () => {
   const bytes = borrowBuffer(4096).fill("a");
   returnBufferToPool(bytes);
   expect(bytes.includes("a")).toBe(false);
+});
+
+test("a freed buffer and its views become empty, unless it is only a part of its allocation", () => {
+  const bytes = Buffer.alloc(100_000, "a");
+  const [head, tail] = [bytes.subarray(0, 50_000), bytes.subarray(50_000)];
+  freeBuffer(head);
+  expect(tail).toEqual(Buffer.alloc(50_000, "a"));
+  freeBuffer(bytes);
+  expect([bytes.length, tail.length]).toEqual([0, 0]);
+});
+
+test("a server frees the buffers that it has read, and the requests that its handlers keep stay intact", async () => {
+  const kept: Buffer[] = [];
+  const { server } = await startServer({
+    [PATH]: createUnaryMethod((request, served) => {
+      kept.push(request);
+      served.reply(Buffer.alloc(0));
+    }),
+  });
+  const reads: Buffer[] = [];
+  const listener = listenTcp("127.0.0.1", 0, (socket) => {
+    server.serve(socket);
+    socket.on("data", (bytes: Buffer) => reads.push(bytes));
+  });
+  onCleanUp(() => listener.stop(true));
+  const client = newClient(listener.port);
+  await call(client, ECHO);
+  // A message of 16,379 bytes is the largest that fits into one frame.
+  const requests = [10, 4096, 16_379, 16_380, 16_384, 100_000].map((bytes) => "".padEnd(bytes, "request "));
+  for (const request of requests) await call(client, PATH, request);
+  expect(kept.map(String)).toEqual(requests);
+  expect(reads.filter((bytes) => bytes.includes("request"))).toEqual([]);
 });
 
 test.each([

@@ -25,7 +25,7 @@ import {
 import { FrameReader } from "./frame-reader.ts";
 import { HeaderCollector, MAX_HEADER_LIST_BYTES } from "./header-collector.ts";
 import { HeaderDecoder } from "./hpack/header-decoder.ts";
-import { Inbox } from "./inbox.ts";
+import { Inbox, type ParseFrames } from "./inbox.ts";
 import { ReceiveWindow } from "./receive-window.ts";
 import { LivenessMonitor } from "./liveness.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
@@ -91,9 +91,9 @@ export class Http2Connection implements StreamOwner {
       onBacklogOverflow: () => this.#drop(ERROR_CODE.enhanceYourCalm, "the peer does not read"),
     });
     this.receiveWindow = new ReceiveWindow(this.outbox, this.#streams, this.memory, options);
-    this.#inbox = new Inbox(socket, options.scheduler ?? null, this.memory, (bytes, at) =>
-      this.#parseFrames(bytes, at),
-    );
+    const parseFrames: ParseFrames = (bytes, at) => this.#parseFrames(bytes, at);
+    // A client's read buffers are not freed, because a proxy relays views of them (`onRawBytes`).
+    this.#inbox = new Inbox(socket, options.scheduler ?? null, this.memory, parseFrames, !isClient);
     this.#prefaceBytesLeft = isClient ? 0 : PREFACE.length;
     this.#livenessMonitor = new LivenessMonitor(
       // In-process connections have no handshake timeout: a delay only means that the CPU is busy.
@@ -158,7 +158,10 @@ export class Http2Connection implements StreamOwner {
     this.#end(ERROR_CODE.none, reason);
   }
 
-  /** Handles the socket's "data" events. Call it directly only for bytes that were read before this object existed. */
+  /**
+   * Handles the socket's "data" events, and takes ownership of `bytes`. Call it directly only for bytes that were read
+   * before this object existed.
+   */
   receive(bytes: Buffer): void {
     this.#livenessMonitor.onDataReceived();
     this.#inbox.receive(bytes);

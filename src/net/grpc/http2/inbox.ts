@@ -1,3 +1,4 @@
+import { freeBuffer } from "../spare-buffers.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { Task, FairScheduler } from "../server/turn-queue.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
@@ -15,6 +16,7 @@ export class Inbox implements Task {
   readonly #scheduler: FairScheduler | null;
   readonly #memory: MemoryAccount;
   readonly #parseFrames: ParseFrames;
+  readonly #freesParsedBuffers: boolean;
   readonly #unparsedBuffers: Buffer[] = [];
   /** The read offset in the first buffer of `#unparsedBuffers`. */
   #readOffset = 0;
@@ -22,9 +24,16 @@ export class Inbox implements Task {
 
   /**
    * `turns` is the scheduler that shares CPU time between connections. If it is null, incoming bytes are parsed without
-   * yielding.
+   * yielding. If `freesParsedBuffers` is set, `readSome` must keep no view of the bytes.
    */
-  constructor(socket: ByteStream, turns: FairScheduler | null, memory: MemoryAccount, readSome: ParseFrames) {
+  constructor(
+    socket: ByteStream,
+    turns: FairScheduler | null,
+    memory: MemoryAccount,
+    readSome: ParseFrames,
+    freesParsedBuffers: boolean,
+  ) {
+    this.#freesParsedBuffers = freesParsedBuffers;
     this.#socket = socket;
     this.#scheduler = turns;
     this.#memory = memory;
@@ -40,7 +49,7 @@ export class Inbox implements Task {
       return;
     }
     this.#readOffset = this.#parseWithinTimeSlice(bytes, 0);
-    if (this.#readOffset === bytes.length) return;
+    if (this.#readOffset === bytes.length) return this.#onParsed(bytes);
     this.#enqueueUnparsedBytes(bytes);
     this.#scheduler?.add(this, this);
   }
@@ -53,10 +62,15 @@ export class Inbox implements Task {
       this.#unparsedBuffers.shift();
       this.#memory.charge(-bytes.length);
       this.#readOffset = 0;
+      this.#onParsed(bytes);
     }
     if (this.#unparsedBuffers.length > 0) return this.#scheduler?.add(this, this);
     if (this.#isReadingPaused) this.#socket.resume?.();
     this.#isReadingPaused = false;
+  }
+
+  #onParsed(bytes: Buffer): void {
+    if (this.#freesParsedBuffers) freeBuffer(bytes);
   }
 
   #enqueueUnparsedBytes(bytes: Buffer): void {

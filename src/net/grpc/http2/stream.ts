@@ -22,7 +22,10 @@ export const STREAM_COMPLETED: StreamEndReason = { kind: "complete" };
 export interface StreamListener {
   /** Called with the headers, and a second time with the trailers. */
   onHeaders(fields: readonly HeaderField[], isLast: boolean): void;
-  /** Called with `bytes[start..end)`, a range of the socket's read buffer. `Stream.replenishWindow` lets the peer send more. */
+  /**
+   * Called with `bytes[start..end)`, a range of the socket's read buffer. A server frees that buffer, so its listeners
+   * must copy what they keep. `Stream.replenishWindow` lets the peer send more.
+   */
   onData(bytes: Buffer, start: number, end: number, isLast: boolean): void;
   /** Called when the send queue has become empty. */
   onDrained(): void;

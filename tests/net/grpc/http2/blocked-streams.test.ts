@@ -47,7 +47,7 @@ async function blockedStreams(windowBytes: number) {
     for (let at = 0; at < count; at++) add(out, at);
     connection.receive(out.take());
   };
-  connection.receive(PREFACE);
+  connection.receive(Buffer.from(PREFACE));
   receive(1, (out) => out.appendSettings([[SETTING_ID.initialWindowBytes, windowBytes]]));
   receive(STREAMS, (out, at) => out.appendHeaders(2 * at + 1, Buffer.alloc(0), true, 16_384));
   await new Promise((resolve) => setImmediate(resolve));

@@ -182,7 +182,7 @@ async function feed(socket: FakeSocket, frames: RandomFrames, random: Random): P
     // Frames arrive in pieces.
     while (bytes.length > 0) {
       const size = random.chance(0.7) ? bytes.length : random.int(1, bytes.length);
-      socket.emit("data", bytes.subarray(0, size));
+      socket.emit("data", Buffer.from(bytes.subarray(0, size)));
       bytes = bytes.subarray(size);
     }
     if (random.chance(0.3)) await nextTurn();
