@@ -23,7 +23,10 @@ const MIN_LIMIT_FOR_DELAYED_PURGES_BYTES = 96 * 1024 * 1024;
 export function memberBunTuning(): BunTuningVariables {
   return {
     ...SMALL_ADDRESS_SPACE_TUNING,
-    ...(memoryLimitBytes() < MIN_LIMIT_FOR_DELAYED_PURGES_BYTES ? { MIMALLOC_PURGE_DELAY: "0" } : {}),
+    // How long the allocator keeps freed memory, in ms. With the default of 100, it returns much of what a garbage
+    // collection has freed before it is used again, and new values pay a page fault for every 4 KiB. A delay of a
+    // second saves more faults, but raises a member's peak by about 3 MB.
+    MIMALLOC_PURGE_DELAY: memoryLimitBytes() < MIN_LIMIT_FOR_DELAYED_PURGES_BYTES ? "0" : "300",
     // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
     // index.
     BUN_JSC_gcMaxHeapSize: "6291456",
