@@ -141,6 +141,7 @@ export interface AppendEntriesArgs {
   readonly history: LogHistory | null;
   readonly runId?: number;
   readonly mayDeferSync: boolean;
+  readonly commitTerm?: number;
 }
 
 export interface AppendEntriesReply {

@@ -1,6 +1,7 @@
 import { unreachable } from "../base/assert.ts";
 import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import type { Dialer } from "./dialer.ts";
+import { callTimeoutMs } from "./dialing/round-trips.ts";
 import { flushConnections } from "./grpc/http2/flush-queue.ts";
 import type { UploadProgressListener } from "./grpc/http2/pacer.ts";
 import type { TrafficCounters } from "./grpc/http2/stream.ts";
@@ -45,12 +46,14 @@ const SNAPSHOT_CHUNK_TIMEOUT_MS = 5000;
  */
 const LAST_SNAPSHOT_CHUNK_TIMEOUT_MS = 60_000;
 const RECONNECT_INTERVAL_MS = 500;
+/** From this round trip on, a handshake would noticeably delay the first write after a change of leader. */
+const KEEP_ENTRY_CONNECTION_FROM_MS = 5;
 
 /**
  * Three connections to each server, so that heartbeats, votes and reads do not wait behind entries, nor entries behind
- * chunks of a snapshot.
+ * chunks of a snapshot. A follower uses the first two for its calls to the leader (routing/writes/grpc-link.ts).
  */
-interface PeerClients {
+export interface PeerClients {
   readonly clientForControlMessages: RpcClient<"KeyValueStore">;
   readonly clientForLogEntries: RpcClient<"KeyValueStore">;
   readonly snapshotClient: RpcClient<"KeyValueStore">;
@@ -82,8 +85,8 @@ export class PeerTransport implements Transport {
    * `addressOf` returns a member's "host:port".
    *
    * `electionTimeoutMs` is the maximum election timeout. A pre-vote times out after this time, and votes, AppendEntries
-   * and ReadIndex wait at least as long. So an operator who raises the election timeout for slow disks or networks also
-   * gives these calls more time.
+   * and ReadIndex wait at least as long. So an operator who raises the election timeout for slow disks also gives
+   * these calls more time.
    */
   constructor(
     clusterId: string,
@@ -119,16 +122,17 @@ export class PeerTransport implements Transport {
     const settleWith =
       <W>(decode: (wire: W) => PeerReply) =>
       (outcome: W | RaftKvError): void => {
-        if (outcome instanceof RaftKvError && outcome.code === "permissionDenied") this.#reconnect(to, peer);
+        if (outcome instanceof RaftKvError && outcome.code === "permissionDenied") this.reconnect(to, peer);
         settle(decodeReplyOrNull(decode, outcome));
       };
+    const { roundTripMs } = peer.clientForControlMessages;
     switch (request.kind) {
       case "requestVote": {
         const args = { ...request, clusterId: this.#clusterId, to };
         peer.clientForControlMessages.send(
           "RequestVote",
           args,
-          request.preVote ? this.#electionTimeoutMs : this.#raiseToElectionTimeout(VOTE_TIMEOUT_MS),
+          this.#timeoutMs(request.preVote ? 0 : VOTE_TIMEOUT_MS, roundTripMs),
           settleWith(requestVoteReplyFromWire),
         );
         return;
@@ -141,7 +145,7 @@ export class PeerTransport implements Transport {
         connection.send(
           "AppendEntries",
           args,
-          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
+          this.#timeoutMs(APPEND_ENTRIES_TIMEOUT_MS, roundTripMs) +
             Math.floor(bytes / ASSUMED_DISK_BYTES_PER_MS),
           settleWith(appendEntriesReplyFromWire),
         );
@@ -162,7 +166,7 @@ export class PeerTransport implements Transport {
         peer.clientForControlMessages.send(
           "TimeoutNow",
           args,
-          this.#electionTimeoutMs,
+          this.#timeoutMs(0, roundTripMs),
           settleWith(timeoutNowReplyFromWire),
         );
         return;
@@ -177,7 +181,7 @@ export class PeerTransport implements Transport {
         peer.clientForControlMessages.send(
           "ReadIndex",
           args,
-          this.#raiseToElectionTimeout(READ_INDEX_TIMEOUT_MS),
+          this.#timeoutMs(READ_INDEX_TIMEOUT_MS, roundTripMs),
           settleWith(readIndexReplyFromWire),
         );
         return;
@@ -187,7 +191,7 @@ export class PeerTransport implements Transport {
         peer.clientForControlMessages.send(
           "HashState",
           args,
-          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
+          this.#timeoutMs(APPEND_ENTRIES_TIMEOUT_MS, roundTripMs),
           settleWith(hashReplyFromWire),
         );
         return;
@@ -196,7 +200,7 @@ export class PeerTransport implements Transport {
         const values = request.values.map((name) => ({ ...name, key: Buffer.from(name.key, "latin1") }));
         const bytes = values.reduce((sum, { valueLength }) => sum + valueLength, 0);
         const timeoutMs =
-          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
+          this.#timeoutMs(APPEND_ENTRIES_TIMEOUT_MS, roundTripMs) +
           Math.floor(bytes / ASSUMED_FETCH_BYTES_PER_MS);
         peer.snapshotClient.send(
           "FetchValues",
@@ -212,7 +216,7 @@ export class PeerTransport implements Transport {
         peer.clientForControlMessages.send(
           "Status",
           {},
-          this.#raiseToElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
+          this.#timeoutMs(APPEND_ENTRIES_TIMEOUT_MS, roundTripMs),
           settleWith(decode),
         );
         return;
@@ -224,6 +228,15 @@ export class PeerTransport implements Transport {
 
   flush(): void {
     flushConnections();
+  }
+
+  /** Returns the connections to a member, or null if it is no peer. */
+  clientsOf(id: MemberId): PeerClients | null {
+    return this.#peers.get(id) ?? null;
+  }
+
+  roundTripMs(to: MemberId): number {
+    return this.#peers.get(to)?.clientForControlMessages.roundTripMs ?? 0;
   }
 
   msSinceUploadProgress(to: MemberId): number | null {
@@ -253,19 +266,24 @@ export class PeerTransport implements Transport {
     for (const [id, peer] of this.#peers) this.#disconnect(id, peer);
   }
 
-  /** Keeps connections to all peers open, even between followers, so that an election needs no DNS lookup or handshake. */
+  /**
+   * Keeps connections to all peers open, even between followers, so that neither an election nor the first write after
+   * it needs a DNS lookup or a handshake.
+   */
   #stayConnected(): void {
     const { clock } = this.#dialer.network;
     this.#reconnectTimer?.cancel();
     this.connectAndCountReachablePeers();
+    for (const { clientForLogEntries: client } of this.#peers.values())
+      if (client.roundTripMs >= KEEP_ENTRY_CONNECTION_FROM_MS) client.grpc.ensureConnected();
     if (this.#peers.size > 0)
       this.#reconnectTimer = clock.setTimer(msUntilNextPoll(clock, RECONNECT_INTERVAL_MS), () =>
         this.#stayConnected(),
       );
   }
 
-  #raiseToElectionTimeout(timeoutMs: number): number {
-    return Math.max(timeoutMs, this.#electionTimeoutMs);
+  #timeoutMs(leastMs: number, roundTripMs: number): number {
+    return callTimeoutMs(Math.max(leastMs, this.#electionTimeoutMs), roundTripMs);
   }
 
   #connect(id: MemberId, address: string): PeerClients {
@@ -290,7 +308,7 @@ export class PeerTransport implements Transport {
    * the cluster secret only once, when it opens. A peer rejects credentials that were created before it began to
    * listen, so only a new connection can succeed.
    */
-  #reconnect(id: MemberId, peer: PeerClients): void {
+  reconnect(id: MemberId, peer: PeerClients): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
     this.#peers.set(id, this.#connect(id, peer.clientForControlMessages.address));

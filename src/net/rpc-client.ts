@@ -132,6 +132,11 @@ export class RpcClient<S extends ServiceName> {
     sendUnaryRequest(this.grpc, path, message, options, answered, began);
   }
 
+  /** The measured round trip to the server, or 0 if this process has no connection that expects a member there. */
+  get roundTripMs(): number {
+    return this.dialer.network.peers.getByAddress(this.address)?.roundTripMs ?? 0;
+  }
+
   /** Closes the client gracefully: calls in flight still complete. */
   close(): void {
     this.grpc.close();

@@ -3,14 +3,11 @@ import type { Config } from "../base/config/config.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { DEFAULT_STORE_TUNING } from "../engine/kv/store/tuning.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
-import type { Node } from "../engine/node/node.ts";
 import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../engine/node/peer-message.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { findMemberById } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
 import { PeerTransport, type LinkObserver } from "../net/peer-transport.ts";
-import type { MemberAddressBook } from "../net/member-addresses.ts";
 import type { EngineDependencies } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { MemberComponents } from "./options.ts";
@@ -51,6 +48,13 @@ export function createEngineDependencies(
   );
   const links: LinkObserver = { trafficOf: metrics.peerMetrics.trafficOf, onSlowLink: logLowBandwidth };
   metrics.peerMetrics.onSlowLink = createSlowLinkLogger(system, log, "its answers come late", "roundTripMs");
+  const transport = new PeerTransport(
+    identity.clusterId,
+    (member) => addresses.addressToDial(member),
+    config.raft.electionTimeoutMaxMs,
+    authenticator.privilegedDialer,
+    links,
+  );
   return {
     config,
     raftOptions: raftOptions(system, config, id),
@@ -69,15 +73,7 @@ export function createEngineDependencies(
     },
     clock,
     nowEpochMs,
-    transport: metrics.peerMetrics.instrument(
-      new PeerTransport(
-        identity.clusterId,
-        (member) => addresses.addressToDial(member),
-        config.raft.electionTimeoutMaxMs,
-        authenticator.privilegedDialer,
-        links,
-      ),
-    ),
+    transport: metrics.peerMetrics.instrument(transport),
     storage,
     diskSpace,
     reserve,
@@ -85,13 +81,7 @@ export function createEngineDependencies(
     rewound,
     machine: new KvStateMachine(undefined, { ...DEFAULT_STORE_TUNING, nowMs: () => clock.nowMs() }),
     metrics: metrics.engineMetrics,
-    createLeaderLink: (node) =>
-      new GrpcLeaderLink(
-        identity.clusterId,
-        createAddressLookup(node, addresses),
-        authenticator.privilegedDialer,
-        links,
-      ),
+    leaderLink: new GrpcLeaderLink(identity.clusterId, transport),
     routerId: system.newRouterId(),
     onEvent: (event) => {
       metrics.recordNodeEvent(event);
@@ -103,13 +93,6 @@ export function createEngineDependencies(
 }
 
 /** Returns a function that maps a member id to the "host:port" to dial, or to null for an unknown id. */
-function createAddressLookup(node: Node, addresses: MemberAddressBook): (id: MemberId) => string | null {
-  return (id) => {
-    const member = findMemberById(node.status().configuration, id);
-    return member === null ? null : addresses.addressToDial(member);
-  };
-}
-
 /** Returns a function that logs a slow link, at most every ten minutes for each member. */
 function createSlowLinkLogger(
   { clock }: OperatingSystem,

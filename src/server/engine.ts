@@ -17,7 +17,7 @@ const ALARM_COMMIT_TIMEOUT_MS = 2000;
 export interface EngineDependencies extends Omit<NodeDependencies, "history" | "onApplied"> {
   readonly config: Pick<Config, "history" | "retention" | "space">;
   /** Returns the connection to whichever member leads. */
-  readonly createLeaderLink: (node: Node) => RoutingDependencies["link"];
+  readonly leaderLink: RoutingDependencies["link"];
   readonly routerId: number;
 }
 
@@ -32,7 +32,7 @@ export interface Engine {
   readonly start: () => void;
 }
 
-export function createEngine({ config, createLeaderLink, routerId, ...parts }: EngineDependencies): Engine {
+export function createEngine({ config, leaderLink, routerId, ...parts }: EngineDependencies): Engine {
   const { machine, clock, limits, raftOptions } = parts;
   const capacity = new StoreCapacity(raftOptions.id, machine, config, {
     propose: (command): Promise<unknown> =>
@@ -53,7 +53,7 @@ export function createEngine({ config, createLeaderLink, routerId, ...parts }: E
       for (const listener of listeners) listener();
     },
   });
-  const routing = createRouting({ node, clock, link: createLeaderLink(node), routerId, limits });
+  const routing = createRouting({ node, clock, link: leaderLink, routerId, limits });
   return {
     node,
     machine,

@@ -114,7 +114,6 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     }),
     log,
     watchProgressIntervalMs: options.watchProgressIntervalMs,
-    electionTimeoutMs: options.config.raft.electionTimeoutMinMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     isStartedWithLogin: options.rootPassword !== null || options.refusesClientsWhileAuthDisabled,

@@ -57,8 +57,6 @@ export interface EtcdServicesOptions {
   readonly watchProgressIntervalMs: number | undefined;
   /** Registers a listener that runs after log entries have been applied. */
   readonly addAppliedListener: (listener: () => void) => void;
-  /** The minimum election timeout. */
-  readonly electionTimeoutMs?: number;
   readonly routing: Routing;
   readonly clock: Clock;
   /** Returns the wall-clock time in milliseconds. */
@@ -122,7 +120,7 @@ export class EtcdServices {
     machine.onBeforeCompaction = (revision, isOfClient) =>
       hashes.saveHashBeforeCompaction(revision, isOfClient && node.hasCaughtUpAfterRestart);
     node.addObserver({ onHalted: () => hashes.stop() });
-    const hasLeader = (): boolean => node.status().leaderId !== null;
+    const hasLeader = (): boolean => !node.leaderAbsence.isLasting;
     const context = {
       ...options,
       hasLeader,

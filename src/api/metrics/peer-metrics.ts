@@ -123,6 +123,7 @@ export class PeerMetrics {
       flush: () => transport.flush?.(),
       connectToDetectPeerExit: (to, onEnd) => transport.connectToDetectPeerExit(to, onEnd),
       connectAndCountReachablePeers: () => transport.connectAndCountReachablePeers?.() ?? 0,
+      roundTripMs: (to) => transport.roundTripMs?.(to) ?? 0,
       msSinceUploadProgress: (to) => transport.msSinceUploadProgress?.(to) ?? null,
       send: (to, request, settle) => {
         const peer = this.#getOrCreatePeerStats(to);

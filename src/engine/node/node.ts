@@ -23,6 +23,7 @@ import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStallDetector } from "./checks/disk-stall.ts";
 import { GivenUpWritesGuard } from "./checks/given-up-writes.ts";
 import { LogDivergenceGuard } from "./checks/history-guard.ts";
+import { LeaderAbsence } from "./checks/leader-absence.ts";
 import { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
 import { LeaderCrashDetector } from "./checks/leader-watch.ts";
 import { PeerReconnectDetector } from "./checks/peer-reconnect-watch.ts";
@@ -58,12 +59,14 @@ import { MaintenanceTasks } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
 import { TurnRunner } from "./turn-runner.ts";
 
-/** How long a stopping leader waits for its leadership transfer to finish. */
+/** How long a stopping leader waits for its leadership transfer to finish: this time, or this many round trips. */
 const SHUTDOWN_LEADER_TRANSFER_TIMEOUT_MS = 500;
+const SHUTDOWN_LEADER_TRANSFER_ROUND_TRIPS = 4;
 
 export class Node {
   readonly maintenance: MaintenanceTasks;
   readonly health: NodeHealth;
+  readonly leaderAbsence: LeaderAbsence;
   readonly logFeed: LogFeedForBackups;
   readonly divergenceGuard: LogDivergenceGuard;
   readonly #givenUpWrites: GivenUpWritesGuard;
@@ -140,6 +143,7 @@ export class Node {
       ...this.#context,
       runTicksSkippedWhileIdle: () => this.#runTicksSkippedWhileIdle(),
     });
+    this.leaderAbsence = new LeaderAbsence(this.#context);
     const returnWatch = new PeerReconnectDetector(this.#context);
     this.#ticker = new Ticker(
       clock,
@@ -148,6 +152,7 @@ export class Node {
         this.#diskStallDetector.tick(this.#persister.isBusy && !diskSpace.isFull);
         this.#proposer.tick();
         this.health.tick();
+        this.leaderAbsence.tick();
         this.#tickCore();
         this.#leaderCrashDetector.tick();
         returnWatch.tick();
@@ -218,7 +223,7 @@ export class Node {
   }
 
   /**
-   * Stops the node. A leader first spends up to 500 ms transferring leadership. The node then awaits `drain`, finishes
+   * Stops the node. A leader first spends a short time transferring leadership. The node then awaits `drain`, finishes
    * the disk writes that are not blocked by a full disk, and calls `Storage.close(keepsValues)`. Proposals that have
    * not been applied get the outcome "unknown".
    */
@@ -249,6 +254,11 @@ export class Node {
   /** The current term, without the cost of building a `status`. */
   get currentTerm(): Term {
     return this.#raft.currentTerm;
+  }
+
+  /** The measured round trip to the farthest voter. */
+  get farthestVoterRoundTripMs(): number {
+    return this.#raft.farthestVoterRoundTripTicks * this.#context.tickMs;
   }
 
   get appliedIndex(): LogIndex {
@@ -333,8 +343,7 @@ export class Node {
   /** Transfers leadership to `to`, or to the best successor if null. Resolves when the new leader is known. */
   transferLeadership(to: MemberId | null): Promise<LeaderTransferOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
-    const { tickMs, raftOptions } = this.#context;
-    const electionTimeoutMs = raftOptions.electionTimeoutMaxTicks * tickMs;
+    const electionTimeoutMs = this.#raft.maxElectionTicks * this.#context.tickMs;
     const outcome = this.#leaderTransfers.begin(to, MAX_ELECTION_TIMEOUTS_PER_TRANSFER * electionTimeoutMs);
     this.wake();
     return outcome;
@@ -372,7 +381,11 @@ export class Node {
     if (!endsHeartbeat || !this.#raft.isIdleLeader) this.requestTurn();
   }
 
+  readonly #roundTripTicksTo = (peer: MemberId): number =>
+    (this.#context.transport.roundTripMs?.(peer) ?? 0) / this.#context.tickMs;
+
   #tickCore(): void {
+    this.#raft.updateRoundTrips(this.#roundTripTicksTo);
     const hasEffects = this.#raft.tick();
     // Housekeeping must run when the leader is lost. An event from the core normally triggers it, but a core that
     // cannot campaign emits no event.
@@ -500,7 +513,11 @@ export class Node {
     drain?: (transfer: LeaderTransferOutcome) => Promise<void>,
   ): Promise<void> {
     if (this.#state === "running") {
-      const transferred = this.#leaderTransfers.begin(null, SHUTDOWN_LEADER_TRANSFER_TIMEOUT_MS);
+      const timeoutMs = Math.max(
+        SHUTDOWN_LEADER_TRANSFER_TIMEOUT_MS,
+        SHUTDOWN_LEADER_TRANSFER_ROUND_TRIPS * this.farthestVoterRoundTripMs,
+      );
+      const transferred = this.#leaderTransfers.begin(null, timeoutMs);
       this.wake();
       await (drain === undefined ? transferred : transferred.then(drain));
     }

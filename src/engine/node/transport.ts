@@ -27,6 +27,8 @@ export interface Transport {
    * closes the connection without calling `onEnd`.
    */
   connectToDetectPeerExit(to: MemberId, onEnd: (end: DisconnectReason) => void): () => void;
+  /** Returns the shortest of the recent round trips to member `to`, or 0 if none is known. */
+  roundTripMs?(to: MemberId): number;
   /** Returns how long ago the upload of a large request to member `to` last made progress, or null if none ever has. */
   msSinceUploadProgress?(to: MemberId): number | null;
   /** Connects to the other members, skipping the reconnect backoff. Returns how many are reachable now. */

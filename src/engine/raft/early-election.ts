@@ -1,6 +1,7 @@
 /**
  * An early election starts without waiting for the election timeout. It happens when the leader's process appears to
- * have crashed (rule E12), or when members without a leader reconnect to each other (rule E15).
+ * have crashed (rule E12), or when members without a leader reconnect to each other (rule E15). Members that
+ * are far apart use the same ranking after a timeout (rule E18).
  *
  * All followers notice a crash at the same moment, so they would split the vote. To prevent that, servers are ranked by
  * the most up-to-date log, then the shortest election timeout, then the lowest id. A server grants a pre-vote only to a
@@ -11,12 +12,13 @@
  * A server may be wrong about the crash, so each server must detect it for itself. Servers that still hear from the
  * leader deny all pre-votes.
  */
+import { maxElectionTicks } from "./distance.ts";
 import type { RequestVote } from "./message.ts";
 import type { RaftState } from "./state.ts";
 
 export function beginEarlyElection(state: RaftState): void {
   state.earlyElection = {
-    endTick: state.nowTick + state.options.electionTimeoutMaxTicks,
+    endTick: state.nowTick + maxElectionTicks(state.options, state.farthestVoterRoundTripTicks),
     preVoteRetryTick: 0,
   };
   delayPreVoteToLetRivalWin(state);
@@ -28,7 +30,8 @@ export function beginEarlyElection(state: RaftState): void {
  */
 export function delayPreVoteToLetRivalWin(state: RaftState): void {
   if (state.earlyElection === null) return;
-  state.earlyElection.preVoteRetryTick = state.nowTick + 2 * state.options.heartbeatTicks;
+  const stepTicks = state.options.heartbeatTicks + Math.floor(state.farthestVoterRoundTripTicks);
+  state.earlyElection.preVoteRetryTick = state.nowTick + 2 * stepTicks;
 }
 
 /**

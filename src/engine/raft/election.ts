@@ -13,6 +13,7 @@
  */
 import type { RpcId } from "./batch.ts";
 import { findMemberById } from "./configuration.ts";
+import { LONG_ROUND_TRIP_TICKS } from "./distance.ts";
 import {
   delayPreVoteToLetRivalWin,
   suspendElectionRetry,
@@ -34,8 +35,20 @@ export function tickElection(state: RaftState): boolean {
   if (isSavingTermOrVote(state)) return false;
   state.electionElapsedTicks += 1;
   if (!state.electionTimedOut) return tickEarlyElection(state);
+  rankCandidatesIfFarApart(state);
   campaign(state);
   return true;
+}
+
+/**
+ * On long links, random timeouts do not keep candidates apart: their pre-votes cross, and they split the vote. So the
+ * first timeout of a term, and any that loses a leader, uses the ranking of an early election.
+ */
+function rankCandidatesIfFarApart(state: RaftState): void {
+  if (state.farthestVoterRoundTripTicks < LONG_ROUND_TRIP_TICKS) return;
+  if (state.leaderId === null && state.lastTermRankedAfterTimeout === state.currentTerm) return;
+  state.lastTermRankedAfterTimeout = state.currentTerm;
+  beginEarlyElection(state);
 }
 
 /** Returns whether this server takes part in an election that is waiting for this server's disk. */
@@ -103,15 +116,16 @@ function mayCampaign({ id, isVoter, configurations, commitIndex }: RaftState): b
 /** Called when this server may not campaign. It becomes a follower without a leader, until another server is elected. */
 function forgetLeader(state: RaftState): void {
   state.earlyElection = null;
-  state.resetElectionTimer();
   state.role = { kind: "follower", leaderId: null };
+  state.resetElectionTimer();
 }
 
 function becomePreCandidate(state: RaftState): void {
+  const grantedBy = new Set([state.id]);
+  state.role = { kind: "preCandidate", grantedBy, candidacy: openCandidacy(state) };
   state.resetElectionTimer();
-  state.role = { kind: "preCandidate", grantedBy: new Set([state.id]), candidacy: openCandidacy(state) };
   state.events.push({ kind: "becamePreCandidate", term: state.currentTerm });
-  if (hasMajority(state.configurations.voters, state.role.grantedBy)) becomeCandidate(state);
+  if (hasMajority(state.configurations.voters, grantedBy)) becomeCandidate(state);
   else requestVotes(state, state.currentTerm + 1, true);
 }
 
@@ -124,9 +138,9 @@ function openCandidacy({ role }: RaftState): CandidateRole | null {
 function becomeCandidate(state: RaftState): void {
   state.enterTerm(state.currentTerm + 1);
   state.vote(state.id);
+  state.role = { kind: "candidate", hasRequestedVotes: false, grantedBy: new Set() };
   state.resetElectionTimer();
   suspendElectionRetry(state);
-  state.role = { kind: "candidate", hasRequestedVotes: false, grantedBy: new Set() };
   state.events.push({ kind: "becameCandidate", term: state.currentTerm });
 }
 
@@ -245,7 +259,7 @@ function mayVoteFor(state: RaftState, request: RequestVote): boolean {
 /** Returns whether this server leads, or has received a request from the leader within the minimum election timeout. */
 function hasLiveLeader(state: RaftState): boolean {
   if (state.role.kind === "leader") return true;
-  return state.leaderId !== null && state.electionElapsedTicks < state.options.electionTimeoutMinTicks;
+  return state.leaderId !== null && state.electionElapsedTicks < state.minElectionTicks;
 }
 
 export function handleRequestVoteReply(

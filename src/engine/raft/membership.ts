@@ -19,6 +19,7 @@ import {
   votersOf,
   incarnationField,
 } from "./configuration.ts";
+import { minElectionTicks } from "./distance.ts";
 import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { Progress } from "./progress.ts";
 import { hasMajority } from "./quorum.ts";
@@ -115,7 +116,12 @@ function reasonToRefuseChange(
 /** Returns whether a follower responds and would keep up as a voter (catch-up.ts). */
 function isCaughtUp(state: RaftState, progress: Progress | undefined): boolean {
   if (progress === undefined || !isReachable(state, progress)) return false;
-  return progress.catchUpTracker.areRoundsShorterThan(state.options.electionTimeoutMinTicks, state.nowTick);
+  // A non-voter gets an entry only when the voters have committed it.
+  const roundTripTicks = state.farthestVoterRoundTripTicks + progress.roundTripTicks;
+  return progress.catchUpTracker.areRoundsShorterThan(
+    minElectionTicks(state.options, roundTripTicks),
+    state.nowTick,
+  );
 }
 
 function applyChange(

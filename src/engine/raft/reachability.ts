@@ -1,4 +1,5 @@
 /** Tells a leader which followers are reachable and caught up, and whether they form a majority. */
+import { maxElectionTicks } from "./distance.ts";
 import type { LogIndex, MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { hasMajority, majority } from "./quorum.ts";
@@ -9,7 +10,7 @@ type ReachableFollower = readonly [id: MemberId, progress: Progress];
 
 /** Returns whether the follower has replied within an election timeout. */
 export function isReachable(state: RaftState, progress: Progress): boolean {
-  return progress.lastContactTick > state.nowTick - state.options.electionTimeoutMaxTicks;
+  return progress.lastContactTick > state.nowTick - maxElectionTicks(state.options, progress.roundTripTicks);
 }
 
 function reachableFollowers(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {

@@ -69,8 +69,7 @@ const RESIGN_COOLDOWN_ELECTION_TIMEOUTS = 5;
 /** Transfers leadership or steps down, and keeps this server from campaigning for a while. */
 export function resignLeadership(state: RaftState, how: "transfer" | "stepDown"): void {
   if (state.role.kind !== "leader") return;
-  state.earliestCampaignTick =
-    state.nowTick + RESIGN_COOLDOWN_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
+  state.earliestCampaignTick = state.nowTick + RESIGN_COOLDOWN_ELECTION_TIMEOUTS * state.maxElectionTicks;
   const isTransferring = how === "transfer" && transferLeadership(state, null).kind === "accepted";
   if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
@@ -143,7 +142,7 @@ export function tickLeaderTransfer(state: RaftState, leader: LeaderRole): void {
   const { transfer } = leader;
   if (transfer === null) {
     if (state.diskFull && hasFollowerQuorumWithDiskSpace(state, leader)) transferLeadership(state, null);
-  } else if (state.nowTick - transfer.startTick >= state.options.electionTimeoutMaxTicks) {
+  } else if (state.nowTick - transfer.startTick >= state.maxElectionTicks) {
     abortLeaderTransfer(state, leader, transfer);
   }
 }

@@ -15,11 +15,11 @@
  */
 import { msUntilNextPoll, type Clock } from "../../base/clock.ts";
 import type { DialSuccess, PeerDialFailure, ClusterAndMemberId } from "./outcome.ts";
+import { RecentRoundTrips } from "./round-trips.ts";
 
 const LIVENESS_CHECK_INTERVAL_MS = 250;
-/** Bounds of the PING timeout, which is twice the shortest round trip of the connection. */
+/** The PING timeout is twice the round trip, and at least this. */
 const MIN_PING_TIMEOUT_MS = 120;
-const MAX_PING_TIMEOUT_MS = 1000;
 /** The minimum silence before a connection counts as dead. It allows for one TCP retransmission, which takes 200 ms. */
 const MIN_SILENCE_BEFORE_CLOSE_MS = 350;
 const IDLE_PING_INTERVAL_MS = 2000;
@@ -35,9 +35,6 @@ interface MonitoredConnection extends DialSuccess {
   readonly reconnect: () => void;
   /** When the last PING was sent. Any bytes received later count as its answer. */
   lastPingAtMs: number;
-  shortestRoundTripMs: number;
-  /** Infinity while a measurement waits for its answer. */
-  measureRoundTripAtMs: number;
 }
 
 export class Peer {
@@ -60,10 +57,19 @@ export class Peer {
   readonly #onConnectionAdded: () => void;
   readonly #connections = new Set<MonitoredConnection>();
   #lastDialFailureAtMs = 0;
+  readonly #roundTrips = new RecentRoundTrips();
+  /** The connection of the measurement that waits for its answer. One at a time, so that a pause spoils only one. */
+  #measuredConnection: MonitoredConnection | null = null;
+  #lastMeasuredAtMs = -Infinity;
 
   constructor(clock: Clock, onWatched: () => void) {
     this.#clock = clock;
     this.#onConnectionAdded = onWatched;
+  }
+
+  /** The shortest of the recent round trips to the member, or 0 if it has never answered. */
+  get roundTripMs(): number {
+    return this.#roundTrips.shortestMs;
   }
 
   get isConnected(): boolean {
@@ -112,9 +118,8 @@ export class Peer {
       reconnect: replace,
       connectedAtMs: this.#clock.nowMs(),
       lastPingAtMs: -Infinity,
-      shortestRoundTripMs: dialed.roundTripMs,
-      measureRoundTripAtMs: this.#clock.nowMs() + IDLE_PING_INTERVAL_MS,
     };
+    if (this.#roundTrips.isEmpty) this.#recordRoundTrip(dialed.roundTripMs);
     this.lastDialFailure = null;
     this.#connections.add(watched);
     this.#onConnectionAdded();
@@ -128,6 +133,7 @@ export class Peer {
   }
 
   checkConnections(nowMs: number): void {
+    this.#measureRoundTripIfDue(nowMs);
     for (const watched of this.#connections) {
       const { connection, lastPingAtMs } = watched;
       if (connection.isClosed) this.#connections.delete(watched);
@@ -142,35 +148,45 @@ export class Peer {
       this.lastDialFailure = null;
     if (
       nowMs - lastReceivedAtMs >=
-      (isServerSilentSinceLastCallBegan ? pingTimeoutMsOf(watched) : IDLE_PING_INTERVAL_MS)
+      (isServerSilentSinceLastCallBegan ? this.#pingTimeoutMs : IDLE_PING_INTERVAL_MS)
     )
       pingUnlessAwaitingReply(watched, nowMs);
-    if (pingTimeoutMsOf(watched) > MIN_PING_TIMEOUT_MS && nowMs >= watched.measureRoundTripAtMs)
-      this.#measureRoundTrip(watched, nowMs);
     if (watched.processId === null && nowMs - watched.connectedAtMs >= REDIAL_UNIDENTIFIED_PEER_AFTER_MS)
       watched.reconnect();
   }
 
-  /** A long round trip may only mean that the member was paused or starting. That must not delay all later checks. */
-  #measureRoundTrip(watched: MonitoredConnection, sentAtMs: number): void {
-    watched.measureRoundTripAtMs = Infinity;
+  #measureRoundTripIfDue(sentAtMs: number): void {
+    if (this.#measuredConnection?.connection.isClosed === false) return;
+    if (!this.#roundTrips.isInDoubt && sentAtMs - this.#lastMeasuredAtMs < IDLE_PING_INTERVAL_MS) return;
+    const watched = this.#connections
+      .values()
+      .find(({ connection }) => !connection.isClosed && !connection.hasLargeRequestInFlight);
+    if (watched === undefined) return;
+    this.#measuredConnection = watched;
     watched.connection.ping(() => {
-      const nowMs = this.#clock.nowMs();
-      watched.shortestRoundTripMs = Math.min(watched.shortestRoundTripMs, nowMs - sentAtMs);
-      watched.measureRoundTripAtMs = nowMs + IDLE_PING_INTERVAL_MS;
+      this.#measuredConnection = null;
+      this.#recordRoundTrip(this.#clock.nowMs() - sentAtMs);
     });
   }
 
+  #recordRoundTrip(roundTripMs: number): void {
+    this.#roundTrips.record(roundTripMs);
+    this.#lastMeasuredAtMs = this.#clock.nowMs() - roundTripMs;
+  }
+
+  get #pingTimeoutMs(): number {
+    return Math.max(2 * this.roundTripMs, MIN_PING_TIMEOUT_MS);
+  }
+
   #checkUnansweredPing(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
-    const timeoutMs = pingTimeoutMsOf(watched);
-    if (nowMs - pingedAtMs < timeoutMs || watched.connection.hasLargeRequestInFlight) return;
+    if (nowMs - pingedAtMs < this.#pingTimeoutMs || watched.connection.hasLargeRequestInFlight) return;
     const newerConnection = this.#connections.values().find(({ beganAtMs }) => beganAtMs >= pingedAtMs);
     for (const other of this.#connections) pingUnlessAwaitingReply(other, nowMs);
     if (newerConnection === undefined) {
       watched.reconnect();
     } else if (
       nowMs - pingedAtMs >= MIN_SILENCE_BEFORE_CLOSE_MS &&
-      nowMs - newerConnection.connectedAtMs >= pingTimeoutMsOf(newerConnection)
+      nowMs - newerConnection.connectedAtMs >= Math.max(this.#pingTimeoutMs, 2 * newerConnection.roundTripMs)
     ) {
       this.#closeDeadConnection(watched, "the connection has gone silent");
     }
@@ -189,10 +205,6 @@ function isVerifiedConnectionToIp(
   wanted: string | null,
 ): boolean {
   return ip === wanted && processId !== null && !connection.isClosed;
-}
-
-function pingTimeoutMsOf({ shortestRoundTripMs }: MonitoredConnection): number {
-  return Math.min(Math.max(2 * shortestRoundTripMs, MIN_PING_TIMEOUT_MS), MAX_PING_TIMEOUT_MS);
 }
 
 function pingUnlessAwaitingReply(watched: MonitoredConnection, nowMs: number): void {

@@ -5,10 +5,8 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
-import type { Dialer } from "../../net/dialer.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { LinkObserver } from "../../net/peer-transport.ts";
-import { RpcClient } from "../../net/rpc-client.ts";
+import type { PeerClients, PeerTransport } from "../../net/peer-transport.ts";
 import type { AskLeaderArgs, RepeatedFieldWriter, WireLeaderReply } from "../../net/wire/wire.ts";
 import type {
   ForwardRequest,
@@ -34,71 +32,41 @@ const RECOGNIZED_REFUSAL_REASONS: readonly LeaderRefusal[] = [
   "diskStalled",
 ];
 
-type Client = RpcClient<"KeyValueStore">;
-
-/** Two connections to the leader, so that a lease renewal does not wait behind a large write. */
-interface LeaderConnections {
-  readonly leaderId: MemberId;
-  readonly clientForWrites: Client;
-  readonly clientForLeaderOnlyRequests: Client;
-}
-
 /** Returns a random nonzero id that distinguishes this process's retry ids from those of other processes. */
 export function newRouterId(): number {
   return 1 + crypto.getRandomValues(Buffer.alloc(6)).readUIntBE(0, 6);
 }
 
+/**
+ * Uses the transport's connections, which are open before a member becomes the leader. Writes take the one for entries,
+ * so that a lease renewal does not wait behind a large write.
+ */
 export class GrpcLeaderLink implements LeaderLink {
   readonly #clusterId: string;
-  readonly #addressOf: (id: MemberId) => string | null;
-  readonly #connect: (address: string, id: MemberId) => LeaderConnections;
-  /** The connections to the most recently known leader. */
-  #clients: LeaderConnections | null = null;
+  readonly #transport: Pick<PeerTransport, "clientsOf" | "reconnect">;
 
-  /** `addressOf` returns a member's "host:port", or null if the id is not a member. */
-  constructor(
-    clusterId: string,
-    addressOf: (id: MemberId) => string | null,
-    dialer: Dialer,
-    observer?: LinkObserver,
-  ) {
+  constructor(clusterId: string, transport: Pick<PeerTransport, "clientsOf" | "reconnect">) {
     this.#clusterId = clusterId;
-    this.#addressOf = addressOf;
-    this.#connect = (address, id) => ({
-      leaderId: id,
-      clientForWrites: new RpcClient(
-        "KeyValueStore",
-        address,
-        dialer.withExpectedMember({ clusterId, id }),
-        observer?.trafficOf(id),
-        {
-          pace: { onSlowLink: (bytesPerSecond) => observer?.onSlowLink(id, bytesPerSecond) },
-        },
-      ),
-      clientForLeaderOnlyRequests: new RpcClient(
-        "KeyValueStore",
-        address,
-        dialer.withExpectedMember({ clusterId, id }),
-        observer?.trafficOf(id),
-      ),
-    });
+    this.#transport = transport;
   }
 
   forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void {
-    const client = this.#getOrConnect(to)?.clientForWrites;
-    if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
+    const peer = this.#transport.clientsOf(to);
+    if (peer === null) return void Promise.resolve("unseen" as const).then(settle);
     const { checkedIndex, from } = request;
     const commands: RepeatedFieldWriter = (out, number) => {
       for (let at = request.commands.length - 1; at >= 0; at--)
         out.writeField(number, request.commands[at] as Buffer);
     };
-    client.send(
+    peer.clientForLogEntries.send(
       "Forward",
       { commands, checkedIndex, from, clusterId: this.#clusterId, to },
       FORWARD_TIMEOUT_MS,
       (reply) => {
         settle(
-          reply instanceof RaftKvError ? this.#classifySendError(client, reply) : leaderReplyFromWire(reply),
+          reply instanceof RaftKvError
+            ? this.#classifySendError(to, peer, reply)
+            : leaderReplyFromWire(reply),
         );
       },
     );
@@ -109,8 +77,8 @@ export class GrpcLeaderLink implements LeaderLink {
     request: LeaderOnlyRequest,
     settle: (reply: ReplyToLeaderOnlyRequest | NoReplyCause) => void,
   ): void {
-    const client = this.#getOrConnect(to)?.clientForLeaderOnlyRequests;
-    if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
+    const peer = this.#transport.clientsOf(to);
+    if (peer === null) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker, author = "" } = request;
     const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];
     const args = {
@@ -124,33 +92,15 @@ export class GrpcLeaderLink implements LeaderLink {
       clusterId: this.#clusterId,
       to,
     };
-    client.send("AskLeader", args, timeoutMs, (reply) => {
+    peer.clientForControlMessages.send("AskLeader", args, timeoutMs, (reply) => {
       settle(
-        reply instanceof RaftKvError ? this.#classifySendError(client, reply) : leaderReplyFromWire(reply),
+        reply instanceof RaftKvError ? this.#classifySendError(to, peer, reply) : leaderReplyFromWire(reply),
       );
     });
   }
 
-  /** Closes the connections gracefully: calls in flight still complete. */
-  close(): void {
-    this.#clients?.clientForWrites.close();
-    this.#clients?.clientForLeaderOnlyRequests.close();
-    this.#clients = null;
-  }
-
-  #getOrConnect(id: MemberId): LeaderConnections | null {
-    const address = this.#addressOf(id);
-    if (id !== this.#clients?.leaderId || address !== this.#clients.clientForWrites.address) this.close();
-    if (address !== null) this.#clients ??= this.#connect(address, id);
-    return this.#clients;
-  }
-
-  #classifySendError(client: Client, { code }: RaftKvError): NoReplyCause {
-    // Reconnect after a denial, so that a new credential is created. A leader that has restarted rejects all
-    // credentials from before its restart.
-    const isCurrent =
-      client === this.#clients?.clientForWrites || client === this.#clients?.clientForLeaderOnlyRequests;
-    if (code === "permissionDenied" && isCurrent) this.close();
+  #classifySendError(to: MemberId, peer: PeerClients, { code }: RaftKvError): NoReplyCause {
+    if (code === "permissionDenied") this.#transport.reconnect(to, peer);
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
   }
 }

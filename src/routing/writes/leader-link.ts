@@ -110,5 +110,4 @@ export interface LeaderLink {
     request: LeaderOnlyRequest,
     settle: (reply: ReplyToLeaderOnlyRequest | NoReplyCause) => void,
   ): void;
-  close(): void;
 }

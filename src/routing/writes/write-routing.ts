@@ -359,6 +359,5 @@ export class WriteRouting {
     this.#isStopped = true;
     this.#retryTimer?.cancel();
     for (const write of this.#pendingWrites.all()) this.#pendingWrites.failWrite(write, { kind: "stopping" });
-    this.#dependencies.link.close();
   }
 }

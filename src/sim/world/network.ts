@@ -204,6 +204,7 @@ export class SimNetwork {
         const untilUs = this.#busyUntilUsByLink.get(`${from}>${to}`);
         return untilUs === undefined ? null : Math.max(0, this.#environment.timeline.nowUs - untilUs) / 1000;
       },
+      roundTripMs: (to) => real.roundTripMs?.(to) ?? 0,
       setPeers: (configuration) => real.setPeers(configuration),
       close: () => real.close(),
     };
@@ -252,7 +253,6 @@ export class SimNetwork {
           (onReply) => real.askLeader(to, request, onReply),
           ({ refusal }) => refusal === null,
         ),
-      close: () => real.close(),
     };
   }
 

@@ -322,7 +322,7 @@ export class SimServer {
       }),
       reserve: this.diskReserveUnitBytes === null ? undefined : parts.reserve,
       machine,
-      createLeaderLink: (node) => network.wrapLeaderLink(id, process, parts.createLeaderLink(node)),
+      leaderLink: network.wrapLeaderLink(id, process, parts.leaderLink),
       onEvent: (event) => {
         parts.onEvent?.(event);
         this.#handleEvent(event);

@@ -29,7 +29,6 @@ async function limited(...limits: readonly (Partial<UsageLimit> & Pick<UsageLimi
         ),
       ),
     askLeader: () => expect.unreachable(),
-    close: () => {},
   };
   const members = [0, 1, 2].map((id) => {
     const node = cluster.node(id);

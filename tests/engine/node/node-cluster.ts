@@ -1,3 +1,4 @@
+import { callTimeoutMs } from "../../../src/net/dialing/round-trips.ts";
 import type { Clock } from "../../../src/base/clock.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { MIN_SERVING_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
@@ -44,6 +45,8 @@ export class NodeCluster {
   readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
   /** Of a message, in one direction. */
   latencyMs = 1;
+  /** The round trip between two sites, which adds to the latencies, and which the transport reports. */
+  distanceMs: (from: MemberId, to: MemberId) => number = () => 0;
   /** For servers that start from now on. */
   corruptCheckMs = 0;
   /** What the programs support, if not cluster version 5. */
@@ -228,6 +231,7 @@ export class NodeCluster {
     return {
       connectToDetectPeerExit: () => () => {},
       msSinceUploadProgress: () => this.sinceProgressMs,
+      roundTripMs: (to) => (to === from ? 0 : this.distanceMs(from, to)),
       setPeers: (latest) => {
         peers = latest;
       },
@@ -242,13 +246,14 @@ export class NodeCluster {
           if (!settled) settle(reply);
           settled = true;
         };
-        this.clock.setTimer(200, () => once(null));
-        this.clock.setTimer(this.latencyMs, () => {
+        const distanceMs = this.distanceMs(from, to);
+        this.clock.setTimer(callTimeoutMs(200, distanceMs), () => once(null));
+        this.clock.setTimer(this.latencyMs + distanceMs / 2, () => {
           const arrives = reaches(to) ? this.intercept(from, to, request) : null;
           if (arrives === null) return;
           const receiver = this.#processes.get(to);
           const answer = (reply: PeerReply | null): void => {
-            this.clock.setTimer(this.replyLatencyMs(from, to, arrives), () => {
+            this.clock.setTimer(this.replyLatencyMs(from, to, arrives) + distanceMs / 2, () => {
               if (reaches(to) && receiver?.isDead === false) once(reply);
             });
           };

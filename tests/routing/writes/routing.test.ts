@@ -38,7 +38,6 @@ async function start(snapshots = {}) {
     },
     askLeader: (to, request, settle) =>
       send(to, settle, (reply) => void at(to).forwardHandler.handleAskLeader(request).then(reply)),
-    close() {},
   };
   const limits = { maxPendingProposals: 1000, maxPendingBytes: 1_000_000 };
   const all = [0, 1, 2].map((id) =>

@@ -51,7 +51,7 @@ export class FollowerDiskAndNetworkCheck {
     this.#leaderUnreachableAfterMs = Math.max(LEADER_UNREACHABLE_AFTER_MS, electionTimeoutMs);
   }
 
-  checkDiskAndLeaderConnection(status: RaftStatus, elapsedMs: number): void {
+  checkDiskAndLeaderConnection(status: RaftStatus, elapsedMs: number, leastFaultDurationMs: number): void {
     const { durableIndex, lastLogIndex } = status;
     this.#tickBasedClockMs += elapsedMs;
     if (durableIndex === lastLogIndex || durableIndex !== this.#durableIndex)
@@ -61,7 +61,7 @@ export class FollowerDiskAndNetworkCheck {
     this.#probeLeaderIfDue(status);
     this.#cannotCallLeader =
       this.#tickBasedClockMs - (this.#leaderProbeState?.unansweredSinceMs ?? Infinity) >=
-      this.#leaderUnreachableAfterMs;
+      Math.max(this.#leaderUnreachableAfterMs, leastFaultDurationMs);
   }
 
   get isWritingSlowly(): boolean {

@@ -26,14 +26,18 @@ import type { PeerReply } from "../peer-message.ts";
 import type { CommandOutcome } from "../pending-proposals.ts";
 import type { Transport } from "../transport.ts";
 
-/** Long enough for members that were started together to elect a leader. */
+/** Long enough for members that were started together to elect a leader. Long links add these round trips. */
 const WAIT_FOR_INTACT_VOTERS_MS = 3000;
+const WAIT_FOR_INTACT_VOTERS_ROUND_TRIPS = 12;
 const CATCH_UP_POLL_MS = 100;
 
 const NO_VOTE = { kind: "requestVoteReply", term: 0, voteGranted: false } as const;
 
 interface GivenUpWritesDependencies {
-  readonly node: Pick<NodeContext, "raft" | "machine" | "clock" | "raftOptions" | "rewound" | "fail">;
+  readonly node: Pick<
+    NodeContext,
+    "raft" | "machine" | "clock" | "tickMs" | "raftOptions" | "rewound" | "fail"
+  >;
   readonly nowEpochMs: () => number | null;
   readonly execute: (command: Command) => Promise<CommandOutcome>;
   readonly awaitLinearizableRead: () => Promise<ReadReadiness>;
@@ -162,8 +166,9 @@ export class GivenUpWritesGuard {
   }
 
   get #isWaitingForIntactVoters(): boolean {
-    const { clock, raft, raftOptions } = this.#dependencies.node;
-    if (!this.#isRewound || clock.nowMs() >= this.#waitsUntilMs) return false;
+    const { clock, tickMs, raft, raftOptions } = this.#dependencies.node;
+    const travelMs = WAIT_FOR_INTACT_VOTERS_ROUND_TRIPS * raft.farthestVoterRoundTripTicks * tickMs;
+    if (!this.#isRewound || clock.nowMs() >= this.#waitsUntilMs + travelMs) return false;
     const voters = votersOf(raft.status().configuration);
     // Of two voters, the other one cannot elect a leader alone.
     return voters.length > 2 && !hasMajority(voters, new Set([raftOptions.id, ...this.#rewoundPeers]));

@@ -28,6 +28,8 @@ const FITNESS_CHECK_INTERVAL_MS = 100;
  * outage lasts less than 5 s.
  */
 const REPLICATION_STALL_TIMEOUT_MS = 2500;
+/** On long links, a fault must also last this many round trips: more than a lost call and its retry take. */
+const ROUND_TRIPS_UNTIL_FAULT = 8;
 /**
  * How long a leader must run without a fault to count as healthy, as a multiple of `#replicationStallTimeoutMs`. Once
  * the cluster has a healthy leader, this member's resign cooldown ends early.
@@ -104,9 +106,14 @@ export class LeaderFitnessCheck {
     this.#sinceLastCheckMs = 0;
   }
 
+  get #leastFaultDurationMs(): number {
+    const { raft, tickMs } = this.#dependencies;
+    return ROUND_TRIPS_UNTIL_FAULT * raft.farthestVoterRoundTripTicks * tickMs;
+  }
+
   #resignIfUnfit(status: RaftStatus, elapsedMs: number): void {
     const { raft, onEvent, wake } = this.#dependencies;
-    this.selfCheckAsFollower.checkDiskAndLeaderConnection(status, elapsedMs);
+    this.selfCheckAsFollower.checkDiskAndLeaderConnection(status, elapsedMs, this.#leastFaultDurationMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
       this.#leaderHealthyForMs = 0;
@@ -165,7 +172,7 @@ export class LeaderFitnessCheck {
       const waitedMs = before?.matchIndex === matchIndex ? before.stalledForMs + elapsedMs : 0;
       const ms = Math.min(waitedMs, this.#dependencies.transport.msSinceUploadProgress?.(id) ?? Infinity);
       waits.set(id, { matchIndex, stalledForMs: ms });
-      if (ms >= this.#replicationStallTimeoutMs) starved += 1;
+      if (ms >= Math.max(this.#replicationStallTimeoutMs, this.#leastFaultDurationMs)) starved += 1;
     }
     this.#stallsByFollower = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));

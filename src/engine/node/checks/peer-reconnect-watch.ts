@@ -16,7 +16,7 @@ import type { Transport } from "../transport.ts";
 const STARTUP_CAMPAIGN_DELAY_MS = 150;
 
 interface ReconnectDetectorDependencies extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
-  readonly raftOptions: Pick<RaftOptions, "electionTimeoutMinTicks" | "heartbeatTicks">;
+  readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
   readonly transport: Pick<Transport, "connectAndCountReachablePeers">;
 }
 
@@ -44,12 +44,12 @@ export class PeerReconnectDetector {
   }
 
   tick(): void {
-    const { raft, raftOptions, transport, wake } = this.#dependencies;
+    const { raft, transport, wake } = this.#dependencies;
     const { leaderId, currentTerm, votedFor, configuration } = raft.status();
     if (currentTerm !== this.#lastSeenTerm) this.#giveOtherCandidateTimeToWin(currentTerm);
     if (votedFor !== null && !this.#hasVotedInLastSeenTerm) {
       // After voting, give the candidate a full election timeout, because disks may be slow.
-      this.#campaignDelayTicks = raftOptions.electionTimeoutMinTicks;
+      this.#campaignDelayTicks = raft.minElectionTicks;
       this.#reachablePeerCount = Infinity;
     }
     this.#hasVotedInLastSeenTerm = votedFor !== null;
@@ -80,7 +80,9 @@ export class PeerReconnectDetector {
   #giveOtherCandidateTimeToWin(term: Term): void {
     this.#lastSeenTerm = term;
     this.#hasVotedInLastSeenTerm = false;
-    this.#campaignDelayTicks = 3 * this.#dependencies.raftOptions.heartbeatTicks;
+    const { raft, raftOptions } = this.#dependencies;
+    this.#campaignDelayTicks =
+      3 * raftOptions.heartbeatTicks + Math.floor(2 * raft.farthestVoterRoundTripTicks);
     this.#reachablePeerCount = this.#mayInterruptOngoingElection ? 0 : Infinity;
     this.#mayInterruptOngoingElection = false;
   }

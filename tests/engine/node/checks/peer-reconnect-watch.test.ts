@@ -67,8 +67,13 @@ test("E15: a member stands early only with a majority in reach, and overtakes on
   const configuration = initialConfiguration([0, 1, 2, 3, 4]);
   const state = { leaderId: null, currentTerm: 1, votedFor: null, configuration, reached: 0, stood: 0 };
   const watch = new PeerReconnectDetector({
-    raft: { status: () => state, handlePeerReconnected: () => (state.stood += 1) } as never,
-    raftOptions: { electionTimeoutMinTicks: 20, heartbeatTicks: 2 },
+    raft: {
+      status: () => state,
+      minElectionTicks: 20,
+      farthestVoterRoundTripTicks: 0,
+      handlePeerReconnected: () => (state.stood += 1),
+    } as never,
+    raftOptions: { heartbeatTicks: 2 },
     transport: { connectAndCountReachablePeers: () => state.reached },
     tickMs: 50,
     wake: () => {},

@@ -1,0 +1,43 @@
+/**
+ * The round trip to another process, and the waits that are counted in it (rule N6).
+ *
+ * A slow answer may only mean that the process was paused or busy, so the shortest of the recent round trips counts.
+ */
+
+/** No wait is counted in longer round trips than this, so that a sick peer cannot slow a failover without bound. */
+const MAX_ROUND_TRIP_MS = 1000;
+const KEPT_MEASUREMENTS = 4;
+/** A measurement that exceeds the shortest one by this much may mean that the link has changed. */
+const SURPRISING_INCREASE_MS = 30;
+/** A call may take this many round trips: one for itself, and the rest for a new connection or a lost packet. */
+const ROUND_TRIPS_PER_CALL = 4;
+
+export class RecentRoundTrips {
+  readonly #measuredMs: number[] = [];
+
+  /** 0 before the first measurement. */
+  get shortestMs(): number {
+    return this.isEmpty ? 0 : Math.min(MAX_ROUND_TRIP_MS, ...this.#measuredMs);
+  }
+
+  get isEmpty(): boolean {
+    return this.#measuredMs.length === 0;
+  }
+
+  /** Whether the next measurement may well change `shortestMs`, and so should follow soon. */
+  get isInDoubt(): boolean {
+    const latestMs = Math.min(MAX_ROUND_TRIP_MS, this.#measuredMs.at(-1) ?? 0);
+    const trustedMs = this.#measuredMs.length < KEPT_MEASUREMENTS ? 0 : this.shortestMs;
+    return latestMs > trustedMs + SURPRISING_INCREASE_MS;
+  }
+
+  record(roundTripMs: number): void {
+    this.#measuredMs.push(roundTripMs);
+    if (this.#measuredMs.length > KEPT_MEASUREMENTS) this.#measuredMs.shift();
+  }
+}
+
+/** Returns how long to wait for the answer to a call: `leastMs`, or longer if the other process is far away. */
+export function callTimeoutMs(leastMs: number, roundTripMs: number): number {
+  return Math.max(leastMs, Math.ceil(ROUND_TRIPS_PER_CALL * roundTripMs));
+}
