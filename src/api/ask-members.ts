@@ -1,5 +1,6 @@
 /** Collects per-member data by calling every member with the original caller's identity. No leader is needed. */
 import { RaftKvError, describeError, raftKvErrorOrRethrow } from "../base/errors.ts";
+import { elasticTimeout } from "../net/grpc/client/round-trips.ts";
 import type { CallContext } from "./rpc-server.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
@@ -9,7 +10,7 @@ import type { ServiceName } from "../net/wire/definition.ts";
 import type { CurrentCluster } from "../routing/calls/current-cluster.ts";
 import { callMemberOnBehalfOfClient } from "./call-as-client.ts";
 
-/** The timeout for each member's reply. A member that exceeds it is listed with an error. */
+/** The timeout for a near member's reply. A member that exceeds it is listed with an error. */
 const MEMBER_REPLY_TIMEOUT_MS = 1500;
 
 export interface AskMembersRequest<Reply> {
@@ -79,12 +80,12 @@ export async function askMembers<Reply>(
 }
 
 async function askOneMember<Reply>(request: AskMembersRequest<Reply>, args: Recipient): Promise<Reply> {
-  const { currentCluster, incomingCall, method, timeoutMs: maxMs = MEMBER_REPLY_TIMEOUT_MS } = request;
+  const { currentCluster, incomingCall, method, timeoutMs = MEMBER_REPLY_TIMEOUT_MS } = request;
   const client = currentCluster.connection?.clientForMember(args.to ?? -1) ?? null;
   if (client === null) throw new RaftKvError("invalidArgument", `there is no member ${args.to}`);
-  const timeoutMs = Math.max(1, Math.min(maxMs, 0.8 * (incomingCall.remainingMs ?? Infinity)));
+  const timeout = elasticTimeout(timeoutMs, Math.max(1, 0.8 * (incomingCall.remainingMs ?? Infinity)));
   return (await callMemberOnBehalfOfClient(
-    { authenticator: currentCluster.authenticator, call: incomingCall, timeoutMs },
+    { authenticator: currentCluster.authenticator, call: incomingCall, timeout },
     client,
     method,
     args,

@@ -1,5 +1,6 @@
 import type { Authenticator } from "../auth/identity.ts";
 import { requireDefined } from "../base/assert.ts";
+import type { ElasticTimeout } from "../net/grpc/client/round-trips.ts";
 import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import type { RpcClient } from "../net/rpc-client.ts";
 import { services, type ServiceName } from "../net/wire/definition.ts";
@@ -14,8 +15,8 @@ export async function callMemberOnBehalfOfClient(
   {
     authenticator,
     call,
-    timeoutMs,
-  }: { readonly authenticator: Authenticator; readonly call: CallContext; readonly timeoutMs: number },
+    timeout,
+  }: { readonly authenticator: Authenticator; readonly call: CallContext; readonly timeout: ElasticTimeout },
   member: Pick<RpcClient<ServiceName>, "address" | "grpc">,
   [service, method]: readonly [ServiceName, string],
   args: object,
@@ -24,7 +25,7 @@ export async function callMemberOnBehalfOfClient(
     services[service][method],
     `no RPC ${service}.${method}`,
   );
-  const options = { timeoutMs, metadata: authenticator.forwardingCredentialsOf(call)(member.address) };
+  const options = { ...timeout, metadata: authenticator.forwardingCredentialsOf(call)(member.address) };
   const answer = await new Promise<Buffer>((resolve, reject) => {
     sendUnaryRequest(
       member.grpc,

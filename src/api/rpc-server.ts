@@ -1,4 +1,5 @@
 import { requireDefined } from "../base/assert.ts";
+import { callTimeoutMs } from "../net/grpc/client/round-trips.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { OS_NETWORK } from "../net/dialing/os-network.ts";
 import { resolveAndListen } from "../net/dialing/own-hosts.ts";
@@ -76,8 +77,8 @@ const GRPC_OVERHEAD_BYTES = 512 * 1024;
 const CLOSE_GRACE_MS = 500;
 
 /**
- * How long `drain` waits for unary calls. It must stay below 3 s, because a frontend kills a server 3 s after sending
- * it SIGTERM.
+ * How long `drain` waits for unary calls if the members are near each other. It must stay below 3 s, because a frontend
+ * kills a server on its machine 3 s after sending it SIGTERM.
  */
 const DRAIN_TIMEOUT_MS = 1500;
 
@@ -234,9 +235,9 @@ export class RpcServer {
    * Tells clients to reconnect to another member, and resolves when their in-flight calls have finished. Peers are
    * served until `close`.
    */
-  drain(): Promise<void> {
+  drain(roundTripMs: number = 0): Promise<void> {
     this.#closeGraceMs = SHUTDOWN_GRACE_AFTER_DRAIN_MS;
-    return this.#server.drain(CLOSE_GRACE_MS, DRAIN_TIMEOUT_MS);
+    return this.#server.drain(CLOSE_GRACE_MS, callTimeoutMs(DRAIN_TIMEOUT_MS, roundTripMs));
   }
 
   /** Refuses new calls, and aborts any in-flight calls that do not finish within a short grace period. */

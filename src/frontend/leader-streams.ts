@@ -1,4 +1,5 @@
 import { declarePendingWork } from "../base/process/pending-work.ts";
+import { callTimeoutMs } from "../net/grpc/client/round-trips.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
@@ -93,7 +94,7 @@ export class LeaderStreamRelay {
     let shortCalls = 0;
     while (!signal.aborted) {
       if (cluster.closed) throw etcdError("server stopped");
-      const leader = await cluster.waitForLeader(deadlineIn(LEADER_WAIT_MS));
+      const leader = await cluster.waitForLeaderPatiently(LEADER_WAIT_MS);
       if (signal.aborted) return;
       const client = leader === null ? null : cluster.clientForMember(leader.id);
       if (leader === null || client === null) {
@@ -118,7 +119,7 @@ export class LeaderStreamRelay {
     let error = etcdError("no leader");
     for (let attempt = 0; attempt < MAX_RELAY_ATTEMPTS && !client.signal.aborted; attempt++) {
       const target =
-        (await cluster.waitForLeader(deadlineIn(FALL_BACK_TO_FOLLOWER_AFTER_MS))) ??
+        (await cluster.waitForLeaderPatiently(FALL_BACK_TO_FOLLOWER_AFTER_MS)) ??
         cluster.bestAnsweringMember();
       const member = cluster.clientForMember(target?.id ?? -1);
       if (target === null || member === null) continue;
@@ -190,7 +191,7 @@ export class LeaderStreamRelay {
     }
     const client = member.dialer.newClient(member.address, {
       maxMessageBytes: Infinity,
-      keepaliveIntervalMs: PING_AFTER_IDLE_MS,
+      keepaliveIntervalMs: callTimeoutMs(PING_AFTER_IDLE_MS, member.roundTripMs),
       streamWindowBytes: STREAM_WINDOW_BYTES,
     });
     const connection = {

@@ -4,6 +4,7 @@
  * connections are open. If no member answers, the last answer holds.
  */
 import { RevocationIndex, revocationDigestOf } from "../auth/revocation-index.ts";
+import { elasticTimeout } from "../net/grpc/client/round-trips.ts";
 import { nullIfRaftKvError } from "../base/errors.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
@@ -90,7 +91,7 @@ export class RevocationPoller {
   async #ask({ grpc }: Pick<RpcClient<"Certificates">, "grpc">): Promise<boolean> {
     const request = frameMessage(READ_DIGESTS_RPC.requestSerialize(this.#known));
     const answer = await new Promise<Buffer | null>((resolve) => {
-      sendUnaryRequest(grpc, READ_DIGESTS_RPC.path, request, { timeoutMs: REPLY_TIMEOUT_MS }, resolve);
+      sendUnaryRequest(grpc, READ_DIGESTS_RPC.path, request, elasticTimeout(REPLY_TIMEOUT_MS), resolve);
     });
     if (answer === null) return false;
     const { clusterId, revision, isUnchanged, revocations } = READ_DIGESTS_RPC.responseDeserialize(answer);

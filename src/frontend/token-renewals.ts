@@ -3,6 +3,7 @@
  * So the frontend now and then asks the leader for a signed proof of the renewal, and sends the proof with the token.
  */
 import { TOKEN_RENEWAL_HEADER, tokenOf, type CallWithCallerInfo } from "../auth/identity.ts";
+import { elasticTimeout } from "../net/grpc/client/round-trips.ts";
 import { tokenLifetimeMsOfProof } from "../auth/tokens.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import { RaftKvError } from "../base/errors.ts";
@@ -60,7 +61,7 @@ export class TokenRenewals {
     leader.send(
       "WhoAmI",
       {},
-      ASK_TIMEOUT_MS,
+      elasticTimeout(ASK_TIMEOUT_MS),
       (answer) => {
         renewal.proof = proof ?? renewal.proof;
         if (answer instanceof RaftKvError) return;

@@ -18,12 +18,8 @@ import type { MemberVerdict } from "../net/wire/wire.ts";
 /** How long an inconclusive comparison is retried. */
 const RETRY_TIMEOUT_MS = 3000;
 const RETRY_DELAY_MS = 100;
-/**
- * All members must hash their non-key state at the same log index, which none of them may have passed yet. The index is
- * the highest applied index plus one of these offsets. If a member passes the index before the request arrives, the
- * next offset is tried.
- */
-const LOG_INDEX_OFFSETS_TO_HASH_AT: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
+/** How often the members try to hash their non-key state at the same log index. */
+const MAX_ATTEMPTS_TO_MEET = 9;
 
 export interface MemberDataHash {
   readonly hash: number;
@@ -104,10 +100,16 @@ async function compareMemberDataOnce(
   judge(hashes, `its keys at revision ${revision}`, "the members have compacted different revisions");
   const { rest } = calls;
   if (rest !== undefined) {
-    for (const lead of LOG_INDEX_OFFSETS_TO_HASH_AT) {
-      const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
+    let applied = Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
+    for (let attempt = 0, lead = 0; attempt < MAX_ATTEMPTS_TO_MEET; attempt++) {
+      const index = applied + lead;
       hashes = await ask("hashing its state", (id) => rest.hashAt(id, index));
       if (areHashesComparable(hashes)) break;
+      // No member may have passed the index when the request arrives, and each must reach it soon after. The growth of
+      // the log during this attempt shows how far ahead that is, at any distance and rate of writes.
+      const reached = Math.max(...hashes.values().map((each) => each.compactedRevisionOrLogIndex));
+      lead = reached > index ? 2 * (reached - applied) : Math.floor((reached - applied) / 2);
+      applied = reached;
     }
     judge(hashes, "its users, leases and other state", "the members did not reach the same entry in time");
   }

@@ -1,5 +1,6 @@
 /** The RPCs with which comparison.ts reads and hashes members' state. */
 import { RaftKvError } from "../base/errors.ts";
+import { callTimeoutMs, elasticTimeout } from "../net/grpc/client/round-trips.ts";
 import { MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { Clock } from "../base/clock.ts";
 import type { Dialer } from "../net/dialer.ts";
@@ -17,7 +18,7 @@ import { RPC } from "../net/methods.ts";
 export const HEADER_REQUESTING_KEY_INDEX_HASH = "raftkv-index-hash";
 /**
  * With this header, HashKV hashes the non-key state, such as users and leases. The request and the response reuse their
- * revision fields to carry Raft log indexes.
+ * revision fields to carry Raft log indexes. The header's value is how many milliseconds to wait for the index.
  */
 export const NON_KEY_STATE_HASH_HEADER = "raftkv-state-hash";
 
@@ -28,8 +29,8 @@ export const MEMBER_COMPARISON_TIMEOUT_MS = 120_000;
 
 interface MemberClient {
   readonly rpcClient: RpcClient<"KeyValueStore">;
-  /** Caps a call's timeout at the time remaining until the comparison's deadline. */
-  readonly limitTimeoutToDeadline: (timeoutMs: number) => number;
+  /** Returns the time until the comparison's deadline. */
+  readonly remainingMs: () => number;
 }
 
 export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
@@ -46,14 +47,15 @@ export async function dialAndCompareMembers(
     running.map(({ id, address }) => [id, new RpcClient("KeyValueStore", address, dialer)]),
   );
   const endMs = clock.nowMs() + timeoutMs;
-  const within = (ms: number): number => Math.max(1, Math.min(ms, Math.ceil(endMs - clock.nowMs())));
+  const remainingMs = (): number => Math.max(1, Math.ceil(endMs - clock.nowMs()));
+  const farthestMs = (): number => Math.max(...clients.values().map(({ roundTripMs }) => roundTripMs));
   const at = (id: number): MemberClient => ({
     rpcClient: requireDefined(clients.get(id), "a member has a client"),
-    limitTimeoutToDeadline: within,
+    remainingMs,
   });
   const rest: DataComparisonRpcs["rest"] = {
     appliedIndex: async (id) => Number((await fetchStatus(at(id))).raftAppliedIndex),
-    hashAt: (id, index) => fetchNonKeyStateHash(at(id), index),
+    hashAt: (id, index) => fetchNonKeyStateHash(at(id), index, callTimeoutMs(1, farthestMs())),
   };
   try {
     return await compareDataAcrossMembers(
@@ -76,7 +78,8 @@ async function readLinearizableRevision(client: MemberClient): Promise<number> {
   const { code, error } = await client.rpcClient.call(
     "Get",
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
-    client.limitTimeoutToDeadline(READ_TIMEOUT_MS),
+    READ_TIMEOUT_MS,
+    client.remainingMs(),
   );
   // FAILED_PRECONDITION also counts as success. A member of a standby cluster refuses the read with that code, but it
   // first catches up with its leader, which is all that the read is for.
@@ -93,10 +96,14 @@ async function fetchKeyspaceHash(client: MemberClient, revision: number): Promis
   return { hash: fields.hash, compactedRevisionOrLogIndex: 0 };
 }
 
-async function fetchNonKeyStateHash(client: MemberClient, index: number): Promise<MemberDataHash> {
+async function fetchNonKeyStateHash(
+  client: MemberClient,
+  index: number,
+  waitMs: number,
+): Promise<MemberDataHash> {
   const request = encodeFields("HashKVRequest", { revision: index });
   const answer = await callMaintenance(client, "HashKV", request, HASH_TIMEOUT_MS, [
-    [NON_KEY_STATE_HASH_HEADER, "1"],
+    [NON_KEY_STATE_HASH_HEADER, String(waitMs)],
   ]);
   const fields = messageDecoder("HashKVResponse")(answer);
   return { hash: fields.hash, compactedRevisionOrLogIndex: Number(fields.hash_revision) };
@@ -109,7 +116,7 @@ function fetchStatus(client: MemberClient): Promise<EtcdMessages["StatusResponse
 }
 
 function callMaintenance(
-  { rpcClient: { grpc, address }, limitTimeoutToDeadline }: MemberClient,
+  { rpcClient: { grpc, address }, remainingMs }: MemberClient,
   method: keyof typeof RPC.Maintenance,
   request: Buffer,
   timeoutMs: number,
@@ -121,7 +128,7 @@ function callMaintenance(
       grpc,
       path,
       frameMessage(request),
-      { timeoutMs: limitTimeoutToDeadline(timeoutMs), metadata },
+      { ...elasticTimeout(timeoutMs, remainingMs()), metadata },
       (answer, { error }) => {
         if (answer === null) reject(new RaftKvError("unavailable", `${address}: ${error?.message}`));
         else resolve(new MessageCursor(Buffer.from(answer)));

@@ -1,3 +1,4 @@
+import type { Timer } from "../base/clock.ts";
 import { NO_CREDENTIALS, type CallCredentialsProvider } from "./credentials.ts";
 import { Dial } from "./dialing/dial.ts";
 import type { ClusterAndMemberId } from "./dialing/outcome.ts";
@@ -6,12 +7,13 @@ import { OS_NETWORK } from "./dialing/os-network.ts";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ClientConnection } from "./grpc/client/connector.ts";
+import type { DialTiming } from "./grpc/client/handshake-timer.ts";
 import type { PeerUrlSelector, UrlChosenForDial } from "./peer-urls.ts";
 import { monitorIdleConnection, type IdleConnectionEndReason } from "./grpc/client/client-hold.ts";
 
 /**
- * A peer URL is marked as failed after this long without a response, so that the next dial tries another URL. This
- * timer is separate from the dial's own timeout, and keeps running if the dial is cancelled.
+ * A peer URL is marked as failed after this long without a response, unless the distance explains that. The next dial
+ * then tries another URL. This timer is separate from the dial's own timeout, and keeps running if the dial is cancelled.
  */
 const MARK_PEER_URL_FAILED_AFTER_MS = 900;
 
@@ -23,6 +25,8 @@ export class Dialer {
   readonly urls: PeerUrlSelector | null;
   readonly credentials: CallCredentialsProvider;
   readonly network: Network;
+  /** Whether a command's timeouts grow with the distance to the server, because its user has chosen none. */
+  readonly hasElasticTimeouts: boolean;
   readonly #expectedMember: ClusterAndMemberId | null;
 
   constructor(
@@ -31,7 +35,9 @@ export class Dialer {
     credentials: CallCredentialsProvider = NO_CREDENTIALS,
     network: Network = OS_NETWORK,
     wanted: ClusterAndMemberId | null = null,
+    hasElasticTimeouts: boolean = false,
   ) {
+    this.hasElasticTimeouts = hasElasticTimeouts;
     this.tls = tls;
     this.urls = urls;
     this.credentials = credentials;
@@ -40,7 +46,18 @@ export class Dialer {
   }
 
   withCredentials(credentials: CallCredentialsProvider): Dialer {
-    return new Dialer(this.tls, this.urls, credentials, this.network, this.#expectedMember);
+    return new Dialer(
+      this.tls,
+      this.urls,
+      credentials,
+      this.network,
+      this.#expectedMember,
+      this.hasElasticTimeouts,
+    );
+  }
+
+  withElasticTimeouts(): Dialer {
+    return new Dialer(this.tls, this.urls, this.credentials, this.network, this.#expectedMember, true);
   }
 
   /**
@@ -48,7 +65,7 @@ export class Dialer {
    * and replaces connections that stop responding.
    */
   withExpectedMember(member: ClusterAndMemberId): Dialer {
-    return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
+    return new Dialer(this.tls, this.urls, this.credentials, this.network, member, this.hasElasticTimeouts);
   }
 
   /**
@@ -98,7 +115,11 @@ export class Dialer {
     const client: GrpcClient = new GrpcClient(address, options, {
       nowMs: () => network.clock.nowMs(),
       defer: (action) => network.clock.defer(action),
-      connect: (timeoutMs, done) => this.#dial(client, options, timeoutMs, done),
+      monitoredRoundTripMs: () => {
+        const peer = network.peers.getByAddress(address);
+        return peer?.isMeasured === true ? peer.roundTripMs : null;
+      },
+      connect: (timing, done) => this.#dial(client, options, timing, done),
     });
     return client;
   }
@@ -106,7 +127,7 @@ export class Dialer {
   #dial(
     client: GrpcClient,
     settings: GrpcClientOptions,
-    timeoutMs: number,
+    timing: DialTiming,
     done: (outcome: ClientConnection | string) => void,
   ): () => void {
     const { peers, clock } = this.network;
@@ -114,12 +135,19 @@ export class Dialer {
     const peer =
       wanted === null ? peers.getByAddress(client.address) : peers.registerMember(wanted, client.address);
     const choice = this.#chooseUrl(client.address);
-    const silence =
-      this.urls && clock.setTimer(MARK_PEER_URL_FAILED_AFTER_MS, () => choice.reportDialResult(false));
+    const markFailedIn = (delayMs: number): Timer | null =>
+      this.urls && clock.setTimer(delayMs, () => choice.reportDialResult(false));
+    const failsAtMs = clock.nowMs() + MARK_PEER_URL_FAILED_AFTER_MS;
+    let silence = markFailedIn(MARK_PEER_URL_FAILED_AFTER_MS);
+    const onStep = (dueAtMs: number): void => {
+      silence?.cancel();
+      silence = markFailedIn(Math.max(failsAtMs, dueAtMs) - clock.nowMs());
+      timing.onStep(dueAtMs);
+    };
     const dial = new Dial(this.network, {
       route: this.#routeForUrl(choice),
       settings,
-      timeoutMs,
+      timing: { ...timing, onStep },
       expectedMember: wanted,
       chooseIpsToTry: (resolved) =>
         peer?.chooseIpsToTry(choice.address, resolved, wanted !== null) ?? resolved,

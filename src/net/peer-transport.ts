@@ -1,7 +1,7 @@
 import { unreachable } from "../base/assert.ts";
 import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import type { Dialer } from "./dialer.ts";
-import { callTimeoutMs } from "./dialing/round-trips.ts";
+import { callTimeoutMs } from "./grpc/client/round-trips.ts";
 import { flushConnections } from "./grpc/http2/flush-queue.ts";
 import type { UploadProgressListener } from "./grpc/http2/pacer.ts";
 import type { TrafficCounters } from "./grpc/http2/stream.ts";

@@ -3,6 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "./dialer.ts";
 import type { CallEnd, ResponseHandler, UnaryCallback } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
+import { callTimeoutMs, type ElasticTimeout } from "./grpc/client/round-trips.ts";
 import type { GrpcConnectionSettings } from "./grpc/client/socket-connection.ts";
 import type { TrafficCounters } from "./grpc/http2/stream.ts";
 import { NO_METADATA, type Metadata } from "./grpc/metadata.ts";
@@ -71,7 +72,10 @@ export class RpcClient<S extends ServiceName> {
   }
 
   /**
-   * Makes one call. Rejects with a RaftKvError that has one of these codes:
+   * Makes one call. `timeoutMs` holds for a near server. A far one gets more time (rule N6), up to `maxTimeoutMs`, which
+   * is for the deadline of a user.
+   *
+   * Rejects with a RaftKvError that has one of these codes:
    * - "unavailable": the server has certainly not processed the call.
    * - "unknownOutcome": the server may have processed the call.
    * - "invalidArgument": the server refused the arguments.
@@ -82,9 +86,10 @@ export class RpcClient<S extends ServiceName> {
     method: M,
     request: RequestOf<S, M>,
     timeoutMs: number,
+    maxTimeoutMs: number = Infinity,
   ): Promise<ResponseOf<S, M>> {
     return new Promise((resolve, reject) => {
-      this.send(method, request, timeoutMs, (outcome) => {
+      this.send(method, request, { timeoutMs, maxTimeoutMs }, (outcome) => {
         if (outcome instanceof RaftKvError) reject(outcome);
         else resolve(outcome);
       });
@@ -93,12 +98,12 @@ export class RpcClient<S extends ServiceName> {
 
   /**
    * Makes one call with a callback: `done` gets the response, or the error that `call` would reject with. `credentials`
-   * identify the client whose call is forwarded.
+   * identify the client whose call is forwarded. If `timeout` is a number, it holds at any distance.
    */
   send<M extends keyof ServiceRpcs[S] & string>(
     method: M,
     request: RequestOf<S, M>,
-    timeoutMs: number,
+    timeout: number | ElasticTimeout,
     done: (outcome: ResponseOf<S, M> | RaftKvError) => void,
     credentials: Metadata = NO_METADATA,
     began?: ResponseHandler["onResponseHeaders"],
@@ -118,23 +123,33 @@ export class RpcClient<S extends ServiceName> {
       );
     };
     const isPlain = credentials === NO_METADATA && began === undefined;
+    const timeoutMs = typeof timeout === "number" ? timeout : timeout.timeoutMs;
+    const maxTimeoutMs = typeof timeout === "number" ? timeout : timeout.maxTimeoutMs;
     if (
       isPlain &&
       PATHS_WHOSE_CALLS_SHARE_A_STREAM.has(path) &&
-      this.grpc.tryCallOnSharedStream(path, message, timeoutMs, answered)
+      this.grpc.tryCallOnSharedStream(
+        path,
+        message,
+        timeoutMs < maxTimeoutMs
+          ? Math.min(maxTimeoutMs, callTimeoutMs(timeoutMs, this.roundTripMs))
+          : maxTimeoutMs,
+        answered,
+      )
     )
       return;
     const options = {
       timeoutMs,
+      maxTimeoutMs,
       hidesTimeout: PATHS_WITHOUT_TIMEOUT_HEADER.has(path),
       metadata: credentials,
     };
     sendUnaryRequest(this.grpc, path, message, options, answered, began);
   }
 
-  /** The measured round trip to the server, or 0 if this process has no connection that expects a member there. */
+  /** The measured round trip to the server, or 0 if it is unknown. */
   get roundTripMs(): number {
-    return this.dialer.network.peers.getByAddress(this.address)?.roundTripMs ?? 0;
+    return this.grpc.roundTripMs;
   }
 
   /** Closes the client gracefully: calls in flight still complete. */

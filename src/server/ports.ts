@@ -121,9 +121,9 @@ export class MemberRpcServers {
   }
 
   /** Resumes the calls that were queued during the start, and lets the in-flight calls on all ports finish. */
-  async drain(): Promise<void> {
+  async drain(roundTripMs?: number): Promise<void> {
     this.#listeningPorts.releaseQueuedCalls();
-    await Promise.all(this.#servedPorts.map(({ server }) => server.drain()));
+    await Promise.all(this.#servedPorts.map(({ server }) => server.drain(roundTripMs)));
   }
 
   /** Drains only the client ports. Other members and health checks can still connect. */

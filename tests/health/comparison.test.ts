@@ -53,7 +53,7 @@ test.each([
   [0, 1, "equal differs equal"],
   [300, 1, "equal differs equal"],
   [300, -1, "equal equal equal"],
-  [1e9, -1, "unknown unknown unknown"],
+  [1e9, -1, "equal equal equal"],
 ])(
   "D6: the rest of the state is compared while %d entries pass during a call",
   async (passing, wrong, states) => {
@@ -64,6 +64,14 @@ test.each([
     expect(await statesWith({ rest: { appliedIndex: async () => 7, hashAt: hash } })).toBe(states);
   },
 );
+
+test("D6: the rest of the state is unknown if the members never hash it at the same entry", async () => {
+  const rest: DataComparisonRpcs["rest"] = {
+    appliedIndex: async () => 7,
+    hashAt: async (id, index) => ({ compactedRevisionOrLogIndex: index + id, hash: 1 }),
+  };
+  expect(await statesWith({ rest })).toBe("unknown unknown unknown");
+});
 
 test("comparisons in a row take a third of the time", async () => {
   const clock = new VirtualClock();

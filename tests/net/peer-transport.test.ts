@@ -93,7 +93,7 @@ test("the deadline of entries grows with their size, so that a large one does no
     const position = { prevLogIndex: 0, prevLogTerm: 0, leaderCommit: 0, round: 0 };
     const entries = [{ index: 1, term: 1, payload }];
     transport.send(1, { kind: "appendEntries", term: 1, leaderId: 0, entries, ...position }, () => {});
-    return send.mock.lastCall?.[2] ?? NaN;
+    return Number(send.mock.lastCall?.[2]);
   };
   const [smallMs, largeMs] = [timeoutMsFor(100), timeoutMsFor(MAX_CONFIGURABLE_REQUEST_BYTES)];
   send.mockRestore();

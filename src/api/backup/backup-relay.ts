@@ -1,5 +1,6 @@
 /** Relays calls of the Backup service to members, which check the original caller's permissions. */
 import { deadlineIn } from "../../base/deadline.ts";
+import { elasticTimeout } from "../../net/grpc/client/round-trips.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -72,5 +73,6 @@ async function relay(
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.clientForMember(to);
   if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);
-  return callMemberOnBehalfOfClient({ authenticator, call, timeoutMs }, client, ["Backup", method], args);
+  const timeout = elasticTimeout(timeoutMs, Math.max(timeoutMs, 0.8 * (call.remainingMs ?? Infinity)));
+  return callMemberOnBehalfOfClient({ authenticator, call, timeout }, client, ["Backup", method], args);
 }

@@ -3,6 +3,7 @@
  * report progress.
  */
 import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import { raceTimer, type Clock } from "../../base/clock.ts";
@@ -218,10 +219,15 @@ function otherMemberUrls(
   return members.list().flatMap((member) => (member.id === identity.serverId ? [] : member[kind]));
 }
 
-/** Resolves to whether this member applies all previously acknowledged writes within CATCH_UP_WITH_LEADER_TIMEOUT_MS. */
+/** Resolves to whether this member applies all previously acknowledged writes in time. */
 function tryCatchUpWithLeader({ node, clock }: BackupContext): Promise<boolean> {
   const read = (): Promise<boolean> => node.awaitLinearizableRead().then(({ kind }) => kind === "ready");
-  return raceTimer(clock, CATCH_UP_WITH_LEADER_TIMEOUT_MS, read, () => false);
+  return raceTimer(
+    clock,
+    callTimeoutMs(CATCH_UP_WITH_LEADER_TIMEOUT_MS, node.farthestVoterRoundTripMs),
+    read,
+    () => false,
+  );
 }
 
 function throwIfStandbyAwaitsFirstCopy({ logFeed }: Node): void {

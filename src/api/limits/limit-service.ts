@@ -1,5 +1,6 @@
 /** The Limits service of raft.proto. Like etcd's services, it reports errors as gRPC statuses. */
 import type { Authenticator } from "../../auth/identity.ts";
+import { elasticTimeout } from "../../net/grpc/client/round-trips.ts";
 import type { GetRequiredPermissions } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import {
@@ -148,7 +149,7 @@ async function fetchLimitStatuses(
       client.grpc,
       RPC.Limits.ListLimits.path,
       request,
-      { timeoutMs: MEMBER_REPLY_TIMEOUT_MS },
+      elasticTimeout(MEMBER_REPLY_TIMEOUT_MS),
       resolve,
     );
   });

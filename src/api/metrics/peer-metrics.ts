@@ -46,7 +46,7 @@ class SnapshotTransferStats {
   }
 }
 
-/** A longer round trip counts as slow. etcd's alert for slow links uses the same threshold. */
+/** A heartbeat counts as slow if it takes this much longer than the distance explains. */
 const SLOW_ROUND_TRIP_MS = 150;
 /** A link is flagged after this many slow round trips in a row. A shorter run may only mean that one process was paused. */
 const SLOW_ROUND_TRIPS_TO_FLAG_LINK = 20;
@@ -133,7 +133,8 @@ export class PeerMetrics {
             peer.failedRequestCount += 1;
             if (peer.answeredLastRequest) peer.disconnections += 1;
             peer.sentSnapshotStats.end(false);
-          } else if (isHeartbeat(request)) this.#recordRoundTrip(to, peer, this.#nowMs() - startMs);
+          } else if (isHeartbeat(request))
+            this.#recordRoundTrip(to, peer, this.#nowMs() - startMs, transport.roundTripMs?.(to) ?? 0);
           peer.answeredLastRequest = reply !== null;
           settle(reply);
         });
@@ -141,11 +142,11 @@ export class PeerMetrics {
     };
   }
 
-  #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number): void {
+  #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number, shortestMs: number): void {
     peer.roundTripDurations.observe(roundTripMs);
     peer.roundTripMs = roundTripMs;
     peer.consecutiveSlowRoundTrips =
-      roundTripMs > SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
+      roundTripMs > shortestMs + SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
     if (peer.consecutiveSlowRoundTrips >= SLOW_ROUND_TRIPS_TO_FLAG_LINK)
       this.onSlowLink?.(to, Math.round(roundTripMs));
   }

@@ -1,4 +1,5 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
+import { elasticTimeout } from "../../net/grpc/client/round-trips.ts";
 import { callTimeLimitFromNow, type Deadline } from "../../base/deadline.ts";
 import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
@@ -251,7 +252,7 @@ function whoAmI(
       client.send(
         "WhoAmI",
         {},
-        WHO_AM_I_TIMEOUT_MS,
+        elasticTimeout(WHO_AM_I_TIMEOUT_MS),
         done,
         currentCluster.authenticator.forwardingCredentialsOf(call)(client.address),
       );

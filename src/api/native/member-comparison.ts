@@ -15,16 +15,22 @@ import type { Node } from "../../engine/node/node.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Comparison } from "../../net/wire/wire.ts";
 
+/** About this many round trips pass in the dials, reads and hashes of a comparison under load. */
+const ROUND_TRIPS_PER_COMPARISON = 20;
+
 /**
  * Returns a job runner that limits the duty cycle to one third. After each job, the next one must wait twice that job's
- * duration.
+ * duration, without the `travelMs` for which it only waited for the network.
  */
-export function createDutyCycleLimiter(clock: Clock): <T>(job: () => Promise<T>) => Promise<T> {
+export function createDutyCycleLimiter(
+  clock: Clock,
+  travelMs: () => number = () => 0,
+): <T>(job: () => Promise<T>) => Promise<T> {
   let nextMs = -Infinity;
   return async (job) => {
     if (clock.nowMs() < nextMs) await pause(clock, nextMs - clock.nowMs());
     const startMs = clock.nowMs();
-    return job().finally(() => (nextMs = startMs + 3 * (clock.nowMs() - startMs)));
+    return job().finally(() => (nextMs = clock.nowMs() + 2 * (clock.nowMs() - startMs - travelMs())));
   };
 }
 
@@ -34,7 +40,10 @@ export function createCompareMembersHandler(
   clock: Clock,
   node: Node | null,
 ): () => Promise<Partial<Comparison>> {
-  const throttled = createDutyCycleLimiter(clock);
+  const throttled = createDutyCycleLimiter(
+    clock,
+    () => ROUND_TRIPS_PER_COMPARISON * (current.connection?.farthestRoundTripMs ?? 0),
+  );
   const compare = async (): Promise<Partial<Comparison>> => {
     // Skip the network in a one-member cluster, whose advertised peer URL may be unreachable.
     if (node?.status().configuration.length === 1 && (await node.awaitLinearizableRead()).kind === "ready")

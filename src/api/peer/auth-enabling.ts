@@ -3,6 +3,7 @@
  * it, because that member would serve its keys without a login when it starts alone.
  */
 import type { AccessSettings } from "../../auth/admit.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll, type MemberCallOutcome } from "../../base/ask-all.ts";
 import { pause, type Clock } from "../../base/clock.ts";
@@ -15,13 +16,13 @@ import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
 import { askIfPeerAuthWouldSucceed, PEER_AUTH_HINT } from "./peer-check.ts";
 
-/** How long the members may take to apply the change and save their users. */
+/** How long the members may take to apply the change and save their users. The time of one call is added. */
 const CONFIRMATION_TIMEOUT_MS = 3000;
 const CONFIRMATION_POLL_INTERVAL_MS = 10;
 
 interface AuthEnablingDependencies {
   readonly id: MemberId;
-  readonly node: Pick<Node, "status">;
+  readonly node: Pick<Node, "status" | "farthestVoterRoundTripMs">;
   readonly authenticator: Authenticator;
   readonly addresses: MemberAddressBook;
   readonly clock: Clock;
@@ -69,7 +70,7 @@ export class AuthEnabling {
   /** Rejects with GrpcError if a member has not confirmed in time that it demands a login. */
   async waitUntilAllMembersEnforceIt(): Promise<void> {
     const { id, node, clock } = this.#dependencies;
-    const endMs = clock.nowMs() + CONFIRMATION_TIMEOUT_MS;
+    const endMs = clock.nowMs() + CONFIRMATION_TIMEOUT_MS + callTimeoutMs(0, node.farthestVoterRoundTripMs);
     let missing = node.status().configuration.filter((member) => member.id !== id);
     for (;;) {
       missing = (await this.#ask(missing))

@@ -1,5 +1,6 @@
 /** Finds the members that a backup agent can read from: at the configured addresses, behind a frontend, or in a member list. */
 import { askAll } from "../../base/ask-all.ts";
+import { elasticTimeout } from "../../net/grpc/client/round-trips.ts";
 import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../../base/errors.ts";
 import { callWithLoginRetry, SingleAttemptTransport } from "../../client/core/direct.ts";
@@ -258,7 +259,7 @@ export class RemoteSourceMembers implements SourceMembers {
 
   #buildCallOptions(address: string, timeoutMs: number): GrpcCallOptions {
     return {
-      timeoutMs,
+      ...elasticTimeout(timeoutMs),
       metadata:
         this.#getOrCreateLoginManager(address)?.credentialsProvider(this.#dialer.credentials)(address) ?? [],
     };

@@ -106,12 +106,13 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
 
 /** Chooses a responding address, and logs in if a user is given. Rejects with RaftKvError. */
 async function connectAndLogIn(
-  connection: ValuesOf<ConnectionFlagDefinitions>,
+  connection: ValuesOf<ConnectionFlagDefinitions> & Pick<CommonFlagValues, "given">,
   target: ConnectionTarget,
   withoutLogin: string | undefined,
 ): Promise<Pick<ResolvedConnectionSettings, "address" | "addresses" | "dialer" | "login">> {
   const { addresses: given, loginOptions } = target;
-  const dialer = createCommandDialer(connection, target);
+  const plain = createCommandDialer(connection, target);
+  const dialer = "timeout" in connection.given ? plain : plain.withElasticTimeouts();
   const address = await chooseAddress(given, connection.timeout, dialer);
   const addresses = [...new Set([address, ...given])];
   if (loginOptions === null) return { address, addresses, dialer, login: null };

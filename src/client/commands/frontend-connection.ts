@@ -22,6 +22,7 @@ import type { DialSettings, Endpoint } from "../core/endpoint.ts";
 import { EndpointPicker, type DialFailure } from "../core/endpoint-picker.ts";
 import { KvError } from "../core/errors.ts";
 import { isReadOnlyTxnRequest } from "../sdk/transaction.ts";
+import { elasticTimeBudget } from "../core/budget.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
 
 /** The paths of methods that change nothing, so that a failure never leaves their outcome unknown. */
@@ -79,6 +80,11 @@ export class FrontendConnection implements Disposable {
     this.#timeoutMs = timeoutMs;
   }
 
+  /** The round trip that the dials have shown so far, or 0. */
+  get roundTripMs(): number {
+    return Math.max(this.#endpointPicker?.roundTripMs ?? 0, this.#failoverConnection?.roundTripMs ?? 0);
+  }
+
   /**
    * Resolves to the response. A failed call is retried only if the connection has several addresses. Rejects with
    * RaftKvError.
@@ -90,7 +96,8 @@ export class FrontendConnection implements Disposable {
   ): Promise<Response> {
     // grpc-js is loaded before the deadline is set, so that loading does not use up the timeout.
     grpcJs();
-    const budget = { deadline: performance.now() + timeoutMs };
+    const fixed = { deadline: performance.now() + timeoutMs };
+    const budget = this.#dialer.hasElasticTimeouts ? elasticTimeBudget(fixed, this) : fixed;
     const repetition = this.#addresses.length > 1 ? retryModeOf(rpc.path, request) : null;
     if (repetition !== null) {
       const answer = this.getFailoverConnection(null)[repetition](rpc, request, budget);
@@ -126,6 +133,7 @@ export class FrontendConnection implements Disposable {
       firstAddressIndex: 0,
       account: login,
       timeoutMs: this.#timeoutMs,
+      isTimeoutElastic: this.#dialer.hasElasticTimeouts,
     }));
   }
 

@@ -5,6 +5,9 @@
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
 import { MAX_TIMER_MS } from "../../base/time.ts";
 
+/** Enough for a dial with TLS, and for a call that makes a member dial the others. */
+const ROUND_TRIPS_PER_DEFAULT_TIMEOUT = 16;
+
 export interface CallOptions {
   readonly timeoutMs?: number | undefined;
   readonly signal?: AbortSignal | undefined;
@@ -23,6 +26,20 @@ export function newTimeBudget({ timeoutMs, signal }: CallOptions, defaultMs: num
   if (signal !== undefined && typeof signal?.addEventListener !== "function")
     throw invalidArgument("signal must be an AbortSignal, such as the `signal` of an AbortController");
   return { deadline: performance.now() + ms, signal };
+}
+
+/** Returns a copy of a budget that grows if `link` turns out to be long. It is for a timeout that no user has chosen. */
+export function elasticTimeBudget(
+  { deadline, signal }: TimeBudget,
+  link: { readonly roundTripMs: number },
+): TimeBudget {
+  const beganAtMs = performance.now();
+  return {
+    get deadline(): number {
+      return Math.max(deadline, beganAtMs + ROUND_TRIPS_PER_DEFAULT_TIMEOUT * link.roundTripMs);
+    },
+    signal,
+  };
 }
 
 export function timeLeftMs({ deadline }: TimeBudget): number {

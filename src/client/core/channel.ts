@@ -4,6 +4,7 @@
  * credentials give this class access to the sockets.
  */
 import type { Socket } from "node:net";
+import { MAX_ROUND_TRIP_MS } from "../../net/grpc/client/round-trips.ts";
 import { Duplex } from "node:stream";
 import type * as Grpc from "@grpc/grpc-js";
 import { describeError } from "../../base/errors.ts";
@@ -30,6 +31,8 @@ export interface Channel {
   readonly client: Grpc.Client;
   /** The bytes received so far, including those of incomplete messages. */
   readonly receivedBytes: number;
+  /** The longer of the TCP and the TLS handshake, which take a round trip each. 0 until the first has ended. */
+  readonly roundTripMs: number;
   /** The first error of a TLS socket. grpc-js passes on only the error's text, so the Error object is saved here. */
   readonly tlsError: Error | null;
   /**
@@ -69,11 +72,13 @@ export function hostOf(address: string): string {
 export class SocketChannel implements Channel {
   readonly client: Grpc.Client;
   tlsError: Error | null = null;
+  roundTripMs = 0;
   readonly #settings: ChannelSettings;
   /** Controllers that cancel the pending TCP connects, one per IP address. */
   readonly #connectAbortControllers: AbortController[] = [];
   /** The sockets that `close` destroys. After a handshake, the TLS socket replaces its TCP socket here. */
   readonly #sockets = new Set<Socket>();
+  #handshakeBeganAtMs = 0;
   #mayConnect = true;
   #isClosed = false;
 
@@ -130,6 +135,7 @@ export class SocketChannel implements Channel {
   async #resolve(address: string): Promise<ResolverResult> {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.resolveHostToIps(hostOf(address));
+    this.#handshakeBeganAtMs = performance.now();
     const endpoints = rotateIps(ips, this.#settings.timesAddressWasDialed).map((host) => {
       const connect = new AbortController();
       this.#connectAbortControllers.push(connect);
@@ -140,12 +146,20 @@ export class SocketChannel implements Channel {
     return { ok: true, value: endpoints };
   }
 
+  #recordHandshake(): void {
+    const tookMs = performance.now() - this.#handshakeBeganAtMs;
+    this.#handshakeBeganAtMs += tookMs;
+    this.roundTripMs = Math.min(MAX_ROUND_TRIP_MS, Math.max(this.roundTripMs, tookMs));
+  }
+
   async #registerSocketAndHandshake(plain: Socket): Promise<Socket> {
     // Socket errors can be ignored here, because grpc-js gets them through its HTTP/2 session.
     this.#sockets.add(plain.on("error", () => {}));
+    this.#recordHandshake();
     if (this.#settings.performTlsHandshake === null) return plain;
     try {
       const socket = await this.#settings.performTlsHandshake(plain);
+      this.#recordHandshake();
       this.#sockets.delete(plain);
       this.#sockets.add(socket);
       // In TLS 1.3, the server rejects a client certificate only after the client has finished its handshake. Later

@@ -16,6 +16,7 @@ import { LoginManager, type Account, type Authenticate } from "./login.ts";
 import { RETRY_IDS_HEADER } from "../../net/wire/client-call.ts";
 import {
   abortError,
+  elasticTimeBudget,
   newTimeBudget,
   timeLeftMs,
   subscribeToAbort,
@@ -47,6 +48,8 @@ export interface FailoverSettings extends DialSettings {
   readonly firstAddressIndex?: number;
   readonly account: Account | null;
   readonly timeoutMs: number;
+  /** Whether `timeoutMs` is a default, which grows with the distance to the server. */
+  readonly isTimeoutElastic?: boolean;
 }
 
 export class FailoverConnection {
@@ -123,12 +126,20 @@ export class FailoverConnection {
     return this.#picker.usableEndpoint;
   }
 
+  get roundTripMs(): number {
+    return this.#picker.roundTripMs;
+  }
+
   get hasEverConnected(): boolean {
     return this.#picker.lastChosen !== null;
   }
 
   newTimeBudget(options: CallOptions = {}): TimeBudget {
-    return newTimeBudget(options, this.#settings.timeoutMs);
+    const { timeoutMs, isTimeoutElastic = false } = this.#settings;
+    const budget = newTimeBudget(options, timeoutMs);
+    return isTimeoutElastic && options.timeoutMs === undefined
+      ? elasticTimeBudget(budget, this.#picker)
+      : budget;
   }
 
   /** Makes a call that may be repeated freely. Rejects with KvError. */

@@ -32,6 +32,7 @@ export class EndpointPicker {
   readonly #addresses: readonly string[];
   readonly #firstAddressIndex: number;
   #endpoint: Endpoint | null = null;
+  #lastDialed: Endpoint | null = null;
   #pendingDial: Promise<Endpoint> | null = null;
   #dialCount = 0;
   /** How many dials have timed out since the cluster last answered. The probe timeout grows with this count. */
@@ -52,6 +53,11 @@ export class EndpointPicker {
   /** The endpoint that calls use now; null if it has failed. */
   get usableEndpoint(): Endpoint | null {
     return this.#endpoint?.isUsable === true ? this.#endpoint : null;
+  }
+
+  /** The round trip that the latest dial has shown so far, or 0. */
+  get roundTripMs(): number {
+    return this.#lastDialed?.roundTripMs ?? 0;
   }
 
   /** Resets the backoff, because the cluster has answered a call. */
@@ -102,7 +108,8 @@ export class EndpointPicker {
   #dial(position: number, probeMs: number): Endpoint {
     const { length } = this.#addresses;
     const address = this.#addresses[(this.#firstAddressIndex + position) % length] ?? "";
-    return new Endpoint(this.#dialSettings, address, probeMs, Math.floor(position / length));
+    this.#lastDialed = new Endpoint(this.#dialSettings, address, probeMs, Math.floor(position / length));
+    return this.#lastDialed;
   }
 
   #joinOrStartDial(attempt: () => Promise<Endpoint>): Promise<Endpoint> {

@@ -3,6 +3,7 @@
  * different server at the same address.
  */
 import type * as Grpc from "@grpc/grpc-js";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import { timeLeftMs, subscribeToAbort, type TimeBudget } from "./budget.ts";
@@ -17,6 +18,10 @@ import { explainTlsMisconfiguration } from "./tls-problem.ts";
 
 /** A connection that carries only watches gets a liveness probe after this long without a response. */
 const IDLE_PROBE_AFTER_MS = 2000;
+/** A new connection needs four round trips until its first answer. The rest allows for lost packets. */
+const ROUND_TRIPS_TO_OPEN = 8;
+
+type WhoAmIResponse = ReturnType<typeof RPCS.whoAmI.responseDeserialize>;
 
 export type Headers = Readonly<Record<string, string>>;
 
@@ -74,7 +79,7 @@ export class Endpoint {
   #isProbing = false;
   #isAbandoned = false;
 
-  /** `probeMs` is the timeout of the cheap calls that check whether the server is alive. */
+  /** `probeMs` is the timeout of the cheap calls that check whether a near server is alive. */
   constructor(dialing: DialSettings, address: string, probeMs: number, round: number = 0) {
     this.address = address;
     this.#dialSettings = dialing;
@@ -100,11 +105,17 @@ export class Endpoint {
 
   /** Connects, learns whether the server is RaftKV or etcd, and starts the liveness probes. Rejects with KvError. */
   async open(signal: AbortSignal): Promise<void> {
-    const attempt = await this.send(
-      RPCS.whoAmI,
-      {},
-      { deadline: performance.now() + this.#livenessTimeoutMs, signal },
-    );
+    const beganAtMs = performance.now();
+    const deadline = (): number =>
+      beganAtMs + Math.max(this.#livenessTimeoutMs, ROUND_TRIPS_TO_OPEN * this.roundTripMs);
+    const ask = (): Promise<UnaryOutcome<WhoAmIResponse>> =>
+      this.send(RPCS.whoAmI, {}, { deadline: deadline(), signal });
+    const firstDeadline = deadline();
+    let attempt = await ask();
+    // The handshakes may have shown meanwhile that the server is far away.
+    if ("error" in attempt && attempt.error.code === STATUS.deadlineExceeded && deadline() > firstDeadline)
+      attempt = await ask();
+    this.#serverSilenceDetector.timeoutMs = callTimeoutMs(this.#livenessTimeoutMs, this.roundTripMs);
     if ("response" in attempt) {
       this.standbySourceClusterId = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
@@ -145,6 +156,10 @@ export class Endpoint {
         ).unref();
     };
     return (this.#retryScopeRequest ??= this.isRaftKv ? ask() : Promise.resolve());
+  }
+
+  get roundTripMs(): number {
+    return this.#channel.roundTripMs;
   }
 
   get tlsError(): Error | null {

@@ -24,7 +24,7 @@ const BYTES_IN_TRANSIT_TO_DOUBLE_TIMEOUT = 32 * 1024;
 const MAX_TIMEOUT_MULTIPLIER = 5;
 
 export class SilenceDetector {
-  readonly #timeoutMs: number;
+  timeoutMs: number;
   /**
    * How long the peer has been silent. Each liveness check adds a fixed interval instead of reading a clock, so that a
    * pause of this process does not count as silence.
@@ -44,7 +44,7 @@ export class SilenceDetector {
   #hasAnswerSinceLivenessCheck = false;
 
   constructor(timeoutMs: number) {
-    this.#timeoutMs = timeoutMs;
+    this.timeoutMs = timeoutMs;
   }
 
   /** Whether the server has been silent for so long that the pending liveness check has failed. */
@@ -55,7 +55,7 @@ export class SilenceDetector {
       MAX_TIMEOUT_MULTIPLIER,
       1 + Math.floor(transitBytes / BYTES_IN_TRANSIT_TO_DOUBLE_TIMEOUT),
     );
-    return this.#silentMs >= timeouts * this.#timeoutMs;
+    return this.#silentMs >= timeouts * this.timeoutMs;
   }
 
   recordCallStart(requestBytes: number): void {

@@ -1,5 +1,6 @@
 /** Tracks a client's leases, locks and in-flight writes, so that `close` can end them in a safe order. */
 import { AsyncLocalStorage } from "node:async_hooks";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import {
   linkedAbortController,
   subscribeToAbort,
@@ -176,7 +177,13 @@ export class ClientResources {
     );
     await Promise.all([
       waitForAllAborted(works, deadline),
-      waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS)),
+      waitForAllAborted(
+        locks,
+        Math.min(
+          deadline,
+          performance.now() + callTimeoutMs(LOCK_RELEASE_TIMEOUT_MS, this.#connection.roundTripMs),
+        ),
+      ),
     ]);
     this.#refusesWrites = true;
     if (this.#inFlightWriteCount > 0)

@@ -1,4 +1,5 @@
 import type { LeaseGrantResponse } from "../../../proto/etcd/rpc.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import { parseIntegerArgument, rejectUnknownOptions } from "./arguments.ts";
 import { linkedAbortController, timeLeftMs, sleep, type TimeBudget } from "../core/budget.ts";
 import type { FailoverConnection } from "../core/connection.ts";
@@ -132,7 +133,9 @@ export class HeldLease implements Lease {
   }
 
   async #tryToRevoke(): Promise<void> {
-    const budget = this.#connection.newTimeBudget({ timeoutMs: Math.min(2000, this.#ttlMs) });
+    const budget = this.#connection.newTimeBudget({
+      timeoutMs: Math.min(callTimeoutMs(2000, this.#connection.roundTripMs), this.#ttlMs),
+    });
     // Revoking is idempotent, because lease ids are never reused, so it is retried like a read. Without retries, a lock
     // could stay held until its lease expires.
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});

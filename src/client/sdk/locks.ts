@@ -324,5 +324,12 @@ function contenderKey(name: string, lease: HeldLease): string {
 
 /** Returns the deadline and signal for one RPC while waiting for a lock. The RPC gets at most the client's default timeout. */
 function singleCallBudget(connection: FailoverConnection, { deadline, signal }: TimeBudget): TimeBudget {
-  return { deadline: Math.min(deadline, connection.newTimeBudget().deadline), signal };
+  const usual = connection.newTimeBudget();
+  return {
+    // The default timeout may grow during the call, when a dial shows that the server is far away.
+    get deadline(): number {
+      return Math.min(deadline, usual.deadline);
+    },
+    signal,
+  };
 }

@@ -1,5 +1,6 @@
 /** Writes keys with a TTL, and reads what is left of it. A TTL is a lease that is never renewed. */
 import type { RequestOp, TxnResponse } from "../../../proto/etcd/rpc.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import type { TimeBudget } from "../core/budget.ts";
 import type { FailoverConnection } from "../core/connection.ts";
 import { hasCode } from "../core/errors.ts";
@@ -63,7 +64,8 @@ async function tryToRevoke(
   leases: readonly bigint[],
   { deadline, signal }: TimeBudget,
 ): Promise<void> {
-  const budget = { deadline: Math.min(deadline, performance.now() + REVOKE_TIMEOUT_MS), signal };
+  const timeoutMs = callTimeoutMs(REVOKE_TIMEOUT_MS, connection.roundTripMs);
+  const budget = { deadline: Math.min(deadline, performance.now() + timeoutMs), signal };
   // Revoking is idempotent, so it is retried like a read.
   await Promise.allSettled(leases.map((ID) => connection.read(RPCS.revoke, { ID }, budget)));
 }

@@ -8,6 +8,8 @@
 import type { Timer } from "../../base/clock.ts";
 import { splitAddress } from "../grpc/client/client-socket.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
+import type { DialTiming } from "../grpc/client/handshake-timer.ts";
+import { callTimeoutMs } from "../grpc/client/round-trips.ts";
 import { SocketConnection, type GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
 import { verifyPeerIdentity } from "./identity-check.ts";
 import { openByteStream, type Network, type DialRoute } from "./network.ts";
@@ -23,8 +25,8 @@ const UNNEEDED_CONNECTION_MESSAGE = "the connection is not needed any more";
 export interface DialPlan {
   readonly route: DialRoute;
   readonly settings: GrpcConnectionSettings;
-  /** The connect timeout for each address. */
-  readonly timeoutMs: number;
+  /** The timeout for each address. */
+  readonly timing: DialTiming;
   /** The member that must answer, or null to accept any process. */
   readonly expectedMember: ClusterAndMemberId | null;
   /** Returns the IP addresses to try, best first, given the host's resolved addresses. */
@@ -119,7 +121,7 @@ export class Dial {
   }
 
   #dialIp(ip: string): void {
-    const { route, settings, timeoutMs, expectedMember } = this.#plan;
+    const { route, settings, timing, expectedMember } = this.#plan;
     const { clock } = this.#network;
     const beganAtMs = clock.nowMs();
     let readyAtMs = beganAtMs;
@@ -141,9 +143,10 @@ export class Dial {
       socket,
       route.address,
       settings,
-      timeoutMs,
+      timing,
       (failure) => {
         readyAtMs = clock.nowMs();
+        const timeoutMs = callTimeoutMs(timing.timeoutMs, failure === null ? connection.roundTripMs : 0);
         if (failure !== null || expectedMember === null || !connection.canOpenStream)
           settle(failure ?? { processId: null });
         else verifyPeerIdentity(connection, expectedMember, timeoutMs, settle);

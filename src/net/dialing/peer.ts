@@ -15,7 +15,7 @@
  */
 import { msUntilNextPoll, type Clock } from "../../base/clock.ts";
 import type { DialSuccess, PeerDialFailure, ClusterAndMemberId } from "./outcome.ts";
-import { RecentRoundTrips } from "./round-trips.ts";
+import { RecentRoundTrips } from "../grpc/client/round-trips.ts";
 
 const LIVENESS_CHECK_INTERVAL_MS = 250;
 /** The PING timeout is twice the round trip, and at least this. */
@@ -70,6 +70,10 @@ export class Peer {
   /** The shortest of the recent round trips to the member, or 0 if it has never answered. */
   get roundTripMs(): number {
     return this.#roundTrips.shortestMs;
+  }
+
+  get isMeasured(): boolean {
+    return !this.#roundTrips.isEmpty;
   }
 
   get isConnected(): boolean {

@@ -7,7 +7,10 @@ import { EventEmitter } from "node:events";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions } from "bun";
 import { explainConnectError } from "./socket-problem.ts";
 
-/** An open connection, such as a TLS socket. It emits "data", "drain", "end", "error" and "close" as a `Duplex` does. */
+/**
+ * An open connection, such as a TLS socket. It emits "data", "drain", "end", "error" and "close" as a `Duplex` does. An
+ * outgoing one also emits "handshake" after the TCP handshake, and again after the TLS handshake.
+ */
 export interface ByteStream extends EventEmitter {
   readonly destroyed: boolean;
   readonly remoteAddress?: string | undefined;
@@ -90,6 +93,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   onTcpConnected(socket: Socket<TcpSocket>): void {
     this.#socket = socket;
     if (this.destroyed) socket.terminate();
+    else this.emit("handshake");
   }
 
   /** Called when the connection is ready, after any TLS handshake. Sends the buffered writes. */

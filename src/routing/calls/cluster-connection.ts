@@ -1,4 +1,5 @@
 import { declarePendingWork } from "../../base/process/pending-work.ts";
+import { callTimeoutMs, elasticTimeout, MAX_ROUND_TRIP_MS } from "../../net/grpc/client/round-trips.ts";
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
@@ -40,7 +41,10 @@ const STATUS_TIMEOUT_MS = 500;
 /** The pause between two rounds of the search for a leader. */
 const LEADER_POLL_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
-/** How long to wait for a member's reply before searching for a new leader. */
+/** An election timeout, a pre-vote, a vote and a poll. */
+const ROUND_TRIPS_PER_LEADER_SEARCH = 8;
+
+/** How long to wait for a near member's reply before searching for a new leader. */
 export const SEARCH_FOR_NEW_LEADER_AFTER_MS = 250;
 /** Another server may take over a member's address, and a read names no cluster. So an older status proves nothing. */
 const STATUS_IS_FRESH_MS = 1000;
@@ -126,6 +130,16 @@ export class ClusterConnection {
     return this.#leader;
   }
 
+  /** The round trip to the farthest member, or 0 while none is known. */
+  get farthestRoundTripMs(): number {
+    return Math.max(0, ...this.#clients.connections.map(({ client }) => client.roundTripMs));
+  }
+
+  /** Returns how long to wait for a leader: `leastMs`, or the time of an election and a poll if the members are far apart. */
+  leaderSearchMs(leastMs: number): number {
+    return Math.max(leastMs, ROUND_TRIPS_PER_LEADER_SEARCH * this.farthestRoundTripMs);
+  }
+
   /** How long the search for a leader has been in vain. */
   get leaderMissingMs(): number {
     return this.#searchBeganAtMs === null ? 0 : performance.now() - this.#searchBeganAtMs;
@@ -168,9 +182,30 @@ export class ClusterConnection {
     });
   }
 
+  /** Resolves to the leader, or to null after `leaderSearchMs(leastMs)`. Also waits for dials that are making progress. */
+  async waitForLeaderPatiently(leastMs: number): Promise<TermLeader | null> {
+    const beganAtMs = performance.now();
+    const latestAtMs = beganAtMs + ROUND_TRIPS_PER_LEADER_SEARCH * MAX_ROUND_TRIP_MS;
+    for (let deadline = beganAtMs + leastMs; ;) {
+      const leader = await this.waitForLeader(deadline);
+      const dialsDueAtMs = this.#clients.connections.map(({ client }) => client.grpc.dialStepDueAtMs);
+      const neededUntil = Math.max(
+        beganAtMs + this.leaderSearchMs(leastMs),
+        Math.min(latestAtMs, Math.max(...dialsDueAtMs)),
+      );
+      if (leader !== null || this.#closed || neededUntil <= Math.max(deadline, performance.now()))
+        return leader;
+      deadline = neededUntil;
+    }
+  }
+
   /** Calls `wake` if an attempt at `target` takes long, and should be given up for another member. */
   watchAttempt(target: TermLeader, acceptsFollower: boolean, wake: () => void): Waiter {
-    const waiter = { target, acceptsFollower, searchFrom: deadlineIn(SEARCH_FOR_NEW_LEADER_AFTER_MS), wake };
+    const patienceMs = callTimeoutMs(
+      SEARCH_FOR_NEW_LEADER_AFTER_MS,
+      this.clientForMember(target.id)?.roundTripMs ?? 0,
+    );
+    const waiter = { target, acceptsFollower, searchFrom: deadlineIn(patienceMs), wake };
     this.#waiters.add(waiter);
     this.#pollAtTheLatestIn(SEARCH_FOR_NEW_LEADER_AFTER_MS);
     return waiter;
@@ -192,12 +227,12 @@ export class ClusterConnection {
   }
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
-  async status(id: MemberId, timeoutMs: number): Promise<ServerStatus | null> {
-    return (await this.#fetchStatus(id, timeoutMs)).status;
+  async status(id: MemberId, timeoutMs: number, maxTimeoutMs?: number): Promise<ServerStatus | null> {
+    return (await this.#fetchStatus(id, timeoutMs, maxTimeoutMs)).status;
   }
 
-  async #fetchStatus(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
-    const answer = await this.#clients.fetchStatusOrFailure(id, timeoutMs);
+  async #fetchStatus(id: MemberId, timeoutMs: number, maxTimeoutMs?: number): Promise<StatusAnswer> {
+    const answer = await this.#clients.fetchStatusOrFailure(id, timeoutMs, maxTimeoutMs);
     if (answer.status === null) this.#noteSilence(id);
     else this.#updateFromStatus(id, answer.status);
     return answer;
@@ -285,7 +320,7 @@ export class ClusterConnection {
   #pollStatus({ id, client }: ServerConnection): void {
     if (this.#clientsWithPendingStatusCall.has(client)) return;
     this.#clientsWithPendingStatusCall.add(client);
-    client.send("Status", {}, STATUS_TIMEOUT_MS, (answer) => {
+    client.send("Status", {}, elasticTimeout(STATUS_TIMEOUT_MS), (answer) => {
       this.#clientsWithPendingStatusCall.delete(client);
       if (!(answer instanceof RaftKvError) && this.#clients.isExpectedServer(id, answer))
         this.#updateFromStatus(id, answer);
@@ -304,7 +339,8 @@ export class ClusterConnection {
     if (this.#closed) return;
     this.#updateMembers(status);
     const { role, term, lastApplied } = status;
-    this.#lastStatuses.set(id, { lastApplied, freshUntil: deadlineIn(STATUS_IS_FRESH_MS) });
+    const freshMs = STATUS_IS_FRESH_MS + (this.clientForMember(id)?.roundTripMs ?? 0);
+    this.#lastStatuses.set(id, { lastApplied, freshUntil: deadlineIn(freshMs) });
     this.#hasEverAnswered.set(id, true);
     const isRelay = this.#mayRelay && this.#hasEverAnswered.get(status.leaderId ?? id) === false;
     const takesCalls = role === "leader" || isRelay;

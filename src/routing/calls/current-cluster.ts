@@ -115,7 +115,7 @@ export class CurrentCluster {
     const connection = await this.waitForConnection(deadlineIn(MAX_SEARCH_WAIT_MS));
     if (connection === null) return null;
     for (let attempts = 0; attempts < 2; attempts++) {
-      const leader = await connection.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS));
+      const leader = await connection.waitForLeaderPatiently(STATUS_TIMEOUT_MS);
       if (leader === null) break;
       const status = await connection.status(leader.id, STATUS_TIMEOUT_MS);
       if (status?.role === "leader" || (status !== null && connection.leader?.isRelay)) return status;

@@ -126,8 +126,8 @@ function isTooLateToRetry({ deadline, timeoutMs }: CallTimeLimit): boolean {
 
 function patienceForLeaderMs(cluster: ClusterConnection, call: LeaderCall, deadline: Deadline): number {
   const restOf = (patienceMs: number): number =>
-    Math.max(MIN_PATIENCE_MS, patienceMs - cluster.leaderMissingMs);
-  if (call.needsLeader) return restOf(NEEDS_LEADER_PATIENCE_MS);
+    Math.max(MIN_PATIENCE_MS + cluster.farthestRoundTripMs, patienceMs - cluster.leaderMissingMs);
+  if (call.needsLeader) return restOf(cluster.leaderSearchMs(NEEDS_LEADER_PATIENCE_MS));
   return call.kind === "localRead"
     ? Math.min(restOf(LOCAL_READ_PATIENCE_MS), remainingMs(deadline) / 2)
     : Infinity;

@@ -5,6 +5,7 @@
  * that it has already made. An unknown outcome is reported to the caller, which can then check the member list.
  */
 import { RaftKvError } from "../../base/errors.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import {
   callTimeLimitFromNow,
   deadlineIn,
@@ -88,9 +89,7 @@ export class MembershipProxy {
     if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
     // A call ends with UNKNOWN_OUTCOME if the leader changes before it replies. A successful transfer can cause exactly
     // that, so check whether the target leads now.
-    const leader = await this.#currentCluster.connection?.waitForLeader(
-      deadlineIn(MEMBER_REFRESH_TIMEOUT_MS),
-    );
+    const leader = await this.#currentCluster.connection?.waitForLeaderPatiently(MEMBER_REFRESH_TIMEOUT_MS);
     return leader?.id === to ? { ...OK_REPLY, value: encodeWtf8(String(to)) } : reply;
   }
 
@@ -186,7 +185,10 @@ async function changeMembers(
 ): Promise<ReplyFromFrontend> {
   const result = await callLeader(cluster, { kind: "change", send: change }, budget);
   if (result.kind === "unserved") return errorReplyForUnservedCall(result);
-  const refreshUntil = Math.min(budget.deadline, deadlineIn(MEMBER_REFRESH_TIMEOUT_MS));
+  const refreshUntil = Math.min(
+    budget.deadline,
+    deadlineIn(callTimeoutMs(MEMBER_REFRESH_TIMEOUT_MS, cluster.farthestRoundTripMs)),
+  );
   if (result.reply.code === "OK") await refreshMembers(cluster, refreshUntil);
   return result.reply;
 }
@@ -216,7 +218,8 @@ async function refreshMembers(cluster: ClusterConnection, deadline: Deadline): P
   for (;;) {
     const leader = await cluster.waitForLeader(deadline);
     if (leader === null) return;
-    const status = await cluster.status(leader.id, Math.max(1, remainingMs(deadline)));
+    const leftMs = Math.max(1, remainingMs(deadline));
+    const status = await cluster.status(leader.id, leftMs, leftMs);
     if (status?.role === "leader") return;
     cluster.forgetLeader(leader);
   }

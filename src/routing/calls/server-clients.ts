@@ -80,8 +80,10 @@ export class MemberRpcClients {
   }
 
   /** Asks a server for its status. If that fails, `failureDetails` describes what was found at the server's address. */
-  async fetchStatusOrFailure(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
-    const answer = await this.clientForMember(id)?.call("Status", {}, timeoutMs).catch(raftKvErrorOrRethrow);
+  async fetchStatusOrFailure(id: MemberId, timeoutMs: number, maxTimeoutMs?: number): Promise<StatusAnswer> {
+    const answer = await this.clientForMember(id)
+      ?.call("Status", {}, timeoutMs, maxTimeoutMs)
+      .catch(raftKvErrorOrRethrow);
     if (answer === undefined) return { id, status: null };
     if (answer instanceof RaftKvError) {
       const waitsFor = startupWaitReason(answer);

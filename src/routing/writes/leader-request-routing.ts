@@ -1,5 +1,6 @@
 /** Routes a leader-only request, such as a lease renewal, to the leader. Retries at the next leader if the term changes. */
 import { declarePendingWork } from "../../base/process/pending-work.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import { pause } from "../../base/clock.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { GrpcError } from "../../net/grpc/status.ts";
@@ -93,7 +94,9 @@ export class LeaderOnlyRequestRouting {
     if (committedPosition !== null && committedPosition.index > node.appliedIndex)
       node.learnCommitted(committedPosition);
     if (refusal !== null) return "unseen";
-    const untilMs = clock.nowMs() + (changesState ? LOCAL_APPLY_TIMEOUT_MS : 0);
+    const untilMs =
+      clock.nowMs() +
+      (changesState ? callTimeoutMs(LOCAL_APPLY_TIMEOUT_MS, node.farthestVoterRoundTripMs) : 0);
     while (node.appliedIndex < (committedPosition?.index ?? 0) && clock.nowMs() < untilMs)
       await pause(clock, 1);
     return answer;

@@ -5,6 +5,7 @@
  * neither has one. A secret is lost only with all members that have it, and clients then log in again.
  */
 import type { LatestAuthStateTracker } from "../../auth/known-users.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import type { TokenSecrets } from "../../auth/token-secrets.ts";
 import { raceTimer } from "../../base/clock.ts";
 import { MIN_VERSION_FOR_TOKEN_SECRETS } from "../../engine/kv/cluster-version.ts";
@@ -74,7 +75,8 @@ export class TokenSecretExchange {
       TOKEN_SECRETS_TOPIC,
       request,
       {
-        deadlineMs: clock.nowMs() + EXCHANGE_TIMEOUT_MS,
+        deadlineMs:
+          clock.nowMs() + callTimeoutMs(EXCHANGE_TIMEOUT_MS, this.#engine.node.farthestVoterRoundTripMs),
         changesState: false,
         hasPermission: () => this.#isRunning,
       },

@@ -1,5 +1,6 @@
 /** The stages that `startServer` runs once the ports are open, and the shutdown. */
 import { waitForNextPoll, pause, type Clock } from "../../base/clock.ts";
+import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import { demandsMemberProof } from "../../auth/admit.ts";
 import { accessSettingsOf } from "../access/member-guard.ts";
 import type { MemberFiles } from "../files.ts";
@@ -182,16 +183,18 @@ export async function shutDown({
   server.log.info("stopping");
   recorder.recordStop(null);
   stopping.abort();
+  const timeout = (leastMs: number): Promise<void> =>
+    pause(clock, callTimeoutMs(leastMs, node.farthestVoterRoundTripMs));
   // A call that waits for a lock removes its key with a write, so it must end while the node still runs.
-  await Promise.race([services.etcd.waitingCalls.endAll(), pause(clock, LEAVE_LOCK_QUEUES_TIMEOUT_MS)]);
+  await Promise.race([services.etcd.waitingCalls.endAll(), timeout(LEAVE_LOCK_QUEUES_TIMEOUT_MS)]);
   // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
   await node.stop(true, async (transfer) => {
     // After a transfer, this member needs the new leader's entries to finish its pending calls. So keep the ports
     // open until the new leader has connected. A linearizable read detects that, because it waits for the new
     // leader's first entry.
     if (transfer.kind === "done")
-      await Promise.race([node.awaitLinearizableRead(), pause(clock, WAIT_FOR_NEW_LEADER_TO_COMMIT_MS)]);
-    await ports.drain();
+      await Promise.race([node.awaitLinearizableRead(), timeout(WAIT_FOR_NEW_LEADER_TO_COMMIT_MS)]);
+    await ports.drain(node.farthestVoterRoundTripMs);
   });
   services.stop();
   await Promise.all([ports.close(), services.seriesRecorder.stop(), recorder.close()]);

@@ -3,6 +3,7 @@
  * replaced in the meantime, so the caller must verify the cluster on each new connection.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
+import { elasticTimeout } from "../../net/grpc/client/round-trips.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import { callWithLoginRetry, SingleAttemptTransport } from "../../client/core/direct.ts";
 import { LoginManager, type Account } from "../../client/core/login.ts";
@@ -239,7 +240,7 @@ export class ClusterLink implements Disposable {
     // The only alarm that is changed through a link is the fence.
     const fenceMark: Metadata = rpc.path === RPC.Maintenance.Alarm.path ? [[FENCE_HEADER, "1"]] : [];
     const response = await this.#transport.send(rpc, request, {
-      timeoutMs,
+      ...elasticTimeout(timeoutMs),
       metadata: [...this.#authMetadataFor(rpc.path), ...fenceMark],
     });
     this.#throwIfReconnected();

@@ -1,4 +1,4 @@
-import { callTimeoutMs } from "../../../src/net/dialing/round-trips.ts";
+import { callTimeoutMs } from "../../../src/net/grpc/client/round-trips.ts";
 import type { Clock } from "../../../src/base/clock.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { MIN_SERVING_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";

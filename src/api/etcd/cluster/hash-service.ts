@@ -1,5 +1,6 @@
 /** etcd's Hash and HashKV calls, with which clients check that members have the same data. */
 import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { callTimeoutMs, MAX_ROUND_TRIP_MS } from "../../../net/grpc/client/round-trips.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -63,8 +64,13 @@ function hashKvHandler(
     const wanted = int64ToNearestNumber(request.revision);
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
     await call.memory.enterGate(slotForHash(machine.store.count({ start: "", end: null })));
-    if (call.header(NON_KEY_STATE_HASH_HEADER) !== null) {
-      const state = await hasher.hashAllStateExceptKeys(wanted);
+    const waitMs = call.header(NON_KEY_STATE_HASH_HEADER);
+    if (waitMs !== null) {
+      const untilMs = context.clock.nowMs() + Math.min(Number(waitMs), callTimeoutMs(0, MAX_ROUND_TRIP_MS));
+      let state = await hasher.hashAllStateExceptKeys(wanted);
+      // The hasher waits only briefly, and members that are far apart reach an index at different times.
+      while (state !== null && state.index < wanted && context.clock.nowMs() < untilMs && !call.isOver)
+        state = await hasher.hashAllStateExceptKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");
       return headerEncoder.encodeResponse(machine.revision, "HashKVResponse", {
         hash: Number.parseInt(state.hash.slice(0, 8), 16),

@@ -50,15 +50,15 @@ export class FrontendTarget implements BenchTarget {
     const client = roundRobin(this.#clients, this.#callCount++);
     const { key } = operation;
     if (operation.kind === "put") {
-      return client.call("Put", { key, value: operation.value }, timeoutMs).catch(replyForError);
+      return client.call("Put", { key, value: operation.value }, timeoutMs, timeoutMs).catch(replyForError);
     }
     const level = consistency === "local" ? "LOCAL" : "LINEARIZABLE";
-    return client.call("Get", { key, consistency: level }, timeoutMs).catch(replyForError);
+    return client.call("Get", { key, consistency: level }, timeoutMs, timeoutMs).catch(replyForError);
   }
 
   putMany(writes: readonly Buffer[]): Promise<BenchReply> {
     return roundRobin(this.#clients, 0)
-      .call("PutMany", { writes }, this.#options.timeoutMs)
+      .call("PutMany", { writes }, this.#options.timeoutMs, this.#options.timeoutMs)
       .catch(replyForError);
   }
 
@@ -102,23 +102,27 @@ export class DirectToServersTarget implements BenchTarget {
     if (kind === "get" && consistency === "local") {
       const server = roundRobin(this.#clientsByServer, turn);
       const client = roundRobin(server, Math.floor(turn / this.#clientsByServer.length));
-      return client.call("Get", { arg: key, consistency: "LOCAL" }, timeoutMs).catch(replyForError);
+      return client
+        .call("Get", { arg: key, consistency: "LOCAL" }, timeoutMs, timeoutMs)
+        .catch(replyForError);
     }
     return this.#callLeader(turn, (leader) =>
       kind === "put"
-        ? leader.call("Put", { key, value: operation.value }, timeoutMs)
-        : leader.call("Get", { arg: key, consistency: "LINEARIZABLE" }, timeoutMs),
+        ? leader.call("Put", { key, value: operation.value }, timeoutMs, timeoutMs)
+        : leader.call("Get", { arg: key, consistency: "LINEARIZABLE" }, timeoutMs, timeoutMs),
     );
   }
 
   putMany(writes: readonly Buffer[]): Promise<BenchReply> {
-    return this.#callLeader(0, (leader) => leader.call("PutMany", { writes }, this.#options.timeoutMs));
+    return this.#callLeader(0, (leader) =>
+      leader.call("PutMany", { writes }, this.#options.timeoutMs, this.#options.timeoutMs),
+    );
   }
 
   async fetchHighestTerm(): Promise<number> {
     const answers = await Promise.allSettled(
       this.#clientsByServer.map((server) =>
-        roundRobin(server, 0).call("Status", {}, this.#options.timeoutMs),
+        roundRobin(server, 0).call("Status", {}, this.#options.timeoutMs, this.#options.timeoutMs),
       ),
     );
     const terms = answers.map((answer) => (answer.status === "fulfilled" ? answer.value.term : -1));

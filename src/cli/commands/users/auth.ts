@@ -15,7 +15,7 @@ export const authEnableCommand = defineClientCommand({
     'user ("raftkv cert client --help"). A change of users and roles takes effect at once.\n\n' +
     "Commands that can read the secret of the cluster, raft_state/secret, act as root without a password, unless they get " +
     "--user. So you can set a new password if that of root is lost.",
-  defaultTimeoutSeconds: 5,
+  defaultTimeoutSeconds: 30,
   examples: [
     "user add root",
     "user grant root root",

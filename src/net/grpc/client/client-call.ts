@@ -17,6 +17,11 @@ import { formatTimeout } from "../timeout.ts";
 export interface GrpcCallOptions {
   /** The call fails with DEADLINE_EXCEEDED after this time. Infinity means no deadline. */
   readonly timeoutMs: number;
+  /**
+   * If set, `timeoutMs` is only the caller's patience with a near server (rule N6). The call then also waits while a dial
+   * makes progress, and for four round trips after it was sent, but at most this long in all.
+   */
+  readonly maxTimeoutMs?: number;
   /** Omits the grpc-timeout header, whose changing value both ends would have to process for every call. */
   readonly hidesTimeout?: boolean;
   readonly metadata?: Metadata;
@@ -57,7 +62,9 @@ export class ClientCall implements StreamListener {
   readonly #options: GrpcCallOptions;
   readonly #maxMessageBytes: number;
   readonly #onTimeout: (call: ClientCall) => void;
-  readonly #deadlineAtMs: number;
+  #deadlineAtMs: number;
+  readonly #earliestDeadlineAtMs: number;
+  readonly #latestDeadlineAtMs: number;
   #deadlineTimer: ReturnType<typeof setTimeout> | null;
   /**
    * The connection's pacer, which tracks how much of an upload the server has read. The call's deadline is extended as
@@ -90,13 +97,21 @@ export class ClientCall implements StreamListener {
     this.#options = options;
     this.#maxMessageBytes = maxMessageBytes;
     this.#onTimeout = onTimeout;
-    this.#deadlineAtMs = performance.now() + options.timeoutMs;
-    this.#deadlineTimer =
-      options.timeoutMs > MAX_TIMER_MS ? null : setTimeout(() => this.#expire(), options.timeoutMs);
+    const nowMs = performance.now();
+    const { maxTimeoutMs = options.timeoutMs } = options;
+    const timeoutMs = Math.min(options.timeoutMs, maxTimeoutMs);
+    this.#deadlineAtMs = nowMs + timeoutMs;
+    this.#earliestDeadlineAtMs = this.#deadlineAtMs;
+    this.#latestDeadlineAtMs = nowMs + maxTimeoutMs;
+    this.#deadlineTimer = timeoutMs > MAX_TIMER_MS ? null : setTimeout(() => this.#expire(), timeoutMs);
   }
 
   get isOver(): boolean {
     return this.#isOver;
+  }
+
+  get hasElasticDeadline(): boolean {
+    return this.#latestDeadlineAtMs > this.#earliestDeadlineAtMs;
   }
 
   /** The `performance.now()` time at which the call was sent, or Infinity if it has not been sent. */
@@ -148,6 +163,15 @@ export class ClientCall implements StreamListener {
    */
   dropDeadline(): void {
     if (this.#deadlineTimer !== null) clearTimeout(this.#deadlineTimer);
+  }
+
+  /** Moves the deadline as close to the `performance.now()` time `atMs` as `timeoutMs` and `maxTimeoutMs` allow. */
+  moveDeadline(atMs: number): void {
+    const deadlineAtMs = Math.max(this.#earliestDeadlineAtMs, Math.min(atMs, this.#latestDeadlineAtMs));
+    if (deadlineAtMs === this.#deadlineAtMs || this.#isOver) return;
+    this.#deadlineAtMs = deadlineAtMs;
+    this.dropDeadline();
+    this.#deadlineTimer = setTimeout(() => this.#expire(), Math.max(0, deadlineAtMs - performance.now()));
   }
 
   /** Ends the call with status CANCELLED. */

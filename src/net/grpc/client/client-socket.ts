@@ -111,6 +111,7 @@ function createTlsSocketHandler(address: string, tls: ClientTls): SocketHandler<
       // The expiry of a server's certificate ends no connection, because that would stop a working cluster.
       if (tls.revoked !== undefined && tls.trustsAnyServer !== true)
         certifiedConnectionsOf(tls).add(socket.data, presentedChain(peerCertificate(socket)), false);
+      socket.data.emit("handshake");
       socket.data.onReady();
     },
     data({ data }, bytes) {

@@ -4,6 +4,8 @@ import type { ByteChain } from "../../../base/byte-chain.ts";
 import { ClientCall, type GrpcCallOptions, type ResponseHandler, type UnaryCallback } from "./client-call.ts";
 import { openPlaintextSocket } from "./client-socket.ts";
 import type { ClientConnection, Connector } from "./connector.ts";
+import type { DialTiming } from "./handshake-timer.ts";
+import { callTimeoutMs } from "./round-trips.ts";
 import { socketConnector, type GrpcConnectionSettings } from "./socket-connection.ts";
 import type { Metadata } from "../metadata.ts";
 import { GrpcError, STATUS } from "../status.ts";
@@ -17,7 +19,7 @@ export interface GrpcClientOptions extends GrpcConnectionSettings {
 }
 
 /**
- * How long a dial waits for the server's first frame. The timeout is short because, after a network outage, a new dial
+ * How long a dial waits for a near server's first frame. The timeout is short because, after a network outage, a new dial
  * is faster than TCP's retransmissions at 1, 3 and 7 s. It doubles after each failure, to allow for busy servers.
  */
 const CONNECT_TIMEOUT_BACKOFF: Backoff = { firstMs: 1000, maxMs: 4000 };
@@ -34,6 +36,7 @@ export class GrpcClient {
   #connection: ClientConnection | null = null;
   /** Cancels the connection attempt in progress. Null if there is none. */
   #cancelDial: (() => void) | null = null;
+  #dialStepDueAtMs = 0;
   #lastDialError = "";
   #failedDialCount = 0;
   #backoffEndsAtMs = 0;
@@ -55,6 +58,16 @@ export class GrpcClient {
     this.#connector = connector;
   }
 
+  /** Until this time, the distance to the server explains why the dial in progress has not ended. 0 if there is none. */
+  get dialStepDueAtMs(): number {
+    return this.#cancelDial === null ? 0 : this.#dialStepDueAtMs;
+  }
+
+  /** The round trip to the server, or 0 if it is unknown. */
+  get roundTripMs(): number {
+    return this.#connector.monitoredRoundTripMs?.() ?? this.#connection?.roundTripMs ?? 0;
+  }
+
   /**
    * Starts a call to `path`, which is "/package.Service/Method". Without a connection, the call waits for a dial.
    * During the backoff after a failed dial, it fails with UNAVAILABLE instead.
@@ -62,11 +75,12 @@ export class GrpcClient {
   call(path: string, options: GrpcCallOptions, handler: ResponseHandler): ClientCall {
     const call = new ClientCall(handler, options, this.#options.maxMessageBytes, this.#onCallTimeout);
     if (this.#connection?.canOpenStream === true) {
-      this.#connection.startCall(call, path);
+      this.#startCall(this.#connection, call, path);
       return call;
     }
     this.#pathsOfCallsAwaitingStream.set(call, path);
     if (this.#connection === null) this.#connect();
+    call.moveDeadline(this.dialStepDueAtMs);
     return call;
   }
 
@@ -111,8 +125,17 @@ export class GrpcClient {
     if (this.#isClosed) return this.#failWaitingCallsSoon(CLIENT_CLOSED_MESSAGE);
     if (this.#connector.nowMs() < this.#backoffEndsAtMs)
       return this.#failWaitingCallsSoon(this.#lastDialError);
-    const timeoutMs = backoffMs(CONNECT_TIMEOUT_BACKOFF, this.#failedDialCount + 1);
-    this.#cancelDial = this.#connector.connect(timeoutMs, (outcome) => {
+    const timing: DialTiming = {
+      timeoutMs: backoffMs(CONNECT_TIMEOUT_BACKOFF, this.#failedDialCount + 1),
+      // After a failure, the timeout suffices for any distance, and a machine without power must not delay every call.
+      roundTripMs: this.#connector.monitoredRoundTripMs?.() ?? (this.#failedDialCount > 0 ? 0 : null),
+      onStep: (dueAtMs) => {
+        this.#dialStepDueAtMs = dueAtMs;
+        for (const call of this.#pathsOfCallsAwaitingStream.keys()) call.moveDeadline(dueAtMs);
+      },
+    };
+    this.#dialStepDueAtMs = 0;
+    this.#cancelDial = this.#connector.connect(timing, (outcome) => {
       this.#cancelDial = null;
       if (typeof outcome === "string") this.#handleDialFailure(outcome);
       else this.#adoptConnection(outcome);
@@ -151,8 +174,13 @@ export class GrpcClient {
     for (const [call, path] of this.#pathsOfCallsAwaitingStream) {
       if (this.#connection?.canOpenStream !== true) return;
       this.#pathsOfCallsAwaitingStream.delete(call);
-      if (!call.isOver) this.#connection.startCall(call, path);
+      if (!call.isOver) this.#startCall(this.#connection, call, path);
     }
+  }
+
+  #startCall(connection: ClientConnection, call: ClientCall, path: string): void {
+    if (call.hasElasticDeadline) call.moveDeadline(performance.now() + callTimeoutMs(0, this.roundTripMs));
+    connection.startCall(call, path);
   }
 
   /** Fails the waiting calls asynchronously, so that a caller that retries at once does not recurse forever. */

@@ -2,6 +2,7 @@
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { Metadata } from "../metadata.ts";
 import type { ClientCall, UnaryCallback } from "./client-call.ts";
+import type { DialTiming } from "./handshake-timer.ts";
 
 export interface ConnectFailure {
   /**
@@ -33,6 +34,8 @@ export interface ClientConnection {
   /** Whether a call can start now. */
   readonly canOpenStream: boolean;
   readonly isClosed: boolean;
+  /** The round trip that the dial has shown. It is too long if the server was busy then. */
+  readonly roundTripMs: number;
   /** When bytes last arrived. */
   readonly lastReceivedAtMs: number;
   /** Whether the server has sent nothing since the last call started. */
@@ -63,11 +66,13 @@ export interface ClientConnection {
 /** A factory for one client's connections. */
 export interface Connector {
   nowMs(): number;
+  /** Returns the round trip to the server if this process keeps measuring it, or else null. */
+  monitoredRoundTripMs?(): number | null;
   /** Runs `action` asynchronously. */
   defer(action: () => void): void;
   /**
    * Dials, and later calls `done` with the connection or an error message. The returned function cancels the dial and
    * the callback.
    */
-  connect(timeoutMs: number, done: (outcome: ClientConnection | string) => void): () => void;
+  connect(timing: DialTiming, done: (outcome: ClientConnection | string) => void): () => void;
 }

@@ -17,6 +17,7 @@ import type {
   ConnectionOwner,
   Connector,
 } from "./connector.ts";
+import { HandshakeTimer, type DialTiming } from "./handshake-timer.ts";
 import { UnaryCallMultiplexer } from "./multiplexer.ts";
 
 export interface GrpcConnectionSettings {
@@ -50,6 +51,7 @@ export class SocketConnection implements ClientConnection {
   readonly address: string;
   readonly #maxMessageBytes: number;
   readonly #connection: Http2Connection;
+  readonly #handshake: HandshakeTimer;
   /** The constant request headers of each method, by path. */
   readonly #requestHeadersByPath = new Map<string, CacheableHeaders>();
   /** The shared stream of each multiplexed method, by path. */
@@ -59,12 +61,12 @@ export class SocketConnection implements ClientConnection {
   /** The value of `lastReceivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
   #lastReceiveMsAtCallStart = -Infinity;
 
-  /** `timeoutMs` limits the wait for the server's first frame. */
+  /** `timing` limits the wait for the server's first frame. */
   constructor(
     socket: ByteStream,
     address: string,
     settings: GrpcConnectionSettings,
-    timeoutMs: number,
+    timing: DialTiming,
     done: ConnectCallback,
   ) {
     this.address = address;
@@ -73,22 +75,29 @@ export class SocketConnection implements ClientConnection {
     // `onClose` below reads `state`, so these listeners must run first. Add them before creating the Http2Connection.
     socket.on("error", (error: Error) => (state ??= connectFailureCause(error)));
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
+    this.#handshake = new HandshakeTimer(timing, () => this.close("no handshake in time"));
+    socket.on("handshake", () => this.#handshake.completeStep());
+    // In-process connections have no handshake timeout: a delay only means that the CPU is busy.
+    if (socket.isInProcess === true) this.#handshake.stop();
     this.#connection = new Http2Connection(socket, {
       role: "client",
       memory: unlimitedMemory.get(),
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
       // A server opens no streams. With 0, a member of release 0.8 would take this client for one of 0.6, and refuse it.
       maxStreams: 1,
-      handshakeTimeoutMs: timeoutMs,
+      handshakeTimeoutMs: Infinity,
       keepaliveIntervalMs: settings.keepaliveIntervalMs ?? 60_000,
       onReady: () => {
         state = "ready";
+        this.#handshake.completeStep();
+        this.#handshake.stop();
         done(null);
       },
       onStreamFreed: () => this.#owner?.onStreamFreed(),
       onDraining: () => this.#onDraining(),
       onClose: (detail) => {
         this.isClosed = true;
+        this.#handshake.stop();
         if (state !== "ready") done({ cause: state ?? "silent", detail });
       },
     });
@@ -97,6 +106,10 @@ export class SocketConnection implements ClientConnection {
 
   get canOpenStream(): boolean {
     return this.#connection.canOpenStream;
+  }
+
+  get roundTripMs(): number {
+    return this.#handshake.roundTripMs;
   }
 
   get lastReceivedAtMs(): number {
@@ -204,9 +217,9 @@ export function socketConnector(
   return {
     nowMs: () => performance.now(),
     defer: (action) => void setImmediate(action),
-    connect(timeoutMs, done) {
+    connect(timing, done) {
       let isCancelled = false;
-      const connection = new SocketConnection(open(address), address, settings, timeoutMs, (failure) => {
+      const connection = new SocketConnection(open(address), address, settings, timing, (failure) => {
         if (!isCancelled) done(failure?.detail ?? connection);
       });
       return () => {

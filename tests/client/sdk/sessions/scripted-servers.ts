@@ -125,6 +125,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
         return server.sentBytes;
       },
       tlsError: null,
+      roundTripMs: 0,
       forbidReconnect() {},
       close,
     };

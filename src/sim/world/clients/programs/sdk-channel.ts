@@ -3,6 +3,7 @@
  * that client/core/endpoint.ts makes on it, on top of our own gRPC client.
  */
 import { EventEmitter } from "node:events";
+import { MAX_ROUND_TRIP_MS } from "../../../../net/grpc/client/round-trips.ts";
 import * as grpc from "@grpc/grpc-js";
 import type { Channel } from "../../../../client/core/channel.ts";
 import type { ClientCall } from "../../../../net/grpc/client/client-call.ts";
@@ -23,6 +24,7 @@ export class SdkChannel implements Channel {
   readonly client: grpc.Client;
   readonly tlsError = null;
   receivedBytes = 0;
+  roundTripMs = 0;
   readonly #connection: GrpcClient;
   readonly #onServed: OnServed;
   #socket: ByteStream | null = null;
@@ -57,6 +59,11 @@ export class SdkChannel implements Channel {
     // Nothing listens on port 1, so a forbidden connection is refused.
     const socket = openPlaintextSocket(this.#mayReconnect ? address : address.replace(/\d+$/, "1"));
     if (this.#mayReconnect) this.#socket = socket;
+    const beganAtMs = performance.now();
+    socket.on(
+      "handshake",
+      () => (this.roundTripMs = Math.min(MAX_ROUND_TRIP_MS, performance.now() - beganAtMs)),
+    );
     return socket.on("data", (bytes: Buffer) => (this.receivedBytes += bytes.length));
   }
 

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { Peers } from "../../../src/net/dialing/peer.ts";
-import { callTimeoutMs } from "../../../src/net/dialing/round-trips.ts";
+import { callTimeoutMs } from "../../../src/net/grpc/client/round-trips.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 /** A member with three connections. It answers a PING after `link.ms`, but not before `link.pausedUntilMs`. */

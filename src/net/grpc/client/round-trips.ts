@@ -5,7 +5,7 @@
  */
 
 /** No wait is counted in longer round trips than this, so that a sick peer cannot slow a failover without bound. */
-const MAX_ROUND_TRIP_MS = 1000;
+export const MAX_ROUND_TRIP_MS = 1000;
 const KEPT_MEASUREMENTS = 4;
 /** A measurement that exceeds the shortest one by this much may mean that the link has changed. */
 const SURPRISING_INCREASE_MS = 30;
@@ -35,6 +35,17 @@ export class RecentRoundTrips {
     this.#measuredMs.push(roundTripMs);
     if (this.#measuredMs.length > KEPT_MEASUREMENTS) this.#measuredMs.shift();
   }
+}
+
+/** A timeout that is `timeoutMs` for a near server, and grows with the distance up to `maxTimeoutMs`. */
+export interface ElasticTimeout {
+  readonly timeoutMs: number;
+  readonly maxTimeoutMs: number;
+}
+
+/** Returns the timeout for a call that this process limits by itself. `maxTimeoutMs` is for the deadline of a user. */
+export function elasticTimeout(timeoutMs: number, maxTimeoutMs: number = Infinity): ElasticTimeout {
+  return { timeoutMs, maxTimeoutMs };
 }
 
 /** Returns how long to wait for the answer to a call: `leastMs`, or longer if the other process is far away. */
