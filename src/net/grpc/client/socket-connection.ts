@@ -18,6 +18,7 @@ import type {
   Connector,
 } from "./connector.ts";
 import { HandshakeTimer, type DialTiming } from "./handshake-timer.ts";
+import { KeepWarm } from "./keep-warm.ts";
 import { UnaryCallMultiplexer } from "./multiplexer.ts";
 
 export interface GrpcConnectionSettings {
@@ -101,7 +102,22 @@ export class SocketConnection implements ClientConnection {
         if (state !== "ready") done({ cause: state ?? "silent", detail });
       },
     });
-    if (settings.pace !== undefined) this.#connection.outbox.enablePacing(settings.pace);
+    if (settings.pace !== undefined) this.#enablePacing(settings.pace);
+  }
+
+  #enablePacing(listener: UploadProgressListener): void {
+    const { outbox } = this.#connection;
+    const keepWarm = new KeepWarm(() => {
+      if (!this.isClosed && !outbox.isBlockedByPeer) outbox.ping();
+      return !this.isClosed;
+    });
+    outbox.enablePacing({
+      onProgress: () => {
+        keepWarm.recordProgress(outbox.pacer?.roundTripMs ?? 0);
+        listener.onProgress?.();
+      },
+      onSlowLink: (bytesPerSecond) => listener.onSlowLink(bytesPerSecond),
+    });
   }
 
   get canOpenStream(): boolean {

@@ -24,6 +24,10 @@
  * out. So the window does not shrink below the bytes that were just acknowledged together. Such a group is weak evidence,
  * because acks also bunch behind an upload in the other direction. It lets the window grow only to a small size.
  *
+ * The link may have become narrow during a pause, and no ack can show that before a round trip has passed. So the first
+ * flight after a pause is limited, more tightly where a round trip costs little. The window then returns to its former
+ * size, as far as the acks show that the link still carries it.
+ *
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
  */
 
@@ -35,11 +39,13 @@ const TARGET_BURST_MS = 40;
 const MIN_BURST_BYTES = 2 * 1024;
 const INITIAL_PACING_WINDOW_BYTES = 8 * 1024;
 
-/**
- * After the connection has been idle this long, the send window returns to its initial size, because the bandwidth may
- * have changed.
- */
-const WINDOW_RESET_AFTER_IDLE_MS = 1000;
+/** A connection that has sent no large message for this long has paused. */
+const MIN_PAUSE_MS = 1000;
+/** The first flight after a pause is the initial window plus what this rate (12 Mbit/s) carries in a round trip. */
+const FIRST_FLIGHT_BYTES_PER_MS = 1500;
+const MAX_FIRST_FLIGHT_BYTES = 128 * 1024;
+/** Fewer bytes say nothing about the bandwidth, because a traffic shaper lets a short burst pass at full speed. */
+const MIN_BYTES_SHOWING_BANDWIDTH = 48 * 1024;
 
 /** Acks that arrive within this time count as arriving together. */
 const ACK_GROUP_MS = TARGET_BURST_MS / 8;
@@ -150,6 +156,8 @@ export class UploadPacer {
   #throughputSampledAtMs = -Infinity;
   #lastSendAtMs = -Infinity;
   #windowBytes = INITIAL_PACING_WINDOW_BYTES;
+  /** The end of the last pause, and the window before it. Null once the window has had to shrink. */
+  #lastPause: { endedAtMs: number; pacedBytesSent: number; windowBytesBefore: number } | null = null;
   /** The window size estimated from the previous PING ack. */
   #lastWindowEstimateBytes = Infinity;
   /**
@@ -191,6 +199,10 @@ export class UploadPacer {
     if (this.#rttProbeState !== "none") return true;
     if (this.pacedBytesSent === this.#pacedBytesAcked) return false;
     return this.#freeWindowBytes < Math.max(MIN_BURST_BYTES, this.#targetBurstBytes / 4);
+  }
+
+  get roundTripMs(): number {
+    return this.#roundTripMs;
   }
 
   get #freeWindowBytes(): number {
@@ -270,11 +282,30 @@ export class UploadPacer {
     const unpacedBytes = this.#unpacedBytesSent - this.#unpacedBytesAcked + byteLength;
     if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
     const nowMs = this.#nowMs();
-    if (nowMs - Math.max(this.#lastSendAtMs, this.#lastAckAtMs) > WINDOW_RESET_AFTER_IDLE_MS) {
-      this.#windowBytes = Math.min(this.#windowBytes, INITIAL_PACING_WINDOW_BYTES);
-    }
+    if (nowMs - Math.max(this.#lastSendAtMs, this.#lastAckAtMs) > MIN_PAUSE_MS) this.#limitFirstFlight(nowMs);
     this.#lastSendAtMs = nowMs;
     return unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES);
+  }
+
+  #limitFirstFlight(nowMs: number): void {
+    const windowBytesBefore = Math.max(this.#windowBytes, this.#lastPause?.windowBytesBefore ?? 0);
+    this.#lastPause = { endedAtMs: nowMs, pacedBytesSent: this.pacedBytesSent, windowBytesBefore };
+    this.#windowBytes = Math.min(
+      this.#windowBytes,
+      INITIAL_PACING_WINDOW_BYTES + Math.floor(FIRST_FLIGHT_BYTES_PER_MS * this.#roundTripMs),
+      MAX_FIRST_FLIGHT_BYTES,
+    );
+  }
+
+  /** Grows the window towards its size before the last pause, as far as the throughput since then allows. */
+  #restoreWindow(nowMs: number): void {
+    const pause = this.#lastPause;
+    if (pause === null) return;
+    const bytes = this.#pacedBytesAcked - pause.pacedBytesSent;
+    if (bytes < MIN_BYTES_SHOWING_BANDWIDTH) return;
+    const bytesPerMs = bytes / Math.max(1, nowMs - pause.endedAtMs - this.#roundTripMs);
+    const fittingBytes = Math.floor(bytesPerMs * (this.#roundTripMs + TARGET_BURST_MS));
+    this.#windowBytes = Math.max(this.#windowBytes, Math.min(fittingBytes, pause.windowBytesBefore));
   }
 
   /** Records a sent DATA frame, and sends a PING if one is due. `isComplete` is true for the last frame of a message. */
@@ -288,6 +319,7 @@ export class UploadPacer {
       this.#burst = null;
       this.#sendProgressPingForPromptAck((nowMs) => {
         this.#resizeWindow(flightBytes, nowMs - burst.beganAtMs);
+        this.#restoreWindow(nowMs);
         this.#detectSlowLink(bytes, burst.beganAtMs, nowMs);
       });
     } else if (this.pacedBytesSent - this.#pacedBytesSentAtLastPing >= BYTES_BETWEEN_PINGS) {
@@ -375,6 +407,7 @@ export class UploadPacer {
       // A single late ack may come from a busy event loop rather than a slow link. So the window shrinks only as far as
       // both this ack and the previous ack suggest.
       const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, groupBytes, this.#lastWindowEstimateBytes);
+      if (shownBytes < this.#windowBytes) this.#lastPause = null;
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
       if (this.#rttProbeState === "none" && this.#nowMs() - this.#lastRttProbe.atMs > RTT_PROBE_INTERVAL_MS)
         this.#rttProbeState = "due";

@@ -156,6 +156,73 @@ test("a link that has become narrow during a pause gets no large burst", () => {
   expect(link.slowRates.at(-1)).toBeWithin(110_000, 125_000);
 });
 
+/** Returns a link that has carried a few large messages and has then been idle, and its connection. */
+function restedLink(mbits: number, roundTripMs: number): [Link, (bytes: number) => void] {
+  const link = new Link(mbits, roundTripMs);
+  const send = link.connect(true);
+  send(20e6);
+  link.run();
+  link.nowMs += 60_000;
+  link.maxWaitMs = 0;
+  return [link, send];
+}
+
+test.each([
+  [80, 100_000, 1],
+  [200, 100_000, 1],
+  [80, 1_000_000, 2],
+  [500, 1_000_000, 2],
+  [30, 1_000_000, 3],
+])(
+  "R12: after a pause on a wide link of %d ms, %d bytes take %d round trips",
+  (roundTripMs, bytes, trips) => {
+    const [link, send] = restedLink(1000, roundTripMs);
+    for (let n = 0; n < 3; n += 1) {
+      send(bytes);
+      expect(link.run() / roundTripMs).toBeLessThan(trips + 0.5);
+      link.nowMs += 1500;
+    }
+  },
+);
+
+test.each([
+  [100_000, 3],
+  [1_000_000, 7],
+])(
+  "a new connection sends %d bytes in one round trip more than the %d of TCP's slow start",
+  (bytes, trips) => {
+    const link = new Link(1000, 80);
+    link.connect(true)(bytes);
+    expect(link.run() / 80).toBeLessThan(trips + 1.5);
+  },
+);
+
+test.each([
+  [1, 1, 100],
+  [20, 4, 100],
+  [80, 50, 130],
+  [80, 10, 150],
+  [80, 4, 300],
+  [80, 1, 1100],
+  [300, 4, 300],
+])(
+  "R12: a wide link of %d ms that narrows to %d Mbit/s during a pause queues for under %d ms, and only once",
+  (roundTripMs, mbits, firstWaitMs) => {
+    const [link, send] = restedLink(1000, roundTripMs);
+    link.bytesPerMs = 125 * mbits;
+    const drainedAtMs = link.nowMs + firstWaitMs + roundTripMs;
+    send(mbits * 1e6);
+    while (link.nowMs < drainedAtMs) link.step();
+    expect(link.maxWaitMs).toBeLessThan(firstWaitMs);
+    link.maxWaitMs = 0;
+    link.run();
+    link.nowMs += 1500;
+    send(1e6);
+    link.run();
+    expect(link.maxWaitMs).toBeLessThan(100 + roundTripMs);
+  },
+);
+
 test.each([
   [5, 50, 0],
   [5, 100, 0],
