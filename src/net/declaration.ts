@@ -72,6 +72,8 @@ interface MethodTraits {
    * server does not need the header, because it never queues these calls.
    */
   readonly hidesTimeout?: true;
+  /** The response may take any time to arrive, as long as it keeps arriving (rule R12). */
+  readonly hasLargeResponse?: true;
   /**
    * Calls share one stream (grpc/multiplexing.ts) and carry no deadline. Set this on peer methods that are called for
    * every heartbeat, read or write.

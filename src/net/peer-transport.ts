@@ -34,8 +34,6 @@ const APPEND_ENTRIES_TIMEOUT_MS = 1000;
  * at this rate, because a single entry can be far larger than a normal batch.
  */
 const ASSUMED_DISK_BYTES_PER_MS = 2048;
-/** The bandwidth assumed for the timeout of FetchValues, which repairs corrupt values: 0.5 Mbit/s. */
-const ASSUMED_FETCH_BYTES_PER_MS = 64;
 /** The ReadIndex timeout can be short, because a leader either confirms its leadership within a round trip or soon loses it. */
 const READ_INDEX_TIMEOUT_MS = 500;
 /** How long the receiver may show no progress before a snapshot chunk counts as lost. */
@@ -70,7 +68,7 @@ export interface LinkObserver {
 
 /**
  * Sends Raft messages to peers over gRPC. A call that carries entries or a snapshot chunk does not time out as long as
- * the peer keeps reading the request.
+ * the peer keeps reading the request, nor does FetchValues while its response keeps arriving.
  */
 export class PeerTransport implements Transport {
   readonly #clusterId: string;
@@ -198,14 +196,10 @@ export class PeerTransport implements Transport {
       }
       case "fetchValues": {
         const values = request.values.map((name) => ({ ...name, key: Buffer.from(name.key, "latin1") }));
-        const bytes = values.reduce((sum, { valueLength }) => sum + valueLength, 0);
-        const timeoutMs =
-          this.#timeoutMs(APPEND_ENTRIES_TIMEOUT_MS, roundTripMs) +
-          Math.floor(bytes / ASSUMED_FETCH_BYTES_PER_MS);
         peer.snapshotClient.send(
           "FetchValues",
           { values, clusterId: this.#clusterId, to },
-          timeoutMs,
+          this.#timeoutMs(APPEND_ENTRIES_TIMEOUT_MS, roundTripMs),
           settleWith(fetchValuesReplyFromWire),
         );
         return;

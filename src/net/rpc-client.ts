@@ -22,6 +22,9 @@ export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
 
 const PATHS_WITHOUT_TIMEOUT_HEADER = methodPathsWhere(({ hidesTimeout }) => hidesTimeout === true);
 const PATHS_WHOSE_CALLS_SHARE_A_STREAM = methodPathsWhere(({ isMultiplexed }) => isMultiplexed === true);
+const PATHS_WITH_LARGE_RESPONSES = methodPathsWhere(({ hasLargeResponse }) => hasLargeResponse === true);
+/** Long enough for TCP to replace a lost packet on a congested link. */
+const MAX_RESPONSE_SILENCE_MS = 10_000;
 
 /** Returns the descriptor of a method of raft.proto, with the types of its messages. */
 export function nativeRpcDescriptor<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(
@@ -143,6 +146,7 @@ export class RpcClient<S extends ServiceName> {
       maxTimeoutMs,
       hidesTimeout: PATHS_WITHOUT_TIMEOUT_HEADER.has(path),
       metadata: credentials,
+      maxResponseSilenceMs: PATHS_WITH_LARGE_RESPONSES.has(path) ? MAX_RESPONSE_SILENCE_MS : undefined,
     };
     sendUnaryRequest(this.grpc, path, message, options, answered, began);
   }

@@ -134,6 +134,25 @@ longTest(
   },
 );
 
+longTest("R12: a large response outlasts its timeout while it keeps arriving", async () => {
+  const data = Buffer.alloc(250_000);
+  const peer = new RpcServer({ guard: { admit: () => "serve" } });
+  peer.addService("KeyValueStore", {
+    ReadFile: () => Promise.resolve({ data }),
+    FetchValues: () => Promise.resolve({ values: [data] }),
+  } as unknown as Handlers<"KeyValueStore">);
+  await before.close();
+  await peer.listen(["127.0.0.1"], port);
+  const proxy = await LinkProxy.to(port);
+  const client = new RpcClient("KeyValueStore", `127.0.0.1:${proxy.port}`);
+  proxy.treat("backward", { kind: "throttle", bytesPerSecond: 100_000 });
+  expect((await client.call("ReadFile", {}, 1500)).data.length).toBe(data.length);
+  expect((await client.call("FetchValues", {}, 1500)).values.length).toBe(1);
+  client.close();
+  await proxy.close();
+  await peer.close();
+});
+
 test("a peer that refuses the proof of the secret gets a new connection", async () => {
   const connections = new Set<unknown>();
   const peer = new RpcServer({

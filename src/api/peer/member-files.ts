@@ -13,6 +13,7 @@ import { lookUpRequestedValues } from "../../engine/node/repair/value-repair.ts"
 import type { Dialer } from "../../net/dialer.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { checkRecipient } from "./peer-service.ts";
+import { withReadAhead } from "./read-ahead.ts";
 import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 
@@ -59,8 +60,10 @@ export function remoteFileChunkReader(
 ): { readonly source: FileChunkReader } & Disposable {
   const client = new RpcClient("KeyValueStore", address, dialer);
   return {
-    source: async (name, offset) =>
-      (await client.call("ReadFile", { clusterId, name, offset }, timeoutMs)).data,
+    source: withReadAhead(
+      dialer.network.clock,
+      async (name, offset) => (await client.call("ReadFile", { clusterId, name, offset }, timeoutMs)).data,
+    ),
     [Symbol.dispose]: () => client.close(),
   };
 }

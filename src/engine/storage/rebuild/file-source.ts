@@ -15,13 +15,17 @@ export const STATE_FILE_NAME_FOR_CHUNK_READER = "state";
  */
 export const LAST_LOG_POSITION_PSEUDO_FILE = "copy-end";
 /** A chunk of this size takes two seconds on a 1 Mbit/s link. */
-const CHUNK_BYTES = 256 * 1024;
+export const CHUNK_BYTES = 256 * 1024;
 
 /**
  * Reads one chunk of a member's file, starting at `offset`. A short chunk marks the end of the file, and a missing file
  * reads as empty. Rejects with RaftKvError.
  */
-export type FileChunkReader = (name: string, offset: number) => Promise<Uint8Array>;
+export interface FileChunkReader {
+  (name: string, offset: number): Promise<Uint8Array>;
+  /** Returns how many chunks are worth requesting at once. The default is one. */
+  readonly maxChunksInFlight?: () => number;
+}
 
 export function localFileChunkReader(fs: FileSystem, { stateFile, directory }: ServerPaths): FileChunkReader {
   return async (name, offset) => {
@@ -42,12 +46,13 @@ export async function readFileAsFarAsPossible(
 ): Promise<Buffer> {
   const chunks: Uint8Array[] = [];
   let size = 0;
-  while (size < maxBytes) {
-    const chunk = await source(name, size).catch(nullIfRaftKvError);
-    if (chunk === null) break;
-    chunks.push(chunk);
-    size += chunk.length;
-    if (chunk.length < CHUNK_BYTES) break;
+  try {
+    for await (const chunk of readSourceChunks(source, name, maxBytes)) {
+      chunks.push(chunk);
+      size += chunk.length;
+    }
+  } catch (error) {
+    nullIfRaftKvError(error);
   }
   return Buffer.concat(chunks, Math.min(size, maxBytes));
 }
@@ -77,10 +82,24 @@ export async function readWholeFile(source: FileChunkReader, name: string): Prom
   return Buffer.concat(await Array.fromAsync(readSourceChunks(source, name)));
 }
 
-/** Yields a whole file in chunks. Errors of `source` are passed on. */
-export async function* readSourceChunks(source: FileChunkReader, name: string): AsyncGenerator<Uint8Array> {
-  for (let offset = 0; ; offset += CHUNK_BYTES) {
-    const chunk = await source(name, offset);
+/** Yields a file in chunks, up to its end or the chunk that reaches `maxBytes`. Errors of `source` are passed on. */
+export async function* readSourceChunks(
+  source: FileChunkReader,
+  name: string,
+  maxBytes: number = Infinity,
+): AsyncGenerator<Uint8Array> {
+  const requested: Promise<Uint8Array>[] = [];
+  // Most files have one chunk, so the requests in flight grow only with the chunks that have arrived.
+  for (let offset = 0, count = 1; ; count += 1) {
+    const maxInFlight = Math.min(count, source.maxChunksInFlight?.() ?? 1);
+    for (; requested.length < maxInFlight && offset < maxBytes; offset += CHUNK_BYTES) {
+      const request = source(name, offset);
+      // The request is never awaited if an earlier chunk fails or ends the file.
+      request.catch(() => null);
+      requested.push(request);
+    }
+    const chunk = await requested.shift();
+    if (chunk === undefined) return;
     yield chunk;
     if (chunk.length < CHUNK_BYTES) return;
   }

@@ -25,6 +25,8 @@ export interface GrpcCallOptions {
   /** Omits the grpc-timeout header, whose changing value both ends would have to process for every call. */
   readonly hidesTimeout?: boolean;
   readonly metadata?: Metadata;
+  /** Once the response has begun, the call fails only if nothing more of it arrives for this long. */
+  readonly maxResponseSilenceMs?: number | undefined;
 }
 
 /** How a call ended. */
@@ -237,6 +239,11 @@ export class ClientCall implements StreamListener {
 
   onData(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
+    const { maxResponseSilenceMs } = this.#options;
+    if (maxResponseSilenceMs !== undefined) {
+      this.dropDeadline();
+      this.#deadlineTimer = setTimeout(() => this.#expire(), maxResponseSilenceMs);
+    }
     try {
       if (this.#reader === null) throw new GrpcError(STATUS.internal, "data before headers");
       if (this.#handler.onRawBytes === undefined) this.#reader.read(bytes, start, end);
