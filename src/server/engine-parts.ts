@@ -3,7 +3,7 @@ import type { Config } from "../base/config/config.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { DEFAULT_STORE_TUNING } from "../engine/kv/store/tuning.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
-import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../engine/node/peer-message.ts";
+import { MAX_CHUNKS_IN_FLIGHT, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../engine/node/peer-message.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
@@ -30,6 +30,8 @@ const MEMORY_PER_INFLIGHT_APPEND_BYTES = 2 * 1024 * 1024;
  * other work for up to 13 ms.
  */
 const MAX_ENTRIES_PER_APPLY_BATCH = 256;
+/** Twice what Linux keeps in flight on one connection by default, so that the link is busy while the follower writes. */
+const MAX_SNAPSHOT_BYTES_IN_FLIGHT = 8 * 1024 * 1024;
 const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
@@ -69,7 +71,9 @@ export function createEngineDependencies(
     snapshots: {
       ...config.snapshot,
       chunkBytes: MAX_LEGACY_OR_BACKUP_CHUNK_BYTES,
-      checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
+      checkpointChunkBytes: Math.floor(
+        Math.min(MAX_SNAPSHOT_BYTES_IN_FLIGHT, memoryShares.get().queueBytes) / MAX_CHUNKS_IN_FLIGHT,
+      ),
     },
     clock,
     nowEpochMs,

@@ -57,7 +57,7 @@ export const CONFIG_INI_SCHEMA = {
     entries: setting("100000", integerReader(1, 1_000_000_000)),
     bytes: setting("33554432", integerReader(1, 1_099_511_627_776)),
     keep_entries: setting("4096", integerReader(0, 1_000_000_000)),
-    transfer_bytes_per_second: setting("67108864", integerReader(65_536, 1_099_511_627_776)),
+    transfer_bytes_per_second: setting("268435456", integerReader(65_536, 1_099_511_627_776)),
   },
   History: {
     revisions: setting("2000000", integerReader(1, 1_000_000_000)),

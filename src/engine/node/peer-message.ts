@@ -21,8 +21,11 @@ import type { SnapshotInfo } from "../storage/snapshot/snapshot-stream.ts";
 /** The chunk limit for format 4 snapshots and backups. */
 export const MAX_LEGACY_OR_BACKUP_CHUNK_BYTES = 256 * 1024;
 
-/** Checkpoint chunks are large because only one is in flight, and the transfer must outpace new writes. */
+/** The largest chunk that a member accepts. Release 0.8 sends chunks of this size. */
 export const MAX_CHECKPOINT_CHUNK_BYTES = 2 * 1024 * 1024;
+
+/** How many chunks a leader sends before the first of them is answered. A follower refuses to queue more. */
+export const MAX_CHUNKS_IN_FLIGHT = 8;
 
 export interface SnapshotChunk {
   readonly kind: "snapshotChunk";

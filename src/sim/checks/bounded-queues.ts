@@ -1,5 +1,5 @@
 /** Checks the limits on traffic between servers: message size, and the number of messages in flight (rule I4). */
-import type { PeerRequest } from "../../engine/node/peer-message.ts";
+import { MAX_CHUNKS_IN_FLIGHT, type PeerRequest } from "../../engine/node/peer-message.ts";
 import { MAX_PIPELINED_MESSAGES } from "../../engine/node/pipeline.ts";
 import { findMemberById, type Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
@@ -74,7 +74,10 @@ export class PeerTrafficChecker {
   /** Returns the in-flight window that limits the request, or null. */
   #inflightWindowFor(to: MemberId, request: PeerRequest): InflightWindow | null {
     if (request.kind === "snapshotChunk")
-      return { name: `snapshot chunks to ${this.#peerIdWithResetCount(to)}`, maxMessages: 1 };
+      return {
+        name: `snapshot chunks to ${this.#peerIdWithResetCount(to)}`,
+        maxMessages: MAX_CHUNKS_IN_FLIGHT,
+      };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
     const pipelined = pipelinesOnlyFullBatches(this.#settings)
       ? MAX_PIPELINED_MESSAGES + MAX_DEFERRED_REQUESTS

@@ -13,7 +13,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
-import { MAX_QUEUED_CHUNKS } from "../../engine/node/snapshots/snapshot-receiver.ts";
+import { MAX_CHUNKS_IN_FLIGHT } from "../../engine/node/peer-message.ts";
 import { MAX_FOLLOWER_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
 import { isLogFile, isSegmentFile, serverPaths } from "../../engine/storage/server-files.ts";
 import { loadServerFiles } from "../../engine/storage/recovery/server-recovery.ts";
@@ -279,7 +279,7 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
 
 function findSnapshotChunkQueueProblems(healed: HealedCluster): readonly string[] {
   return healed.runningMembers.flatMap(({ server, node }) => {
-    const chunks = Array.from({ length: MAX_QUEUED_CHUNKS }, () =>
+    const chunks = Array.from({ length: MAX_CHUNKS_IN_FLIGHT }, () =>
       node.handleRequest(SNAPSHOT_CHUNK_WITH_STALE_TERM),
     );
     const outcomes =

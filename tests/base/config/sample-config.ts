@@ -17,7 +17,7 @@ export const DEFAULTS: Config = {
     bytes: 33_554_432,
     keepEntries: 4096,
     keepsEntriesWhenIdle: false,
-    transferBytesPerSecond: 67_108_864,
+    transferBytesPerSecond: 268_435_456,
   },
   history: { revisions: 2_000_000, bytes: 8_589_934_592 },
   retention: null,

@@ -22,13 +22,7 @@ import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { isSameSnapshot, type SnapshotContent, type IncomingSnapshot } from "../../storage/storage.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
-
-/**
- * How many received chunks may wait to be written. A leader sends one at a time, so a full queue means that something
- * is wrong.
- */
-export const MAX_QUEUED_CHUNKS = 8;
+import { MAX_CHUNKS_IN_FLIGHT, type SnapshotChunk, type SnapshotChunkReply } from "../peer-message.ts";
 
 /** How long snapshots are refused after one did not fit on the disk, to leave the remaining space to the log. */
 const COOLDOWN_AFTER_DISK_FULL_MS = 2000;
@@ -66,7 +60,7 @@ export class SnapshotReceiver {
    * durable. Rejects with RaftKvError "overloaded" or "diskFull", or with "unavailable" if the server stops.
    */
   handle(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
-    if (this.#queuedChunkCount >= MAX_QUEUED_CHUNKS) {
+    if (this.#queuedChunkCount >= MAX_CHUNKS_IN_FLIGHT) {
       return Promise.reject(new RaftKvError("overloaded", "too many chunks of snapshots wait"));
     }
     this.#queuedChunkCount += 1;

@@ -1,7 +1,7 @@
 /**
- * Sends a snapshot to a follower when the Raft core issues an InstallSnapshot request. One chunk is in flight at a
- * time, and each reply gives the offset of the next chunk. An interrupted transfer of the same snapshot can therefore
- * resume.
+ * Sends a snapshot to a follower when the Raft core issues an InstallSnapshot request. Several chunks are in flight
+ * (chunk-window.ts), and each reply gives the offset that the follower needs next. An interrupted transfer of the same
+ * snapshot can therefore resume.
  *
  * If the follower falls silent, the transfer keeps its snapshot open and waits for up to MAX_FOLLOWER_SILENCE_MS.
  * Giving up at once could lose the progress, because the core's next request may be for a newer snapshot.
@@ -17,6 +17,7 @@ import { findMemberById } from "../../raft/configuration.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
+import { ChunkWindow } from "./chunk-window.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { CatchUpBandwidthLimiter } from "./transfer-rate.ts";
 import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
@@ -28,7 +29,7 @@ const BACKOFF: Backoff = { firstMs: 50 };
 /** How long a transfer that has begun waits for a silent follower. Meanwhile the files of its snapshot stay on the disk. */
 export const MAX_FOLLOWER_SILENCE_MS = 60_000;
 
-/** Chunks are sized to take about this long at the measured rate, so an interruption loses little. */
+/** Chunks are sized to be answered this long after a round trip, so an interruption loses little. */
 const TARGET_CHUNK_DURATION_MS = 1000;
 const MIN_CHUNK_BYTES = 32 * 1024;
 
@@ -127,11 +128,24 @@ export class SnapshotSender {
     transfer: SnapshotTransfer,
     source: SnapshotSource,
   ): Promise<InstallSnapshotReply | null> {
+    const window = new ChunkWindow(this.#node.clock, (chunk) => this.#sendChunk(transfer.to, chunk));
+    try {
+      return await this.#sendUntilInstalled(transfer, source, window);
+    } finally {
+      await window.drain();
+    }
+  }
+
+  async #sendUntilInstalled(
+    transfer: SnapshotTransfer,
+    source: SnapshotSource,
+    window: ChunkWindow,
+  ): Promise<InstallSnapshotReply | null> {
     const { to, request } = transfer;
     const { term, leaderId, snapshot } = request;
     this.#node.onEvent({ kind: "snapshotSending", to, index: snapshot.index });
     const { info } = source;
-    const { clock, snapshots } = this.#node;
+    const { clock, snapshots, transport } = this.#node;
     const maxChunkBytes = this.#maxChunkBytes();
     let chunkBytes = snapshots.chunkBytes;
     let [offset, furthest, failedAttempts] = [0, 0, 0];
@@ -139,12 +153,16 @@ export class SnapshotSender {
     // At first, and after a lost message, send an empty chunk to ask the follower for its offset.
     let isProbing = true;
     while (failedAttempts < MAX_FAILED_ATTEMPTS && this.#isStillLeaderFor(request)) {
-      const data = isProbing ? NO_DATA : await source.read(offset, chunkBytes);
-      await this.#waits.pause(this.#node.clock, this.#rateLimiter.reserveAndGetDelayMs(data.length));
-      const sentAtMs = clock.nowMs();
-      const reply = await this.#sendChunk(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
-      if (!isProbing)
-        chunkBytes = Math.min(maxChunkBytes, nextChunkSizeBytes(data.length, clock.nowMs() - sentAtMs));
+      if (window.hasRoom && window.endOffset !== info.totalBytes) {
+        const from = window.endOffset ?? offset;
+        const data = isProbing ? NO_DATA : await source.read(from, chunkBytes);
+        await this.#waits.pause(clock, this.#rateLimiter.reserveAndGetDelayMs(data.length));
+        window.send({ kind: "snapshotChunk", term, leaderId, info, offset: from, data });
+        continue;
+      }
+      const { reply, bytes, elapsedMs } = await window.takeOutcome();
+      const busyMs = Math.max(0, elapsedMs - (transport.roundTripMs?.(to) ?? 0));
+      if (!isProbing) chunkBytes = Math.min(maxChunkBytes, nextChunkSizeBytes(bytes, busyMs));
       if (reply !== null && reply.term > term) return createInstallSnapshotReply(reply.term, false);
       if (reply?.installed === true) {
         this.#node.onEvent({ kind: "snapshotSent", to, index: snapshot.index });

@@ -83,9 +83,9 @@ test("S6: after a lost chunk the transfer asks again, and progress makes the nex
 });
 
 test("S6: a transfer ends when the follower has lost its part", async () => {
-  const leader = new Leader(0, 10, "lost", 0, 10);
+  const leader = new Leader(0, 10, "lost", "lost", 0, 10);
   expect(await leader.outcomeOf(leader.send(), 1000)).toBeNull();
-  expect(leader.sent).toEqual(["0+0 at 0", "0+10 at 0", "10+10 at 0", "10+0 at 50"]);
+  expect(leader.sent).toEqual(["0+0 at 0", "0+10 at 0", "10+10 at 0", "20+5 at 0", "10+0 at 50"]);
 });
 
 test("S6: chunks shrink to what the link carries in a second", async () => {
@@ -104,6 +104,51 @@ test("S6: chunks shrink to what the link carries in a second", async () => {
   };
   expect(await leader.outcomeOf(leader.send(), 6000)).toEqual(installReply(2, true));
   expect(sizes).toEqual([0, 250_000, 100_000, 100_000, 50_000]);
+});
+
+/** Sends 6,000 bytes in chunks of 100 over a link of 200 ms. `receive` returns the follower's next offset, or null for a loss. */
+async function overLongLink(receive: (chunk: SnapshotChunk, expectedOffset: number) => number | null) {
+  const leader = new Leader();
+  const info = { position: { index: 9, term: 1 }, totalBytes: 6000, checksum: "" };
+  leader.storage.snapshot = { info, bytes: Buffer.from("\nnull\n".padEnd(info.totalBytes)) };
+  leader.snapshots.chunkBytes = 100;
+  const seen = { inFlight: 0, maxInFlight: 0, sentBytes: 0, trips: 0 };
+  let expectedOffset = 0;
+  leader.transport.send = (_to, chunk, settle) => {
+    seen.maxInFlight = Math.max(seen.maxInFlight, (seen.inFlight += 1));
+    seen.sentBytes += chunk.data.length;
+    const nextOffset = chunk.offset === expectedOffset ? receive(chunk, expectedOffset) : expectedOffset;
+    expectedOffset = nextOffset ?? expectedOffset;
+    leader.clock.setTimer(200, () => {
+      seen.inFlight -= 1;
+      seen.trips = leader.clock.nowMs() / 200;
+      const installed = nextOffset === info.totalBytes;
+      settle(nextOffset === null ? null : { kind: "snapshotChunkReply", term: 2, nextOffset, installed });
+    });
+  };
+  expect(await leader.outcomeOf(leader.send(), 20_000)).toEqual(installReply(2, true));
+  expect([seen.inFlight, seen.maxInFlight, leader.storage.openSources]).toEqual([0, 8, 0]);
+  return seen;
+}
+
+test("S6: on a long link, eight chunks are in flight", async () => {
+  expect(await overLongLink(({ data }, at) => at + data.length)).toMatchObject({
+    trips: 11,
+    sentBytes: 6000,
+  });
+});
+
+test("S6: a transfer goes on where the follower has skipped to", async () => {
+  const { sentBytes } = await overLongLink(({ data }, at) => (at === 2000 ? 4050 : at + data.length));
+  expect(sentBytes).toBe(2100 + 700 + 1950);
+});
+
+test("S6: a lost chunk costs only the chunks that were in flight with it", async () => {
+  let losses = 1;
+  const { sentBytes } = await overLongLink(({ data }, at) =>
+    at === 2000 && losses-- > 0 ? null : at + data.length,
+  );
+  expect(sentBytes).toBe(6000 + 800);
 });
 
 test("E5: a later term of the follower ends the transfer, and reaches the core", async () => {

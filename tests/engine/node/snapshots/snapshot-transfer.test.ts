@@ -2,6 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import { entryByteLength } from "../../../../src/engine/raft/entry.ts";
 import type { SnapshotOptions } from "../../../../src/engine/node/node-parts.ts";
+import { nullIfRaftKvError } from "../../../../src/base/errors.ts";
 import type { PeerRequest, SnapshotChunk } from "../../../../src/engine/node/peer-message.ts";
 import { fill, NodeCluster, put } from "../node-cluster.ts";
 import { longTest } from "../../../long-test.ts";
@@ -365,7 +366,9 @@ describe("a chunk", () => {
   test("S4: that arrives twice is used once, also the last one", async () => {
     const cluster = await withLaggard();
     cluster.intercept = (_from, to, request) => {
-      if (request.kind === "snapshotChunk") void cluster.node(to).handleRequest(request);
+      // With copies, more chunks arrive than the follower queues.
+      if (request.kind === "snapshotChunk")
+        void cluster.node(to).handleRequest(request).catch(nullIfRaftKvError);
       return request;
     };
     cluster.heal();
