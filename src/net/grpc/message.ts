@@ -100,11 +100,9 @@ export class MessageReader extends LengthPrefixedRecordReader {
   /** Opens the flow-control window for the remainder of a partly received message, if the receiver accepts its size. */
   openWindowForMessage(): void {
     const { recordBytesYetToArrive } = this;
-    if (
-      recordBytesYetToArrive === 0 ||
-      this.#receiver.isReadyForMessage?.(this.partialRecordBytes + recordBytesYetToArrive) !== false
-    )
-      this.#stream.openWindowForMessage(recordBytesYetToArrive);
+    const messageBytes = this.partialRecordBytes + recordBytesYetToArrive;
+    if (recordBytesYetToArrive === 0 || this.#receiver.isReadyForMessage?.(messageBytes) !== false)
+      this.#stream.openWindowForMessage(recordBytesYetToArrive, messageBytes);
   }
 
   /** Returns the last message's buffer to the pool. */

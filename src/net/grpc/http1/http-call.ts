@@ -55,17 +55,22 @@ export class HttpCall extends EventEmitter implements StreamListener {
       this.#body.push(Buffer.from(bytes.subarray(start, end)));
     }
     if (isLast) this.onRequestComplete();
-    else if (this.#hasMemoryForBody()) this.#stream.replenishWindow();
+    else this.#openWindowForBody();
   }
 
-  #hasMemoryForBody(): boolean {
-    if (this.#bodyBytes <= MAX_UNRESERVED_BODY_BYTES) return true;
+  /** Reserves memory for a large body. With that, the client may send all of it, which saves a far one many round trips. */
+  #openWindowForBody(): void {
+    const stream = this.#stream;
+    if (this.#bodyBytes <= MAX_UNRESERVED_BODY_BYTES) return stream.replenishWindow();
     const declaredBytes = Number(headerValue(this.#head.fields, "content-length")) || 0;
     const bytes = Math.min(this.#maxBodyBytes, Math.max(declaredBytes, this.#bodyBytes));
-    const stream = this.#stream;
-    this.#bodyMemory ??= stream.memory.httpBodyMemory.reserve(bytes, () => stream.replenishWindow());
+    const open = (): void => {
+      stream.growReceiveWindowTo(bytes - this.#bodyBytes);
+      stream.replenishWindow();
+    };
+    this.#bodyMemory ??= stream.memory.httpBodyMemory.reserve(bytes, open);
     this.#bodyMemory.growTo(bytes);
-    return this.#bodyMemory.isGranted;
+    if (this.#bodyMemory.isGranted) open();
   }
 
   onDrained(): void {

@@ -11,6 +11,7 @@ import { ChunkEncoder } from "./chunk-encoder.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
+import { letReceiveBufferGrow, limitSocketBuffers } from "../server/socket-buffers.ts";
 import { waitForEventLoopTurn } from "../server/turn-queue.ts";
 
 /** A request that is not gRPC. */
@@ -40,8 +41,12 @@ export interface HttpRequest extends Omit<Http1RequestHead, "isHttp10"> {
  */
 export type HttpHandler = (request: HttpRequest) => Response | Promise<Response>;
 
-/** The timeout for receiving a request, and for the client to close the connection after the last response. */
+/** How long a request may make no progress, and how long the client has to close the connection after the last response. */
 const REQUEST_TIMEOUT_MS = 10_000;
+/** Fewer bytes do not count as progress. Otherwise a client could keep the memory for its body by sending single bytes. */
+const MIN_PROGRESS_BYTES = 16 * 1024;
+/** A body that is still arriving after this time may be limited by the socket's receive buffer. */
+const SLOW_BODY_MS = 200;
 
 /**
  * The keep-alive timeout. It is longer than the clients' idle timeouts, so that the server does not close a connection
@@ -86,6 +91,10 @@ export class Http1Connection {
   #onBodyMemoryGranted: (() => void) | null = null;
   /** The memory for a large body, from its first bytes until the response begins. */
   #bodyMemory: MemoryReservation | null = null;
+  /** The bytes of the arriving request that have not counted as progress yet. */
+  #bytesSinceProgress = 0;
+  #bodyGrantedAtMs = 0;
+  #isBufferGrowing = false;
   #unsentBytes = 0;
   #isReadingPaused = false;
   #isWaitingForTurn = false;
@@ -101,6 +110,7 @@ export class Http1Connection {
     socket.on("drain", () => {
       options.memoryAccount.chargeUnsent(-this.#unsentBytes);
       this.#unsentBytes = 0;
+      if (this.#hasEnded) options.setCloseTimeout(REQUEST_TIMEOUT_MS);
       this.#inFlightRequest?.emit("drain");
     });
     socket.once("end", () => this.#handleHalfClose());
@@ -117,7 +127,7 @@ export class Http1Connection {
     if (this.#hasEnded && !this.#isWaitingForTurn) void this.#waitForTurn();
     if (this.#hasEnded || bytes.length === 0) return;
     if (this.#inFlightRequest !== null) return this.#queuePipelinedRequestBytes(bytes);
-    if (this.#reader === null) this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
+    this.#restartTimeoutOnProgress(bytes.length);
     const reader = (this.#reader ??= new RequestReader(this.#options.maxBodyBytes));
     const { estimatedMemoryBytes, head: earlierHead } = reader;
     let rest: Buffer | null;
@@ -142,6 +152,29 @@ export class Http1Connection {
     }
   }
 
+  #restartTimeoutOnProgress(arrivedBytes: number): void {
+    this.#bytesSinceProgress += arrivedBytes;
+    const isProgress =
+      this.#bytesSinceProgress >= MIN_PROGRESS_BYTES && this.#bodyMemory?.isGranted !== false;
+    if (this.#reader !== null && !isProgress) return;
+    this.#bytesSinceProgress = 0;
+    this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
+    if (this.#reader !== null && this.#bodyMemory !== null) this.#widenBufferForSlowBody(this.#reader);
+  }
+
+  /** A fixed receive buffer lets a far client send only about 64 KiB in a round trip. The buffer then counts as its fair share. */
+  #widenBufferForSlowBody({ declaredBodyBytes }: RequestReader): void {
+    const isSlow = performance.now() - this.#bodyGrantedAtMs >= SLOW_BODY_MS;
+    if (
+      !isSlow ||
+      this.#isBufferGrowing ||
+      2 * declaredBodyBytes > this.#options.memoryAccount.fairShareBytes
+    )
+      return;
+    this.#isBufferGrowing = true;
+    letReceiveBufferGrow(this.#socket);
+  }
+
   /** Closes the connection as soon as no request is arriving or being answered. */
   drain(): void {
     this.#isDraining = true;
@@ -154,7 +187,9 @@ export class Http1Connection {
   #reserveBodyMemory({ declaredBodyBytes }: RequestReader): void {
     if (this.#bodyMemory !== null) return this.#bodyMemory.growTo(declaredBodyBytes);
     const { memoryAccount, setCloseTimeout } = this.#options;
+    this.#bodyGrantedAtMs = performance.now();
     this.#bodyMemory = memoryAccount.httpBodyMemory.reserve(declaredBodyBytes, () => {
+      this.#bodyGrantedAtMs = performance.now();
       if (this.#reader !== null) {
         setCloseTimeout(REQUEST_TIMEOUT_MS);
         this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
@@ -184,6 +219,9 @@ export class Http1Connection {
   #releaseBodyMemory(): void {
     this.#bodyMemory?.release();
     this.#bodyMemory = null;
+    if (this.#isBufferGrowing && !this.#socket.destroyed)
+      limitSocketBuffers(this.#socket, this.#options.memoryAccount.budget);
+    this.#isBufferGrowing = false;
     this.#onBodyMemoryGranted?.();
     this.#pauseOrResumeReading();
   }
@@ -347,7 +385,8 @@ export class Http1Connection {
   /** Drops what has arrived, and whatever else arrives. */
   #stopServing(): void {
     this.#hasEnded = true;
-    this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
+    // A slow client gets as long to read its last response as any other.
+    this.#options.setCloseTimeout(this.#unsentBytes > 0 ? IDLE_TIMEOUT_MS : REQUEST_TIMEOUT_MS);
     this.#options.memoryAccount.charge(-(this.#reader?.estimatedMemoryBytes ?? 0));
     this.#reader = null;
     this.#releaseBodyMemory();

@@ -355,7 +355,7 @@ export class Http2Connection implements StreamOwner {
   #handleSettings(frame: Frame): void {
     this.#floodGuard.chargeUselessFrames();
     if (hasFlag(frame, FLAG.ack)) {
-      if (frame.payloadLength === 0) return;
+      if (frame.payloadLength === 0) return this.receiveWindow.farWindow?.onSettingsAcknowledged();
       throw new ConnectionError(ERROR_CODE.frameSize, "an acknowledgement of SETTINGS with a payload");
     }
     const windowBefore = this.#peerSettings.initialWindowBytes;

@@ -24,7 +24,7 @@ const UNSENT_PER_SOCKET = { shareOfBudget: 1 / 1024, minBytes: 64 * 1024 };
 const WAITING_CALL_BYTES = 4096;
 const MIN_WAITING_CALLS_PER_CONNECTION = 2;
 /** Connections with a fair share of this size need not hear that it has shrunk. */
-const AMPLE_SHARE_BYTES = MEBIBYTE;
+const AMPLE_SHARE_BYTES = 2 * MEBIBYTE;
 
 const MEMORY_SPENT_REASON =
   "the server's memory for requests and answers is used up, and nothing was done: send fewer calls at once, or give it more memory";

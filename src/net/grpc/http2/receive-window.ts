@@ -1,5 +1,6 @@
 /** Receive-side flow control for an HTTP/2 connection (RFC 9113 §5.2). */
 import { LOAD_THRESHOLDS } from "../../../base/load-thresholds.ts";
+import { FarWindow } from "../server/far-window.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
 import { DEFAULT_WINDOW_BYTES, SETTING_ID } from "./settings.ts";
@@ -47,6 +48,8 @@ export class ReceiveWindow {
   bytesAllowedBeyondWindow = 0;
   readonly deadlockBreaker: UploadDeadlockBreaker;
   readonly streamLimit: StreamLimit;
+  /** Null at a client. */
+  readonly farWindow: FarWindow | null;
   readonly #outbox: Outbox;
   readonly #streams: StreamTable;
   readonly #memory: MemoryAccount;
@@ -69,13 +72,14 @@ export class ReceiveWindow {
     this.#memory = memory;
     this.#defaultWindowBytes = streamWindowBytes;
     this.#isClient = role === "client";
+    this.farWindow = this.#isClient ? null : new FarWindow(outbox, memory, () => this.onDataReceived(0));
     this.streamWindowBytes = this.#unthrottledWindowBytes;
     if (this.streamWindowBytes < streamWindowBytes) this.bytesAllowedBeyondWindow = DEFAULT_WINDOW_BYTES;
   }
 
   /**
    * Accounts for an incoming DATA frame before it is handled, and adjusts the windows. It is also called with a
-   * `byteLength` of 0 when the connection opens, to send the initial window to the peer.
+   * `byteLength` of 0 when the connection opens or the windows may grow, to send them to the peer.
    */
   onDataReceived(byteLength: number): void {
     this.#adjustStreamWindows();
@@ -84,7 +88,7 @@ export class ReceiveWindow {
     const fullBytes = this.#isTrusted
       ? LOAD_THRESHOLDS.trustedConnectionWindowBytes
       : Math.min(
-          LOAD_THRESHOLDS.clientConnectionWindowBytes,
+          LOAD_THRESHOLDS.clientConnectionWindowBytes + this.#farWindowBytes,
           Math.max(DEFAULT_WINDOW_BYTES, Math.floor(fairShareBytes) + requestMemory.reservedBytes),
         );
     const thresholdBytes = Math.min(
@@ -107,19 +111,31 @@ export class ReceiveWindow {
       : SHRINK_WINDOWS_AT_BYTES;
     const unthrottledBytes = this.#unthrottledWindowBytes;
     if (heldBytes > maxHeldBytes) this.#resizeStreamWindows(THROTTLED_STREAM_WINDOW_BYTES);
-    else if (heldBytes <= 0 || unthrottledBytes < this.streamWindowBytes)
+    else if (heldBytes <= 0 || unthrottledBytes < this.streamWindowBytes || this.#isWidening)
       this.#resizeStreamWindows(unthrottledBytes);
+  }
+
+  get #farWindowBytes(): number {
+    return this.farWindow?.bytes ?? 0;
+  }
+
+  /** A far window opens during the request that has asked for it, so that the next request need not wait. */
+  get #isWidening(): boolean {
+    return (
+      this.streamWindowBytes >= this.#defaultWindowBytes && this.#farWindowBytes > this.streamWindowBytes
+    );
   }
 
   get #isTrusted(): boolean {
     return this.#isClient || this.#memory.isHighPriorityConnection;
   }
 
-  /** The default window, or less if that would exceed the connection's fair share. It changes in large steps, and so rarely. */
+  /** The default or far window, or less if that would exceed the connection's fair share. It changes in large steps, and so rarely. */
   get #unthrottledWindowBytes(): number {
     if (this.#memory.isHighPriorityConnection) return PRIORITY_STREAM_WINDOW_BYTES;
     const { fairShareBytes } = this.#memory;
-    if (this.#isClient || fairShareBytes >= this.#defaultWindowBytes) return this.#defaultWindowBytes;
+    if (this.#isClient || fairShareBytes >= this.#defaultWindowBytes)
+      return Math.max(this.#defaultWindowBytes, this.#farWindowBytes);
     return fairShareBytes >= CROWDED_STREAM_WINDOW_BYTES * 2
       ? CROWDED_STREAM_WINDOW_BYTES
       : THROTTLED_STREAM_WINDOW_BYTES;
@@ -135,6 +151,7 @@ export class ReceiveWindow {
     if (this.#memory.isHighPriorityConnection)
       return stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
     if (stream.inboundMemoryReservation?.isGranted === false) return;
+    this.farWindow?.onLargeRequest(stream.messageBytes);
     // Release the previous message's reservation.
     stream.releaseInboundMemory();
     const open = (): void => {
@@ -174,7 +191,7 @@ export class ReceiveWindow {
         if (wasOpen && stream.receiveWindowBytes <= 0) stream.replenishWindow();
       } else if (stream.inboundMemoryReservation?.isGranted === true)
         stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
-      else stream.openWindowForMessage(stream.messageBytesYetToArrive);
+      else stream.openWindowForMessage(stream.messageBytesYetToArrive, stream.messageBytes);
     }
   }
 }

@@ -129,6 +129,8 @@ export class Stream implements SlotStream {
   unsentBytes = 0;
   /** Counts the DATA frames that were sent. */
   sentDataFrameCount = 0;
+  /** The size of the incoming message. */
+  messageBytes = 0;
   /** The number of bytes of the incoming message that have not arrived yet. */
   messageBytesYetToArrive = 0;
   /** The memory reserved for an incoming message that is larger than the window. */
@@ -223,9 +225,10 @@ export class Stream implements SlotStream {
    * Opens the window for the rest of a partial message, once memory is available. Called whenever data arrives, with
    * the number of bytes still missing, which is 0 for a complete message.
    */
-  openWindowForMessage(missingBytes: number): void {
+  openWindowForMessage(missingBytes: number, messageBytes: number): void {
     if (this.inboundMemoryReservation?.isGranted === true && missingBytes !== this.messageBytesYetToArrive)
       this.#owner.receiveWindow.deadlockBreaker.recordProgress();
+    this.messageBytes = messageBytes;
     this.messageBytesYetToArrive = missingBytes;
     if (missingBytes === 0) {
       if (this.inboundMemoryReservation?.isGranted === false || !this.keepsInboundMemoryAfterMessage)
