@@ -3,11 +3,12 @@
  *
  * Calls are hedged. Example: member 2 is asked at 0 ms, and should answer by 200 ms even without new entries. If it is
  * still silent at 400 ms, member 3 is asked too, and the first answer is queued. A member is skipped if it replies that
- * it is partitioned or behind.
+ * it is partitioned or behind. Where even the fastest recent answer took longer than the 200 ms, the reader waits longer.
  */
 import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
+import { RecentRoundTrips } from "../../net/dialing/round-trips.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import type { LogUploadQueue } from "./log-queue.ts";
@@ -75,6 +76,8 @@ export class LogReader {
   readonly #avoidedSinceMsByMember = new WeakMap<SourceMember, number>();
   /** The sources that no longer have the next entry. */
   readonly #sourcesLackingNextEntry = new Set<SourceMember>();
+  /** By how much the recent calls have outlasted the long poll. */
+  readonly #roundTrips = new RecentRoundTrips();
   #lastError: unknown = null;
 
   constructor(
@@ -181,7 +184,7 @@ export class LogReader {
   }
 
   /**
-   * Reads from `source`. Resolves with a null reply after `HEDGE_AFTER_MS`, so that the caller can try another member.
+   * Reads from `source`. Resolves with a null reply if the answer is late, so that the caller can try another member.
    * Entries that arrive later are still queued.
    */
   async #hedgedRead(source: SourceMember): Promise<{ readonly reply: LogReply | null }> {
@@ -194,7 +197,8 @@ export class LogReader {
       this.#condition.notifyAll();
       return reply;
     });
-    await this.#condition.until(() => !this.#sourcesWithPendingRead.has(source), HEDGE_AFTER_MS);
+    const patienceMs = HEDGE_AFTER_MS + 2 * this.#roundTrips.shortestMs;
+    await this.#condition.until(() => !this.#sourcesWithPendingRead.has(source), patienceMs);
     return outcome;
   }
 
@@ -207,6 +211,7 @@ export class LogReader {
     const request = { clusterId: this.#clusterId, from, waitMs: LONG_POLL_WAIT_MS };
     try {
       const reply = await source.call("ReadLog", request, CALL_TIMEOUT_MS);
+      this.#roundTrips.record(Math.max(0, this.#condition.clock.nowMs() - askedMs - LONG_POLL_WAIT_MS));
       if (reply.clusterId !== this.#clusterId) {
         if (
           source.isAtConfiguredAddress &&

@@ -207,3 +207,11 @@ test("K5: a batch has the checksum and the waypoint of its last entry, also if t
     }));
   expect(add.mock.calls.map(([batch]) => batch.trace)).toMatchObject(traces);
 });
+
+test("N6: if all members are far away, the reader stays with one of them", async () => {
+  const { time, first, second } = reading((...members) => members.map((member) => (member.delayMs = 700)));
+  await time.pass(3000);
+  for (const member of [first, second]) member.calls.length = 0;
+  await time.pass(7500);
+  expect([first.calls.length, second.calls.length].toSorted((a, b) => a - b)).toEqual([0, 10]);
+});
