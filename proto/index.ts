@@ -126,6 +126,8 @@ export interface Messages {
   readonly "raft.BackupWaypoint": raft.BackupWaypoint;
   readonly "raft.BackupTarget": raft.BackupTarget;
   readonly "raft.BaseReply": raft.BaseReply;
+  readonly "raft.StreamSnapshotArgs": raft.StreamSnapshotArgs;
+  readonly "raft.SnapshotPart": raft.SnapshotPart;
   readonly "raft.ReadBaseArgs": raft.ReadBaseArgs;
   readonly "raft.ReadHashReply": raft.ReadHashReply;
   readonly "raft.ForgetArchiveArgs": raft.ForgetArchiveArgs;
@@ -336,6 +338,8 @@ export interface Services {
   };
   readonly "raft.Backup": {
     readonly ReadLog: { request: raft.ReadLogArgs; response: raft.LogReply };
+    readonly StreamSnapshot: { request: raft.StreamSnapshotArgs; response: raft.SnapshotPart };
+    readonly StreamBase: { request: raft.BackupTarget; response: raft.SnapshotPart };
     readonly TakeBase: { request: raft.BackupTarget; response: raft.BaseReply };
     readonly ReadBase: { request: raft.ReadBaseArgs; response: raft.SnapshotData };
     readonly ReadHash: { request: raft.BackupTarget; response: raft.ReadHashReply };

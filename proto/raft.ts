@@ -1100,6 +1100,19 @@ export interface BaseReply {
   readonly waypoints: readonly BackupWaypoint[];
 }
 
+export interface StreamSnapshotArgs {
+  readonly anyServer: boolean;
+  readonly withoutLeader: boolean;
+  readonly to?: number;
+}
+
+export interface SnapshotPart {
+  readonly snapshot: SnapshotReply | null;
+  readonly serverId: number;
+  readonly base: BaseReply | null;
+  readonly data: Buffer;
+}
+
 export interface ReadBaseArgs {
   readonly index: number;
   readonly term: number;

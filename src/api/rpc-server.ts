@@ -25,6 +25,8 @@ import {
   type ServedMethod,
   isUrgentPeerMethod,
   serveUnary,
+  serveYieldedResponses,
+  type YieldingHandler,
   type CallPipelineDependencies,
 } from "./calls/pipeline.ts";
 import { MemoryBudget } from "../net/grpc/http2/memory-budget.ts";
@@ -42,7 +44,8 @@ export interface CallContext extends CallWithCallerInfo {
 
 /**
  * The handlers of a service, one per RPC. If a handler throws a RaftKvError or a GrpcError, the client gets a gRPC
- * error status. Any other error is a bug, and ends the process.
+ * error status. Any other error is a bug, and ends the process. The handler of a stream yields the responses, and its
+ * `signal` aborts when the client is gone.
  */
 export type Handlers<S extends ServiceName> = {
   // ReportRates is excluded, because its handler is registered by limits/rate-reports.ts. List is excluded, because
@@ -50,7 +53,13 @@ export type Handlers<S extends ServiceName> = {
   readonly [
     M in keyof ServiceRpcs[S] as Exclude<M, "ReportRates" | "List">
   ]: ServiceRpcs[S][M] extends RpcTypes<infer Request, infer Response>
-    ? (request: Request, context: CallContext) => Promise<MessageToSend<Response>>
+    ? M extends "StreamSnapshot" | "StreamBase"
+      ? (
+          request: Request,
+          context: CallContext,
+          signal: AbortSignal,
+        ) => AsyncIterable<MessageToSend<Response>>
+      : (request: Request, context: CallContext) => Promise<MessageToSend<Response>>
     : never;
 };
 
@@ -202,7 +211,11 @@ export class RpcServer {
     const declared: Readonly<Record<string, MethodDeclaration>> = RPC[name];
     for (const [method, handler] of Object.entries(handlers)) {
       const rpc = requireDefined(declared[method], `no RPC ${name}.${method}`);
-      this.addMethods([serveUnary(this.#pipelineDependencies, rpc, handler as Handler<unknown>)]);
+      this.addMethods([
+        rpc.stream === undefined
+          ? serveUnary(this.#pipelineDependencies, rpc, handler as Handler<unknown>)
+          : serveYieldedResponses(this.#pipelineDependencies, rpc, handler as YieldingHandler<unknown>),
+      ]);
     }
   }
 

@@ -1,13 +1,8 @@
 import { RaftKvError } from "../base/errors.ts";
-import { throwIfErrorReply, type FrontendClient } from "../client/commands/frontend-client.ts";
-import type { Dialer } from "../net/dialer.ts";
+import type { FrontendClient } from "../client/commands/frontend-client.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
-import { RpcClient } from "../net/rpc-client.ts";
-import { snapshotInfoFromWire, snapshotInfoToWire } from "../net/wire/snapshot-codec.ts";
 import type { ClusterStatus, MemberStatus } from "../net/wire/wire.ts";
-import { collectGarbageIfDue } from "./garbage.ts";
-import { downloadSnapshot } from "./snapshot-download.ts";
-import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
+import { SnapshotCall, type DownloadableSnapshot } from "./download/snapshot-call.ts";
 
 /** The pause before a cluster without a leader is asked again. */
 const LEADER_POLL_INTERVAL_MS = 200;
@@ -22,24 +17,10 @@ export interface LeaderWait {
   readonly acceptsLocal: boolean;
 }
 
-/** A snapshot that a server has created for this client to download. */
-export interface DownloadableSnapshot extends Disposable {
-  /** The leader's id, even if a follower serves the snapshot. If there is no leader, the id of the server that serves it. */
-  readonly serverId: number;
-  /** Whether the snapshot holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
-  readonly isLinearizable: boolean;
-  readonly info: SnapshotInfo;
-  /**
-   * Downloads the snapshot from its beginning, and verifies its checksum at the end. A leader change does not interrupt
-   * the download. Rejects with RaftKvError, whose code is "unavailable" if `signal` was aborted.
-   */
-  chunks(signal: AbortSignal): AsyncGenerator<Uint8Array>;
-}
-
 /**
  * Requests a snapshot. Through a frontend, the snapshot comes from the leader. A client that is connected directly to a
  * member gets that member's snapshot instead, even if the member is a follower. A follower first catches up with the
- * leader. `timeoutMs` limits each call. Rejects with RaftKvError.
+ * leader. `timeoutMs` limits each silence. Rejects with RaftKvError.
  */
 export async function takeLeaderSnapshot(
   frontend: FrontendClient,
@@ -47,18 +28,32 @@ export async function takeLeaderSnapshot(
   { waitMs, acceptsLocal }: LeaderWait = { waitMs: timeoutMs, acceptsLocal: false },
 ): Promise<DownloadableSnapshot> {
   const deadlineMs = performance.now() + waitMs;
-  for (;;) {
+  // In a healthy cluster, the first request needs nothing from the status. Sending both at once saves three round trips.
+  using early = new SnapshotCall(frontend.dialer, frontend.address, {
+    anyServer: true,
+    withoutLeader: false,
+  });
+  for (let isFirst = true; ; isFirst = false) {
     const cluster = await frontend.call("Status", {});
     const isLate = performance.now() > deadlineMs;
     const withoutLeader = isLate && acceptsLocal && leaderOf(cluster) === null;
     const source = chooseSource(cluster, withoutLeader);
+    const usesEarly = isFirst && leaderOf(cluster) !== null && source !== undefined;
+    if (isFirst && !usesEarly) early[Symbol.dispose]();
     if (source !== undefined) {
+      const isMember = cluster.memberId !== undefined;
+      const leaderId = leaderOf(cluster) ?? source.server?.leaderId ?? source.id;
+      const request = { anyServer: isMember || leaderId !== source.id, withoutLeader, to: source.id };
+      using call = usesEarly ? early : new SnapshotCall(frontend.dialer, frontend.address, request);
       // A member's own address may be closed to clients.
-      const address = cluster.memberId === undefined ? source.address : frontend.address;
-      const id = withoutLeader ? source.id : (leaderOf(cluster) ?? source.server?.leaderId ?? source.id);
-      const request = { anyServer: cluster.memberId !== undefined || id !== source.id, withoutLeader };
-      const snapshot = await requestSnapshotFromServer(frontend.dialer, { id, address }, request, timeoutMs);
+      const memberAddress = isMember ? frontend.address : source.address;
+      const snapshot = await call.receive({ memberAddress, leaderId }, timeoutMs).catch((error: unknown) => {
+        // The early dial can time out while this process is still loading.
+        if (usesEarly && error instanceof RaftKvError && error.code === "unavailable") return null;
+        throw error;
+      });
       if (snapshot !== null) return snapshot;
+      if (usesEarly) continue;
     }
     if (isLate && (!acceptsLocal || performance.now() > deadlineMs + timeoutMs || source === undefined))
       throw new RaftKvError("unavailable", NO_LEADER_MESSAGE);
@@ -81,39 +76,4 @@ function chooseSource(cluster: ClusterStatus, withoutLeader: boolean): MemberSta
 
 function appliedIndexOf({ server }: MemberStatus): number {
   return server?.lastApplied ?? 0;
-}
-
-/** Requests a snapshot from one server. Resolves to null if the server refuses because it is no longer the leader. */
-export async function requestSnapshotFromServer(
-  dialer: Dialer,
-  { id, address }: Pick<MemberStatus, "id" | "address">,
-  request: { readonly anyServer: boolean; readonly withoutLeader: boolean },
-  timeoutMs: number,
-): Promise<DownloadableSnapshot | null> {
-  const server = new RpcClient("KeyValueStore", address, dialer);
-  const close = () => server.close();
-  try {
-    const reply = await server.call("TakeSnapshot", request, timeoutMs);
-    if (reply.code === "NOT_LEADER") {
-      close();
-      return null;
-    }
-    throwIfErrorReply(reply);
-    const info = snapshotInfoFromWire(reply);
-    const chunks = (signal: AbortSignal): AsyncGenerator<Uint8Array> =>
-      downloadSnapshot(address, info, async (offset) => {
-        if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
-        const { data } = await server.call(
-          "ReadSnapshot",
-          { ...snapshotInfoToWire(info), offset },
-          timeoutMs,
-        );
-        collectGarbageIfDue(data.length);
-        return data;
-      });
-    return { serverId: id, isLinearizable: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };
-  } catch (error) {
-    close();
-    throw error;
-  }
 }

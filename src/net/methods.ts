@@ -137,6 +137,8 @@ export const RPC = {
       isOmittedFromLatencyMetrics: true,
       isSafeToRetry: true,
     }),
+    StreamSnapshot: declareRpc("cluster", KEYLESS_SPEC, "own", [], { stream: "server" }),
+    StreamBase: declareRpc("cluster", KEYLESS_SPEC, "own", [], { stream: "server" }),
     TakeBase: declareRpc("cluster", KEYLESS_SPEC, "own", [], {
       isOmittedFromLatencyMetrics: true,
       isSafeToRetry: true,

@@ -59,7 +59,7 @@ export class RpcClient<S extends ServiceName> {
     address: string,
     dialer: Dialer = ANONYMOUS_PLAINTEXT_DIALER,
     traffic: TrafficCounters = { sentBytes: 0, receivedBytes: 0 },
-    settings: Pick<GrpcConnectionSettings, "pace"> = {},
+    settings: Pick<GrpcConnectionSettings, "pace" | "streamWindowBytes"> = {},
   ) {
     this.#trafficCounters = traffic;
     this.address = address;

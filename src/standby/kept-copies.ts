@@ -7,7 +7,7 @@
  * The name identifies the data, so a load that is repeated makes no second copy.
  */
 import type { StandbyCopyKeeper } from "../api/native/standby-service.ts";
-import { downloadSnapshot } from "../backup/snapshot-download.ts";
+import { chunksByOffset, verifySnapshot } from "../backup/download/snapshot-download.ts";
 import { raceTimer, type Clock } from "../base/clock.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../base/errors.ts";
 import { TempFileWriter } from "../engine/storage/fs/draft-file.ts";
@@ -91,7 +91,11 @@ export class StandbyCopies implements StandbyCopyKeeper {
     const draft = await TempFileWriter.create(fs, `${stateDirectory}/standby_${id}.tmp`);
     try {
       const readAt = (offset: number): Promise<Uint8Array> => source.read(offset, CHUNK_BYTES);
-      for await (const chunk of downloadSnapshot("this member", source.info, readAt))
+      for await (const chunk of verifySnapshot(
+        "this member",
+        source.info,
+        chunksByOffset(source.info.totalBytes, readAt),
+      ))
         await draft.append(chunk);
       await draft.finish();
       // Members that share a directory may save the same data.

@@ -62,7 +62,7 @@ longTest(
       const address = ["--address", at.frontendAddress];
       expect(await run("put", "k", "v", "--tls", "alice", ...address)).toBe("OK\n");
       const save = ["snapshot", "save", "backup.json", ...address];
-      expect(await run(...save, "--tls", "alice")).toContain("TakeSnapshot needs the user root: ");
+      expect(await run(...save, "--tls", "alice")).toContain("StreamSnapshot needs the user root: ");
       expect(await run(...save, "--tls", "alice", "--secret", "./raft_state/secret")).toContain(
         "saved the state",
       );

@@ -5,6 +5,11 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
+import { MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
+import { Download } from "../../net/grpc/client/download.ts";
+import { services } from "../../net/wire/definition.ts";
+import { snapshotWindowBytes } from "../../net/snapshot-window.ts";
+import type { MemberRpcClient } from "../../routing/calls/server-clients.ts";
 import { callMemberOnBehalfOfClient } from "../call-as-client.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
@@ -12,6 +17,9 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 const DEFAULT_RELAY_TIMEOUT_MS = 60_000;
 /** The timeout for relaying a progress report. A member that misses one report gets the next. */
 const BACKUP_REPORT_RELAY_TIMEOUT_MS = 400;
+
+/** A member that sends nothing for this long gets a PING, and has the same time again to answer. */
+const PING_AFTER_SILENCE_MS = 3000;
 
 /** Returns the Backup service of a frontend. It relays the bytes of each call to the member that the request names, or else to the leader. */
 export function backupRelayService(current: CurrentCluster): Handlers<"Backup"> {
@@ -28,6 +36,8 @@ export function backupRelayService(current: CurrentCluster): Handlers<"Backup"> 
       );
   return {
     ReadLog: relayed("ReadLog"),
+    StreamSnapshot: (args, call, signal) => relayTransfer(current, "StreamSnapshot", args, call, signal),
+    StreamBase: (args, call, signal) => relayTransfer(current, "StreamBase", args, call, signal),
     TakeBase: relayed("TakeBase"),
     ReadBase: relayed("ReadBase"),
     ReadHash: relayed("ReadHash"),
@@ -68,11 +78,59 @@ async function relay(
   timeoutMs: number,
 ): Promise<object> {
   const { authenticator } = current;
+  const client = await findMember(current, named, timeoutMs);
+  const timeout = elasticTimeout(timeoutMs, Math.max(timeoutMs, 0.8 * (call.remainingMs ?? Infinity)));
+  return callMemberOnBehalfOfClient({ authenticator, call, timeout }, client, ["Backup", method], args);
+}
+
+/**
+ * Yields the encoded responses of a member. The transfer has a connection of its own, so that other calls do not queue
+ * behind it. The client decides how long to wait.
+ */
+async function* relayTransfer(
+  current: CurrentCluster,
+  method: "StreamSnapshot" | "StreamBase",
+  args: Pick<BackupTarget, "to">,
+  call: CallContext,
+  signal: AbortSignal,
+): AsyncGenerator<object> {
+  const windowBytes = snapshotWindowBytes();
+  // Besides the window, one chunk may be arriving, and one leaving.
+  await call.memory.enterGate({
+    keptBytes: windowBytes + 2 * MAX_LEGACY_OR_BACKUP_CHUNK_BYTES,
+    chunkBytes: 0,
+  });
+  const { address, dialer } = await findMember(
+    current,
+    args.to,
+    call.remainingMs ?? DEFAULT_RELAY_TIMEOUT_MS,
+  );
+  if (signal.aborted) return;
+  using cleanup = new DisposableStack();
+  const client = dialer.newClient(address, {
+    maxMessageBytes: Infinity,
+    keepaliveIntervalMs: PING_AFTER_SILENCE_MS,
+    streamWindowBytes: windowBytes,
+  });
+  cleanup.defer(() => client.close());
+  const { path, frameRequest } = services.Backup[method];
+  const metadata = current.authenticator.forwardingCredentialsOf(call)(address);
+  const options = { metadata, windowBytes, toCallerError: (status: Error): Error => status };
+  const download = cleanup.use(new Download(client, path, frameRequest(args), options));
+  signal.addEventListener("abort", () => download[Symbol.dispose]());
+  for (let message; (message = await download.next(Infinity)) !== null;) yield message;
+}
+
+/** Resolves to the client for the named member, or else for the leader. Rejects with RaftKvError. */
+async function findMember(
+  current: CurrentCluster,
+  named: MemberId | undefined,
+  timeoutMs: number,
+): Promise<MemberRpcClient> {
   const connection = current.connection ?? (await current.requireConnection(timeoutMs));
   const to = named ?? (await connection.waitForLeader(deadlineIn(timeoutMs)))?.id;
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.clientForMember(to);
   if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);
-  const timeout = elasticTimeout(timeoutMs, Math.max(timeoutMs, 0.8 * (call.remainingMs ?? Infinity)));
-  return callMemberOnBehalfOfClient({ authenticator, call, timeout }, client, ["Backup", method], args);
+  return client;
 }

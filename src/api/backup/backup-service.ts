@@ -1,8 +1,8 @@
 /**
  * The Backup service of a member. The agent of a continuous backup calls it to read snapshots and log entries, and to
- * report progress.
+ * report progress. Commands call it to save a snapshot.
  */
-import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../auth/rights.ts";
 import { callTimeoutMs } from "../../net/grpc/client/round-trips.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
@@ -15,12 +15,17 @@ import type {
   LogReply,
   ReadLogArgs,
   ReportArchivedArgs,
+  SnapshotReply,
 } from "../../net/wire/wire.ts";
 import { entriesToWire } from "../../net/wire/codec.ts";
 import { snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { Members } from "../members.ts";
-import type { OpenSnapshotCache } from "../native/open-snapshots.ts";
-import { readSnapshotChunk } from "../native/snapshot-service.ts";
+import {
+  readSnapshotChunk,
+  streamSnapshotChunks,
+  takeSnapshotForCaller,
+  type SnapshotContext,
+} from "../native/snapshot-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import {
   NEVER_MATCHING_LINEAGE_CHECKSUM,
@@ -31,10 +36,9 @@ import {
   MAX_ARCHIVES,
 } from "../../engine/node/feed/archive-progress.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
-import type { ClientActionAuditor } from "../journal/audit.ts";
 
 /**
- * How long ReadLog waits for this member to catch up with the leader. After this timeout the reply is marked as stale,
+ * How long ReadLog waits for this member to catch up with the leader, unless the members are far apart. After this timeout the reply is marked as stale,
  * so that the backup agent can ask another member.
  */
 const CATCH_UP_WITH_LEADER_TIMEOUT_MS = 150;
@@ -46,16 +50,10 @@ const LOG_BATCH_SLOT: SlotSize = { keptBytes: 3 * 1024 * 1024, chunkBytes: 1024 
 /** A hash of the state holds a buffer for values, and a list of all leases. */
 const STATE_HASH_SLOT: SlotSize = { keptBytes: 4 * 1024 * 1024, chunkBytes: 0 };
 
-export interface BackupContext {
-  readonly node: Node;
+export interface BackupContext extends SnapshotContext {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   readonly members: Pick<Members, "list">;
   readonly clock: Clock;
-  readonly snapshots: OpenSnapshotCache;
-  readonly authorizer: Pick<Authorizer, "authorOf"> & {
-    check(...args: Parameters<Authorizer["check"]>): unknown;
-  };
-  readonly audit: Pick<ClientActionAuditor, "recordDownload">;
   /** Returns whether the backup agent is authorised only on peer ports, and so needs the other members' peer URLs. */
   readonly callerNeedsPeerUrls?: (call: CallContext) => boolean;
   /** Forwards the backup agent's progress report to the other members. */
@@ -68,6 +66,13 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
     if (clusterId === identity.clusterId && to === identity.serverId) return;
     const what = `this is server ${identity.serverId} of cluster ${identity.clusterId}`;
     throw new RaftKvError("failedPrecondition", `${what}, and the call is for another one`);
+  };
+  const takeBase = async (args: BackupTarget, call: CallContext): Promise<BaseReply> => {
+    checkTarget(args);
+    const reply = await takeBaseSnapshot(context);
+    authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+    context.audit.recordDownload("a base for a continuous backup", authorizer.authorOf(call));
+    return reply;
   };
   let isAdding = false;
   const expectArchive = (
@@ -87,13 +92,19 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       return { ...reply, clientUrls: otherMemberUrls(context, call) };
     },
 
-    TakeBase: async (args, call) => {
-      checkTarget(args);
-      const reply = await takeBaseSnapshot(context);
-      authorizer.check(call, NO_PERMISSIONS_REQUIRED);
-      context.audit.recordDownload("a base for a continuous backup", authorizer.authorOf(call));
-      return reply;
+    async *StreamSnapshot(args, call) {
+      const snapshot = await takeSnapshotForCaller(context, args, call);
+      yield { snapshot, serverId: identity.serverId };
+      if (snapshot.error === undefined) yield* streamSnapshotChunks(context, snapshot as SnapshotReply, call);
     },
+
+    async *StreamBase(args, call) {
+      const base = await takeBase(args, call);
+      yield { base };
+      yield* streamSnapshotChunks(context, base, call);
+    },
+
+    TakeBase: takeBase,
 
     ReadBase: async (args, call) => {
       checkTarget(args);

@@ -16,6 +16,7 @@ import type { MethodDeclaration } from "../../net/declaration.ts";
 import { ERROR_WIRE_MAPPINGS } from "../../net/wire/error-codes.ts";
 import { GrpcError, STATUS, toGrpcErrorOrNull } from "../../net/grpc/status.ts";
 import type { GrpcMethodImplementation, ServerCall } from "../../net/grpc/server/server-call.ts";
+import { sendMessage } from "../../net/grpc/message.ts";
 import { RPC } from "../../net/methods.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
@@ -49,6 +50,13 @@ export type Handler<Request = unknown> = (
   call: ServerCall,
   bytes: Buffer,
 ) => Promise<object | null>;
+
+/** Handles a server-streaming call. A Buffer that it yields is an encoded response. */
+export type YieldingHandler<Request = unknown> = (
+  request: Request,
+  call: ServerCall,
+  signal: AbortSignal,
+) => AsyncIterable<object>;
 
 export interface CallPipelineDependencies {
   /** The queue that spreads client calls over event loop turns, so that they do not delay heartbeats. */
@@ -143,6 +151,22 @@ export function serveStream<Request>(
   const mapped: ServerStreamHandler = (stream) =>
     serve(stream).catch((error: unknown) => Promise.reject(toGrpcError(rpc, error)));
   return [rpc.path, createStreamingMethod(mapped, pipeline.queue)];
+}
+
+/** Creates a server-streaming method of raft.proto. The handler resumes when its last response has left the send queue. */
+export function serveYieldedResponses<Request>(
+  pipeline: CallPipelineDependencies,
+  rpc: MethodDeclaration<Request>,
+  handler: YieldingHandler<Request>,
+): ServedMethod {
+  const { frameResponse } = requireDefined(nativeMethodCodec(rpc), `raft.proto lacks ${rpc.path}`);
+  return serveStream(pipeline, rpc, async (request, stream) => {
+    for await (const response of handler(request, stream.call, stream.signal)) {
+      if (response instanceof Buffer) sendMessage(stream.call, response);
+      else stream.call.send(frameResponse(response));
+      await stream.waitUntilDrained();
+    }
+  });
 }
 
 export function isUrgentPeerMethod({ peer }: MethodDeclaration): boolean {

@@ -61,7 +61,7 @@ export interface NativeKeyValueServiceContext extends WriteContext, PeerContext 
 }
 
 export function keyValueService(context: NativeKeyValueServiceContext): Handlers<"KeyValueStore"> {
-  const { node, authorizer, limits } = context;
+  const { node, limits } = context;
   return {
     ping: async () => ({ success: true }),
 
@@ -96,7 +96,7 @@ export function keyValueService(context: NativeKeyValueServiceContext): Handlers
       probe: (...args) => probeMember(context.authenticator.dialer, ...args),
     }),
 
-    ...snapshotHandlers(node, context.snapshots, authorizer, context.audit),
+    ...snapshotHandlers(context),
 
     ...peerHandlers(context),
 

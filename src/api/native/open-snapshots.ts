@@ -43,7 +43,7 @@ export class OpenSnapshotCache {
     const name = snapshotKey(info);
     const open = this.#snapshotsInLruOrder.get(name);
     if (open === undefined) {
-      const what = `the snapshot at log index ${info.position.index} is no longer open: call TakeSnapshot again`;
+      const what = `the snapshot at log index ${info.position.index} is no longer open: take a new one`;
       throw new RaftKvError("failedPrecondition", what);
     }
     this.#markRecentlyUsed(name, open.source);

@@ -1,4 +1,4 @@
-/** The RPCs with which a client downloads a snapshot. */
+/** Takes snapshots for clients, and reads their chunks. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
@@ -6,8 +6,8 @@ import { requireUnsignedInteger, invalidArgumentError } from "../../base/receive
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { SlotSize } from "../../net/grpc/gate.ts";
-import type { ReadSnapshotArgs } from "../../../proto/raft.ts";
-import type { SnapshotReply } from "../../net/wire/wire.ts";
+import type { ReadSnapshotArgs, TakeSnapshotArgs } from "../../../proto/raft.ts";
+import type { SnapshotReply, WireSnapshotInfo } from "../../net/wire/wire.ts";
 import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
 import type { OpenSnapshotCache } from "./open-snapshots.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForRead } from "./refusal.ts";
@@ -17,23 +17,49 @@ import { STANDBY_NOT_LOADED_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 /** A chunk is held as it was read, and once more in its encoded response. */
 const CHUNK_SLOT: SlotSize = { keptBytes: 2 * MAX_LEGACY_OR_BACKUP_CHUNK_BYTES, chunkBytes: 0 };
 
+export interface SnapshotContext {
+  readonly node: Node;
+  readonly snapshots: OpenSnapshotCache;
+  readonly authorizer: Pick<Authorizer, "authorOf"> & {
+    check(...args: Parameters<Authorizer["check"]>): unknown;
+  };
+  readonly audit: Pick<ClientActionAuditor, "recordDownload">;
+}
+
 export function snapshotHandlers(
-  node: Node,
-  snapshots: OpenSnapshotCache,
-  authorizer: Authorizer,
-  audit: Pick<ClientActionAuditor, "recordDownload">,
+  context: SnapshotContext,
 ): Pick<Handlers<"KeyValueStore">, "TakeSnapshot" | "ReadSnapshot"> {
   return {
-    TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
-      const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
-      // Check the caller's permissions again, because they may have been revoked while the snapshot was taken.
-      authorizer.check(call, NO_PERMISSIONS_REQUIRED);
-      if (reply.error === undefined) audit.recordDownload("a snapshot", authorizer.authorOf(call));
-      return reply;
-    },
-
-    ReadSnapshot: (args, call) => readSnapshotChunk(snapshots, args, call),
+    TakeSnapshot: (args, call) => takeSnapshotForCaller(context, args, call),
+    ReadSnapshot: (args, call) => readSnapshotChunk(context.snapshots, args, call),
   };
+}
+
+export async function takeSnapshotForCaller(
+  { node, snapshots, authorizer, audit }: SnapshotContext,
+  { anyServer, withoutLeader }: TakeSnapshotArgs,
+  call: CallContext,
+): Promise<Partial<SnapshotReply>> {
+  const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
+  // Check the caller's permissions again, because they may have been revoked while the snapshot was taken.
+  authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+  if (reply.error === undefined) audit.recordDownload("a snapshot", authorizer.authorOf(call));
+  return reply;
+}
+
+/** Yields all chunks of an open snapshot, for as long as the caller may have them. One chunk is in memory at a time. */
+export async function* streamSnapshotChunks(
+  { snapshots, authorizer }: SnapshotContext,
+  opened: WireSnapshotInfo,
+  call: CallContext,
+): AsyncGenerator<{ readonly data: Uint8Array }> {
+  const info = snapshotInfoFromWire(opened);
+  await call.memory.enterGate(CHUNK_SLOT);
+  for (let offset = 0; offset < info.totalBytes; offset += MAX_LEGACY_OR_BACKUP_CHUNK_BYTES) {
+    const data = await snapshots.read(info, offset, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES);
+    authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+    yield { data };
+  }
 }
 
 /** Reads the chunk at `args.offset` of an open snapshot. The base of a backup is such a snapshot, too. */

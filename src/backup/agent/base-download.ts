@@ -8,26 +8,20 @@ import {
 } from "../archive/layout.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { BaseReply } from "../../net/wire/wire.ts";
-import { downloadSnapshot } from "../snapshot-download.ts";
-import type { SourceMember } from "./sources.ts";
-
-const CHUNK_TIMEOUT_MS = 30_000;
+import { verifySnapshot, type SnapshotTransfer } from "../download/snapshot-download.ts";
 
 /**
- * Yields the chunks of a base snapshot. Throws the same errors as `downloadSnapshot`. Aborts with RaftKvError
+ * Yields the chunks of a base snapshot. Throws the same errors as `verifySnapshot`. Aborts with RaftKvError
  * "unavailable" once `isWanted` returns false.
  */
-export function downloadBaseSnapshot(
-  source: SourceMember,
-  clusterId: string,
-  base: BaseReply,
+export async function* downloadBaseSnapshot(
+  { head, chunks }: SnapshotTransfer<BaseReply>,
   isWanted: () => boolean,
 ): AsyncGenerator<Uint8Array> {
-  return downloadSnapshot("a member", base, async (offset) => {
-    const { data } = await source.call("ReadBase", { ...base, clusterId, offset }, CHUNK_TIMEOUT_MS);
+  for await (const data of verifySnapshot("a member", head, chunks)) {
     if (!isWanted()) throw new RaftKvError("unavailable", "the base was given up");
-    return data;
-  });
+    yield data;
+  }
 }
 
 /**

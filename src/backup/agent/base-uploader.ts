@@ -12,6 +12,7 @@ import {
 } from "../archive/catalogue.ts";
 import { timeCoveredSinceNewestBaseMs } from "../archive/times.ts";
 import { formatObjectName, type HistoryName } from "../archive/layout.ts";
+import type { SnapshotTransfer } from "../download/snapshot-download.ts";
 import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
 import { readUpToDateLogPosition } from "./continuation.ts";
 import type { ArchiveGapTracker } from "./gaps.ts";
@@ -25,8 +26,9 @@ import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
 import type { BackupAgentDependencies } from "./agent-parts.ts";
 
-/** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
+/** The timeout for taking a base, which syncs the member's segments, and of ReadHash, which visits every key. */
 const SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS = 600_000;
+const BASE_SILENCE_TIMEOUT_MS = 30_000;
 /**
  * A new base is due when the log since the last base is as large as that base. However small the base is, the log must
  * also reach this size.
@@ -175,8 +177,8 @@ export class BaseUploader {
 
   async #takeAndUploadBase(): Promise<void> {
     const [queue, skippedCount] = [this.#logUploadQueue, this.#skippedBacklogCount];
-    const { source, base } = await this.#takeBase();
-    const { index, runningChecksum } = base;
+    using transfer = await this.#takeBase();
+    const { index, runningChecksum } = transfer.head;
     const isWanted = (): boolean =>
       !this.#hasBackupTaskEnded() && queue.nextIndexToRead > 0 && index >= this.gaplessSinceIndex;
     if (this.gaplessSinceIndex === 0) this.#gapTracker.recordArchivingStart(index);
@@ -190,19 +192,14 @@ export class BaseUploader {
     if (this.#skippedBacklogCount > skippedCount) return;
     if (!isWanted())
       throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
-    const name = await this.#uploadBase(source, base, isWanted);
+    const name = await this.#uploadBase(transfer, isWanted);
     if (isWanted()) this.#adoptBase(name);
   }
 
   /** Yields the content of a new base, for a trial. */
   async *readNewBase(): AsyncGenerator<Uint8Array> {
-    const { source, base } = await this.#takeBase();
-    yield* downloadBaseSnapshot(
-      source,
-      this.#historyName().clusterId,
-      base,
-      () => !this.#hasBackupTaskEnded(),
-    );
+    using transfer = await this.#takeBase();
+    yield* downloadBaseSnapshot(transfer, () => !this.#hasBackupTaskEnded());
   }
 
   /**
@@ -213,11 +210,12 @@ export class BaseUploader {
     const queue = this.#logUploadQueue;
     const { nextUploadIndex, nextIndexToRead } = queue;
     const isWanted = (): boolean => !this.#hasBackupTaskEnded() && queue.nextUploadIndex === nextUploadIndex;
-    const { source, base } = await this.#takeBase();
+    using transfer = await this.#takeBase();
+    const base = transfer.head;
     if (!isWanted() || nextIndexToRead === 0) return false;
     if (base.index < nextIndexToRead - 1)
       throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
-    const name = await this.#uploadBase(source, base, isWanted);
+    const name = await this.#uploadBase(transfer, isWanted);
     if (!isWanted()) return false;
     this.#agentDependencies.log.error(
       "the archive has a gap, because it had room for a new base, but not for the entries before it",
@@ -261,27 +259,36 @@ export class BaseUploader {
     this.#adoptBase(baseName);
   }
 
-  async #takeBase(): Promise<{ readonly source: SourceMember; readonly base: BaseReply }> {
+  async #takeBase(): Promise<SnapshotTransfer<BaseReply>> {
     const { clusterId } = this.#historyName();
     const source = await this.#waitForSource();
-    const base = await source
-      .call("TakeBase", { clusterId }, SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS)
+    const transfer = await source
+      .takeBase(clusterId, SNAPSHOT_OR_HASH_RPC_TIMEOUT_MS, BASE_SILENCE_TIMEOUT_MS)
       .catch((error: unknown) => {
         // A member's full disk must not be taken for the archive's.
         throw isDiskFull(error) ? new RaftKvError("unavailable", error.message, { cause: error }) : error;
       });
-    this.#logReader.advanceLineage({ appliedIndex: base.index, waypoints: base.waypoints });
-    return { source, base };
+    try {
+      this.#logReader.advanceLineage({
+        appliedIndex: transfer.head.index,
+        waypoints: transfer.head.waypoints,
+      });
+      return transfer;
+    } catch (error) {
+      transfer[Symbol.dispose]();
+      throw error;
+    }
   }
 
   /** Resolves to the name of the stored object. */
-  async #uploadBase(source: SourceMember, base: BaseReply, isWanted: () => boolean): Promise<string> {
+  async #uploadBase(transfer: SnapshotTransfer<BaseReply>, isWanted: () => boolean): Promise<string> {
+    const base = transfer.head;
     const { store, log, agentId, clock } = this.#agentDependencies;
     const [{ clusterId }, { index, revision, totalBytes }] = [this.#historyName(), base];
     const name = newBaseSnapshotName(this.#historyName(), base, `${agentId} ${clock.nowMs()}`);
     this.isWritingBase = true;
     try {
-      await writeBase(store, name, downloadBaseSnapshot(source, clusterId, base, isWanted), totalBytes);
+      await writeBase(store, name, downloadBaseSnapshot(transfer, isWanted), totalBytes);
     } finally {
       this.isWritingBase = false;
     }

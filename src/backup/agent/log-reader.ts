@@ -8,7 +8,7 @@
 import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { RecentRoundTrips } from "../../net/dialing/round-trips.ts";
+import { RecentRoundTrips } from "../../net/grpc/client/round-trips.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import type { LogUploadQueue } from "./log-queue.ts";

@@ -12,7 +12,11 @@ import type { Dialer } from "../../net/dialer.ts";
 import type { GrpcCallOptions } from "../../net/grpc/client/client-call.ts";
 import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpcDescriptor } from "../../net/rpc-client.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
-import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
+import type { ServiceRpcs, BackupTarget, BaseReply, LogReply } from "../../net/wire/wire.ts";
+import type { Metadata } from "../../net/grpc/metadata.ts";
+import { snapshotWindowBytes } from "../../net/snapshot-window.ts";
+import { takeBaseInChunks } from "../download/legacy-transfers.ts";
+import { beginTransfer, type SnapshotTransfer } from "../download/snapshot-download.ts";
 import { RPCS } from "../../client/core/rpcs.ts";
 import { memoryShares } from "../../base/process/memory-shares.ts";
 
@@ -36,11 +40,13 @@ export interface SourceMember {
    */
   readonly isAtConfiguredAddress: boolean;
   /** Calls a method of the member's Backup service. Rejects with RaftKvError. */
-  call<M extends keyof ServiceRpcs["Backup"]>(
+  readonly call: <M extends keyof ServiceRpcs["Backup"]>(
     method: M,
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
-  ): Promise<ResponseOf<"Backup", M>>;
+  ) => Promise<ResponseOf<"Backup", M>>;
+  /** Has the member take a base within `takingMs`. The transfer fails after `silenceMs` without data. Rejects with RaftKvError. */
+  takeBase(clusterId: string, takingMs: number, silenceMs: number): Promise<SnapshotTransfer<BaseReply>>;
 }
 
 export interface SourceMembers {
@@ -189,6 +195,13 @@ export class RemoteSourceMembers implements SourceMembers {
             this.#learnMembers(address, reply as LogReply);
           return reply;
         },
+        takeBase: (clusterId, takingMs, silenceMs) =>
+          this.#streamBase(address, { clusterId, ...(to !== null && { to }) }, takingMs, silenceMs).catch(
+            (error: unknown) => {
+              if (!isUnimplemented(error)) throw error;
+              return takeBaseInChunks(source, clusterId, takingMs, silenceMs);
+            },
+          ),
       };
       sources.set(name, source);
     };
@@ -215,13 +228,7 @@ export class RemoteSourceMembers implements SourceMembers {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    if (
-      this.#bytesReceivedSinceForcedGc >
-      Math.min(FORCE_GC_AFTER_RECEIVED_BYTES, memoryShares.get().queueBytes)
-    ) {
-      this.#bytesReceivedSinceForcedGc = 0;
-      Bun.gc(true);
-    }
+    this.#collectGarbageIfDue();
     const send = (): Promise<ResponseOf<"Backup", M>> =>
       this.#transportTo(address).send(
         nativeRpcDescriptor("Backup", method),
@@ -229,13 +236,49 @@ export class RemoteSourceMembers implements SourceMembers {
         this.#buildCallOptions(address, timeoutMs),
       );
     try {
-      return await callWithLoginRetry(send, this.#getOrCreateLoginManager(address), (account) =>
-        this.#authenticate(address, account),
-      );
+      return await this.#withLoginRetry(address, send);
     } catch (error) {
       if (!isUnimplemented(error)) throw error;
       throw new RaftKvError("unavailable", `${address} is still starting, or offers no continuous backup`);
     }
+  }
+
+  async #streamBase(
+    address: string,
+    target: BackupTarget,
+    takingMs: number,
+    silenceMs: number,
+  ): Promise<SnapshotTransfer<BaseReply>> {
+    const rpc = nativeRpcDescriptor("Backup", "StreamBase");
+    const transfer = await this.#withLoginRetry(address, () => {
+      const options = { metadata: this.#loginMetadata(address), windowBytes: snapshotWindowBytes() };
+      return beginTransfer(this.#transportTo(address).download(rpc, target, options), takingMs, silenceMs);
+    });
+    const { base } = transfer.head;
+    if (base) return { ...transfer, head: base, chunks: this.#withGarbageCollection(transfer.chunks) };
+    transfer[Symbol.dispose]();
+    throw new RaftKvError("unavailable", `${address}: invalid response`);
+  }
+
+  async *#withGarbageCollection(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+    for await (const chunk of chunks) {
+      this.#bytesReceivedSinceForcedGc += chunk.length;
+      yield chunk;
+      this.#collectGarbageIfDue();
+    }
+  }
+
+  #collectGarbageIfDue(): void {
+    const dueBytes = Math.min(FORCE_GC_AFTER_RECEIVED_BYTES, memoryShares.get().queueBytes);
+    if (this.#bytesReceivedSinceForcedGc <= dueBytes) return;
+    this.#bytesReceivedSinceForcedGc = 0;
+    Bun.gc(true);
+  }
+
+  #withLoginRetry<Response>(address: string, send: () => Promise<Response>): Promise<Response> {
+    return callWithLoginRetry(send, this.#getOrCreateLoginManager(address), (account) =>
+      this.#authenticate(address, account),
+    );
   }
 
   async #authenticate(address: string, account: Account): ReturnType<Authenticate> {
@@ -258,11 +301,13 @@ export class RemoteSourceMembers implements SourceMembers {
   }
 
   #buildCallOptions(address: string, timeoutMs: number): GrpcCallOptions {
-    return {
-      ...elasticTimeout(timeoutMs),
-      metadata:
-        this.#getOrCreateLoginManager(address)?.credentialsProvider(this.#dialer.credentials)(address) ?? [],
-    };
+    return { ...elasticTimeout(timeoutMs), metadata: this.#loginMetadata(address) };
+  }
+
+  #loginMetadata(address: string): Metadata {
+    return (
+      this.#getOrCreateLoginManager(address)?.credentialsProvider(this.#dialer.credentials)(address) ?? []
+    );
   }
 
   #getOrCreateLoginManager(address: string): LoginManager | null {
@@ -286,6 +331,8 @@ export class RemoteSourceMembers implements SourceMembers {
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,
       keepaliveIntervalMs: IDLE_CONNECTION_TIMEOUT_MS,
+      // A batch of the log that exceeds the window would take a second round trip.
+      streamWindowBytes: snapshotWindowBytes(),
       metadata,
     });
     return new SingleAttemptTransport(client, {

@@ -6,6 +6,7 @@ import { requireDefined } from "../../base/assert.ts";
 import { raftKvErrorOrRethrow, type RaftKvError } from "../../base/errors.ts";
 import type { CallEnd, GrpcCallOptions, ClientCall } from "../../net/grpc/client/client-call.ts";
 import { ClientStream } from "../../net/grpc/client/client-stream.ts";
+import { Download, type DownloadOptions } from "../../net/grpc/client/download.ts";
 import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
@@ -42,7 +43,7 @@ export function callWithLoginRetry<Response>(
 
 interface TransportHooks {
   /** Wraps `status` in the error that callers get. `isUnprocessed` is true if the server certainly has not processed the call. */
-  toCallerError(status: GrpcError, isUnprocessed: boolean): RaftKvError;
+  readonly toCallerError: (status: GrpcError, isUnprocessed: boolean) => RaftKvError;
   onBytesReceived(bytes: number): void;
 }
 
@@ -100,6 +101,17 @@ export class SingleAttemptTransport implements Disposable {
       this.#inFlightCalls.delete(stream.call);
       stream.call.cancel();
     }
+  }
+
+  /** Begins a long transfer. The caller must dispose of it. */
+  download<Request>(
+    rpc: Rpc<Request, unknown>,
+    request: NoInfer<Request>,
+    options: Omit<DownloadOptions, "toCallerError">,
+  ): Download {
+    const { toCallerError } = this.#hooks;
+    const message = frameMessage(rpc.requestSerialize(request));
+    return new Download(this.#client, rpc.path, message, { ...options, toCallerError });
   }
 
   /** Closes the connection, but lets in-flight calls finish. */

@@ -1,5 +1,5 @@
 /** Disaster recovery with --force-new-cluster and --restore. The operator leaves these flags set afterwards. */
-import { requestSnapshotFromServer } from "../../backup/leader-snapshot.ts";
+import { SnapshotCall } from "../../backup/download/snapshot-call.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { STATE_COPY_FILE, serverIdOfStateFile } from "../../engine/storage/server-files.ts";
 import { compactionRequest, nestedField, etcdRequest } from "../world/clients/etcd-messages.ts";
@@ -150,12 +150,8 @@ export async function takeBackup(
   { address }: SimMachine,
 ): Promise<Buffer | null> {
   const request = { anyServer: true, withoutLeader: false };
-  using snapshot = await requestSnapshotFromServer(
-    authenticator.privilegedDialer,
-    { id: 0, address },
-    request,
-    CALL_DRAIN_WAIT_MS,
-  );
+  using call = new SnapshotCall(authenticator.privilegedDialer, address, request);
+  using snapshot = await call.receive({ memberAddress: address, leaderId: 0 }, CALL_DRAIN_WAIT_MS);
   return snapshot && Buffer.concat(await Array.fromAsync(snapshot.chunks(new AbortController().signal)));
 }
 

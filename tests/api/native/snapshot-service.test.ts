@@ -25,7 +25,12 @@ async function service(): Promise<Service> {
   const handlers: Service["handlers"] = (id) => {
     const snapshots = open[id];
     if (snapshots === undefined) throw new TypeError(`no server ${id}`);
-    return snapshotHandlers(cluster.node(id), snapshots, EVERY_RIGHT, { recordDownload() {} });
+    return snapshotHandlers({
+      node: cluster.node(id),
+      snapshots,
+      authorizer: EVERY_RIGHT,
+      audit: { recordDownload() {} },
+    });
   };
   const take: Service["take"] = async (id) => {
     const reply = handlers(id).TakeSnapshot({ anyServer: false, withoutLeader: false }, CONTEXT);

@@ -22,6 +22,7 @@ import { initialConfiguration } from "../../../src/engine/raft/configuration.ts"
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { Storage } from "../../../src/engine/storage/storage.ts";
 import { services } from "../../../src/net/wire/definition.ts";
+import type { SnapshotPart } from "../../../src/net/wire/wire.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
@@ -29,6 +30,8 @@ import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { findDamageByTestRestore } from "../../../src/backup/archive/test-restore.ts";
 import type { BackupAgentDependencies } from "../../../src/backup/agent/agent-parts.ts";
 import { anonymousCall } from "../../api/call-context.ts";
+
+type Service = ReturnType<typeof backupService>;
 
 export const IDS = [0, 1, 2] as const;
 const CALL = anonymousCall();
@@ -53,7 +56,7 @@ interface Member {
   readonly machine: KvStateMachine;
   readonly storage: Storage;
   readonly diskSpace: DiskSpace;
-  readonly service: ReturnType<typeof backupService>;
+  readonly service: Service;
 }
 
 export interface RunningAgent {
@@ -303,28 +306,46 @@ export class BackedCluster {
 
   /** Messages are encoded, as on the wire. A call to a member that is killed meanwhile gets no answer. */
   sourceOf(id: number, clock: Clock): SourceMember {
-    const call = (method: string, request: object, timeoutMs: number): Promise<unknown> =>
+    const exchange = <T>(timeoutMs: number, serve: (service: Service) => Promise<T>): Promise<T> =>
       new Promise((resolve, reject) => {
-        const rpc = requireDefined(services.Backup[method], method);
         const fail = (): void => reject(new RaftKvError("unavailable", `server ${id} does not answer`));
         const member = this.members.get(id);
         const timer = clock.setTimer(member === undefined ? 1 : Math.min(timeoutMs, 2000), fail);
         if (member === undefined || this.silent.has(id)) return;
-        const handler = member.service[method as "ReadLog"] as (
-          args: object,
-          call: CallContext,
-        ) => Promise<object>;
         const settle = (action: () => void): void => void clock.setTimer(1, () => (timer.cancel(), action()));
-        handler(rpc.requestDeserialize(rpc.requestSerialize(request)), CALL).then(
-          (reply) => {
-            if ("entries" in reply)
-              this.servedBytes[id] = (this.servedBytes[id] ?? 0) + (reply.entries as Buffer).length;
-            return settle(() => resolve(rpc.responseDeserialize(rpc.responseSerialize(reply))));
-          },
+        serve(member.service).then(
+          (reply) => settle(() => resolve(reply)),
           (error: unknown) => settle(() => reject(error)),
         );
       });
-    return { isAtConfiguredAddress: true, call: call as SourceMember["call"] };
+    const call = (method: string, request: object, timeoutMs: number): Promise<unknown> =>
+      exchange(timeoutMs, async (service) => {
+        const rpc = requireDefined(services.Backup[method], method);
+        const handler = service[method as "ReadLog"] as (args: object, call: CallContext) => Promise<object>;
+        const reply = await handler(rpc.requestDeserialize(rpc.requestSerialize(request)), CALL);
+        if ("entries" in reply)
+          this.servedBytes[id] = (this.servedBytes[id] ?? 0) + (reply.entries as Buffer).length;
+        return rpc.responseDeserialize(rpc.responseSerialize(reply));
+      });
+    const takeBase: SourceMember["takeBase"] = async (clusterId, takingMs, silenceMs) => {
+      const rpc = services.Backup.StreamBase;
+      let parts: AsyncIterator<object> | undefined;
+      const next = (timeoutMs: number): Promise<SnapshotPart | null> =>
+        exchange(timeoutMs, async (service) => {
+          const { signal } = new AbortController();
+          parts ??= service.StreamBase({ clusterId }, CALL, signal)[Symbol.asyncIterator]();
+          const { done, value } = await parts.next();
+          return done === true
+            ? null
+            : (rpc.responseDeserialize(rpc.responseSerialize(value)) as SnapshotPart);
+        });
+      async function* chunks(): AsyncGenerator<Uint8Array> {
+        for (let part; (part = await next(silenceMs)) !== null;) yield part.data;
+      }
+      const head = requireDefined((await next(takingMs))?.base, "the first message has the base");
+      return { head, chunks: chunks(), [Symbol.dispose]: () => {} };
+    };
+    return { isAtConfiguredAddress: true, call: call as SourceMember["call"], takeBase };
   }
 
   /** Each call takes 20 ms. An agent that is killed meanwhile does not learn the outcome. */

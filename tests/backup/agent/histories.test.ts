@@ -368,10 +368,12 @@ longTest.each([
     await cluster.create("c");
     await other.create("other");
     let isStale = false;
+    const sourceNamed = (id: number): SourceMember =>
+      (isStale && stale.includes(id) ? other : cluster).sourceOf(id, cluster.clock);
     const named = IDS.map((id): SourceMember => ({
       isAtConfiguredAddress: true,
-      call: (...call) =>
-        (isStale && stale.includes(id) ? other : cluster).sourceOf(id, cluster.clock).call(...call),
+      call: (...call) => sourceNamed(id).call(...call),
+      takeBase: (...args) => sourceNamed(id).takeBase(...args),
     }));
     cluster.startAgent(undefined, undefined, {
       sourceMembers: { all: named, discoverMembers: async () => {} },

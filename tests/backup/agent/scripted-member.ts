@@ -1,5 +1,6 @@
 import { crc32 } from "node:zlib";
 import type { SourceMember } from "../../../src/backup/agent/sources.ts";
+import { takeBaseInChunks } from "../../../src/backup/download/legacy-transfers.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { LineageRecorder, type Lineage } from "../../../src/engine/kv/state/lineage.ts";
@@ -110,6 +111,8 @@ export class ScriptedMember implements SourceMember {
     this.reports.push(request);
     return {};
   }) as SourceMember["call"];
+
+  readonly takeBase: SourceMember["takeBase"] = (...args) => takeBaseInChunks(this, ...args);
 
   #stateAt(index: number) {
     const { checksum: runningChecksum, samples } = this.lineageAt(index);

@@ -92,6 +92,8 @@ var methodLoads = []methodLoad{
 	light("Maintenance/Alarm", empty),
 	heavy("KeyValueStore/TakeSnapshot", empty),
 	{method: "KeyValueStore/ReadSnapshot", continues: "KeyValueStore/TakeSnapshot", request: same(fields{5: 0}), isHeavy: true},
+	heavy("Backup/StreamSnapshot", empty),
+	heavy("Backup/StreamBase", empty),
 	heavy("Backup/TakeBase", empty),
 	{method: "Backup/ReadBase", continues: "Backup/TakeBase", request: same(fields{5: 0}), isHeavy: true},
 	heavy("Backup/ReadLog", fields{1: storedLeases}),

@@ -176,6 +176,12 @@ export class ClientCall implements StreamListener {
     this.#deadlineTimer = setTimeout(() => this.#expire(), Math.max(0, deadlineAtMs - performance.now()));
   }
 
+  /** Ends the call as if its deadline had passed. */
+  timeOut(): void {
+    this.#onTimeout(this);
+    this.fail(new GrpcError(STATUS.deadlineExceeded, "no answer in time"));
+  }
+
   /** Ends the call with status CANCELLED. */
   cancel(): void {
     this.fail(new GrpcError(STATUS.cancelled, "the call was cancelled"));
@@ -217,6 +223,11 @@ export class ClientCall implements StreamListener {
   /** Reopens the flow-control window after the received messages have been handled. */
   replenishWindow(): void {
     this.#stream?.replenishWindow();
+  }
+
+  /** Lets the server send at least `byteLength` bytes from now on. */
+  growWindowTo(byteLength: number): void {
+    this.#stream?.growReceiveWindowTo(byteLength);
   }
 
   /** Resumes reading a response message that flow control has held back, if `handler.admits` now accepts the message's size. */
@@ -300,9 +311,7 @@ export class ClientCall implements StreamListener {
   }
 
   #expire(): void {
-    if (this.#tryExtendDeadlineForSlowUpload()) return;
-    this.#onTimeout(this);
-    this.fail(new GrpcError(STATUS.deadlineExceeded, "no answer in time"));
+    if (!this.#tryExtendDeadlineForSlowUpload()) this.timeOut();
   }
 
   #end(end: CallEnd): void {

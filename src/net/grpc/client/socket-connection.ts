@@ -7,6 +7,7 @@ import { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
 import type { UploadProgressListener } from "../http2/pacer.ts";
 import { metadataFields } from "../metadata.ts";
+import { growReceiveBufferTo } from "../server/socket-buffers.ts";
 import { isConnectionRefusedError, TlsError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { ClientCall, type UnaryCallback } from "./client-call.ts";
@@ -28,7 +29,7 @@ export interface GrpcConnectionSettings {
    * answer. The default is one minute.
    */
   readonly keepaliveIntervalMs?: number;
-  /** The initial flow-control window for each response. Default: 1 MiB. */
+  /** The initial flow-control window for each response. Default: 1 MiB. A larger one also enlarges the socket's buffer. */
   readonly streamWindowBytes?: number;
   /**
    * If set, large requests are sent only as fast as the server reads them (pacer.ts). A call's timeout then restarts
@@ -72,6 +73,7 @@ export class SocketConnection implements ClientConnection {
   ) {
     this.address = address;
     this.#maxMessageBytes = settings.maxMessageBytes;
+    const { streamWindowBytes = STREAM_WINDOW_BYTES } = settings;
     let state: ConnectFailure["cause"] | "ready" | null = null;
     // `onClose` below reads `state`, so these listeners must run first. Add them before creating the Http2Connection.
     socket.on("error", (error: Error) => (state ??= connectFailureCause(error)));
@@ -83,7 +85,7 @@ export class SocketConnection implements ClientConnection {
     this.#connection = new Http2Connection(socket, {
       role: "client",
       memory: unlimitedMemory.get(),
-      streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
+      streamWindowBytes,
       // A server opens no streams. With 0, a member of release 0.8 would take this client for one of 0.6, and refuse it.
       maxStreams: 1,
       handshakeTimeoutMs: Infinity,
@@ -92,6 +94,7 @@ export class SocketConnection implements ClientConnection {
         state = "ready";
         this.#handshake.completeStep();
         this.#handshake.stop();
+        if (streamWindowBytes > STREAM_WINDOW_BYTES) growReceiveBufferTo(socket, streamWindowBytes);
         done(null);
       },
       onStreamFreed: () => this.#owner?.onStreamFreed(),

@@ -16,6 +16,8 @@ const TCP_NOTSENT_LOWAT: SocketOption = [6, 25];
 const SO_BUF_LOCK: SocketOption = [1, 72];
 const LOCKED_BUFFERS = { none: 0, receive: 2 };
 
+const SO_RCVLOWAT: SocketOption = [1, 18];
+
 let setOption: SetOption | null = null;
 
 /**
@@ -27,9 +29,19 @@ export function limitSocketBuffers(socket: ByteStream, budget: MemoryBudget): vo
   if (budget.maxBytes < DEFAULT_BUDGET_BYTES) set(socket, SO_BUF_LOCK, LOCKED_BUFFERS.receive);
 }
 
-/** Call this for HTTP/2, whose flow control limits what arrives. */
+/** Call this if something else limits what arrives: HTTP/2's flow control, or the memory reserved for a body. */
 export function letReceiveBufferGrow(socket: ByteStream): void {
   set(socket, SO_BUF_LOCK, LOCKED_BUFFERS.none);
+}
+
+/**
+ * Enlarges the receive buffer of a client's connection at once, within the system's limit. Linux would do that only over
+ * several round trips, and the sender's congestion control can take the wait for the capacity of the link.
+ */
+export function growReceiveBufferTo(socket: ByteStream, bytes: number): void {
+  // The buffer grows to hold the low-water mark, and stays so. SO_RCVBUF has a much lower limit, and ends all growth.
+  set(socket, SO_RCVLOWAT, bytes);
+  set(socket, SO_RCVLOWAT, 1);
 }
 
 function set({ descriptor }: ByteStream, option: SocketOption, value: number): void {
