@@ -90,7 +90,7 @@ export class Http2Connection implements StreamOwner {
       onSendProgress: () => this.#floodGuard.allowMoreFramesAfterSend(),
       onBacklogOverflow: () => this.#drop(ERROR_CODE.enhanceYourCalm, "the peer does not read"),
     });
-    this.receiveWindow = new ReceiveWindow(this.outbox, this.#streams, this.memory, options);
+    this.receiveWindow = new ReceiveWindow(socket, this.outbox, this.#streams, this.memory, options);
     const parseFrames: ParseFrames = (bytes, at) => this.#parseFrames(bytes, at);
     // A client's read buffers are not freed, because a proxy relays views of them (`onRawBytes`).
     this.#inbox = new Inbox(socket, options.scheduler ?? null, this.memory, parseFrames, !isClient);

@@ -1,6 +1,7 @@
 /** Receive-side flow control for an HTTP/2 connection (RFC 9113 §5.2). */
 import { LOAD_THRESHOLDS } from "../../../base/load-thresholds.ts";
 import { FarWindow } from "../server/far-window.ts";
+import type { ByteStream } from "../tcp-socket.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
 import { DEFAULT_WINDOW_BYTES, SETTING_ID } from "./settings.ts";
@@ -58,7 +59,13 @@ export class ReceiveWindow {
   /** The bytes that remain in the connection-level receive window. */
   #remainingWindowBytes = DEFAULT_WINDOW_BYTES;
 
-  constructor(outbox: Outbox, streams: StreamTable, memory: MemoryAccount, options: Http2ConnectionOptions) {
+  constructor(
+    socket: ByteStream,
+    outbox: Outbox,
+    streams: StreamTable,
+    memory: MemoryAccount,
+    options: Http2ConnectionOptions,
+  ) {
     const { streamWindowBytes, role } = options;
     this.streamLimit = new StreamLimit(outbox, streams, memory, options);
     memory.onWaitEnded = () => this.streamLimit.update();
@@ -72,7 +79,9 @@ export class ReceiveWindow {
     this.#memory = memory;
     this.#defaultWindowBytes = streamWindowBytes;
     this.#isClient = role === "client";
-    this.farWindow = this.#isClient ? null : new FarWindow(outbox, memory, () => this.onDataReceived(0));
+    this.farWindow = this.#isClient
+      ? null
+      : new FarWindow(socket, outbox, memory, () => this.onDataReceived(0));
     this.streamWindowBytes = this.#unthrottledWindowBytes;
     if (this.streamWindowBytes < streamWindowBytes) this.bytesAllowedBeyondWindow = DEFAULT_WINDOW_BYTES;
   }

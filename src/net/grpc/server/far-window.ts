@@ -7,12 +7,15 @@
  */
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { Outbox } from "../http2/outbox.ts";
+import type { ByteStream } from "../tcp-socket.ts";
+import { growReceiveBufferTo } from "./socket-buffers.ts";
 
 const MIN_FAR_ROUND_TRIP_MS = 10;
 /** The largest request of the default limit fits. */
 const MAX_FAR_WINDOW_BYTES = 2 * 1024 * 1024;
 
 export class FarWindow {
+  readonly #socket: ByteStream;
   readonly #outbox: Pick<Outbox, "ping">;
   readonly #memory: MemoryAccount;
   readonly #onWidened: () => void;
@@ -21,7 +24,13 @@ export class FarWindow {
   /** The size of the largest request, rounded up to a power of two so that the window rarely changes. */
   #wantedBytes = 0;
 
-  constructor(outbox: Pick<Outbox, "ping">, memory: MemoryAccount, onWidened: () => void) {
+  constructor(
+    socket: ByteStream,
+    outbox: Pick<Outbox, "ping">,
+    memory: MemoryAccount,
+    onWidened: () => void,
+  ) {
+    this.#socket = socket;
     this.#outbox = outbox;
     this.#memory = memory;
     this.#onWidened = onWidened;
@@ -46,6 +55,11 @@ export class FarWindow {
     this.#wantedBytes = Math.max(this.#wantedBytes, roundedBytes);
     if (this.#distance !== "perhapsFar") return;
     this.#distance = "measuring";
+    // Flow control limits what the buffer holds.
+    growReceiveBufferTo(
+      this.#socket,
+      Math.floor(Math.min(MAX_FAR_WINDOW_BYTES, this.#memory.fairShareBytes)),
+    );
     const sentAtMs = performance.now();
     this.#outbox.ping(() => {
       this.#distance = isLongAgo(sentAtMs) ? "far" : "near";

@@ -35,7 +35,7 @@ export function letReceiveBufferGrow(socket: ByteStream): void {
 }
 
 /**
- * Enlarges the receive buffer of a client's connection at once, within the system's limit. Linux would do that only over
+ * Enlarges the receive buffer of an HTTP/2 connection at once, within the system's limit. Linux would do that only over
  * several round trips, and the sender's congestion control can take the wait for the capacity of the link.
  */
 export function growReceiveBufferTo(socket: ByteStream, bytes: number): void {
